@@ -19,7 +19,8 @@
 #
 # With --members, nodes are added, removed, and replaced by ones with empty folders as well, one
 # after the other, while others are killed: there are three to five of them at a time. Each kvcli is
-# told of the first three only. The script then fails too if there was no change of each kind.
+# told of the first three only. Load and kills go on beyond SECONDS until a change of each kind has
+# succeeded; the script fails if two more minutes are not enough for that.
 #
 #   --members     change the members meanwhile
 #   --ports BASE  the first of the ports to try (7101); if one is taken, others are chosen
@@ -38,6 +39,8 @@ WRITERS=4
 CALL_TIMEOUT=300
 # How long the cluster may take to acknowledge lines again after a kill.
 GAP_LIMIT=60
+# How long a run may go on beyond its length until each kind of change of members has succeeded.
+OVERTIME_LIMIT=120
 TABLE_LINES=2000
 
 LENGTH=60
@@ -260,10 +263,18 @@ change_members() {
     read -r -a nodes < <(ids)
     local node=${nodes[RANDOM % ${#nodes[@]}]}
     case ${#nodes[@]}-$((RANDOM % 3)) in
-    3-[01] | 4-0) kind=add && node= ;;
+    3-[01] | 4-0) kind=add ;;
     5-[01] | 4-1) kind=remove ;;
     *) kind=replace ;;
     esac
+    # Kinds that have not succeeded yet come first. A short run has time for about five changes, and
+    # by chance alone one such run in four would lack a kind.
+    case ${#nodes[@]}-$(missing_change) in
+    [34]-add | 3-remove) kind=add ;;
+    [45]-remove | 5-add) kind=remove ;;
+    *-replace) kind=replace ;;
+    esac
+    if [[ $kind == add ]]; then node=; fi
     # shellcheck disable=SC2086 # There may be no node to name.
     if cluster "$kind" $node; then printf '%s\n' "$kind" >>"$WORK/changes"; fi
 }
@@ -282,13 +293,32 @@ changes() { # KIND
     grep -cx "$1" "$WORK/changes" || true
 }
 
-finish_changes() {
+# Prints the first kind of change that has not succeeded yet, if there is one.
+missing_change() {
     local kind
+    for kind in replace add remove; do
+        if (($(changes "$kind") == 0)); then printf '%s' "$kind" && return; fi
+    done
+}
+
+no_change_is_missing() { [[ -z $(missing_change) ]]; }
+
+# Goes on killing until each kind of change has succeeded. The pauses between the kills grow: a new
+# node needs a snapshot, and on a slow machine each leader could die before it has taken one.
+disturb_until_changed() { # DISTURBANCES_SO_FAR
+    local pause=0 deadline=$(($(now_ms) + OVERTIME_LIMIT * 1000))
+    until wait_until "$pause" no_change_is_missing; do
+        (($(now_ms) < deadline)) ||
+            die "no $(missing_change) succeeded in $((LENGTH + OVERTIME_LIMIT)) s:" \
+                "$(tail -n 2 "$WORK/changes.log")"
+        pause=$((pause + 1))
+        disturb $(($1 + pause))
+    done
+}
+
+finish_changes() {
     wait "$CHANGER" || die "the changes of members ended early: $(tail -n 2 "$WORK/changes.log")"
     CHANGER=
-    for kind in add remove replace; do
-        (($(changes "$kind") > 0)) || die "no $kind succeeded; give it more SECONDS"
-    done
     ADDRESSES=$(cluster addresses)
 }
 
@@ -403,6 +433,7 @@ main() {
         number=$((number + 1))
         disturb "$number"
     done
+    if [[ -n $MEMBERS ]]; then disturb_until_changed "$number"; fi
     ((LEADER_KILLS > 0)) || die "no leader was killed; give it more SECONDS"
     finish_load
     if [[ -n $MEMBERS ]]; then finish_changes; fi
