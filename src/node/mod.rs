@@ -435,7 +435,7 @@ fn receive_guests<S: StateMachine>(
 ) -> Result<(), StartError> {
     let listens = net.local_addr();
     let (shared, clients) = (hub.clone(), net.clients());
-    let knowing = hub.clone();
+    let (knowing, following) = (hub.clone(), hub.clone());
     let home = Home {
         cluster: given.cluster.clone(),
         address: match given.address.is_empty() {
@@ -448,6 +448,7 @@ fn receive_guests<S: StateMachine>(
         tls: hub.config.tls.clone(),
         users: Arc::new(move || knowing.known_users.all()),
         requires_login: hub.config.requires_login,
+        leader_elsewhere: Arc::new(move || following.leader_elsewhere()),
         look: Arc::new(move || shared.overview(clients())),
         wake: Arc::new(net.waker()),
     };

@@ -6,6 +6,12 @@ use crate::machine::StateMachine;
 use crate::wire::client::{AccessStatus, Status};
 
 impl<S: StateMachine> Hub<S> {
+    /// The address of the leader that this node follows.
+    pub(super) fn leader_elsewhere(&self) -> Option<String> {
+        let leader = self.replica().raft().leader();
+        self.address_of(leader.filter(|leader| *leader != self.config.id)?)
+    }
+
     /// The node's status at present.
     pub(super) fn status(&self) -> Status {
         let gauges = self.execution.gauges();

@@ -22,7 +22,6 @@ use super::slow::Timed;
 use super::table::{self, Act, Spec};
 use super::talk::{Answers, Profile, Talk};
 use super::value::Value;
-use crate::kv::Digest;
 use crate::net::{Guest, Heard, Input, ReplyTo, Service};
 use crate::users::Who;
 use crate::wire::client::Answer;
@@ -146,10 +145,10 @@ impl Conversation {
         }
     }
 
-    /// Sends a client that can find the leader itself there. While the leader changes, two nodes
-    /// may take each other for it: so a client that comes back with the same command is served
-    /// here.
-    fn elsewhere(&mut self, spec: &Spec, words: &[Bytes]) -> Option<Value> {
+    /// Sends a client that can find the leader itself there. Nodes cannot send a client in a
+    /// circle: each names the leader of its own term, and that leader names another node only in a
+    /// later term. A node that knows no leader serves the client itself.
+    fn elsewhere(&self, spec: &Spec, words: &[Bytes]) -> Option<Value> {
         if !self.talk.knows_clusters && !self.talk.can_be_redirected {
             return None;
         }
@@ -158,14 +157,6 @@ impl Conversation {
         }
         let key = table::keys_of(spec, words).next()?;
         let leader = self.talk.door.leader_elsewhere()?;
-        let mut digest = Digest::new();
-        words.iter().for_each(|word| digest.bytes(word));
-        let command = Some(digest.finish());
-        if self.talk.sent_away == command {
-            self.talk.sent_away = None;
-            return None;
-        }
-        self.talk.sent_away = command;
         Some(Value::error(match self.talk.knows_clusters {
             true => format!("MOVED {} {leader}", slot(key)),
             false => format!("REDIRECT {leader}"),

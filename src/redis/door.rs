@@ -383,10 +383,7 @@ impl Door {
 
     /// The address of the leader, if that is believed to be another node.
     pub fn leader_elsewhere(&self) -> Option<String> {
-        let errands = self.errands.lock();
-        let routes = errands.routes();
-        let leader = routes.address(routes.leader()?);
-        (!self.home.is_at(leader)).then(|| leader.to_string())
+        (self.home.leader_elsewhere)()
     }
 
     /// Whether another node is believed to lead.

@@ -41,8 +41,6 @@ pub struct Talk {
     pub can_be_redirected: bool,
     /// Whether the client wants to read at this node, although it could go to the leader.
     pub reads_here: bool,
-    /// A digest of the last command with which the client was sent to the leader.
-    pub sent_away: Option<u64>,
     /// Whether the client has subscribed to anything since it connected.
     pub has_subscribed: bool,
     /// What the client keeps copies of, if it wants to be told when they are out of date.
@@ -152,7 +150,6 @@ impl Talk {
             knows_clusters: false,
             can_be_redirected: false,
             reads_here: false,
-            sent_away: None,
             has_subscribed: false,
             copies: None,
             proof: Proof::default(),
@@ -190,7 +187,6 @@ impl Talk {
         self.knows_clusters = false;
         self.can_be_redirected = false;
         self.reads_here = false;
-        self.sent_away = None;
         self.has_subscribed = false;
         self.copies = None;
     }

@@ -72,6 +72,7 @@ impl RedisNode {
             tls: None,
             users: Arc::new(Users::default),
             requires_login: false,
+            leader_elsewhere: Arc::new(|| None),
             look: Arc::new(|| panic!("no client of Redis sees what operators see")),
             wake: Arc::new(|| {}),
         })?;

@@ -1,6 +1,9 @@
 //! Clients that can find the leader themselves are sent there.
 
+use std::time::Instant;
+
 use super::node::Nodes;
+use super::resp::PATIENCE;
 
 #[test]
 fn a_client_of_a_cluster_is_sent_to_the_leader_but_reads_where_it_wants() {
@@ -19,10 +22,38 @@ fn a_client_of_a_cluster_is_sent_to_the_leader_but_reads_where_it_wants() {
         ("SET hello 2", &moved),
         ("READWRITE", "+OK\r\n"),
         ("GET hello", &moved),
-        // The leader seems to have sent it back. So this node finds out who leads.
-        ("GET hello", "$1\r\n1\r\n"),
-        ("GET hello", &moved),
     ] {
         assert_eq!(client.ask(command), answer, "{command}");
     }
+}
+
+/// If the follower served the last command, the client would repeat the first two behind it.
+#[test]
+fn equal_commands_of_a_pipeline_are_all_sent_to_the_leader() {
+    let nodes = Nodes::start(3);
+    let leader = nodes.leader();
+    let mut client = nodes.client((leader + 1) % 3);
+    assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
+    assert!(client.ask("CLUSTER SLOTS").starts_with('*'));
+    client.write(b"SET hello 0\r\nINCR hello\r\nINCR hello\r\n");
+    let moved = format!("-MOVED 866 {}\r\n", nodes.address(leader));
+    for _ in 0..3 {
+        assert_eq!(client.answer(), moved);
+    }
+}
+
+/// The former leader would send the client back, and so on without end.
+#[test]
+fn a_node_that_has_become_the_leader_sends_no_client_to_the_former_one() {
+    let nodes = Nodes::start(3);
+    let next = (nodes.leader() + 1) % 3;
+    let (mut admin, mut client) = (nodes.client(nodes.leader()), nodes.client(next));
+    assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
+    assert!(client.ask("CLUSTER SLOTS").starts_with('*'));
+    let deadline = Instant::now() + PATIENCE;
+    while !client.ask("ROLE").contains("master") {
+        let answer = admin.ask(&format!("RAFT TRANSFER {}", next + 1));
+        assert!(Instant::now() < deadline, "{answer}");
+    }
+    assert_eq!(client.ask("GET hello"), "$1\r\n1\r\n");
 }
