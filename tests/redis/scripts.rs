@@ -283,3 +283,16 @@ fn a_lock_that_several_prolong_at_the_same_time_gets_all_their_times() {
     let left: u64 = left[1..].trim_end().parse().unwrap();
     assert_eq!((left + 500_000) / 1_000_000, 31, "{left}");
 }
+
+#[test]
+fn a_long_token_is_not_multiplied_by_many_locks() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    let token = "x".repeat(1 << 10);
+    let args = [&token, "100000"];
+    for script in [TAKE_ALL, RESET_ALL] {
+        let answer = eval(&mut client, script, &["a"; 1025], &args);
+        assert!(answer.contains("use a shorter token"), "{answer}");
+        assert_eq!(eval(&mut client, script, &["a"; 1024], &args), ":1024\r\n");
+    }
+}

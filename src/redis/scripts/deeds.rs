@@ -16,6 +16,10 @@ use crate::redis::time::{Unit, left_of_value, life, stay};
 use crate::redis::transactions::Seen;
 use crate::redis::value::Value;
 
+/// How many bytes the tokens of all locks of one call have at the most. The call has the token
+/// once, and the transaction has it for each key: without a limit, megabytes would make gigabytes.
+const MAX_TOKEN_BYTES: usize = 1 << 20;
+
 /// A deed that the store does by itself. It is no [`Plan::Deed`], because its conditions are on
 /// values. For a command that travels with others, only conditions on existence and on the time to
 /// live can be checked.
@@ -141,6 +145,13 @@ pub fn set_if_free(keys: &[Bytes], args: &[Bytes]) -> Plan {
 
 /// Takes all locks, or none if a condition does not hold. Says how many.
 pub fn take_all(keys: &[Bytes], args: &[Bytes], conditions: Vec<Condition>) -> Plan {
+    if keys.len().saturating_mul(args[0].len()) > MAX_TOKEN_BYTES {
+        let error = format!(
+            "ERR the tokens of all locks have more than {MAX_TOKEN_BYTES} bytes together; use a \
+             shorter token or fewer keys"
+        );
+        return Value::error(error).into();
+    }
     let count = keys.len() as i64;
     alone(life_of_lock(args).map(|life| {
         let steps = keys.iter().map(|key| put(key, &args[0], life));
