@@ -207,9 +207,10 @@ impl Connection {
     /// about to send them, and would wake nobody when it has: so what waits is sent here. If the
     /// kernel does not take all of it, it reports when there is room.
     fn is_owed(&self) -> bool {
-        self.protocol.is_owed() && {
+        let is_owed = || self.protocol.is_owed() || self.outlet.queued() > 0;
+        self.protocol.answers_to_the_end() && is_owed() && {
             self.outlet.flush();
-            self.protocol.is_owed()
+            is_owed()
         }
     }
 

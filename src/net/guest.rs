@@ -213,6 +213,12 @@ impl Protocol for GuestSide {
             if self.client.must_wait() {
                 return Ok(Next::Suspend);
             }
+            // The rest of a pipeline must not run after its client was disconnected, or behind a
+            // command that got no answer. Such a command cuts the line before it drops its hold, so
+            // this check has to come after the one above.
+            if turn.outlet.is_cut() {
+                return Err(Close::Ended);
+            }
             match self.guest.hear(input, turn.service) {
                 Heard::Incomplete => return Ok(Next::Read),
                 Heard::Message => turn.count_message(),
@@ -243,6 +249,6 @@ impl Protocol for GuestSide {
 
     fn is_owed(&self) -> bool {
         // If an answer is under way, the thread that has it wakes the loop.
-        self.client.must_wait() || self.client.outlet.queued() > 0
+        self.client.must_wait()
     }
 }

@@ -326,4 +326,9 @@ impl Protocol for Refused {
     fn stage(&self) -> Stage {
         Stage::Refused
     }
+
+    /// A guest that says farewell may have long answers waiting. The deadline bounds the wait.
+    fn answers_to_the_end(&self) -> bool {
+        true
+    }
 }

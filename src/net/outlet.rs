@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Write};
 use std::net::Shutdown;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
@@ -47,6 +47,7 @@ pub(super) struct Outlet {
     state: Mutex<State>,
     /// How many bytes wait to be sent. Threads can read this number without the lock.
     queued: AtomicUsize,
+    is_cut: AtomicBool,
 }
 
 #[derive(Default)]
@@ -76,6 +77,7 @@ impl Outlet {
             bounds,
             state: Mutex::default(),
             queued: AtomicUsize::new(0),
+            is_cut: AtomicBool::new(false),
         }
     }
 
@@ -219,7 +221,14 @@ impl Outlet {
 
     /// Breaks the connection off, and says why.
     pub(super) fn cut(&self, why: &str) {
+        self.is_cut.store(true, Ordering::SeqCst);
         self.with(|state, _| state.break_off(why.to_string()));
+    }
+
+    /// Whether this node has [cut](Self::cut) the connection. A failed write does not count: a
+    /// client may send its commands and leave without reading the answers.
+    pub(super) fn is_cut(&self) -> bool {
+        self.is_cut.load(Ordering::SeqCst)
     }
 
     fn with<R>(&self, change: impl FnOnce(&mut State, &Bounds) -> R) -> R {

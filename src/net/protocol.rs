@@ -41,7 +41,7 @@ pub(super) trait Protocol: Send {
         false
     }
 
-    /// Whether an answer is under way to the other side, which sends nothing more.
+    /// Whether the other side, which sends nothing more, waits for an answer that is not made yet.
     fn is_owed(&self) -> bool {
         false
     }

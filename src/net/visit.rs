@@ -64,7 +64,7 @@ impl Visit {
     /// Has the guest take as many messages as it may at present. Returns whether it took any.
     pub fn hear(&mut self, service: &mut dyn Service) -> bool {
         let mut turn = turn(service, &self.local, &self.outlet);
-        // As in the event loop, a guest whose connection has ended hears nothing more.
+        // A guest whose connection has ended hears nothing more.
         while self.outlet.is_open() {
             match self.protocol.on_bytes(&mut self.input, &mut turn) {
                 Ok(Next::Become(next)) => self.protocol = next,

@@ -1,7 +1,9 @@
 //! What clients send that is no command, or not all of one, and what they are told.
 
+use std::time::Instant;
+
 use super::node::Nodes;
-use super::resp::{encoded, words};
+use super::resp::{Client, PATIENCE, encoded, words};
 
 #[test]
 fn nonsense_is_answered_as_by_redis_and_ends_the_connection() {
@@ -165,4 +167,43 @@ fn a_client_that_has_no_more_to_say_gets_all_answers_and_the_end() {
         let end = client.try_answer().unwrap_err();
         assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof, "{number}");
     }
+}
+
+/// Waits until the node has carried out all that it will of the commands of other clients.
+fn until_alone(client: &mut Client) {
+    let deadline = Instant::now() + PATIENCE;
+    while !client.ask("INFO clients").contains("connected_clients:1\r") {
+        assert!(Instant::now() < deadline, "another client stays");
+    }
+}
+
+/// The answer is longer than what the kernel takes while the client does not read.
+#[test]
+fn a_client_that_quits_and_closes_its_half_gets_a_long_answer_whole() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    let len = 7 << 20;
+    client.ask(&format!("SETRANGE a {} x", len - 1));
+    client.write(b"GET a\r\nQUIT\r\n");
+    client.finish();
+    until_alone(&mut nodes.client(0));
+    let around = format!("${len}\r\n\r\n+OK\r\n");
+    assert_eq!(client.rest().len(), len + around.len());
+}
+
+#[test]
+fn the_pipeline_of_a_client_that_was_killed_does_not_go_on() {
+    let nodes = Nodes::start(1);
+    let (mut admin, mut client) = (nodes.client(0), nodes.client(0));
+    let number = |answer: String| answer[1..].trim_end().parse::<u64>().unwrap();
+    let id = number(client.ask("CLIENT ID"));
+    // Each transaction is a request of its own.
+    client.write(&b"MULTI\r\nINCR n\r\nEXEC\r\n".repeat(1000));
+    assert_eq!(client.answer(), "+OK\r\n");
+    assert_eq!(admin.ask(&format!("CLIENT KILL ID {id}")), ":1\r\n");
+    let at_kill = number(admin.ask("INCRBY n 0"));
+    until_alone(&mut admin);
+    let at_end = number(admin.ask("INCRBY n 0"));
+    // One transaction may have been under way.
+    assert!(at_end <= at_kill + 1, "{at_kill}, and then {at_end}");
 }
