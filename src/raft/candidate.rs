@@ -57,9 +57,7 @@ impl Poll {
 #[derive(Debug)]
 pub(super) struct PreCandidate {
     poll: Poll,
-    /// Whether nobody listens at the leader's address. All nodes learn that at the same moment and
-    /// ask soon, so they may split the votes. The first election then gets little time, and the
-    /// next one as much as any other.
+    /// Whether nobody listens at the leader's address; see [`Candidate::hurry_if_split`].
     leader_is_absent: bool,
 }
 
@@ -121,10 +119,10 @@ impl PreCandidate {
         match self.poll.result(common) {
             VoteResult::Pending => None,
             VoteResult::Won => {
-                let mut candidate = Candidate::campaign(common, false);
-                if self.leader_is_absent {
-                    candidate.poll.timeout = common.config.heartbeat_ticks + common.short_timeout();
-                }
+                let candidate = Candidate {
+                    leader_is_absent: self.leader_is_absent,
+                    ..Candidate::campaign(common, false)
+                };
                 Some(Role::campaign(common, candidate, Reason::PreVoteWon))
             }
             // The round is lost. The node waits for a leader, or for its next timeout: to ask again
@@ -138,6 +136,8 @@ impl PreCandidate {
 #[derive(Debug)]
 pub(super) struct Candidate {
     poll: Poll,
+    /// Whether this is the first election since nobody listens at the leader's address.
+    leader_is_absent: bool,
 }
 
 impl Candidate {
@@ -156,6 +156,7 @@ impl Candidate {
         }
         Self {
             poll: Poll::new(common),
+            leader_is_absent: false,
         }
     }
 
@@ -198,9 +199,25 @@ impl Candidate {
     fn answered(&mut self, common: &mut Common, from: MemberId, granted: bool) -> Change {
         self.poll.answers.insert(from, granted);
         match self.poll.result(common) {
-            VoteResult::Pending => None,
+            VoteResult::Pending => {
+                self.hurry_if_split(common);
+                None
+            }
             VoteResult::Won => Some(Role::Leader(Leader::elected(common))),
             VoteResult::Lost => Some(Role::follower(common, Reason::VotesLost)),
+        }
+    }
+
+    /// Ends the election soon if it waits only for the vote of the absent leader. All nodes learn
+    /// at the same moment that the leader is gone, so they often split the votes. While more
+    /// answers are missing, the election keeps its time: a voter may be writing to a slow disk.
+    fn hurry_if_split(&mut self, common: &mut Common) {
+        let poll = &mut self.poll;
+        let mut silent = common.other_voters();
+        silent.retain(|voter| poll.answers.keys().all(|from| from.id != voter.id));
+        if self.leader_is_absent && silent.len() == 1 {
+            let soon = poll.elapsed + common.config.heartbeat_ticks + common.short_timeout();
+            poll.timeout = poll.timeout.min(soon);
         }
     }
 }

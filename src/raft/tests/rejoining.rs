@@ -77,6 +77,33 @@ fn votes_that_are_split_because_all_learn_at_once_that_the_leader_is_gone_cost_l
 }
 
 #[test]
+fn the_election_after_a_leader_is_gone_waits_for_voters_with_slow_disks() {
+    for size in [3, 4, 5, 7] {
+        let mut cluster = Cluster::new(size);
+        let leader = cluster.elect();
+        let term = cluster.node(leader).term();
+        cluster.crash(leader);
+        let others: Vec<NodeId> = (1..=size).filter(|id| *id != leader).collect();
+        for &other in &others {
+            cluster.node(other).absent(leader);
+            cluster.hold(other, true);
+        }
+        // Only the first node ticks, so only the first node campaigns.
+        let first = others[0];
+        cluster.hold(first, false);
+        // Longer than a split election lasts, and shorter than an election timeout.
+        for _ in 0..20 {
+            cluster.node(first).tick();
+            cluster.settle();
+        }
+        others.iter().for_each(|&other| cluster.hold(other, false));
+        cluster.settle();
+        assert_eq!(cluster.leader(), Some(first), "{size} nodes");
+        assert_eq!(cluster.node(first).term(), term + 1, "{size} nodes");
+    }
+}
+
+#[test]
 fn who_alone_takes_the_leader_for_gone_deposes_nobody_and_hears_it_again() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
