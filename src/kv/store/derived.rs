@@ -44,6 +44,8 @@ impl Store {
             Some(value) => value.to_bytes(),
             None => Bytes::from_static(b"0"),
         };
+        // Counted before the sum can fail: else each of 10,000 steps could read a long number.
+        budget.copy(present.len())?;
         let sum = Bytes::from(decimal::add(&present, amount)?);
         budget.take(sum.len())?;
         self.put_number(at, key, &sum, limits)?;

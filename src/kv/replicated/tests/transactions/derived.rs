@@ -216,3 +216,17 @@ fn a_sum_is_no_longer_than_a_value_may_be() {
         assert!(refusal.contains("max_value_bytes"), "{refusal}");
     }
 }
+
+/// A sum that fails leaves the long number as it is, so every replica would read it in each step.
+#[test]
+fn sums_that_fail_count_against_the_limit_of_all_steps() {
+    let mut store = store();
+    let value = Bytes::from(vec![b'0'; crate::kv::decimal::LONGEST]);
+    let (key, life) = ("k".into(), Life::UntilDeleted);
+    store.step(Step::Put { key, value, life });
+    let refusal = store.refusal(Transaction {
+        on_failure: OnFailure::GoOn,
+        ..steps(vec![add_decimal("k", "inf"); 2000])
+    });
+    assert!(refusal.contains("change less at once"), "{refusal}");
+}
