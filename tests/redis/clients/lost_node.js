@@ -39,7 +39,11 @@ async function main() {
     assert.equal(code, 0);
   }
   const numbers = Array.from({ length: writes }, (_, place) => String(place + 1));
-  assert.deepEqual(await client.mget(numbers.map((number) => `key${number}`)), numbers);
+  // In parts: a fast machine writes more keys than one command may have.
+  for (let start = 0; start < writes; start += 1000) {
+    const part = numbers.slice(start, start + 1000);
+    assert.deepEqual(await client.mget(part.map((number) => `key${number}`)), part);
+  }
   console.log(`${mode}: ${writes} writes while ${losses} nodes were lost`);
   process.exit(0);
 }

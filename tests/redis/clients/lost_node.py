@@ -38,8 +38,10 @@ class Idempotent:
         assert self.client.set(f"key{number}", number)
 
     def check(self, client, writes):
-        keys = range(1, writes + 1)
-        assert client.mget(f"key{key}" for key in keys) == [b"%d" % key for key in keys]
+        # In parts: a fast machine writes more keys than one command may have.
+        for start in range(1, writes + 1, 1000):
+            keys = range(start, min(start + 1000, writes + 1))
+            assert client.mget(f"key{key}" for key in keys) == [b"%d" % key for key in keys]
 
 
 class Numbered:
