@@ -292,7 +292,10 @@ fn a_long_token_is_not_multiplied_by_many_locks() {
     let args = [&token, "100000"];
     for script in [TAKE_ALL, RESET_ALL] {
         let answer = eval(&mut client, script, &["a"; 1025], &args);
-        assert!(answer.contains("use a shorter token"), "{answer}");
+        assert!(
+            answer.contains("use a shorter token"),
+            "not refused: {answer}"
+        );
         assert_eq!(eval(&mut client, script, &["a"; 1024], &args), ":1024\r\n");
     }
 }

@@ -99,7 +99,11 @@ fn the_election_after_a_leader_is_gone_waits_for_voters_with_slow_disks() {
         others.iter().for_each(|&other| cluster.hold(other, false));
         cluster.settle();
         assert_eq!(cluster.leader(), Some(first), "{size} nodes");
-        assert_eq!(cluster.node(first).term(), term + 1, "{size} nodes");
+        assert_eq!(
+            cluster.node(first).term(),
+            term + 1,
+            "{size} nodes must need only one election"
+        );
     }
 }
 
