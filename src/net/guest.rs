@@ -76,7 +76,7 @@ pub struct Home {
     pub users: Arc<dyn Fn() -> Users + Send + Sync>,
     /// Whether the node serves nobody who has not logged in, also while there are no users.
     pub requires_login: bool,
-    /// The address of the leader that this node follows. `None` if the node leads, or knows no
+    /// The address of the leader that this node follows. `None` if the node leads, or hears no
     /// leader.
     pub leader_elsewhere: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     /// Shows what the node does.

@@ -6,9 +6,13 @@ use crate::machine::StateMachine;
 use crate::wire::client::{AccessStatus, Status};
 
 impl<S: StateMachine> Hub<S> {
-    /// The address of the leader that this node follows.
+    /// The address of the leader that this node follows and still hears. A removed node, or a
+    /// learner that is cut off, remembers its last leader for ever, and that leader may be gone.
     pub(super) fn leader_elsewhere(&self) -> Option<String> {
-        let leader = self.replica().raft().leader();
+        let replica = self.replica();
+        let raft = replica.raft();
+        let leader = raft.leader().filter(|_| raft.hears_leader());
+        drop(replica);
         self.address_of(leader.filter(|leader| *leader != self.config.id)?)
     }
 

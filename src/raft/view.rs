@@ -53,6 +53,12 @@ impl Raft {
         self.role.leader(&self.common)
     }
 
+    /// Whether this node leads, or has heard its [leader](Self::leader) within the shortest
+    /// election timeout and has not learned since that the leader is [absent](Self::absent).
+    pub fn hears_leader(&self) -> bool {
+        self.role.hears_leader(&self.common)
+    }
+
     /// The index of the first entry of this leader's term, which it has appended itself; `None` at
     /// a node that does not lead. Once this entry is executed, so is all that was ever committed
     /// before this leader.

@@ -147,7 +147,7 @@ impl Conversation {
 
     /// Sends a client that can find the leader itself there. Nodes cannot send a client in a
     /// circle: each names the leader of its own term, and that leader names another node only in a
-    /// later term. A node that knows no leader serves the client itself.
+    /// later term. A node that hears no leader serves the client itself.
     fn elsewhere(&self, spec: &Spec, words: &[Bytes]) -> Option<Value> {
         if !self.talk.knows_clusters && !self.talk.can_be_redirected {
             return None;

@@ -2,6 +2,9 @@
 
 use std::time::Instant;
 
+use raftkv::client::Clerk;
+use raftkv::wire::members::ChangeRequest;
+
 use super::node::Nodes;
 use super::resp::PATIENCE;
 
@@ -56,4 +59,22 @@ fn a_node_that_has_become_the_leader_sends_no_client_to_the_former_one() {
         assert!(Instant::now() < deadline, "{answer}");
     }
     assert_eq!(client.ask("GET hello"), "$1\r\n1\r\n");
+}
+
+/// A removed node never campaigns and hears of no new leader: its last one may be gone for good.
+#[test]
+fn a_removed_node_sends_no_client_to_a_leader_that_it_does_not_hear() {
+    let nodes = Nodes::start(3);
+    let leader = nodes.leader();
+    let removed = (leader + 1) % 3;
+    let mut client = nodes.client(removed);
+    assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
+    assert_eq!(client.ask("CLIENT CAPA redirect"), "+OK\r\n");
+    let clerk = Clerk::connect([nodes.address(leader).to_string()]).unwrap();
+    let remove = ChangeRequest::Remove(removed as u64 + 1);
+    clerk.change_members(remove, false).unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    while client.ask("GET hello") != "$1\r\n1\r\n" {
+        assert!(Instant::now() < deadline, "the client is still sent away");
+    }
 }
