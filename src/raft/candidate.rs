@@ -211,6 +211,7 @@ impl Candidate {
     /// Ends the election soon if it waits only for the vote of the absent leader. All nodes learn
     /// at the same moment that the leader is gone, so they often split the votes. While more
     /// answers are missing, the election keeps its time: a voter may be writing to a slow disk.
+    /// So if a second voter is down, split votes cost a whole election timeout.
     fn hurry_if_split(&mut self, common: &mut Common) {
         let poll = &mut self.poll;
         let mut silent = common.other_voters();

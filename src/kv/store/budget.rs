@@ -46,7 +46,8 @@ impl Budget {
         Ok(())
     }
 
-    /// Takes room for a value that is copied or written over, with its new length.
+    /// Takes room for a value that is copied or written over, with its new length; or for a decimal
+    /// number that is added to, with its present length.
     ///
     /// # Errors
     /// [`Failure::CopiesTooLong`] if there is no room for so much. There is room for any one value.
