@@ -57,7 +57,8 @@ impl Poll {
 #[derive(Debug)]
 pub(super) struct PreCandidate {
     poll: Poll,
-    /// Whether nobody listens at the leader's address; see [`Candidate::hurry_if_split`].
+    /// Whether nobody listens at the leader's address. The candidate takes the flag over, so that
+    /// it [does not wait](Candidate::hurry_if_split) for that leader to decide a split election.
     leader_is_absent: bool,
 }
 

@@ -177,7 +177,8 @@ fn until_alone(client: &mut Client) {
     }
 }
 
-/// The answer is longer than what the kernel takes while the client does not read.
+/// The answer does not fit into the kernel's buffers. A node that closed the connection as soon as
+/// the client has closed its half would drop the rest of the answer.
 #[test]
 fn a_client_that_quits_and_closes_its_half_gets_a_long_answer_whole() {
     let nodes = Nodes::start(1);

@@ -30,7 +30,8 @@ fn a_client_of_a_cluster_is_sent_to_the_leader_but_reads_where_it_wants() {
     }
 }
 
-/// If the follower served the last command, the client would repeat the first two behind it.
+/// If the follower served the second `INCR`, the client would send the redirected `SET` to the
+/// leader afterwards, and the `SET` would wipe out an acknowledged write.
 #[test]
 fn equal_commands_of_a_pipeline_are_all_sent_to_the_leader() {
     let nodes = Nodes::start(3);

@@ -44,7 +44,8 @@ impl Store {
             Some(value) => value.to_bytes(),
             None => Bytes::from_static(b"0"),
         };
-        // Counted before the sum can fail: else each of 10,000 steps could read a long number.
+        // The step pays for the number before the addition can fail. If failed steps were free, one
+        // short transaction could make every replica parse a long number 10,000 times.
         budget.copy(present.len())?;
         let sum = Bytes::from(decimal::add(&present, amount)?);
         budget.take(sum.len())?;

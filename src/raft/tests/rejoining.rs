@@ -91,7 +91,8 @@ fn the_election_after_a_leader_is_gone_waits_for_voters_with_slow_disks() {
         // Only the first node ticks, so only the first node campaigns.
         let first = others[0];
         cluster.hold(first, false);
-        // Longer than a split election lasts, and shorter than an election timeout.
+        // The voters' disks stand still for 20 ticks. A candidate that wrongly took the votes for
+        // split would give up in that time; a whole election timeout lasts longer.
         for _ in 0..20 {
             cluster.node(first).tick();
             cluster.settle();
