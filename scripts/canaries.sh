@@ -8,7 +8,7 @@
 #        scripts/canaries.sh --sim         those that the simulator notices
 #        scripts/canaries.sh --slow        those that tests of whole nodes and processes notice
 #        scripts/canaries.sh --list [GROUP]  their names, and the command that must notice each
-#        scripts/canaries.sh --table       the table of docs/testing.md
+#        scripts/canaries.sh --table       a Markdown table of them all
 #
 # A canary is a file verify/canaries/NAME.patch: a change of the product, and above it what is
 # wrong with it (what:), the command that must notice (check:), what must stand in its output
@@ -66,7 +66,6 @@ names_of() { # GROUP
     done
 }
 
-# Prints the table of docs/testing.md, which `cargo test --test tidy` compares.
 print_table() {
     local name check notices
     printf '| canary | what is wrong | noticed by |\n| --- | --- | --- |\n'

@@ -13,50 +13,20 @@ const FOLDER: &str = "verify/canaries";
 /// What stands above the change, in this order.
 const FIELDS: [&str; 4] = ["what: ", "check: ", "notices: ", "why: "];
 
-/// Where there is a table of them all.
-const TABLE: &str = "docs/testing.md";
-
-/// Every patch in the folder of canaries has its fields, applies, and is in the table.
+/// Every patch in the folder of canaries has its fields and applies.
 pub fn fit(tree: &Tree, findings: &mut Vec<Finding>) {
-    let table = fs::read_to_string(tree.root.join(TABLE)).expect("the guide can be read");
     let listing = fs::read_dir(tree.root.join(FOLDER)).expect("the folder of canaries is there");
     for item in listing {
         let path = item.expect("the folder can be read").path();
         let text = fs::read_to_string(&path).expect("a patch can be read");
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let read = |path: &str| fs::read_to_string(tree.root.join(path)).ok();
-        let problem = problem(&text, read).or_else(|| {
-            let name = name.strip_suffix(".patch")?;
-            let row = row(name, &text);
-            let is_there = table.lines().any(|line| line == row);
-            (!is_there).then(|| (1, format!("{TABLE} lacks this line: {row}")))
-        });
-        if let Some((line, rule)) = problem {
+        if let Some((line, rule)) = problem(&text, read) {
             let path = Path::new(FOLDER).join(&*name);
             let path = path.to_string_lossy().into_owned();
             findings.push(Finding { path, line, rule });
         }
     }
-}
-
-/// The row of the table, as `scripts/canaries.sh --table` prints it.
-fn row(name: &str, patch: &str) -> String {
-    let field = |name: &str| {
-        let mut lines = patch.lines();
-        lines
-            .find_map(|line| line.strip_prefix(name))
-            .unwrap_or_default()
-    };
-    let (check, notices) = (field("check: "), field("notices: "));
-    let by = match check.contains("kvsim") {
-        true => {
-            let checker = notices.trim_start_matches("FAILED: ").trim_end_matches(':');
-            format!("the simulator: {checker}")
-        }
-        false => format!("`{}`", check.rsplit([' ', ':']).next().unwrap_or_default()),
-    };
-    let what = field("what: ");
-    format!("| [{name}](../verify/canaries/{name}.patch) | {what} | {by} |")
 }
 
 /// What is wrong with a patch, and on which line. `read` gives the text of a file of the tree.

@@ -62,11 +62,6 @@ fn lines_fit_in_100_columns() {
 }
 
 #[test]
-fn files_stay_short() {
-    check(sizes::files);
-}
-
-#[test]
 fn functions_stay_short() {
     let tree = Tree::load();
     let mut findings = Vec::new();

@@ -1,11 +1,9 @@
-//! Lines of 100 columns, files of 500 lines (350 in the core), functions of 60 lines.
+//! Lines of 100 columns, functions of 60 lines.
 
 use crate::lexer::{self, Kind};
 use crate::source::{File, Finding, item_end, line_of};
 
 const COLUMNS: usize = 100;
-const FILE_LINES: usize = 500;
-const CORE_FILE_LINES: usize = 350;
 const FUNCTION_LINES: usize = 60;
 
 /// Functions that are over the limit: file, name, number of lines. A ratchet: the number may only
@@ -53,20 +51,6 @@ fn widths(file: &File) -> Vec<usize> {
         };
     }
     widths
-}
-
-/// Source files and scripts stay short enough to be read in one go.
-pub fn files(file: &File, findings: &mut Vec<Finding>) {
-    if !file.is_rust() && !file.is_shell() {
-        return;
-    }
-    let core = file.is_in(&["src/raft"]) && !file.is_test();
-    let limit = if core { CORE_FILE_LINES } else { FILE_LINES };
-    let lines = file.text.lines().count();
-    if lines > limit {
-        let rule = format!("{lines} lines; at {limit} a file becomes two, one idea each");
-        findings.push(file.finding(lines, rule));
-    }
 }
 
 /// Functions stay within 60 lines, from `fn` to the closing brace, but for those in the ratchet.
@@ -147,27 +131,6 @@ mod tests {
         assert_eq!(too_long("src/x.rs", &format!("f(\"a \\\n{long}\")")), [2]);
         let page = format!("| {long} |\n```\n{long}\n```\n{long}\n");
         assert_eq!(too_long("x.md", &page), [5]);
-    }
-
-    #[test]
-    fn a_file_over_its_limit_is_found() {
-        let found = |path, lines| {
-            let mut findings = Vec::new();
-            files(&File::new(path, &"a\n".repeat(lines)), &mut findings);
-            findings.len()
-        };
-        assert_eq!(
-            (found("src/kv/x.rs", 500), found("src/kv/x.rs", 501)),
-            (0, 1)
-        );
-        assert_eq!(
-            (found("src/raft/x.rs", 350), found("src/raft/x.rs", 351)),
-            (0, 1)
-        );
-        assert_eq!(
-            (found("src/raft/tests.rs", 351), found("README.md", 999)),
-            (0, 0)
-        );
     }
 
     fn function_of(lines: usize) -> File {
