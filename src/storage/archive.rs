@@ -29,6 +29,7 @@ use super::disk::{Disk, Folder, NamedFile, ReadOnlyDisk, RealDisk, unfinished};
 use super::error::StorageError;
 use super::snapshot::{self, SnapshotInfo, SnapshotReader};
 use super::voter::identity::{self, Identity};
+use super::voter::origin::OriginWriter;
 use super::{Options, Storage};
 
 /// How many times a backup tries to copy a snapshot. A running node may remove a snapshot while the
@@ -196,7 +197,7 @@ pub fn open_backup(file: &Path) -> Result<(String, SnapshotReader), StorageError
 
 /// Makes a new data folder for one node of a new cluster, with the state of the snapshot in `from`.
 /// Every member of the new cluster is to be made from the same file. Terms and indexes continue
-/// those of the snapshot, and the client sessions in the snapshot stay.
+/// those of the snapshot, and the directory records its [`Origin`](super::Origin).
 /// `members` is what the new cluster is founded with: whatever configuration the file holds, it is
 /// that of another cluster.
 ///
@@ -272,12 +273,13 @@ pub(super) fn fill(
         entries: Vec::new(),
         restart: None,
     })?;
-    let mut writer = storage.snapshots().create(meta)?;
+    let last = meta.last;
+    let mut writer = OriginWriter::new(storage.snapshots().create(meta)?, last);
     io::copy(&mut reader, &mut writer).map_err(|error| match error.downcast() {
         Ok(error) => for_backup(error),
         Err(error) => at(&folder, "write to")(error),
     })?;
-    writer.finish()
+    writer.finish(&storage.folder, &storage.owner)?.finish()
 }
 
 /// Refuses a data folder whose restore was interrupted. A node that started there would begin with

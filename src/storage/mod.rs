@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | `log/` | writes, replays and cuts the log | `log-` and a number |
 //! | `snapshot/` | states that take the place of a part of the log | `snapshot-`, an index and a term |
-//! | `voter/` | who votes, how it voted, whether its vote counts | `identity`, `vote`, `peers`, `members` |
+//! | `voter/` | who votes, how it voted, whether its vote counts | `identity`, `vote`, `peers`, `members`, `origin`, `quarantine` |
 //! | `disk/` | reads and writes any disk, real or simulated | `lock` |
 //! | `recovery.rs` | chooses the snapshot to start from, and fits the log to it | |
 //! | `archive.rs` | makes backups, and data folders from backups | |
@@ -100,7 +100,8 @@ pub use repair::{
 pub use scrub::{DamagedPart, Scrub, Scrubbed};
 pub use snapshot::{Incoming, Sealed, SnapshotInfo, SnapshotReader, SnapshotWriter, Snapshots};
 pub use voter::{
-    Acquaintance, AddressBook, Grounds, Identity, Peers, may_witness, welcomes_needed,
+    Acquaintance, AddressBook, Grounds, Identity, Origin, Peers, Quarantine, QuarantineCause,
+    may_witness, welcomes_needed,
 };
 
 use disk::Folder;
@@ -171,6 +172,7 @@ pub struct Storage {
     vote: VoteFile,
     log: LogWriter,
     snapshots: Snapshots,
+    origin: Option<Origin>,
     /// The first error of writing the log or of removing its start. Once it is set, every further
     /// write fails with [`StorageError::Stopped`].
     stopped: Option<String>,
@@ -212,6 +214,7 @@ impl Storage {
             mut replay,
             last,
             fit,
+            origin,
         } = recovery::read(&folder, &owner, &snapshot_owner, &options)?;
         let base = snapshots.last();
         let recovered = Recovered {
@@ -240,6 +243,7 @@ impl Storage {
             log,
             snapshots: Snapshots::new(&folder, snapshot_owner, kept, writing),
             folder,
+            origin,
             stopped: None,
         };
         Ok((storage, recovered))
@@ -323,6 +327,17 @@ impl Storage {
     /// The number of this folder.
     pub fn own_folder(&self) -> FolderId {
         self.owner.folder
+    }
+
+    /// The state that a restore or a recovery started this directory with; `None` if it started
+    /// empty.
+    pub fn origin(&self) -> Option<Origin> {
+        self.origin
+    }
+
+    /// A handle with which any thread can quarantine this directory.
+    pub fn quarantine(&self) -> Quarantine {
+        Quarantine(self.folder.clone())
     }
 
     /// Reads the file `peers`: the folders of the nodes that this node has met, and whether this

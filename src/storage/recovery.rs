@@ -47,7 +47,9 @@ use super::error::{NO_START_ADVICE, StorageError, VOTE_ADVICE};
 use super::log::replay::{self, LastSegment, Replay};
 use super::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use super::voter::identity::FolderOwner;
+use super::voter::origin::{self, Origin};
 use super::voter::peers::Peers;
+use super::voter::quarantine;
 use super::voter::vote::{self, FoundVote};
 
 /// What a data folder holds, as a start reads it.
@@ -57,6 +59,7 @@ pub(super) struct Contents {
     pub(super) replay: Replay,
     pub(super) last: LastSegment,
     pub(super) fit: Fit,
+    pub(super) origin: Option<Origin>,
 }
 
 /// Reads and verifies all that a start needs. Changes nothing.
@@ -66,6 +69,7 @@ pub(super) fn read(
     snapshot_owner: &SnapshotOwner,
     options: &Options,
 ) -> Result<Contents, StorageError> {
+    quarantine::check(folder)?;
     let vote = vote::read(folder, owner)?;
     let mut snapshots = find(folder, snapshot_owner)?;
     let base = snapshots.last();
@@ -81,6 +85,7 @@ pub(super) fn read(
         replay,
         last,
         fit,
+        origin: origin::read(folder, owner)?,
     })
 }
 

@@ -57,6 +57,19 @@ impl Folder {
         }
     }
 
+    /// The contents of a small file; `None` if there is no such file.
+    pub(in crate::storage) fn read_if_present(
+        &self,
+        name: &str,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        if !self.list()?.iter().any(|found| found == name) {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        self.open(name)?.read_all(&mut bytes)?;
+        Ok(Some(bytes))
+    }
+
     pub(in crate::storage) fn sync(&self) -> Result<(), StorageError> {
         self.disk
             .sync_dir()

@@ -41,7 +41,7 @@ use crate::storage::disk::{Disk, Folder, Parent};
 use crate::storage::error::StorageError;
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use crate::storage::voter::identity::{self, FolderOwner, Identity};
-use crate::storage::voter::members;
+use crate::storage::voter::{members, quarantine};
 use crate::storage::{Options, Storage, archive, recovery};
 
 use super::replacing::{Place, Purpose};
@@ -172,7 +172,9 @@ impl DamagedFolder {
         // A snapshot from before the members were in the log names no lineage. The leader could not
         // tell whether it is of this cluster, and would not let the folder in.
         let is_ours = |info: &SnapshotInfo| !info.meta.configuration.configuration.is_founding();
-        let Some(info) = sound.filter(is_ours) else {
+        // The snapshots of a diverged replica may hold the wrong state under valid checksums.
+        let is_trusted = quarantine::read(&old)?.is_none();
+        let Some(info) = sound.filter(|info| is_trusted && is_ours(info)) else {
             return Ok((storage.own_folder(), None));
         };
         let last = info.meta.last;

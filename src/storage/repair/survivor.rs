@@ -13,8 +13,8 @@
 //! Both sides refuse to be of one cluster with another lineage. So whatever the old nodes do when
 //! they come back, the two clusters never decide together.
 //!
-//! Terms and indexes go on from those of the old cluster, and the client sessions are a part of the
-//! state: a command that a client repeats is executed once, also if the old cluster executed it.
+//! Terms and indexes continue those of the old cluster. The new directory records its
+//! [`Origin`](crate::storage::Origin), so that the state machine starts a new history there.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -30,6 +30,7 @@ use crate::storage::log::replay;
 use crate::storage::recovery::{self, Fit};
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
 use crate::storage::voter::identity::{self, FolderOwner, Identity};
+use crate::storage::voter::origin::OriginWriter;
 use crate::storage::voter::vote;
 use crate::storage::{Options, Storage};
 
@@ -234,16 +235,18 @@ impl Survivor {
         })?;
         let time_ms = self.entries.last().map(|entry| entry.time_ms);
         let carried = self.snapshot.as_ref().map(|info| info.meta.time_ms);
-        let mut writer = storage.snapshots().create(SnapshotMeta {
+        let writer = storage.snapshots().create(SnapshotMeta {
             last: self.last,
             time_ms: time_ms.or(carried).unwrap_or(0),
             configuration,
         })?;
+        let mut writer = OriginWriter::new(writer, self.last);
         let written = write_state(&mut writer).and_then(|()| writer.flush());
         written.map_err(|error| match error.downcast() {
             Ok(error) => error,
             Err(error) => at(&path, "write the state to")(error),
         })?;
+        let writer = writer.finish(&storage.folder, &storage.owner)?;
         Ok((folder, writer.finish()?))
     }
 }

@@ -1,6 +1,6 @@
 //! The node as a voter: who votes, how the node voted, and whether its vote counts.
 //!
-//! This module keeps four small files. Each is replaced or changed as a whole, so that a crash
+//! This module keeps six small files. Each is replaced or changed as a whole, so that a crash
 //! leaves the old contents or the new ones:
 //!
 //! | file | what it keeps | specified in |
@@ -9,6 +9,8 @@
 //! | `vote` | the node's term, and the candidate that the node voted for in that term | [`vote`] |
 //! | `peers` | the folders of the other nodes, and whether this node's own folder is admitted | [`peers`] |
 //! | `members` | the members of the cluster and their addresses; decides nothing | [`members`] |
+//! | `origin` | the state that a restore or a recovery started the directory with | [`origin`] |
+//! | `quarantine` | why the node must not use the directory any more | [`quarantine`] |
 //!
 //! # Invariants
 //!
@@ -20,9 +22,13 @@
 
 pub(super) mod identity;
 pub(super) mod members;
+pub(super) mod origin;
 pub(super) mod peers;
+pub(super) mod quarantine;
 pub(super) mod vote;
 
 pub use identity::Identity;
 pub use members::AddressBook;
+pub use origin::Origin;
 pub use peers::{Acquaintance, Grounds, Peers, may_witness, welcomes_needed};
+pub use quarantine::{Quarantine, QuarantineCause};

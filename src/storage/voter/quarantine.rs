@@ -1,0 +1,100 @@
+//! The file `quarantine`: the node has learnt that it must not vote or serve from this directory.
+//!
+//! All checksums of such a directory hold, and the peer that revealed the problem may be down at
+//! the next start. Without the file, the node would then vote and serve again.
+//!
+//! The file is text: the name of a [`QuarantineCause`] on the first line, then the evidence, for
+//! the operator. A first line that names no cause counts as `diverged`, which trusts the least.
+
+use crate::storage::disk::Folder;
+use crate::storage::error::StorageError;
+
+pub(in crate::storage) const NAME: &str = "quarantine";
+
+/// Why a data directory is quarantined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QuarantineCause {
+    /// The directory lacks entries that the node acknowledged: it is an older copy of itself.
+    RolledBack,
+    /// The node's state differs from that of a majority. Its snapshots may be wrong, too.
+    Diverged,
+    /// The node founded a second cluster on an empty directory, while it is a member of a larger
+    /// one.
+    SecondCluster,
+}
+
+impl QuarantineCause {
+    fn name(self) -> &'static str {
+        match self {
+            Self::RolledBack => "rolled-back",
+            Self::Diverged => "diverged",
+            Self::SecondCluster => "second-cluster",
+        }
+    }
+}
+
+/// Quarantines the data directory of a running node. Any thread may use it.
+#[derive(Clone)]
+pub struct Quarantine(pub(in crate::storage) Folder);
+
+impl Quarantine {
+    /// Writes the file durably, and returns the error with which the directory is refused from now
+    /// on. A failure to write is logged: the node has to stop either way.
+    pub fn impose(&self, cause: QuarantineCause, evidence: &str) -> StorageError {
+        let text = format!("{}\n{evidence}\n", cause.name());
+        if let Err(error) = self.0.create(NAME, |file| file.write(text.as_bytes(), 0)) {
+            log::error!(
+                "the quarantine was not recorded, so do not start a node on this data directory \
+                 again: {error}"
+            );
+        }
+        refusal(&self.0, cause, evidence)
+    }
+}
+
+/// The cause and the evidence; `None` if the directory is not quarantined.
+pub(in crate::storage) fn read(
+    folder: &Folder,
+) -> Result<Option<(QuarantineCause, String)>, StorageError> {
+    use QuarantineCause::{Diverged, RolledBack, SecondCluster};
+    Ok(folder.read_if_present(NAME)?.map(|bytes| {
+        let text = String::from_utf8_lossy(&bytes);
+        let (name, evidence) = text.split_once('\n').unwrap_or((&text, ""));
+        let mut causes = [RolledBack, SecondCluster].into_iter();
+        let cause = causes.find(|cause| cause.name() == name.trim());
+        (cause.unwrap_or(Diverged), evidence.trim().to_string())
+    }))
+}
+
+/// Refuses a quarantined directory.
+pub(in crate::storage) fn check(folder: &Folder) -> Result<(), StorageError> {
+    match read(folder)? {
+        Some((cause, evidence)) => Err(refusal(folder, cause, &evidence)),
+        None => Ok(()),
+    }
+}
+
+fn refusal(folder: &Folder, cause: QuarantineCause, evidence: &str) -> StorageError {
+    let problem = format!("it is quarantined ({}): {evidence}", cause.name());
+    match cause {
+        // Not reported as damage, which is repaired automatically: the second cluster may have
+        // acknowledged writes, and only the operator knows which cluster is wanted.
+        QuarantineCause::SecondCluster => StorageError::WrongFolder {
+            folder: folder.path().to_path_buf(),
+            problem,
+            advice: "Move the directory away, and start the node with --join and the address of \
+                     that node in place of --cluster. Writes that clients made here remain only \
+                     in this directory (kvnode backup). If the other cluster is obsolete, stop its \
+                     nodes and delete the file `quarantine` instead",
+        },
+        QuarantineCause::RolledBack | QuarantineCause::Diverged => StorageError::Damaged {
+            path: folder.path().to_path_buf(),
+            offset: 0,
+            problem,
+            advice: "The node no longer votes or serves from this directory. When it starts while \
+                     a majority of the others runs, it is rebuilt from them. If that majority is \
+                     lost, use kvnode recover on another node's directory",
+        },
+    }
+}
