@@ -246,6 +246,33 @@ pub fn restore(
     filled
 }
 
+/// As [`restore`], from the backup `file` on the disk `from` onto the empty disk `to`. The new
+/// directory gets a log with these options. Any snapshot file of a data directory is a backup.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_in(
+    from: Arc<dyn Disk>,
+    file: &str,
+    to: Arc<dyn Disk>,
+    cluster: &str,
+    node: NodeId,
+    members: Configuration,
+    options: Options,
+) -> Result<SnapshotInfo, StorageError> {
+    let (owner, reader) = snapshot::open_any(Folder::new(from).open(file)?).map_err(for_backup)?;
+    if !Folder::new(to.clone()).list()?.is_empty() {
+        let advice = "A restored node needs a new or an empty one; nothing was changed";
+        return Err(unusable(to.folder(), "it is not empty", advice));
+    }
+    let identity = Identity {
+        cluster: cluster.into(),
+        node,
+        machine: owner.machine,
+    };
+    fill(to, options, &identity, reader, members)
+}
+
 /// Makes the files of a data folder that is restored from a snapshot; all of them are durable when
 /// this returns.
 pub(super) fn fill(

@@ -86,7 +86,7 @@ use std::sync::Arc;
 
 use crate::raft::{Entry, EntryId, FolderId, HardState, Index, Payload, Write};
 
-pub use archive::{Backup, back_up, check_absent, gather, open_backup, restore};
+pub use archive::{Backup, back_up, check_absent, gather, open_backup, restore, restore_in};
 pub use disk::{Disk, DiskFile, Outcome, Parent, ReadOnlyDisk, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub use inspection::{
