@@ -117,6 +117,34 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// The command that starts a new history after a restore or a recovery, which kept the old
+    /// cluster's log up to the index `after`. `None` once such a command has been applied after
+    /// that index, and for a machine that needs none.
+    ///
+    /// The old cluster may have used the later indexes, too, so clients may hold ids that were
+    /// derived from them. The leader proposes this command before it serves any client. `unix_ms`
+    /// is its wall clock, which differs even if one backup is restored twice.
+    fn fork(&self, after: Index, unix_ms: u64) -> Option<Bytes> {
+        let _ = (after, unix_ms);
+        None
+    }
+
+    /// What the machine adds to log indexes in its replies since a [`fork`](Self::fork). The node
+    /// adds it to the indexes in its status, so that clients can compare the two.
+    fn index_offset(&self) -> u64 {
+        0
+    }
+
+    /// The latest checkpoint, unless it was taken already: the index of a command, and a copy of
+    /// the state right after it. All replicas must make checkpoints at the same commands.
+    ///
+    /// The node asks after each batch. It hashes what [`write_snapshot`](Self::write_snapshot)
+    /// writes and compares the result with the other replicas. A replica that differs from a
+    /// majority stops.
+    fn take_checkpoint(&mut self) -> Option<(Index, Self::Snapshot)> {
+        None
+    }
+
     /// Answers a query from the present state without changing it. The node calls this only when
     /// the state is known to hold every write that was acknowledged before the query came. The
     /// bytes come from a client unchecked.

@@ -134,6 +134,13 @@ impl Deadlines {
         Ok(lease.ttl_ms)
     }
 
+    /// Renews every lease.
+    pub fn renew_all(&mut self, now_ms: u64) {
+        for id in self.leases.clone().keys() {
+            self.renew(*id, now_ms).expect("the lease is listed");
+        }
+    }
+
     /// Removes a lease. The caller removes the returned keys in the same command, or they would
     /// name a lease that is gone.
     pub fn end(&mut self, id: LeaseId) -> Result<OrdSet<Key>, Failure> {

@@ -159,8 +159,10 @@ impl Watch {
 /// The latest changes of the store, as they are after one command. A copy is made in O(1).
 #[derive(Clone, Debug)]
 pub struct Events {
-    /// The index of the last command.
+    /// The revision of the last command.
     last: Revision,
+    /// Revision minus log index: the node passes in log indexes.
+    offset: u64,
     /// Who may be told of them.
     users: Users,
     /// `None` at level 1.
@@ -168,9 +170,15 @@ pub struct Events {
 }
 
 impl Events {
-    pub(super) fn new(last: Revision, details: Option<&Details>, users: &Users) -> Self {
+    pub(super) fn new(
+        last: Revision,
+        offset: u64,
+        details: Option<&Details>,
+        users: &Users,
+    ) -> Self {
         Self {
             last,
+            offset,
             users: users.clone(),
             history: details.map(|details| details.history.clone()),
         }
@@ -185,12 +193,12 @@ impl Events {
     }
 
     /// The answer to a question; `None` if nothing that it is about has happened. If the question
-    /// has waited, nothing has happened up to the revision `looked`.
+    /// has waited, nothing has happened up to the log index `looked`.
     fn answer_watch(&self, watch: &Watch, looked: Option<Revision>) -> Option<Reply> {
         let Some(history) = &self.history else {
             return Some(Reply::NotYet);
         };
-        let looked = looked.map(|looked| Position::before(looked + 1));
+        let looked = looked.map(|looked| Position::before(looked + self.offset + 1));
         let from = looked.map_or(watch.from, |next| watch.from.max(next));
         if from.revision <= history.forgotten() {
             return Some(Reply::Forgotten(history.forgotten() + 1));
@@ -245,9 +253,10 @@ impl machine::Events<Reply> for Events {
         let Some(history) = &self.history else {
             return false;
         };
-        let events = history.since(index + 1, 0);
+        let revision = index + self.offset;
+        let events = history.since(revision + 1, 0);
         events.for_each(|event| tell(event.key));
-        history.forgotten() <= index
+        history.forgotten() <= revision
     }
 
     /// Who may not be told is told that, also if he might when he began to wait.

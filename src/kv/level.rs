@@ -1,5 +1,7 @@
 //! The levels of the store: what the log says that all replicas can execute.
 
+use super::maintenance;
+use crate::users::By;
 use crate::wire::codec;
 
 /// Keys and values, as in 0.1.0.
@@ -8,13 +10,24 @@ pub(super) const PLAIN: u32 = 1;
 /// Also versions, transactions, expiry, leases and the latest changes.
 pub(super) const DETAILED: u32 = 2;
 
+/// Also forks and checkpoints.
+pub(super) const MAINTENANCE: u32 = 3;
+
 /// The newest level that this version knows.
-pub(super) const NEWEST: u32 = DETAILED;
+pub(super) const NEWEST: u32 = MAINTENANCE;
 
 /// The lowest level at which all replicas can execute this command. Every command is asked for it,
 /// so this reads no more of the command than it has to: the numbers of the variants
 /// ([`CommandOf`](super::CommandOf), [`OpOf`](super::OpOf)), which never change.
 pub(super) fn of(command: &[u8]) -> u32 {
+    match By::read(command) {
+        Ok((By::Nobody, command)) => of_anonymous(command),
+        Ok((_, command)) => of_anonymous(command).max(DETAILED),
+        Err(_) => DETAILED,
+    }
+}
+
+fn of_anonymous(command: &[u8]) -> u32 {
     const EXECUTE: u32 = 3;
     const RAISE: u32 = 4;
     const CAS: u32 = 4;
@@ -30,6 +43,7 @@ pub(super) fn of(command: &[u8]) -> u32 {
             }
         }
         Ok(RAISE) => codec::decode_prefix::<(u32, u32)>(command).map_or(NEWEST, |(_, level)| level),
+        Ok(variant) if variant == u32::from(maintenance::PREFIX) => MAINTENANCE,
         _ => DETAILED,
     }
 }

@@ -12,7 +12,7 @@
 //! All replicas must execute a command alike, also while some of them run an older version. So the
 //! log says what is allowed: at level 1 the store is that of 0.1.0, and [`Command::Raise`] puts
 //! level 2 in force, with transactions and all that is built on them. The leader proposes it when
-//! every member can execute commands of that level.
+//! every member can execute commands of that level. Level 3 adds the [`Maintenance`] commands.
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every
@@ -37,6 +37,7 @@ mod history;
 mod key;
 mod level;
 mod limits;
+mod maintenance;
 mod replicated;
 mod rights;
 mod scan;
@@ -52,6 +53,7 @@ pub use command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
 pub(crate) use digest::Digest;
 pub use events::{Change, Changed, Changes, Events, Position, Values, Watch};
 pub use limits::{Limits, LimitsError, MAX_MESSAGE};
+pub use maintenance::Maintenance;
 pub use replicated::Kv;
 pub use scan::{Item, Page, Scan};
 pub use snapshot::Snapshot;

@@ -5,7 +5,8 @@
 //! limits, which are the same on all nodes.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -15,11 +16,13 @@ use super::digest::Digest;
 use super::events::Events;
 use super::level;
 use super::limits::Limits;
+use super::maintenance::{Maintenance, MaintenanceState, fork_revision};
 use super::rights::Judge;
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
+use super::stamp::Revision;
 use super::store::Store;
-use super::transaction::Transaction;
+use super::transaction::{Transacted, Transaction};
 use crate::machine::{At, Gate, StateMachine};
 use crate::users::{By, Users};
 use crate::wire::codec;
@@ -62,11 +65,20 @@ pub struct Kv {
     store: Store,
     users: Users,
     sessions: Sessions,
-    /// The index and the cluster time of the last command applied; zeros if there was none.
+    /// The revision and the cluster time of the last command applied; zeros if there was none.
     last: At,
+    /// `None` below level 3.
+    maintenance: Option<MaintenanceState>,
+    /// A setting of this replica, which counts while it leads.
+    verify_interval: Option<Duration>,
+    /// The latest checkpoint with its log index, until the node takes it.
+    checkpoint: Option<Box<(u64, Snapshot)>>,
 }
 
 impl Kv {
+    /// How often replicas compare their state by default.
+    pub const VERIFY_INTERVAL: Duration = Duration::from_secs(600);
+
     /// An empty store.
     ///
     /// # Panics
@@ -85,7 +97,17 @@ impl Kv {
                 index: 0,
                 time_ms: 0,
             },
+            maintenance: None,
+            verify_interval: Some(Self::VERIFY_INTERVAL),
+            checkpoint: None,
         }
+    }
+
+    /// Sets how often replicas compare their state while this one leads; `None`: only on request.
+    #[must_use]
+    pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
+        self.verify_interval = interval;
+        self
     }
 
     /// An empty store with the limits that an [identity](StateMachine::identity) names, such as the
@@ -106,7 +128,66 @@ impl Kv {
     /// The index and the cluster time of the last command that was applied; zeros if there was
     /// none.
     pub fn last(&self) -> At {
-        self.last
+        At {
+            index: self.last.index - self.index_offset(),
+            ..self.last
+        }
+    }
+
+    /// The revision of the last command that was applied; 0 if there was none.
+    pub fn revision(&self) -> Revision {
+        self.last.index
+    }
+
+    fn raise_to(&mut self, level: u32) -> Reply {
+        if level >= level::DETAILED {
+            self.store.raise(self.last);
+        }
+        if level >= level::MAINTENANCE {
+            self.maintenance.get_or_insert(MaintenanceState {
+                offset: 0,
+                checkpoint_ms: self.last.time_ms,
+            });
+        }
+        Reply::Done
+    }
+
+    fn maintain(&mut self, by: By, command: Maintenance) -> Reply {
+        let Some(state) = &mut self.maintenance else {
+            return Reply::NotYet;
+        };
+        match command {
+            Maintenance::Fork { .. } if by != By::Node => {
+                Reply::Denied("only a node can start a new history".into())
+            }
+            Maintenance::Fork { unix_ms } => {
+                let revision = fork_revision(self.last.index, unix_ms);
+                state.offset += revision - self.last.index;
+                self.last.index = revision;
+                self.store.fork(self.last);
+                // A session may have executed more in the discarded history than it remembers.
+                self.sessions = Sessions::with_duplicates(self.sessions.duplicates());
+                Reply::Done
+            }
+            Maintenance::Checkpoint => {
+                if let Err(why) = self.users.allow_all(by) {
+                    return Reply::Denied(why);
+                }
+                state.checkpoint_ms = self.last.time_ms;
+                self.checkpoint = Some(Box::new((self.last().index, self.snapshot())));
+                Reply::Transacted(Transacted {
+                    revision: self.last.index,
+                    held: true,
+                    outcomes: Vec::new(),
+                })
+            }
+        }
+    }
+
+    /// The cluster time at which the next periodic checkpoint is due.
+    fn checkpoint_due(&self) -> Option<u64> {
+        let interval = u64::try_from(self.verify_interval?.as_millis()).ok()?;
+        self.maintenance?.checkpoint_ms.checked_add(interval)
     }
 
     /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
@@ -115,9 +196,10 @@ impl Kv {
         self.store.read(self.last.index, now_ms, transaction, room)
     }
 
-    /// Called before each command is applied: records its index and cluster time, and removes a few
-    /// expired sessions from memory.
-    fn advance(&mut self, at: At) {
+    /// Called before each command is applied: records its revision and cluster time, and removes a
+    /// few expired sessions from memory. Returns `at` with the revision in place of the log index.
+    fn advance(&mut self, mut at: At) -> At {
+        at.index += self.index_offset();
         assert!(
             at.index > self.last.index && at.time_ms >= self.last.time_ms,
             "a command is applied at {at:?} after one at {:?}: index and time must not go back",
@@ -125,6 +207,7 @@ impl Kv {
         );
         self.last = at;
         self.sessions.clear_away(at.time_ms, &self.limits);
+        at
     }
 }
 
@@ -141,6 +224,7 @@ impl StateMachine for Kv {
 
     fn level(&self) -> u32 {
         match self.store.details() {
+            Some(_) if self.maintenance.is_some() => level::MAINTENANCE,
             Some(_) => level::DETAILED,
             None => level::PLAIN,
         }
@@ -164,7 +248,10 @@ impl StateMachine for Kv {
 
     fn gate(&self) -> Gate {
         let limits = self.limits.clone();
-        Arc::new(move |command| limits.admit(command).map(drop))
+        Arc::new(move |command| match Maintenance::decode(command) {
+            Some(_) => Ok(()),
+            None => limits.admit(command).map(drop),
+        })
     }
 
     fn describe(command: &[u8]) -> String {
@@ -176,7 +263,10 @@ impl StateMachine for Kv {
     }
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
-        self.advance(at);
+        let at = self.advance(at);
+        if let Some((by, command)) = Maintenance::decode(command) {
+            return self.maintain(by, command);
+        }
         let limits = &self.limits;
         // The gate has admitted this command with the same function and the same limits on every
         // node, before the entry was appended. Otherwise the log or this program is faulty, and
@@ -212,12 +302,7 @@ impl StateMachine for Kv {
                 let (session, number) = ((by, session), (seq, lowest_unanswered));
                 self.sessions.once(at, session, number, limits, execute)
             }
-            CommandOf::Raise { level } => {
-                if level >= level::DETAILED {
-                    self.store.raise(at);
-                }
-                Reply::Done
-            }
+            CommandOf::Raise { level } => self.raise_to(level),
             CommandOf::Expire => {
                 self.store.expire(at, limits);
                 Reply::Done
@@ -231,10 +316,31 @@ impl StateMachine for Kv {
         }
     }
 
-    /// When the first key or lease is over, and the command that removes what is over.
+    /// The next expiry of a key or lease, or the next checkpoint, whichever comes first.
     fn due(&self) -> Option<(u64, Bytes)> {
-        let first = self.store.details()?.deadlines.first()?;
-        Some((first, Command::Expire.to_bytes()))
+        // The node asks after every batch, so the command is encoded only once.
+        static CHECKPOINT: LazyLock<Bytes> =
+            LazyLock::new(|| By::Node.sign(&Maintenance::Checkpoint.to_bytes()));
+        let expiry = self.store.details()?.deadlines.first();
+        match self.checkpoint_due() {
+            Some(due) if expiry.is_none_or(|first| due < first) => Some((due, CHECKPOINT.clone())),
+            _ => Some((expiry?, Command::Expire.to_bytes())),
+        }
+    }
+
+    fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {
+        let offset = self.index_offset();
+        let details = self.store.details().filter(|_| offset > 0);
+        let last_fork = details.map_or(0, |details| details.since - offset);
+        (last_fork <= after).then(|| By::Node.sign(&Maintenance::Fork { unix_ms }.to_bytes()))
+    }
+
+    fn index_offset(&self) -> u64 {
+        self.maintenance.map_or(0, |state| state.offset)
+    }
+
+    fn take_checkpoint(&mut self) -> Option<(u64, Snapshot)> {
+        self.checkpoint.take().map(|checkpoint| *checkpoint)
     }
 
     fn query(&self, now_ms: u64, query: &Bytes) -> Reply {
@@ -323,6 +429,7 @@ impl StateMachine for Kv {
             store: self.store.clone(),
             users: self.users.clone(),
             sessions: self.sessions.clone(),
+            maintenance: self.maintenance,
         }
     }
 
@@ -331,7 +438,12 @@ impl StateMachine for Kv {
     }
 
     fn events(&self) -> Events {
-        Events::new(self.last.index, self.store.details(), &self.users)
+        Events::new(
+            self.last.index,
+            self.index_offset(),
+            self.store.details(),
+            &self.users,
+        )
     }
 
     fn write_snapshot(snapshot: &Snapshot, out: &mut dyn io::Write) -> io::Result<()> {
@@ -344,6 +456,7 @@ impl StateMachine for Kv {
             store,
             users,
             sessions,
+            maintenance,
             ..
         } = Snapshot::read(input, &self.limits)?;
         Ok(Self {
@@ -352,6 +465,9 @@ impl StateMachine for Kv {
             users,
             sessions,
             last,
+            maintenance,
+            verify_interval: self.verify_interval,
+            checkpoint: None,
         })
     }
 
@@ -362,6 +478,10 @@ impl StateMachine for Kv {
         let mut digest = Digest::new();
         digest.number(self.last.index);
         digest.number(self.last.time_ms);
+        if let Some(state) = self.maintenance {
+            digest.number(state.offset);
+            digest.number(state.checkpoint_ms);
+        }
         self.store.digest(&mut digest);
         if !self.users.is_empty() {
             digest.bytes(&codec::to_bytes(&self.users.iter().collect::<Vec<_>>()));

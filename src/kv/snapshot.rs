@@ -6,11 +6,12 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 8 | `rkvstate` |
-//! | 4 | version of this format: 1 at level 1, as 0.1.0 writes and reads it, 2 at level 2, 3 if there are users |
-//! | 8, 8 | index of the last command applied, and its cluster time in milliseconds |
+//! | 4 | version of this format: 1 at level 1, as 0.1.0 writes and reads it, 2 at level 2, 3 if there are users; 4 at level 3 |
+//! | 8, 8, 4 | *in version 4:* revision minus log index; cluster time of the last checkpoint; 2 or 3, the version of all that follows |
+//! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
 //! | | *in version 3:* the users, ascending by their ids, in the form of [`codec`] |
-//! | 8 | *from version 2 on:* the revision that put level 2 in force |
+//! | 8 | *from version 2 on:* the revision of the last fork, or that put level 2 in force |
 //! | 8 | *from version 2 on:* number of leases |
 //! | 8, 8, 8 | for each lease, ascending: id, time to live, end, in milliseconds of cluster time |
 //! | 8 | *in version 3:* and the id of the user who made it; 0: nobody in particular |
@@ -47,6 +48,7 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use super::command::Reply;
 use super::key::Key;
 use super::limits::Limits;
+use super::maintenance::MaintenanceState;
 use super::session::SessionState;
 use super::sessions::Sessions;
 use super::stamp::Stamp;
@@ -67,6 +69,8 @@ const PLAIN: usize = 1;
 const DETAILED: usize = 2;
 /// The version of the format if there are users.
 const WITH_USERS: usize = 3;
+/// The version of the format at level 3.
+const WITH_MAINTENANCE: usize = 4;
 
 /// How many bytes the users can take.
 const MAX_USERS_BYTES: usize = 512 << 20;
@@ -96,6 +100,7 @@ pub struct Snapshot {
     pub(super) store: Store,
     pub(super) users: Users,
     pub(super) sessions: Sessions,
+    pub(super) maintenance: Option<MaintenanceState>,
 }
 
 impl Snapshot {
@@ -115,11 +120,12 @@ impl Snapshot {
         let mut input = Reader {
             input: BufReader::with_capacity(BUFFER, input),
             limits,
+            is_forked: false,
         };
         if input.array()? != MAGIC {
             return Err(invalid("it does not begin with `rkvstate`"));
         }
-        let version = input.u32()?;
+        let (version, maintenance) = input.version()?;
         let last = input.at()?;
         let users = match version {
             WITH_USERS => input.users(last)?,
@@ -131,10 +137,15 @@ impl Snapshot {
             _ => {
                 return Err(invalid(format!(
                     "it has the format version {version}; this program reads versions {PLAIN} to \
-                     {WITH_USERS}"
+                     {WITH_MAINTENANCE}"
                 )));
             }
         };
+        if let Some((maintenance, details)) = maintenance.zip(store.details())
+            && (maintenance.offset >= details.since || maintenance.checkpoint_ms > last.time_ms)
+        {
+            return Err(invalid("its last fork or checkpoint lies in the future"));
+        }
         let sessions = input.sessions(last, !users.is_empty())?;
         input.end()?;
         Ok(Self {
@@ -143,6 +154,7 @@ impl Snapshot {
             store,
             users,
             sessions,
+            maintenance,
         })
     }
 }
@@ -152,6 +164,11 @@ struct Writer<'a>(BufWriter<&'a mut dyn Write>);
 impl Writer<'_> {
     fn state(&mut self, state: &Snapshot) -> io::Result<()> {
         self.bytes(&MAGIC)?;
+        if let Some(maintenance) = state.maintenance {
+            self.u32(WITH_MAINTENANCE)?;
+            self.u64(maintenance.offset)?;
+            self.u64(maintenance.checkpoint_ms)?;
+        }
         let details = state.store.details();
         let has_users = !state.users.is_empty();
         self.u32(match details {
@@ -237,9 +254,29 @@ impl Writer<'_> {
 struct Reader<'a> {
     input: BufReader<&'a mut dyn Read>,
     limits: &'a Limits,
+    is_forked: bool,
 }
 
 impl Reader<'_> {
+    /// Reads what level 3 puts in front of the state, and the version of the rest.
+    fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
+        let version = self.u32()?;
+        if version != WITH_MAINTENANCE {
+            return Ok((version, None));
+        }
+        let maintenance = MaintenanceState {
+            offset: self.u64()?,
+            checkpoint_ms: self.u64()?,
+        };
+        self.is_forked = maintenance.offset > 0;
+        match self.u32()? {
+            version @ (DETAILED | WITH_USERS) => Ok((version, Some(maintenance))),
+            version => Err(invalid(format!(
+                "version 4 cannot contain version {version}"
+            ))),
+        }
+    }
+
     fn fill(&mut self, bytes: &mut [u8]) -> io::Result<()> {
         self.input
             .read_exact(bytes)

@@ -7,7 +7,8 @@ use super::digest::Digest;
 use crate::wire::codec;
 
 /// The number of a moment in the store's history: the index of the log entry that changed
-/// something. There is one sequence for the whole store, and no number is ever used again.
+/// something, plus an offset after a restore or a recovery. There is one sequence for the whole
+/// store, and no number is ever used again.
 pub type Revision = u64;
 
 /// The id of a lease. No two leases of a cluster have the same id, however long ago the other one
@@ -51,6 +52,19 @@ impl Stamp {
             modified: revision,
             until,
         }
+    }
+
+    /// The stamp as clients see it after a fork at the revision `fork`: no revision that they read
+    /// before the fork matches it.
+    ///
+    /// A key whose lease predates the fork keeps `created`, which orders the queue of a lock.
+    /// Otherwise every old waiter would find nobody ahead of it.
+    pub fn as_of_fork(mut self, fork: Revision) -> Self {
+        self.modified = self.modified.max(fork);
+        if !matches!(self.until, Until::Lease(lease) if lease < fork) {
+            self.created = self.created.max(fork);
+        }
+        self
     }
 
     /// Writes the stamp to the start of `out`, and returns how many bytes it takes. It is kept with

@@ -14,6 +14,7 @@ use super::history::{Event, History, Now};
 use super::key::Key;
 use super::limits::Limits;
 use super::stamp::{LeaseId, Revision, Stamp, Until};
+use super::transaction::Failure;
 use super::value::Value;
 use crate::machine::At;
 use crate::users::UserId;
@@ -43,8 +44,8 @@ pub(super) struct Store {
 /// What the store knows from level 2 on.
 #[derive(Clone)]
 pub(super) struct Details {
-    /// The revision that put level 2 in force. Keys that were there before, and have not changed
-    /// since, count as made by it; their values have no stamp, so raising the level changes no key.
+    /// The revision of the last fork, or else the one that put level 2 in force. Keys that are
+    /// older count as created and modified by it, so neither command has to rewrite them.
     pub since: Revision,
     pub deadlines: Deadlines,
     pub history: History,
@@ -61,7 +62,17 @@ impl Details {
 
     /// The stamp of a key with this value.
     pub fn stamp(&self, value: &Value) -> Stamp {
-        value.stamp().unwrap_or(self.first_stamp())
+        let stored = value.stamp();
+        stored.map_or(self.first_stamp(), |stamp| stamp.as_of_fork(self.since))
+    }
+
+    /// Refuses a lease from before the last fork. The discarded history may have ended it, and
+    /// given its locks to others.
+    pub fn check_current(&self, lease: LeaseId) -> Result<(), Failure> {
+        if lease < self.since {
+            return Err(Failure::NoLease(lease));
+        }
+        Ok(())
     }
 
     /// The stamp of a key that has not changed since level 2 is in force.
@@ -89,6 +100,15 @@ impl Store {
     /// Puts level 2 in force, unless it is.
     pub fn raise(&mut self, at: At) {
         self.details.get_or_insert_with(|| Details::new(at.index));
+    }
+
+    /// Starts a new history at the revision `at.index`.
+    pub fn fork(&mut self, at: At) {
+        let details = self.details_mut();
+        details.since = at.index;
+        details.history = History::after(at.index);
+        // The old cluster may have renewed any lease just now, and its holder relies on that.
+        details.deadlines.renew_all(at.time_ms);
     }
 
     /// Makes this user the owner of a lease, if the lease exists.

@@ -2,6 +2,7 @@
 //! sequences of commands.
 
 mod expired;
+mod maintenance;
 mod model;
 mod snapshots;
 mod transactions;

@@ -9,6 +9,7 @@ use crate::kv::store::{Details, Store};
 use crate::kv::value::Value;
 use crate::machine::At;
 
+const BAD_STAMP: &str = "a key has a stamp that cannot be";
 const TOO_MANY: &str = "it has more changes than it may keep (history_bytes)";
 
 impl Writer<'_> {
@@ -31,7 +32,7 @@ impl Writer<'_> {
         let first = details.first_stamp();
         self.store(store, |out, value| {
             // A key that has the first stamp again has the same bytes as one that never changed.
-            out.stamp(value.stamp().filter(|stamp| *stamp != first))
+            out.stamp(Some(details.stamp(value)).filter(|stamp| *stamp != first))
         })?;
         self.u64(details.history.forgotten())?;
         self.u64(details.history.len() as u64)?;
@@ -96,6 +97,7 @@ impl Reader<'_> {
         let store = self.store(
             |input| match input.stamp(since, last)? {
                 Some(stamp) if stamp == first => Err(invalid("a key's first stamp is written out")),
+                Some(stamp) if stamp != stamp.as_of_fork(since) => Err(invalid(BAD_STAMP)),
                 stamp => Ok(stamp),
             },
             |key, stamp| {
@@ -125,12 +127,11 @@ impl Reader<'_> {
         let stamp = Stamp::decode(&bytes).filter(|stamp| {
             let mut again = [0; Stamp::MAX_BYTES];
             let len = stamp.encode(&mut again);
-            let in_order = since <= stamp.created && stamp.modified <= last.index;
+            let earliest = if self.is_forked { 1 } else { since };
+            let in_order = earliest <= stamp.created && stamp.modified <= last.index;
             again[..len] == bytes && in_order && stamp.version > 0
         });
-        stamp
-            .map(Some)
-            .ok_or_else(|| invalid("a key has a stamp that cannot be"))
+        stamp.map(Some).ok_or_else(|| invalid(BAD_STAMP))
     }
 
     fn history(&mut self, since: u64, last: At) -> io::Result<History> {

@@ -126,7 +126,12 @@ impl Store {
             }),
             TestOf::Version(wanted) => number(|stamp| stamp.version, wanted),
             TestOf::Modified(wanted) => number(|stamp| stamp.modified, wanted),
-            TestOf::Created(wanted) => number(|stamp| stamp.created, wanted),
+            TestOf::Created(wanted) => {
+                // A lock from before a fork must not guard a write, though its key keeps `created`.
+                let since = self.details.as_ref().map_or(0, |details| details.since);
+                let created = stamp.map_or(0, |stamp| stamp.created.max(since));
+                condition.is.holds(&created, wanted)
+            }
             TestOf::TimeLeft(wanted) => {
                 let left = stamp.map_or(0, |stamp| expiry(stamp.until, now_ms).left_ms());
                 condition.is.holds(&left, wanted)
@@ -177,8 +182,9 @@ impl Store {
                 Outcome::Granted(at.index)
             }
             StepOf::Renew { lease } => {
-                let deadlines = &mut self.details_mut().deadlines;
-                Outcome::Renewed(deadlines.renew(lease, at.time_ms)?)
+                let details = self.details_mut();
+                details.check_current(lease)?;
+                Outcome::Renewed(details.deadlines.renew(lease, at.time_ms)?)
             }
             StepOf::Revoke { lease } => {
                 Outcome::Revoked(self.end_lease(at, lease, Now::Deleted)?)
@@ -261,6 +267,7 @@ impl Store {
     fn end_of(&self, at: At, key: &[u8], life: Life) -> Result<Option<Until>, Failure> {
         let of_lease = |id| {
             let details = self.details.as_ref().ok_or(Failure::NoLease(id))?;
+            details.check_current(id)?;
             details.deadlines.check_room(id, key)?;
             Ok(Some(Until::Lease(id)))
         };

@@ -1,0 +1,74 @@
+//! The commands of level 3, which concern the store as a whole: forks and checkpoints.
+//!
+//! # Forks
+//!
+//! A restore or a recovery discards the end of the old cluster's history. Clients may still hold
+//! revisions, session ids and lease ids from that part. All of these are log indexes, which the new
+//! cluster uses again. So a fork makes the store add an offset to every log index, such that
+//! revisions continue at the wall clock in microseconds. No cluster averages a million log entries
+//! a second, so that is above every revision of the old cluster, and of any earlier fork of it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::stamp::Revision;
+use crate::users::By;
+use crate::wire::codec;
+
+/// The first byte of these commands. No variant of [`Command`](super::Command) has this number.
+pub(super) const PREFIX: u8 = 249;
+
+/// The clock counts up to this revision, in the year 2112. As many again remain below 2^53, up to
+/// which JSON readers keep integers exact.
+const MAX_CLOCK: Revision = 1 << 52;
+
+/// How far revisions jump at least if the clock is behind them.
+const FALLBACK_JUMP: u64 = 1 << 40;
+
+/// A command that concerns the store as a whole. It needs no session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Maintenance {
+    /// Starts a new history; see [`StateMachine::fork`](crate::machine::StateMachine::fork). Only
+    /// nodes may submit it.
+    Fork {
+        /// The leader's wall clock, in milliseconds since 1970.
+        unix_ms: u64,
+    },
+    /// Makes all replicas compare their state as of this command. Needs an administrator. The reply
+    /// is that of an empty transaction, with the revision.
+    Checkpoint,
+}
+
+impl Maintenance {
+    /// Encodes the command, to be sent to a server.
+    pub fn to_bytes(self) -> Bytes {
+        codec::to_bytes(&(PREFIX, self))
+    }
+
+    /// Decodes a command with its principal; `None` if it is not a valid one of this type.
+    pub(super) fn decode(command: &[u8]) -> Option<(By, Self)> {
+        let (by, command) = By::read(command).ok()?;
+        Some((by, codec::decode(command.strip_prefix(&[PREFIX])?).ok()?))
+    }
+}
+
+/// The state that level 3 adds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct MaintenanceState {
+    /// Revision minus log index; 0 until the first fork.
+    pub offset: u64,
+    /// The cluster time of the last checkpoint, or of the raise to level 3.
+    pub checkpoint_ms: u64,
+}
+
+/// The revision of a fork that would otherwise have had the revision `next`.
+pub(super) fn fork_revision(next: Revision, unix_ms: u64) -> Revision {
+    let clock = unix_ms.saturating_mul(1000).min(MAX_CLOCK);
+    if clock > next {
+        return clock;
+    }
+    // This clock or that of an earlier fork is wrong. Adding it still orders two restores of one
+    // backup.
+    next.saturating_add(FALLBACK_JUMP + clock / 1000)
+}
