@@ -237,6 +237,25 @@ tests:
             exp_annotations:
               summary: "n1 has found damage in its files, and not repaired it yet"
               action: "`kvcli status` names the file. Replace the disk."
+  - name: A replica differed, and was rebuilt between two scrapes.
+    interval: 15s
+    input_series:
+      - series: 'raftkv_verify_differing_replicas{job="raftkv",instance="n1"}'
+        values: "0x40"
+      - series: 'raftkv_verify_mismatches_total{job="raftkv",instance="n1"}'
+        values: "0x10 1x30"
+    alert_rule_test:
+      - alertname: RaftkvReplicasDiffer
+        eval_time: 2m
+      - alertname: RaftkvReplicasDiffer
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels:
+              job: "raftkv"
+              severity: "critical"
+            exp_annotations:
+              summary: "Replicas of raftkv had different data at the same revision"
+              action: "Run `kvcli verify`. A replica that differs from a majority is rebuilt; check its memory and disk."
   - name: Ten writes a second are refused because too much is under way.
     interval: 15s
     input_series:

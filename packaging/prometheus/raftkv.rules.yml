@@ -115,6 +115,17 @@ groups:
           summary: "{{ $labels.instance }} has found damage in its files, and not repaired it yet"
           action: "`kvcli status` names the file. Replace the disk."
 
+      # The counter keeps the alert up for an hour after the replica was rebuilt.
+      - alert: RaftkvReplicasDiffer
+        expr: |
+          max by (job) (
+            raftkv_verify_differing_replicas > 0 or increase(raftkv_verify_mismatches_total[1h]) > 0)
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicas of {{ $labels.job }} had different data at the same revision"
+          action: "Run `kvcli verify`. A replica that differs from a majority is rebuilt; check its memory and disk."
+
       # Clients are told to come back later, or do not know what has become of their writes.
       - alert: RaftkvRequestsFail
         expr: |

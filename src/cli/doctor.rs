@@ -1,6 +1,8 @@
 //! Says what is wrong with a cluster or is about to be, what that means, and what to do. All of it
 //! is made from what the nodes say of themselves.
 
+mod history;
+
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
@@ -92,6 +94,7 @@ impl Findings {
     /// there is one.
     fn of(report: &Report, members: Option<&MembersReport>) -> Self {
         let mut findings = Vec::new();
+        findings.extend(history::findings(report));
         findings.extend(quorum(report));
         findings.extend(report.nodes.iter().filter_map(|node| silent(report, node)));
         findings.extend(few_voters(report));
@@ -280,7 +283,7 @@ fn older(status: &Status, newest: u32) -> Option<Finding> {
             Weight::Warning,
             format!("node {} runs an older version than others", status.id),
             "commands that it does not know are refused by the whole cluster",
-            "upgrade it: docs/operations.md says in which order",
+            "upgrade it: docs/upgrading.md says in which order",
         )
     })
 }

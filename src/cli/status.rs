@@ -12,6 +12,7 @@ use crate::client::{Clerk, Error, ServerStatus, Unserved};
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::json;
+use crate::wire::replica::gauge;
 
 /// A report about the cluster: its nodes, which of them leads, and which of them vote.
 #[derive(Clone, Debug)]
@@ -37,6 +38,13 @@ pub(super) struct Node {
 /// The gauge that has a column in the table of nodes: the number of sessions, which is about the
 /// number of clients.
 const SESSIONS: &str = "sessions";
+
+/// Whether a gauge has a column in the verbose table. Identifiers and digests are left to `doctor`
+/// and `verify`.
+fn has_column(name: &str) -> bool {
+    let others = [SESSIONS, gauge::ORIGIN, gauge::LINEAGE, gauge::INDEX_OFFSET];
+    !others.contains(&name) && !name.starts_with("verify_")
+}
 
 /// Asks every node for its status.
 ///
@@ -181,7 +189,7 @@ impl Report {
     /// state machines and the times of the stages.
     pub fn table(&self, verbose: bool) -> String {
         let gauges: BTreeSet<&str> = match verbose {
-            true => self.gauges().filter(|name| *name != SESSIONS).collect(),
+            true => self.gauges().filter(|name| has_column(name)).collect(),
             false => BTreeSet::new(),
         };
         let mut table = Table::new();

@@ -12,7 +12,7 @@ use super::shared::SharedClerk;
 use super::status::{self, Piece, ServerStatus, SnapshotBegun, Unserved};
 use super::tcp::Tcp;
 use super::transport::Transport;
-use crate::kv::{Op, Page, Query, Reply, Scan};
+use crate::kv::{Op, Page, Query, Reply, Revision, Scan};
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
 use crate::wire::codec;
@@ -349,6 +349,16 @@ impl Clerk {
     /// Any [`Error`]; [`Error::Unknown`] if the answer got lost.
     pub fn transfer(&self, to: Option<NodeId>) -> Result<(), Error> {
         self.shared.transfer(to)
+    }
+
+    /// Makes all replicas hash their state at one revision and compare the results. Returns that
+    /// revision; each [`status`](Self::status) shows the node's
+    /// [`StateDigest`](crate::wire::replica::StateDigest) when it is ready. Needs an administrator.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub fn checkpoint(&self) -> Result<Revision, Error> {
+        self.shared.checkpoint()
     }
 
     /// Returns a handle by which another thread can cancel this Clerk's calls.

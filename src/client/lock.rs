@@ -219,8 +219,7 @@ impl Lock {
     /// than the highest that it has seen. Then a holder that was paused, and does not know yet that
     /// the lock has another one, can do no harm.
     ///
-    /// A cluster that was made anew of a backup goes on from the revision of the backup, so its
-    /// tokens may be lower than those that were given out since.
+    /// Tokens also rise across a restore or a recovery, if the nodes' wall clocks are right.
     pub fn token(&self) -> Revision {
         self.token
     }

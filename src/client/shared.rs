@@ -16,7 +16,7 @@ use super::options::{Options, Stats};
 use super::routes::Routes;
 use super::session::{Issue, Session, Ticket};
 use super::transport::{Stop, Transport};
-use crate::kv::{Command, Op, Reply, SessionId};
+use crate::kv::{Command, Maintenance, Op, Reply, Revision, SessionId};
 use crate::wire::client::Ask;
 use crate::wire::{codec, frame};
 
@@ -95,6 +95,16 @@ impl SharedClerk {
         match self.run(&mut call, &Ask::Query(query), &self.stop())? {
             Heard::Reply(reply) => Ok(reply),
             other => Err(Error::bad_answer(&other, "a question")),
+        }
+    }
+
+    /// Repeating the command only makes another checkpoint, so it needs no session.
+    pub(super) fn checkpoint(&self) -> Result<Revision, Error> {
+        let mut call = self.begin(Nature::Harmless);
+        let ask = Ask::Submit(Maintenance::Checkpoint.to_bytes());
+        match self.run(&mut call, &ask, &self.stop())? {
+            Heard::Reply(Reply::Transacted(done)) => Ok(done.revision),
+            other => Err(Error::bad_answer(&other, "a checkpoint")),
         }
     }
 

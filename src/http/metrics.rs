@@ -361,4 +361,19 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "raftkv_watches",
         "Questions of clients that wait for a change.",
     ),
+    (
+        "verify_index",
+        "raftkv_verify_revision",
+        "The revision at which this replica last hashed its state.",
+    ),
+    (
+        "verify_differing",
+        "raftkv_verify_differing_replicas",
+        "Members whose state digest differed from this replica's at that revision.",
+    ),
+    (
+        "verify_mismatches",
+        "raftkv_verify_mismatches_total",
+        "Comparisons in which a member's state digest differed from this replica's.",
+    ),
 ];

@@ -11,11 +11,13 @@ use crate::users::{By, Grant, Users};
 use crate::wire::client::{Answer, Doubt};
 use crate::wire::json::fields;
 use crate::wire::members::MemberReport;
+use crate::wire::replica::gauge;
 
 /// What a node knows: of itself what `kvcli -o json status` has, of the members how far they are,
 /// and how many requests it has executed.
 pub fn json(home: &Home, overview: &Overview) -> Value {
     let (status, report) = (&overview.status, &overview.members);
+    let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
     let member = |(id, address): &(NodeId, String)| {
         let its = report.members.iter().find(|member| member.id == *id);
         let of = |part: fn(&MemberReport) -> u64| its.map(part);
@@ -23,7 +25,7 @@ pub fn json(home: &Home, overview: &Overview) -> Value {
             "id": id,
             "address": address,
             "votes": !status.learners.contains(id),
-            "matched": of(|it| it.matched),
+            "matched": of(|it| it.matched).map(|index| index + offset),
             "silent_ms": of(|it| it.silent_ms),
         })
     };

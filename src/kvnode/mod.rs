@@ -14,6 +14,7 @@ mod throttle;
 mod tls;
 
 use std::collections::BTreeMap;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -33,9 +34,9 @@ use crate::machine::StateMachine;
 use crate::node::{
     Config, Handle, Node, NodeError, StartError, Timing, check_address, parse_members,
 };
-use crate::raft::{Fault, MemberRole, NodeId};
+use crate::raft::{MemberRole, NodeId};
 use crate::redis;
-use crate::storage::{Disk, StorageError};
+use crate::storage::{Disk, QuarantineCause, StorageError};
 use crate::tls::Credentials;
 
 use logging::LogFormat;
@@ -58,13 +59,13 @@ use settings::Asked;
 ///
 /// Other commands, each with its own --help:
 ///   kvnode inspect DIR          show what a data folder holds, and verify all of it
-///   kvnode backup DIR FILE      copy the newest snapshot out of a data folder
-///   kvnode restore FILE ...     make a data folder for a new cluster from such a copy
-///   kvnode recover DIR          make a cluster of one, after a majority was lost
+///   kvnode backup DIR FILE      write a backup of a data folder
+///   kvnode restore FILE ...     make a data folder for a new cluster from a backup
+///   kvnode recover DIR...       make a cluster of one, after a majority was lost
 ///
 /// Exit codes: 0 stopped cleanly, 1 stopped by a failure, 2 wrong usage, 3 another process uses
-/// the data folder, 4 the data folder is damaged, another node's, or replaced by another one,
-/// 5 cannot listen.
+/// the data folder, 4 the data folder is damaged, quarantined, another node's, or replaced by
+/// another one, 5 cannot listen.
 #[derive(Parser)]
 #[command(name = "kvnode", version, about, long_about, verbatim_doc_comment)]
 struct Args {
@@ -184,6 +185,11 @@ struct Args {
         value_name = "SECONDS"
     )]
     scrub: u64,
+    /// Compare the state of all replicas once in so many seconds; the leader's setting counts. 0:
+    /// only on request (kvcli verify).
+    #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
+          value_name = "SECONDS")]
+    verify_interval: u64,
     /// Name requests in the log that take so many milliseconds or longer, and writes to the disk
     /// that do. 0: never.
     #[arg(
@@ -284,13 +290,40 @@ fn run(
 ) -> Result<Exit, (Exit, String)> {
     let begin = args.access.first_administrator();
     let begin = begin.map_err(|sentence| (Exit::Usage, sentence))?;
+    let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
     let (config, limits) = configured(args).map_err(|sentence| (Exit::Usage, sentence))?;
     // Register the signals before the node starts. So a signal that comes during the start is kept,
     // and the node stops cleanly once it runs.
     let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
-    let node = start(&config, &limits, open_disk)?;
-    serve(&node, begin, config.tls.as_deref(), signals)
+    let node = start(
+        &config,
+        &Kv::new(limits).with_verify_interval(interval),
+        open_disk,
+    )?;
+    match (
+        serve(&node, begin, config.tls.as_deref(), signals),
+        node.quarantined(),
+    ) {
+        (Err(_), Some(QuarantineCause::Diverged)) if config.rejoins => Err(restart()),
+        (Err((_, sentence)), Some(_)) => Err((Exit::Folder, sentence)),
+        (ended, _) => ended,
+    }
+}
+
+/// Replaces this process by a new run of the program, which rebuilds the quarantined data
+/// directory. Nothing in memory survives, where the wrong state may have come from. Returns only on
+/// failure.
+fn restart() -> (Exit, String) {
+    log::warn!("restarting to rebuild this replica from the others");
+    log::logger().flush();
+    let mut args = std::env::args_os();
+    let program = args.next().unwrap_or_default();
+    let error = std::process::Command::new(program).args(args).exec();
+    (
+        Exit::Failed,
+        format!("cannot restart: {error}. Start the node again to rebuild it"),
+    )
 }
 
 /// Says whether a node could be started with these settings, as far as the settings tell.
@@ -379,13 +412,13 @@ fn configured(args: Args) -> Result<(Config, Limits), String> {
 /// Starts the node. If its data folder is damaged and the others are there, it begins anew.
 fn start(
     config: &Config,
-    limits: &Limits,
+    store: &Kv,
     open_disk: impl Fn(&Path) -> Result<Arc<dyn Disk>, StorageError>,
 ) -> Result<Handle<Kv>, (Exit, String)> {
-    let start = || Node::start_with(config.clone(), Kv::new(limits.clone()), &open_disk);
+    let start = || Node::start_with(config.clone(), store.clone(), &open_disk);
     let started = match start() {
         Err(StartError::Storage(error @ StorageError::Damaged { .. })) => {
-            healing::begin_anew(config, &Kv::new(limits.clone()).identity(), &error)?;
+            healing::begin_anew(config, &store.identity(), &error)?;
             start()
         }
         started => started,
@@ -445,11 +478,6 @@ fn serve(
     });
     match ended {
         Ok(()) => Ok(Exit::Stopped),
-        // The node has already written this fault to the diagnostic log. It gets its own exit code,
-        // which says that the data folder is damaged.
-        Err(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. })) => {
-            Err((Exit::Folder, fault.to_string()))
-        }
         Err(error @ NodeError::Replaced { .. }) => Err((Exit::Folder, error.to_string())),
         Err(error) => Err((Exit::Failed, error.to_string())),
     }

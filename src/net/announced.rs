@@ -7,6 +7,7 @@ use parking_lot::RwLock;
 
 use crate::raft::Index;
 use crate::wire::members::MemberList;
+use crate::wire::replica::Founding;
 
 /// What a node announces. The node sets it, from any thread; its connections read it.
 ///
@@ -24,6 +25,13 @@ struct State {
     founding: u64,
     admitted: bool,
     address: Option<String>,
+}
+
+impl State {
+    /// The origin stays: a founder that starts late has to compare it with its own.
+    fn found_no_more(&mut self) {
+        self.founding = Founding::pack(Founding::unpack(self.founding).origin, 0);
+    }
 }
 
 impl Announced {
@@ -65,7 +73,7 @@ impl Announced {
             return;
         }
         if list.index > 0 {
-            state.founding = 0;
+            state.found_no_more();
         }
         // The list is in its place before the number says so, because both change under the lock
         // that a reader of the list takes.
@@ -85,7 +93,7 @@ impl Announced {
 
     /// Announces from now on that the node founds no cluster.
     pub fn found_no_more(&self) {
-        self.state.write().founding = 0;
+        self.state.write().found_no_more();
     }
 
     /// The index of the announced list; 0 if it is the one that the cluster is founded with.
@@ -98,7 +106,7 @@ impl Announced {
         self.state.read().list.clone()
     }
 
-    /// The digest of the ids with which the node founds its cluster; 0 if it founds none.
+    /// The node's origin and the digest of its founders; see [`Founding`].
     pub fn founding(&self) -> u64 {
         self.state.read().founding
     }

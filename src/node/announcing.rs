@@ -137,7 +137,7 @@ impl<S: StateMachine> Hub<S> {
             machine: self.identity.clone(),
             level: raft.newest_level(),
             folder: raft.member().folder,
-            lineage: raft.committed_configuration().configuration.lineage(),
+            lineage: self.files.history.lineage(raft),
             is_blank: is_empty && !raft.is_admitted(),
             standing,
         }

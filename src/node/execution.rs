@@ -137,13 +137,15 @@ impl<S: StateMachine> Machine<S> {
             hub.stages.executed((began, executed, replied), asked);
         }
         self.asked.clear();
-        *hub.execution.gauges.lock() = self.state.gauges();
-        hub.known_users.are(self.state.users());
+        self.publish(hub);
         let moved = self.executor.has_moved();
-        let wish = if moved { self.state.due() } else { None };
+        let fork = hub.pending_fork(&self.state);
+        let awaits_fork = fork.is_some();
+        let wish = if moved { self.next_command(fork) } else { None };
         let (executor, state) = (&mut self.executor, &self.state);
         let (snapshot, level) = hub.input(|replica| {
             let before = replica.level();
+            replica.awaits_fork = awaits_fork;
             replica.give_back(unanswered);
             let snapshot = executor.report(state, wish, replica);
             (snapshot, (before, replica.level()))
@@ -162,6 +164,27 @@ impl<S: StateMachine> Machine<S> {
         }
         self.slow = now() - started > PATIENCE;
         Ok(moved)
+    }
+
+    /// Copies what other threads read without the machine's lock.
+    fn publish(&mut self, hub: &Hub<S>) {
+        *hub.execution.gauges.lock() = self.state.gauges();
+        hub.known_users.are(self.state.users());
+        hub.files
+            .history
+            .note_index_offset(self.state.index_offset());
+        if let Some(checkpoint) = self.state.take_checkpoint() {
+            hub.verification.put(checkpoint);
+        }
+    }
+
+    /// The command that a leader proposes by itself, and from which cluster time on. A pending fork
+    /// comes before anything else, as soon as its level is in force.
+    fn next_command(&self, fork: Option<Bytes>) -> Option<(u64, Bytes)> {
+        match fork {
+            Some(fork) => (S::level_of(&fork) <= self.state.level()).then_some((0, fork)),
+            None => self.state.due(),
+        }
     }
 
     /// Executes the entries, then answers reads. Returns the reads that were left because the share

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
+use super::history::History;
 use super::hub::Hub;
 use super::lending::Lending;
 use super::own_disk::DiskState;
@@ -22,6 +23,8 @@ const NO_WRITE: WriteId = WriteId::MAX;
 pub(super) struct Files {
     /// The snapshots on this node's disk.
     pub snapshots: Snapshots,
+    /// Which history the data directory belongs to.
+    pub history: History,
     /// Makes the log's next segments ready.
     pub spares: Spares,
     /// The size of the log on disk, for the status.
@@ -55,6 +58,7 @@ impl Files {
     pub fn of(storage: &Storage) -> Result<Self, StorageError> {
         Ok(Self {
             snapshots: storage.snapshots(),
+            history: History::of(storage)?,
             spares: storage.spares(),
             log_bytes: AtomicU64::new(storage.log_bytes()),
             cut_to: AtomicU64::new(0),

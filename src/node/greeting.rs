@@ -15,6 +15,7 @@
 use super::register::{Acquainted, Greeted, Register};
 use crate::raft::{EntryId, FolderId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
 use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, Welcome};
+use crate::wire::replica::Founding;
 use crate::wire::spoken::Version;
 
 /// What a node that is greeted knows.
@@ -83,7 +84,7 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> Judged {
                 logged_here: view.newest.index > 0,
                 // A node of version 0.1.0 does not say which founders it was given.
                 same_founders: view.founding != 0
-                    && (peer.founding == view.founding || hello.speaks() == Version::V3),
+                    && (founders(peer) == view.founding || hello.speaks() == Version::V3),
             };
             let contact = view.newest.configuration.contact(who.id);
             let address = contact.map(|member| member.address.clone());
@@ -179,13 +180,8 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
         ));
     }
     let lineage = view.committed.configuration.lineage();
-    if lineage != 0 && peer.lineage != 0 && lineage != peer.lineage {
-        return Some(format!(
-            "node {from} belongs to another cluster of the same name: its lineage is {:016x}, that \
-             of node {id} {lineage:016x}. Give one of the clusters another name, or start node \
-             {from} with an empty data folder",
-            peer.lineage
-        ));
+    if let Some(reason) = other_lineage(peer, id, lineage) {
+        return Some(reason);
     }
     if view.committed.configuration.is_made_anew() && peer.lineage == 0 && peer.admitted {
         return Some(format!(
@@ -193,13 +189,29 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
              recover`: stop node {from}, or start it with --join on an empty data folder"
         ));
     }
-    if view.founding != 0 && peer.founding != 0 && view.founding != peer.founding {
+    if view.founding != 0 && founders(peer) != 0 && view.founding != founders(peer) {
         return Some(format!(
             "node {from} founds its cluster with other members than node {id}: give all nodes the \
              same list"
         ));
     }
     None
+}
+
+fn founders(peer: &PeerHello) -> u64 {
+    Founding::unpack(peer.founding).founders
+}
+
+/// Why node `id`, which has this lineage, refuses a peer of another one.
+pub(super) fn other_lineage(peer: &PeerHello, id: NodeId, lineage: u64) -> Option<String> {
+    let (from, theirs) = (peer.from, peer.lineage);
+    (lineage != 0 && theirs != 0 && lineage != theirs).then(|| {
+        format!(
+            "node {from} belongs to another cluster of the same name: its lineage is \
+             {theirs:016x}, that of node {id} {lineage:016x}. Give one of the clusters another \
+             name, or start node {from} with an empty data folder"
+        )
+    })
 }
 
 /// The begin of a folder's number, as people read it.

@@ -13,12 +13,13 @@ use super::outcome::{Outcome, Pending, channel, receive};
 use super::replica::Replica;
 use super::signals::Sleepers;
 use super::stages::Acknowledged;
-use super::steps::Parts;
+use super::steps::{Parts, Verifier};
 use super::sync::{Receiver, bounded};
 use super::threads::Threads;
 use super::{NodeError, StartError, service, sync};
 use crate::machine::StateMachine;
 use crate::raft::{Envelope, Index, Raft, RoleName};
+use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Doubt, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
@@ -68,6 +69,7 @@ impl<S: StateMachine> Handle<S> {
         threads.start("snapshot", &hub, move |hub| taker.run(hub, &take_snapshot))?;
         threads.start("watch", &hub, move |hub| watcher.run(hub, &watch))?;
         threads.start("scrub", &hub, move |hub| scrubber.run(hub, &scrub))?;
+        threads.start("verify", &hub, |hub| Verifier::default().run(hub))?;
         threads.start("ticker", &hub, move |hub| ticker.run(hub, &tick))?;
         Ok(handle)
     }
@@ -231,6 +233,11 @@ impl<S: StateMachine> Handle<S> {
         // There is no other voter to lead, so nothing is to be waited for.
         let timeout = successor.map_or(Duration::ZERO, |_| timeout);
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)
+    }
+
+    /// Why the node has quarantined its data directory, if it has.
+    pub fn quarantined(&self) -> Option<QuarantineCause> {
+        self.hub.quarantined()
     }
 
     /// Whether the node stops, or has stopped.

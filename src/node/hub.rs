@@ -18,6 +18,7 @@ use super::consequences::{Consequences, Errands, Wanted};
 use super::entitled;
 use super::execution::{Execution, Machine};
 use super::files::Files;
+use super::history::Verification;
 use super::outcome::{Outcome, Waiter, answer, encode};
 use super::replica::{End, Replica};
 use super::scheduling::Scheduling;
@@ -90,6 +91,7 @@ pub struct Hub<S: StateMachine> {
     /// copy be made until the last one is written or has failed.
     copied: Mutex<Option<Copied<S>>>,
     pub(super) watching: Watching<S::Reply>,
+    pub(super) verification: Verification<S>,
     pub(super) stages: Stages,
     pub(super) slowness: Slowness,
     pub(super) tally: Tally,
@@ -126,6 +128,7 @@ impl<S: StateMachine> Hub<S> {
             files,
             copied: Mutex::new(None),
             watching: Watching::new(),
+            verification: Verification::new(),
             stages: Stages::new(sync::now()),
             tally: Tally::default(),
             scheduling: Scheduling::default(),
@@ -277,7 +280,7 @@ impl<S: StateMachine> Hub<S> {
     /// Wakes the tasks that have work, and ends requests.
     fn act(&self, consequences: Consequences<Waiter<S::Reply>>) {
         if let Some(fault) = consequences.fault {
-            self.stop(Some(NodeError::Fault(fault)));
+            self.stop_for(fault);
         }
         if consequences.left.write {
             self.wake(Task::Replicate);
@@ -425,6 +428,7 @@ impl<S: StateMachine> Hub<S> {
             Task::Scrub,
         ];
         tasks.into_iter().for_each(|task| self.wake(task));
+        self.verification.wake();
         (self.surroundings.on_stop)();
     }
 

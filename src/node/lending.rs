@@ -46,7 +46,7 @@ impl<S: StateMachine> Hub<S> {
             return tell(Answer::Busy);
         }
         waiting.push_back(Wanted {
-            snapshot,
+            snapshot: self.files.history.to_log(snapshot),
             offset,
             tell,
         });

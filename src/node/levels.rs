@@ -9,6 +9,7 @@
 //! - A leader takes no command above the level in force from a client ([`Replica::may_enter`]).
 //! - The leader raises the level when each member has told it, within an election timeout, that it
 //!   can execute the commands of the higher one. Learners count too: they execute what voters do.
+//!   A founder that has never turned up does not.
 //! - A node that cannot execute the commands of the level in force, or of one that is being raised,
 //!   does not become a member ([`Replica::may_come_in`]).
 //!
@@ -38,6 +39,8 @@ pub struct Levels {
     in_force: u32,
     /// The last command of this node that was to raise the level, and that level.
     raising: Option<(EntryId, u32)>,
+    /// Whether founders may run 0.1.0.
+    has_older_founders: bool,
 }
 
 /// The levels of a machine that never changes.
@@ -49,6 +52,7 @@ impl Default for Levels {
             raise: |_| None,
             in_force: 1,
             raising: None,
+            has_older_founders: true,
         }
     }
 }
@@ -62,7 +66,13 @@ impl Levels {
             raise: S::raise,
             in_force: machine.level(),
             raising: None,
+            has_older_founders: true,
         }
+    }
+
+    pub(super) fn with_older_founders(mut self, has_older_founders: bool) -> Self {
+        self.has_older_founders = has_older_founders;
+        self
     }
 }
 
@@ -163,7 +173,14 @@ impl<W> Replica<W> {
 
     fn others(&self) -> impl Iterator<Item = MemberProgress> {
         let all = self.raft().member_progress().into_iter();
-        all.filter(|member| !member.is_departing)
+        all.filter(|member| !member.is_departing && !self.is_absent_founder(member))
+    }
+
+    /// Whether this is a founder that has not turned up. The cluster works without it, so it must
+    /// not hold the level down.
+    fn is_absent_founder(&self, member: &MemberProgress) -> bool {
+        let is_unknown = member.folder.is_none() && member.level.is_none();
+        is_unknown && self.raft().is_silent(member) && !self.levels.has_older_founders
     }
 
     /// Whether a node that can execute the commands up to this level may become a member. To be
@@ -174,6 +191,8 @@ impl<W> Replica<W> {
         let needed = raising.map_or(0, |(_, level)| level).max(self.level());
         match self.knows_level() {
             _ if newest < needed => Err(TooOld::Older { needed }),
+            // A new member has no origin: as the leader, it would not propose the fork.
+            _ if self.is_forking() => Err(TooOld::NotKnownYet),
             // A predecessor may have raised the level further.
             false if newest < self.levels.newest => Err(TooOld::NotKnownYet),
             _ => Ok(()),
@@ -188,7 +207,8 @@ impl<W> Replica<W> {
         } = self.levels;
         let raft = self.raft();
         let term = raft.term();
-        let is_under_way = self.levels.raising.is_some_and(|(id, _)| id.term == term);
+        let raising = self.levels.raising;
+        let is_under_way = raising.is_some_and(|(id, level)| id.term == term && level > in_force);
         if in_force >= newest || is_under_way || !self.knows_level() {
             return;
         }
@@ -197,7 +217,8 @@ impl<W> Replica<W> {
         // more, so it never finds a command there that it does not know.
         let newest_members = raft.configuration();
         let configuration = &newest_members.configuration;
-        let is_changing = configuration.is_joint() || configuration.is_founding();
+        let may_be_older = configuration.is_founding() && self.levels.has_older_founders;
+        let is_changing = configuration.is_joint() || may_be_older;
         if newest_members.index > raft.commit() || is_changing {
             return;
         }

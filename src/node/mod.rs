@@ -14,6 +14,7 @@
 //! | `snapshot` | [`Taker::step`](steps::Taker::step) | writes snapshots |
 //! | `watch` | [`Watcher::step`](steps::Watcher::step) | answers clients that watch |
 //! | `scrub` | [`Scrubber::step`](steps::Scrubber::step) | verifies the files of the log and of snapshots |
+//! | `verify` | [`Verifier::step`](steps::Verifier::step) | compares the state with that of the other replicas |
 //! | `join` | | asks to be let in, if the node is new; ends when it is a member |
 //! | `peers` | [`Registrar::step`](steps::Registrar::step) | writes down which founders the node has met, and whether its folder is admitted; ends when nothing of that can change any more |
 //!
@@ -36,6 +37,7 @@ mod greeter;
 mod greeting;
 mod handle;
 mod healing;
+mod history;
 mod hub;
 mod inquiry;
 mod intake;
@@ -89,6 +91,7 @@ use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::PeerWelcome;
 use crate::wire::members::MemberList;
+use crate::wire::replica::Founding;
 
 pub use admissible::{InadmissibleFromLeader, InadmissibleInLog};
 pub use config::{Config, Danger, Timing};
@@ -305,7 +308,7 @@ impl Node {
             machine: given.machine.clone(),
             folder: known.own_folder(),
             address: given.address.clone(),
-            founding: given.founding,
+            founding: Founding::pack(opened.origin(), given.founding),
             has_older_peers: given.has_older_peers,
             peers: opened.contacts(&config),
             reach: config.reach.clone(),

@@ -59,6 +59,11 @@ impl Opened {
         has_other && !self.admitted && self.seated == 0
     }
 
+    /// The checksum of the state that the directory was restored with; 0 if it started empty.
+    pub fn origin(&self) -> u32 {
+        self.storage.origin().map_or(0, |origin| origin.checksum)
+    }
+
     /// Where this node is reached, by its log, or by that of the damaged folder before.
     pub fn own_address(&self, config: &Config) -> Option<String> {
         let logged = self.logged.as_ref().or(self.anew.as_ref())?;

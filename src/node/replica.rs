@@ -70,6 +70,9 @@ pub struct Replica<W> {
     own_disk: OwnDisk,
     pub(super) levels: Levels,
     pub(super) own_wish: OwnWish,
+    /// The state machine has yet to start a new history after a restore or a recovery. Until then
+    /// it would hand out ids that the old cluster has used, so a leader serves nobody.
+    pub(super) awaits_fork: bool,
     /// The node has stopped: every request ends at once.
     stopped: bool,
 }
@@ -96,6 +99,7 @@ impl<W> Replica<W> {
             own_disk: OwnDisk::default(),
             levels: Levels::default(),
             own_wish: OwnWish::default(),
+            awaits_fork: false,
             stopped: false,
         }
     }
@@ -181,7 +185,7 @@ impl<W> Replica<W> {
         if let Err(end) = self.may_enter(&command) {
             return self.refuse(waiter, end);
         }
-        let accepted = match self.is_overloaded() {
+        let accepted = match self.is_overloaded() || self.is_forking() {
             true => Err(ProposeError::Busy),
             false => self.raft.propose(command),
         };
@@ -210,7 +214,7 @@ impl<W> Replica<W> {
             return;
         }
         let id = self.reads.fresh_id();
-        let accepted = match self.is_overloaded() {
+        let accepted = match self.is_overloaded() || self.is_forking() {
             true => Err(ReadError::Busy),
             false => self.raft.read(id),
         };
@@ -219,6 +223,15 @@ impl<W> Replica<W> {
             Err(ReadError::Busy) => drop(self.refuse(waiter, End::Busy)),
             Err(ReadError::NotLeader) => drop(self.refuse(waiter, self.not_leader())),
         }
+    }
+
+    pub(super) fn is_forking(&self) -> bool {
+        self.awaits_fork && self.raft.role() == RoleName::Leader
+    }
+
+    /// Whether the node refuses all requests: it stops, or its state has diverged.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.stopped
     }
 
     fn refuse(&mut self, waiter: W, end: End) -> Option<EntryId> {

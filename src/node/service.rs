@@ -70,9 +70,8 @@ impl<S: StateMachine> NodeService<S> {
 
 impl<S: StateMachine> Service for NodeService<S> {
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
-        let greeter = &self.greeter;
-        let judged = self.hub.with_raft(|raft| greeter.judge(hello, raft));
-        greeter.answer(judged)
+        let judged = self.hub.judge_hello(&self.greeter, hello);
+        self.greeter.answer(judged)
     }
 
     fn log_in(&mut self, login: Login, from: SocketAddr, tell: TellWho) {
@@ -171,7 +170,7 @@ pub fn transfer<S: StateMachine>(hub: &Hub<S>, to: Option<NodeId>) -> Answer {
 pub fn snapshot<S: StateMachine>(hub: &Hub<S>) -> Answer {
     hub.input(|replica| {
         let is_there = !replica.want_snapshot();
-        let up_to = replica.applying();
+        let up_to = hub.files.history.to_client(replica.applying());
         Answer::Snapshot { up_to, is_there }
     })
 }

@@ -17,9 +17,10 @@ impl<S: StateMachine> Hub<S> {
     }
 
     /// The node's status at present.
-    pub(super) fn status(&self) -> Status {
+    pub fn status(&self) -> Status {
         let gauges = self.execution.gauges();
         let stages = self.stages.lately();
+        let (history, verification) = (&self.files.history, self.verification.gauges());
         let replica = self.replica();
         let raft = replica.raft();
         // Read under the replica's lock: when the replica says that no snapshot is pending, the one
@@ -40,12 +41,13 @@ impl<S: StateMachine> Hub<S> {
             members: list_of(committed).members,
             learners: learners.map(|member| member.id).collect(),
             active: raft.active(),
-            commit: raft.commit(),
-            applied: raft.applied_index(),
-            last_index: raft.last().index,
-            first_index: raft.first_index(),
+            commit: history.to_client(raft.commit()),
+            applied: history.to_client(raft.applied_index()),
+            last_index: history.to_client(raft.last().index),
+            first_index: history.to_client(raft.first_index()),
             log_bytes: self.files.log_bytes(),
-            snapshot_index: newest.as_ref().map_or(0, |info| info.meta.last.index),
+            snapshot_index: history
+                .to_client(newest.as_ref().map_or(0, |info| info.meta.last.index)),
             snapshot_bytes: newest.as_ref().map_or(0, |info| info.bytes),
             snapshot_age_ms: (newest.as_ref()).map_or(0, |info| self.files.snapshots.age_ms(info)),
             sending: sending.collect(),
@@ -55,6 +57,8 @@ impl<S: StateMachine> Hub<S> {
             gauges: gauges
                 .into_iter()
                 .chain([("watches", self.watching.count())])
+                .chain(history.gauges(raft))
+                .chain(verification)
                 .map(|(name, value)| (name.to_string(), value))
                 .collect(),
             snapshot_pending: replica.snapshot_pending(),

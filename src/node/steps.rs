@@ -33,6 +33,7 @@ pub use super::greeting::{
     Estranged, Given, Judged, Learned, Own, View, founding_digest, judge, learn, let_in,
 };
 pub use super::healing::{Asking, Verdict};
+pub use super::history::Verifier;
 pub use super::hub::{Hub, Surroundings};
 pub use super::intake::Intake;
 pub use super::outcome::Waiter;
@@ -99,11 +100,14 @@ pub fn assemble<S: StateMachine>(
         raft.last().index
     );
     let replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
-        .with_levels(Levels::of(&machine));
+        .with_levels(Levels::of(&machine).with_older_founders(storage.is_older()));
+    files.history.note_index_offset(machine.index_offset());
     let machine = Machine::new(machine, executor);
     let ticker = Ticker::new(&config.timing, now);
     let scrubber = Scrubber::new(storage.scrub(), config.scrub);
     let hub = Hub::new(config, identity, replica, machine, files, surroundings);
+    let awaits_fork = hub.with_machine(|machine| hub.pending_fork(machine).is_some());
+    hub.replica().awaits_fork = awaits_fork;
     Ok(Parts {
         hub: Arc::new(hub),
         replicator: Replicator::new(storage),

@@ -165,6 +165,9 @@ impl<S: StateMachine> Hub<S> {
     /// How a question ends at a node that knows no leader; `None` if it knows one.
     fn refusal(&self) -> Option<End> {
         let replica = self.replica();
+        if replica.is_abandoned() {
+            return Some(End::Unknown(Doubt::ShuttingDown));
+        }
         let is_led = replica.raft().leader().is_some();
         (!is_led).then(|| replica.not_leader())
     }

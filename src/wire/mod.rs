@@ -10,5 +10,6 @@ pub mod handshake;
 #[cfg(feature = "cli")]
 pub mod json;
 pub mod members;
+pub mod replica;
 pub mod spoken;
 pub mod v3;

@@ -1,6 +1,7 @@
 //! A cluster of the `kvnode` under test, with clients for it.
 
 use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
@@ -120,6 +121,51 @@ impl Cluster {
             assert!(!late, "node {id}: {report:#?}\n{}", self.last_words());
             let _ = after(Duration::from_millis(10)).recv();
         }
+    }
+
+    /// Waits until a condition holds.
+    #[track_caller]
+    pub fn await_that(&self, what: &str, mut holds: impl FnMut() -> bool) {
+        let deadline = Instant::now() + PATIENCE;
+        while !holds() {
+            assert!(
+                Instant::now() < deadline,
+                "never: {what}\n{}",
+                self.last_words()
+            );
+            let _ = after(Duration::from_millis(20)).recv();
+        }
+    }
+
+    /// Writes a backup with `kvcli backup`.
+    pub fn back_up(&self, name: &str) -> PathBuf {
+        let file = self.folder().join(name);
+        let output = self.cli().arg("backup").arg(&file).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        file
+    }
+
+    /// Replaces the data directories of stopped nodes by restored ones.
+    pub fn restore(&mut self, file: &Path, ids: impl IntoIterator<Item = NodeId>) {
+        let member = |id: &NodeId| format!("{id}={}", self.address(*id));
+        let members = self.ids().iter().map(member).collect::<Vec<_>>().join(",");
+        for id in ids {
+            self.lose_data(id).unwrap();
+            let mut command = kvnode();
+            command
+                .arg("restore")
+                .arg(file)
+                .arg("--data")
+                .arg(self.data(id));
+            command.args(["--id", &id.to_string(), "--cluster", &members]);
+            let output = command.output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
+    }
+
+    /// What `kvcli doctor` prints.
+    pub fn doctor(&self) -> String {
+        text(&self.run(&["--timeout", "2s", "doctor"]).stdout).to_string()
     }
 
     /// The end of each node's log, for a test that fails.

@@ -132,7 +132,7 @@ fn make(
     let info = info?;
     Ok(Made {
         file: file.display().to_string(),
-        revision: info.meta.last.index,
+        revision: snapshot,
         bytes: info.bytes,
         node,
     })

@@ -26,6 +26,7 @@ const OTHERS: [NodeId; 3] = [2, 3, 4];
 /// The levels of a machine whose commands begin with their level, and which knows this one.
 fn levels(newest: u32) -> Levels {
     Levels {
+        has_older_founders: true,
         newest,
         level_of: |command| command.first().map_or(1, |first| (*first).into()),
         raise: |level| Some(vec![level as u8, b'!'].into()),

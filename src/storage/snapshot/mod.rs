@@ -167,6 +167,11 @@ impl Snapshots {
         self.shared.folder.free_bytes()
     }
 
+    /// The wall clock, in milliseconds since 1970; see [`Disk::now_ms`](super::Disk::now_ms).
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.shared.folder.now_ms()
+    }
+
     /// How long ago a snapshot was taken, in milliseconds by the time of day, to show it to people;
     /// 0 if the clock has been set back since.
     pub fn age_ms(&self, info: &SnapshotInfo) -> u64 {

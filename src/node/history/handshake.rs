@@ -1,0 +1,134 @@
+//! Refuses peers of another history, and notices that this node has founded a second cluster.
+
+use std::time::Duration;
+
+use super::History;
+use crate::machine::StateMachine;
+use crate::node::greeter::Greeter;
+use crate::node::greeting::{Judged, other_lineage, short};
+use crate::node::hub::Hub;
+use crate::raft::{FolderId, NodeId, Raft};
+use crate::storage::QuarantineCause;
+use crate::wire::client::{Answer, Ask};
+use crate::wire::handshake::{Caller, Hello, PeerHello, Welcome};
+use crate::wire::members::MembersReport;
+use crate::wire::replica::{Founding, describe_origin};
+
+/// How long a peer may take to report its members.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+impl<S: StateMachine> Hub<S> {
+    /// Judges a hello as `greeter` does, and by the history of this node's data directory.
+    pub fn judge_hello(&self, greeter: &Greeter, hello: &Hello) -> Judged {
+        let history = &self.files.history;
+        let (judged, claimant) = self.with_raft(|raft| {
+            let mut judged = greeter.judge(hello, raft);
+            if let Judged::Answered(Welcome::Peer(probed)) = &mut judged {
+                probed.lineage = history.lineage(raft);
+            }
+            let Caller::Peer(peer) = &hello.caller else {
+                return (judged, None);
+            };
+            if matches!(judged, Judged::Peer { .. })
+                && let Some(reason) = history.objection(peer, raft)
+            {
+                judged = Judged::Answered(Welcome::Refused(reason));
+            }
+            let claims = hello.cluster == self.config.cluster && history.is_claimed(peer, raft);
+            (
+                judged,
+                claims.then(|| self.config.dials(peer.from, &peer.address)),
+            )
+        });
+        if claimant.is_some() {
+            *history.claimant.lock() = claimant;
+            self.verification.wake();
+        }
+        judged
+    }
+
+    /// Asks the last peer that expected another data directory here for its members, and stops this
+    /// node if it belongs to that cluster. Blocks, so the event loop leaves it to the verifier.
+    pub(super) fn check_claimant(&self) {
+        let Some(address) = self.files.history.claimant.lock().take() else {
+            return;
+        };
+        let answer = self.transport().ask(&address, &Ask::Members, TIMEOUT);
+        if let Ok(Answer::Members(report)) = answer
+            && let Some(folder) = self.with_raft(|raft| seat_in_larger_cluster(&report, raft))
+        {
+            let evidence = format!(
+                "node {} founded a new cluster on it, but node {} at {address} has this node as a \
+                 member of a larger cluster ({}), with the data directory {}",
+                self.config.id,
+                report.id,
+                report.configuration.configuration,
+                short(folder),
+            );
+            self.stop(self.quarantine(QuarantineCause::SecondCluster, &evidence));
+        }
+    }
+}
+
+impl History {
+    /// Why a peer is refused, if it is.
+    fn objection(&self, peer: &PeerHello, raft: &Raft) -> Option<String> {
+        let (id, from, lineage) = (raft.id(), peer.from, self.lineage(raft));
+        if let Some(reason) = other_lineage(peer, id, lineage) {
+            return Some(reason);
+        }
+        // A configuration names a directory only after these checks. Nodes that joined later have
+        // no origin, so founders must not be compared with them.
+        let seated = seat(raft, from);
+        if seated == Some(peer.folder) || peer.lineage != 0 && peer.to_folder.is_some() {
+            return None;
+        }
+        let (ours, theirs) = (self.checksum(), Founding::unpack(peer.founding));
+        let (we_found, they_found) = (raft.configuration().index == 0, theirs.founders != 0);
+        // An empty directory is safe in any cluster that exists: it receives the state from there.
+        let is_at_risk = we_found && ours != 0 || they_found && theirs.origin != 0;
+        if is_at_risk && ours != theirs.origin {
+            return Some(format!(
+                "the nodes have different initial data: node {id} {}, node {from} {}. To restore a \
+                 cluster, stop all of its nodes and restore the same backup on each. To bring one \
+                 node back into a running cluster, start it on an empty data directory",
+                describe_origin(ours),
+                describe_origin(theirs.origin),
+            ));
+        }
+        None
+    }
+
+    /// Whether the peer expects another data directory here, while this node has founded a cluster
+    /// from nothing. A restore and a recovery replace the old cluster on purpose.
+    fn is_claimed(&self, peer: &PeerHello, raft: &Raft) -> bool {
+        let me = raft.member();
+        let is_deliberate =
+            self.origin.is_some() || raft.configuration().configuration.is_made_anew();
+        peer.to == me.id
+            && peer.to_folder.is_some_and(|folder| folder != me.folder)
+            && raft.is_admitted()
+            && !is_deliberate
+    }
+}
+
+/// The data directory that the newest configuration has for a node.
+fn seat(raft: &Raft, id: NodeId) -> Option<FolderId> {
+    raft.configuration().configuration.contact(id)?.folder
+}
+
+/// The data directory that another, larger cluster has for this node.
+///
+/// That cluster has to have a leader, unless this node is alone. Otherwise one forgotten node of a
+/// dismantled cluster could stop all nodes of its successor.
+fn seat_in_larger_cluster(report: &MembersReport, raft: &Raft) -> Option<FolderId> {
+    let (theirs, ours) = (
+        &report.configuration.configuration,
+        &raft.configuration().configuration,
+    );
+    let size = ours.contacts().count();
+    let is_larger = theirs.lineage() != ours.lineage() && theirs.contacts().count() > size;
+    let is_live = report.leader == Some(report.id);
+    let folder = theirs.contact(raft.id())?.folder?;
+    (is_larger && (size == 1 || is_live) && folder != raft.member().folder).then_some(folder)
+}

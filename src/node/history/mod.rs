@@ -1,0 +1,141 @@
+//! Keeps nodes with different histories apart.
+//!
+//! Raft assumes that equal terms and indexes mean equal entries. That holds within one history
+//! only. Two numbers identify a history: the [`Origin`] of a data directory until the first
+//! configuration is committed, and that configuration's lineage from then on.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | this one | the directory's origin and lineage; the fork after a restore or a recovery |
+//! | [`handshake`] | refuses peers of another history; notices that this node founded a second cluster |
+//! | [`verifier`] | compares state digests with the other replicas |
+
+mod handshake;
+mod verifier;
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::NodeError;
+use super::hub::Hub;
+use super::sync::{AtomicU64, Mutex};
+use crate::machine::StateMachine;
+use crate::raft::{Fault, Index, Raft};
+use crate::storage::{Origin, Quarantine, QuarantineCause, Storage, StorageError};
+use crate::wire::replica::gauge;
+
+pub(super) use verifier::Verification;
+pub use verifier::Verifier;
+
+/// What a node knows of the history that its data directory belongs to.
+pub(super) struct History {
+    origin: Option<Origin>,
+    /// The lineage that an earlier run knew to be committed; 0 if none.
+    stored_lineage: u64,
+    /// A copy of [`StateMachine::index_offset`], which a status reads without the machine's lock.
+    index_offset: AtomicU64,
+    quarantine: Quarantine,
+    /// The cause of the quarantine that this run has imposed.
+    imposed: Mutex<Option<QuarantineCause>>,
+    /// The address of a peer that has this node as a member with another data directory.
+    claimant: Mutex<Option<String>>,
+}
+
+impl History {
+    pub fn of(storage: &Storage) -> Result<Self, StorageError> {
+        let book = storage.address_book()?;
+        Ok(Self {
+            origin: storage.origin(),
+            stored_lineage: book.members().map_or(0, |it| it.configuration.lineage()),
+            index_offset: AtomicU64::new(0),
+            quarantine: storage.quarantine(),
+            imposed: Mutex::new(None),
+            claimant: Mutex::new(None),
+        })
+    }
+
+    /// The checksum of the origin; 0 if the directory started empty.
+    fn checksum(&self) -> u32 {
+        self.origin.map_or(0, |origin| origin.checksum)
+    }
+
+    /// The lineage that is known to be committed; 0 if none is. After a restart the core learns
+    /// that only from a leader, which a removed node never hears.
+    pub fn lineage(&self, raft: &Raft) -> u64 {
+        let logged = raft.configuration().configuration.lineage();
+        match raft.committed_configuration().configuration.lineage() {
+            0 if logged == self.stored_lineage => logged,
+            committed => committed,
+        }
+    }
+
+    pub fn gauges(&self, raft: &Raft) -> [(&'static str, u64); 3] {
+        [
+            (gauge::ORIGIN, self.checksum().into()),
+            (gauge::LINEAGE, gauge::shorten(self.lineage(raft))),
+            (gauge::INDEX_OFFSET, self.index_offset()),
+        ]
+    }
+
+    pub fn note_index_offset(&self, offset: u64) {
+        self.index_offset.store(offset, Ordering::SeqCst);
+    }
+
+    fn index_offset(&self) -> u64 {
+        self.index_offset.load(Ordering::SeqCst)
+    }
+
+    /// A log index as clients see it: comparable with revisions. 0, for no entry, stays 0.
+    pub fn to_client(&self, index: Index) -> Index {
+        if index == 0 {
+            0
+        } else {
+            index + self.index_offset()
+        }
+    }
+
+    /// The inverse of [`to_client`](Self::to_client).
+    pub fn to_log(&self, index: Index) -> Index {
+        index.saturating_sub(self.index_offset())
+    }
+}
+
+impl<S: StateMachine> Hub<S> {
+    /// The command with which `machine` has yet to start a new history.
+    pub(super) fn pending_fork(&self, machine: &S) -> Option<Bytes> {
+        let origin = self.files.history.origin?;
+        machine.fork(origin.index, self.files.snapshots.now_ms())
+    }
+
+    /// Quarantines the data directory, and returns the error with which the node has to stop;
+    /// `None` if another thread has done so already.
+    fn quarantine(&self, cause: QuarantineCause, evidence: &str) -> Option<NodeError> {
+        let history = &self.files.history;
+        let mut imposed = history.imposed.lock();
+        if imposed.is_some() {
+            return None;
+        }
+        *imposed = Some(cause);
+        Some(NodeError::Storage(
+            history.quarantine.impose(cause, evidence),
+        ))
+    }
+
+    /// Why this run has quarantined the data directory, if it has.
+    pub fn quarantined(&self) -> Option<QuarantineCause> {
+        *self.files.history.imposed.lock()
+    }
+
+    /// Stops the node for a fault that the core has found. If the fault proves that the data
+    /// directory is unsafe, that is recorded first.
+    pub(super) fn stop_for(&self, fault: Fault) {
+        if let Fault::AcknowledgedEntriesLost { acknowledged, last } = fault {
+            let evidence = format!(
+                "the node acknowledged the log up to {acknowledged} but holds it up to {last} only"
+            );
+            self.quarantine(QuarantineCause::RolledBack, &evidence);
+        }
+        self.stop(Some(NodeError::Fault(fault)));
+    }
+}

@@ -1,0 +1,275 @@
+//! Compares this replica's state with that of the others.
+//!
+//! At a [checkpoint](StateMachine::take_checkpoint), every replica copies its state in O(1). The
+//! thread `verify` hashes the copy at low priority, publishes the digest in the node's status, and
+//! polls the status of the other members. Each replica judges only itself: if a majority of the
+//! voters agrees on another digest, it quarantines its data directory and stops. Without such a
+//! majority nobody can tell which state is right, so the mismatch is only reported.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use ring::digest::{Context, SHA256};
+
+use crate::machine::StateMachine;
+use crate::node::NodeError;
+use crate::node::hub::Hub;
+use crate::node::sync::{self, Mutex, Nudger};
+use crate::node::unhurried::{Pace, Unhurried};
+use crate::raft::{Configuration, Index, NodeId};
+use crate::storage::QuarantineCause;
+use crate::wire::client::{Answer, Ask, Status};
+use crate::wire::replica::{StateDigest, gauge};
+
+/// How long a member may take to send its status.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The pause between two polls of the members that have no digest yet.
+const POLL: Duration = Duration::from_millis(250);
+
+/// How long those members are polled.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// How long a diverged replica goes on answering status requests, so that the other members and
+/// `kvcli verify` see its digest.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// What the verifier shares with the other threads.
+pub(in crate::node) struct Verification<S: StateMachine> {
+    /// The checkpoint to hash next. A later one replaces it.
+    pending: Mutex<Option<(Index, S::Snapshot)>>,
+    results: Mutex<Results>,
+    nudger: Mutex<Option<Nudger>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Results {
+    /// The last checkpoint that was hashed, as clients see its index; 0 if none was.
+    index: Index,
+    digest: u64,
+    hash_ms: u64,
+    /// How many members have another digest at that checkpoint.
+    differing: u64,
+    /// At how many checkpoints since the start a member had another digest.
+    mismatches: u64,
+}
+
+impl<S: StateMachine> Verification<S> {
+    pub fn new() -> Self {
+        Self {
+            pending: Mutex::new(None),
+            results: Mutex::new(Results::default()),
+            nudger: Mutex::new(None),
+        }
+    }
+
+    pub fn put(&self, checkpoint: (Index, S::Snapshot)) {
+        let _superseded = self.pending.lock().replace(checkpoint);
+        self.wake();
+    }
+
+    pub fn wake(&self) {
+        if let Some(nudger) = &*self.nudger.lock() {
+            nudger.nudge();
+        }
+    }
+
+    pub fn gauges(&self) -> [(&'static str, u64); 5] {
+        let results = *self.results.lock();
+        [
+            (gauge::VERIFY_INDEX, results.index),
+            (gauge::VERIFY_DIGEST, results.digest),
+            (gauge::VERIFY_MS, results.hash_ms),
+            (gauge::VERIFY_DIFFERING, results.differing),
+            (gauge::VERIFY_MISMATCHES, results.mismatches),
+        ]
+    }
+}
+
+/// Hashes checkpoints and compares the digests with those of the other members.
+#[derive(Default)]
+pub struct Verifier {
+    /// The digests of the last checkpoint, this node's included; empty once the comparison is over.
+    digests: BTreeMap<NodeId, u64>,
+    /// The node's uptime at which the comparison ends.
+    deadline: Duration,
+}
+
+impl Verifier {
+    /// Hashes the pending checkpoint, if there is one, and polls the members whose digests are
+    /// missing: `status_of` takes an id and an address. Returns whether to poll again soon.
+    ///
+    /// # Errors
+    /// This replica has diverged. It refuses clients, its data directory is quarantined, and the
+    /// caller has to stop the node.
+    pub fn step<S: StateMachine>(
+        &mut self,
+        hub: &Hub<S>,
+        mut status_of: impl FnMut(NodeId, &str) -> Option<Status>,
+    ) -> Result<bool, NodeError> {
+        self.hash_pending(hub);
+        if self.digests.is_empty() {
+            return Ok(false);
+        }
+        let index = hub.verification.results.lock().index;
+        let members = hub.with_raft(|raft| raft.committed_configuration().configuration.clone());
+        let mut is_complete = true;
+        for member in members.contacts() {
+            if self.digests.contains_key(&member.id) || hub.is_stopping() {
+                continue;
+            }
+            let status = status_of(member.id, &member.address);
+            let status = status.filter(|status| status.id == member.id);
+            let found = status.as_ref().and_then(StateDigest::of);
+            match found.filter(|found| found.lineage == gauge::shorten(members.lineage())) {
+                Some(found) if found.index == index => self.record(hub, member.id, found.digest),
+                _ => is_complete = false,
+            }
+        }
+        self.judge(hub, &members)?;
+        if is_complete || hub.uptime() > self.deadline {
+            self.digests.clear();
+        }
+        Ok(!self.digests.is_empty())
+    }
+
+    fn hash_pending<S: StateMachine>(&mut self, hub: &Hub<S>) {
+        let Some((index, state)) = hub.verification.pending.lock().take() else {
+            return;
+        };
+        self.digests.clear();
+        let began = hub.uptime();
+        let pace = || {
+            if hub.is_stopping() {
+                Pace::GiveUp
+            } else {
+                Pace::Rest
+            }
+        };
+        let mut out = Unhurried::new(Hasher(Context::new(&SHA256)), hub.clock(), pace);
+        if S::write_snapshot(&state, &mut out).is_err() {
+            return;
+        }
+        let digest = out.into_inner().finish();
+        self.digests.insert(hub.config.id, digest);
+        self.deadline = hub.uptime() + PATIENCE;
+        let mut results = hub.verification.results.lock();
+        *results = Results {
+            index: hub.files.history.to_client(index),
+            digest,
+            hash_ms: (hub.uptime() - began).as_millis() as u64,
+            differing: 0,
+            mismatches: results.mismatches,
+        };
+    }
+
+    fn record<S: StateMachine>(&mut self, hub: &Hub<S>, member: NodeId, theirs: u64) {
+        self.digests.insert(member, theirs);
+        let mut results = hub.verification.results.lock();
+        let Results { index, digest, .. } = *results;
+        if theirs == digest {
+            return;
+        }
+        results.mismatches += u64::from(results.differing == 0);
+        results.differing += 1;
+        drop(results);
+        log::error!(
+            "replicas differ at revision {index}: node {member} has the state digest \
+             {theirs:013x}, this node {digest:013x}"
+        );
+    }
+
+    fn judge<S: StateMachine>(
+        &self,
+        hub: &Hub<S>,
+        members: &Configuration,
+    ) -> Result<(), NodeError> {
+        let Results { index, digest, .. } = *hub.verification.results.lock();
+        let Some(agreed) = agreed(&self.digests, members).filter(|it| *it != digest) else {
+            return Ok(());
+        };
+        hub.exchange(|replica| {
+            replica.abandon();
+            replica.transfer(None);
+        });
+        let evidence = format!(
+            "at revision {index} its state digest was {digest:013x}, and that of a majority \
+             {agreed:013x}"
+        );
+        hub.quarantine(QuarantineCause::Diverged, &evidence)
+            .map_or(Ok(()), Err)
+    }
+
+    /// The body of the thread `verify`.
+    pub(in crate::node) fn run<S: StateMachine>(mut self, hub: &Hub<S>) -> Result<(), NodeError> {
+        sync::yield_to_others();
+        let (nudger, nudged) = sync::nudges();
+        *hub.verification.nudger.lock() = Some(nudger);
+        let status_of = |id, address: &str| {
+            let address = hub.config.dials(id, address);
+            match hub.transport().ask(&address, &Ask::Status, TIMEOUT) {
+                Ok(Answer::Status(status)) => Some(*status),
+                _ => None,
+            }
+        };
+        while !hub.is_stopping() {
+            hub.check_claimant();
+            match self.step(hub, status_of) {
+                Ok(true) => nudged.wait_for(POLL),
+                Ok(false) => nudged.wait(),
+                Err(diverged) => {
+                    hub.wait_until(LINGER, |_| false);
+                    return Err(diverged);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The digest that a majority of the voters has, if there is one.
+fn agreed(digests: &BTreeMap<NodeId, u64>, members: &Configuration) -> Option<u64> {
+    let mut candidates = digests.values().copied();
+    candidates.find(|digest| members.has_quorum(|voter| digests.get(&voter.id) == Some(digest)))
+}
+
+/// SHA-256, because a CRC is blind to changes in values that end with their own CRC.
+struct Hasher(Context);
+
+impl Hasher {
+    fn finish(self) -> u64 {
+        let hash = self.0.finish();
+        let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+        gauge::shorten(u64::from_be_bytes(*first))
+    }
+}
+
+impl io::Write for Hasher {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_of_all_voters_decides_which_digest_is_right() {
+        let members = Configuration::of_voters(1..=5);
+        let of = |digests: &[(NodeId, u64)]| agreed(&digests.iter().copied().collect(), &members);
+        assert_eq!(of(&[(1, 7), (2, 8), (3, 8), (4, 8)]), Some(8));
+        assert_eq!(of(&[(1, 7), (2, 8), (3, 8)]), None, "a minority decides");
+        assert_eq!(
+            of(&[(1, 7), (2, 8), (3, 8), (6, 8)]),
+            None,
+            "a non-voter counts"
+        );
+    }
+}

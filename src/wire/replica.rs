@@ -1,0 +1,95 @@
+//! How a node tells which history and which state it has. Both travel in fields that protocol 4
+//! already has, so nodes and clients of 0.2.0 can read the messages.
+
+use super::client::Status;
+use crate::raft::Index;
+
+/// Names in [`Status::gauges`]. Nodes of 0.2.0 send none of them.
+pub mod gauge {
+    /// The checksum of the state that the data directory was restored with; 0 if it started empty.
+    pub const ORIGIN: &str = "origin";
+    /// The cluster's lineage, [shortened](shorten); 0 if the node knows none.
+    pub const LINEAGE: &str = "lineage";
+    /// By how much the indexes in the status exceed those in the log.
+    pub const INDEX_OFFSET: &str = "index_offset";
+    /// The revision of the last checkpoint that the node has hashed; 0 if none.
+    pub const VERIFY_INDEX: &str = "verify_index";
+    /// The state digest at that checkpoint.
+    pub const VERIFY_DIGEST: &str = "verify_digest";
+    /// How long hashing it took, pauses included.
+    pub const VERIFY_MS: &str = "verify_ms";
+    /// How many members had another digest at that checkpoint.
+    pub const VERIFY_DIFFERING: &str = "verify_differing";
+    /// At how many checkpoints since the node's start a member had another digest.
+    pub const VERIFY_MISMATCHES: &str = "verify_mismatches";
+
+    /// The first 52 bits of a number, which JSON readers keep exact.
+    pub fn shorten(number: u64) -> u64 {
+        number >> 12
+    }
+}
+
+impl Status {
+    /// The value of one of the [`gauges`](Self::gauges).
+    pub fn gauge(&self, name: &str) -> Option<u64> {
+        let found = self.gauges.iter().find(|(its, _)| its == name);
+        found.map(|(_, value)| *value)
+    }
+}
+
+/// A replica's state digest at its last checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StateDigest {
+    /// See [`gauge::LINEAGE`]. Digests of different lineages cannot be compared.
+    pub lineage: u64,
+    /// The revision of the checkpoint.
+    pub index: Index,
+    /// The first 52 bits of the SHA-256 of the state.
+    pub digest: u64,
+}
+
+impl StateDigest {
+    /// The digest in a status; `None` if the node has hashed no checkpoint since it started.
+    pub fn of(status: &Status) -> Option<Self> {
+        Some(Self {
+            lineage: status.gauge(gauge::LINEAGE)?,
+            index: status.gauge(gauge::VERIFY_INDEX).filter(|it| *it > 0)?,
+            digest: status.gauge(gauge::VERIFY_DIGEST)?,
+        })
+    }
+}
+
+/// The two halves of [`PeerHello::founding`](super::handshake::PeerHello::founding). A founder that
+/// runs 0.2.0 compares the whole number, so it refuses a restored one, too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Founding {
+    /// The upper half; see [`gauge::ORIGIN`].
+    pub origin: u32,
+    /// The lower half: the digest of the founders' ids; 0 once the cluster is founded.
+    pub founders: u64,
+}
+
+impl Founding {
+    /// The number that a hello carries.
+    pub fn pack(origin: u32, founders: u64) -> u64 {
+        u64::from(origin) << 32 | founders
+    }
+
+    /// The inverse of [`pack`](Self::pack).
+    pub fn unpack(founding: u64) -> Self {
+        Self {
+            origin: (founding >> 32) as u32,
+            founders: founding & u64::from(u32::MAX),
+        }
+    }
+}
+
+/// An origin in words that follow "node 1".
+pub(crate) fn describe_origin(checksum: u32) -> String {
+    match checksum {
+        0 => "started empty".to_string(),
+        _ => format!("was restored from backup {checksum:08x}"),
+    }
+}

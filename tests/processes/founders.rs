@@ -1,0 +1,110 @@
+//! Founders that are missing, late, or start with different data.
+
+use std::fs;
+use std::time::Duration;
+
+use raftkv::client::Kind;
+
+use super::cluster::Cluster;
+
+#[test]
+fn founders_with_different_data_form_no_cluster_and_say_what_each_has() {
+    let mut cluster = Cluster::start(3);
+    let older = cluster.back_up("older");
+    cluster.clerk().put("k", "v").unwrap();
+    let newer = cluster.back_up("newer");
+    for others in ["started empty", "was restored from backup"] {
+        cluster.kill(1..=3).unwrap();
+        cluster.restore(&newer, [1]);
+        cluster.restore(&older, [2, 3]);
+        if others == "started empty" {
+            (2..=3).for_each(|id| cluster.lose_data(id).unwrap());
+        }
+        cluster.restart(1..=3).unwrap();
+        let put = cluster.clerk_for(Duration::from_secs(3)).put("new", "v");
+        assert_eq!(
+            put.expect_err("unequal founders serve").kind(),
+            Kind::Unavailable
+        );
+        for said in [
+            cluster.node(1).line(&format!("node 2 {others}")),
+            cluster.doctor(),
+        ] {
+            assert!(said.contains("node 1 was restored from backup"), "{said}");
+            assert!(said.contains(&format!("node 2 {others}")), "{said}");
+        }
+    }
+    // The advice works.
+    cluster.kill(1..=3).unwrap();
+    cluster.restore(&newer, 1..=3);
+    cluster.restart(1..=3).unwrap();
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+}
+
+#[test]
+fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it() {
+    let mut cluster = Cluster::start_settled(3);
+    let (backup, seat) = (cluster.back_up("backup"), cluster.folder_of(3, 1));
+    cluster.kill([3]).unwrap();
+    cluster.restore(&backup, [3]);
+    cluster.restart([3]).unwrap();
+    cluster.node(3).line("start it on an empty data directory");
+    cluster.await_that("doctor names node 3", || {
+        cluster.doctor().contains("node 3 has another history")
+    });
+    assert_eq!(cluster.folder_of(3, 1), seat);
+}
+
+#[test]
+fn four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_restored() {
+    let mut cluster = Cluster::start_settled(5);
+    let backup = cluster.back_up("backup");
+    cluster.clerk().put("lost", "v").unwrap();
+    cluster.kill(1..=4).unwrap();
+    cluster.restore(&backup, 1..=4);
+    cluster.restart(1..=4).unwrap();
+    cluster.node(5).line("different initial data");
+    cluster.kill([5]).unwrap();
+    assert_eq!(cluster.clerk().get("lost").unwrap(), None);
+    // Any change makes the leader log the members without waiting for node 5.
+    cluster.change(&["demote", "4"]);
+    cluster.restore(&backup, [5]);
+    cluster.restart([5]).unwrap();
+    cluster.await_members(5, |now| {
+        now.voters().any(|it| it.id == 5 && it.folder.is_some())
+    });
+}
+
+#[test]
+fn four_of_five_founders_serve_logins_and_all_commands() {
+    let mut cluster = Cluster::not_started(5);
+    let file = cluster.folder().join("password");
+    fs::write(&file, "secret\n").unwrap();
+    (1..=5).for_each(|id| cluster.give(id, &["--admin-password-file", file.to_str().unwrap()]));
+    cluster.restart(1..=4).unwrap();
+    for words in [&["incr", "n"][..], &["member", "remove", "5"]] {
+        let mut cli = cluster.cli();
+        cli.env("RAFTKV_USER", "admin")
+            .env("RAFTKV_PASSWORD", "secret");
+        let output = cli.args(words).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+#[test]
+fn a_removed_node_is_added_again_after_a_restart() {
+    let mut cluster = Cluster::start_settled(3);
+    cluster.await_that("the members are stored", || {
+        cluster.data(3).join("members").exists()
+    });
+    cluster.change(&["remove", "3"]);
+    cluster.kill([3]).unwrap();
+    // A leader still sends its commit index to a node that has just left.
+    cluster.await_report(cluster.leader(), |report| {
+        report.members.iter().all(|it| it.id != 3)
+    });
+    cluster.restart([3]).unwrap();
+    cluster.change(&["add", &format!("3={}", cluster.address(3))]);
+    cluster.kill([1]).unwrap();
+    cluster.clerk().put("k", "v").unwrap();
+}

@@ -1,0 +1,152 @@
+//! Data directories whose checksums hold, but from which no node may vote or serve.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::process::Command;
+use std::sync::Arc;
+
+use raftkv::kv::{Kv, Limits};
+use raftkv::machine::StateMachine;
+use raftkv::raft::NodeId;
+use raftkv::storage::{Identity, Options, RealDisk, Storage};
+
+use super::cluster::Cluster;
+
+/// Changes one value in a node's snapshot, under valid checksums, as bad memory would.
+fn corrupt(cluster: &mut Cluster, id: NodeId) {
+    let clerk = cluster.clerk();
+    let revision = clerk.txn().put("k", "right").commit().unwrap().revision;
+    let applied = || {
+        clerk
+            .status_of(&cluster.address(id).to_string())
+            .map(|it| it.applied)
+    };
+    cluster.await_that("the put is applied", || {
+        applied().is_ok_and(|it| it >= revision)
+    });
+    assert!(cluster.run(&["snapshot", &id.to_string()]).status.success());
+    cluster.kill([id]).unwrap();
+    let identity = Identity {
+        cluster: "raftkv".into(),
+        node: id,
+        machine: Kv::new(Limits::default()).identity(),
+    };
+    let snapshots = || {
+        let disk = Arc::new(RealDisk::open(cluster.data(id)).unwrap());
+        Storage::open(disk, &identity, Options::default())
+            .unwrap()
+            .0
+            .snapshots()
+    };
+    let (meta, mut state) = (snapshots().newest().unwrap().meta, Vec::new());
+    snapshots()
+        .open(meta.last)
+        .unwrap()
+        .read_to_end(&mut state)
+        .unwrap();
+    let at = state
+        .windows(5)
+        .position(|bytes| bytes == b"right")
+        .unwrap();
+    state[at..at + 5].copy_from_slice(b"wrong");
+    let name = format!("snapshot-{:020}-{}", meta.last.index, meta.last.term);
+    fs::remove_file(cluster.data(id).join(name)).unwrap();
+    let mut writer = snapshots().create(meta).unwrap();
+    writer.write_all(&state).unwrap();
+    writer.finish().unwrap();
+    cluster.restart([id]).unwrap();
+}
+
+fn make_leader(cluster: &Cluster, id: NodeId) {
+    cluster.await_that("the node leads", || {
+        let _ = cluster.clerk().transfer(Some(id));
+        cluster.leader() == id
+    });
+}
+
+fn await_rebuilt(cluster: &Cluster, id: NodeId, former: Option<u128>) {
+    cluster.await_members(id % 3 + 1, |now| {
+        now.voters().any(|it| it.id == id && it.folder != former)
+    });
+}
+
+#[test]
+fn the_periodic_comparison_finds_a_diverged_replica_which_is_rebuilt() {
+    let mut cluster = Cluster::start_with(3, &["--verify-interval", "2"]);
+    cluster.settle();
+    let former = cluster.folder_of(3, 1);
+    corrupt(&mut cluster, 3);
+    let said = cluster.node(3).line("is set aside");
+    assert!(
+        said.contains("with nothing"),
+        "the wrong snapshot is kept: {said}"
+    );
+    await_rebuilt(&cluster, 3, former);
+    make_leader(&cluster, 3);
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "right");
+}
+
+#[test]
+fn a_rolled_back_directory_never_votes_again() {
+    // Only the leader that holds the acknowledgement can notice, so it has to stay in office.
+    let mut cluster = Cluster::start_with(3, &["--election-ms", "2000"]);
+    cluster.settle();
+    let leader = cluster.leader();
+    let id = leader % 3 + 1;
+    let (former, copy) = (cluster.folder_of(id, leader), cluster.folder().join("copy"));
+    cluster.kill([id]).unwrap();
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(cluster.data(id))
+        .arg(&copy)
+        .status();
+    assert!(copied.unwrap().success());
+    cluster.restart([id]).unwrap();
+    let put = cluster.clerk().txn().put("k", "v").commit().unwrap();
+    cluster.await_report(leader, |report| {
+        report.members.iter().all(|it| it.matched >= put.revision)
+    });
+    cluster.kill([id]).unwrap();
+    cluster.lose_data(id).unwrap();
+    fs::rename(&copy, cluster.data(id)).unwrap();
+    cluster.launch([id]).unwrap();
+    assert_eq!(cluster.end(id).unwrap().status.code(), Some(4));
+    assert!(
+        cluster.data(id).join("quarantine").exists(),
+        "nothing is recorded"
+    );
+
+    cluster.kill([leader]).unwrap();
+    let alone = cluster.command(id).arg("--no-rejoin").output().unwrap();
+    assert_eq!(alone.status.code(), Some(4), "{alone:?}");
+    cluster.restart([leader]).unwrap();
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+    cluster.restart([id]).unwrap();
+    await_rebuilt(&cluster, id, former);
+}
+
+#[test]
+fn a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster() {
+    let mut cluster = Cluster::start_settled(1);
+    cluster.clerk().put("k", "v").unwrap();
+    for id in [2, 3] {
+        cluster.lay_out_joiner(id, &[1]).unwrap();
+        cluster.restart([id]).unwrap();
+        cluster.await_members(id, |now| now.voters().any(|it| it.id == id));
+    }
+    let former = cluster.folder_of(1, 2);
+    cluster.kill([1]).unwrap();
+    cluster.lose_data(1).unwrap();
+    cluster.launch([1]).unwrap();
+    let end = cluster.end(1).expect("the second cluster goes on");
+    assert_eq!(end.status.code(), Some(4));
+
+    cluster.kill([2, 3]).unwrap();
+    cluster.launch([1]).unwrap();
+    cluster.node(1).line("start the node with --join");
+    assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
+    cluster.lay_out_joiner(1, &[2]).unwrap();
+    cluster.restart(1..=3).unwrap();
+    await_rebuilt(&cluster, 1, former);
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+}
