@@ -1,26 +1,29 @@
 #!/usr/bin/env bash
-# Makes the data folders and the backup that tests/upgrade keeps of a version, with the present one.
+# Records data directories, backups and wire frames with the binaries of a release, 0.2.0 or later.
 #
-# usage: scripts/make_fixtures.sh VERSION
+# usage: scripts/make_fixtures.sh VERSION [DIRECTORY]
 #
-# Writes tests/upgrade/VERSION, which must not be there: what is kept of a version is made once,
-# when that version is released, and never again. Numbers of folders are random, so a second run
-# would write other bytes. examples/make_fixtures.rs says what is made and how it is packed.
+# DIRECTORY (tests/upgrade/VERSION) must not exist: a release's fixtures are recorded once. A second
+# run writes the same keys, users and members, but other ports, revisions and random ids.
+# scripts/release/fixtures.py describes the contents.
+#
+#   RAFTKV_OLDER_DIR  a directory with kvnode and kvcli of the release; without it they are built
 set -euo pipefail
-# shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/release/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
 
 main() {
     if [[ ${1:-} == -h || ${1:-} == --help ]]; then
         print_help
         exit 0
     fi
-    (($# == 1)) || die 2 "which version? see --help"
-    [[ $1 =~ ^[0-9]+\.[0-9]+\.[0-9]+$ ]] || die 2 "$1 is not a version such as 0.1.0"
-    cd "$ROOT"
-    [[ ! -e tests/upgrade/$1 ]] || die "tests/upgrade/$1 is there already and stays as it is"
-    cargo run --quiet --example make_fixtures -- "tests/upgrade/$1"
-    du -sh "tests/upgrade/$1"
+    (($# == 1 || $# == 2)) || die 2 "which version? see --help"
+    local output=${2:-$ROOT/tests/upgrade/$1}
+    [[ ! -e $output ]] || die "$output exists and is not overwritten"
+    extract_release "$1"
+    build_release "$1"
+    python_with_packages "$ROOT/scripts/release/fixtures.py" "$SOURCE" "$OLDER" "$output"
+    du -sh "$output"
 }
 
 main "$@"

@@ -1,6 +1,5 @@
-//! What was written into the cluster whose folders are kept under `tests/upgrade/0.1.0`, and how
-//! their files are packed. `examples/make_fixtures.rs` writes it, and `main.rs` compares with it.
-//! Neither may change as long as those folders are kept.
+//! The contents of the fixtures in `tests/upgrade/0.1.0`, which that release's example
+//! `make_fixtures` wrote. Neither the fixtures nor these values may change.
 
 use std::collections::BTreeMap;
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 
 use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
@@ -18,8 +19,8 @@ use raftkv::wire::{codec, frame, v3};
 use super::kept;
 
 /// What a frame is, and its bytes.
-fn recorded() -> Vec<(String, Vec<u8>)> {
-    let packed = fs::read(kept().join("frames.lz4")).expect("the frames are kept");
+pub fn recorded(file: &Path) -> Vec<(String, Vec<u8>)> {
+    let packed = fs::read(file).expect("the frames are kept");
     let text = lz4_flex::block::decompress_size_prepended(&packed).expect("they can be unpacked");
     let text = String::from_utf8(text).expect("they are lines of text");
     let byte = |pair: &[u8]| {
@@ -41,7 +42,7 @@ fn said(value: &impl Spoken) -> Vec<u8> {
     out
 }
 
-fn framed(payload: &[u8]) -> Vec<u8> {
+pub fn framed(payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     frame::put_with(&mut out, |out| out.extend_from_slice(payload));
     out
@@ -97,7 +98,7 @@ fn said_again(name: &str, payload: &[u8]) -> Vec<u8> {
 #[test]
 fn what_0_1_0_has_said_is_understood_and_said_in_the_same_bytes() {
     let mut kinds = BTreeSet::new();
-    for (name, bytes) in recorded() {
+    for (name, bytes) in recorded(&kept().join("frames.lz4")) {
         let split = frame::split(&bytes, frame::MAX_PAYLOAD);
         let (payload, len) = split.expect("a frame").expect("a whole one");
         assert_eq!(len, bytes.len());

@@ -3,6 +3,7 @@
 //! `tests/upgrade/0.1.0` has the folders of a cluster of three that was stopped, and a backup of
 //! node 1, as `scripts/make_fixtures.sh` made them with that version. `contents.rs` says what was
 //! written. Those files stay as they are: a version with another format adds a folder beside them.
+//! The module `v0_2_0` tests the fixtures of 0.2.0.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,6 +22,7 @@ use tempfile::TempDir;
 
 mod contents;
 mod frames;
+mod v0_2_0;
 
 use contents::{BACKUP, CLUSTER};
 
@@ -36,8 +38,12 @@ fn unpack(from: &Path, to: &Path) {
 
 /// Unpacks the data folder of one node.
 fn unpack_folder(id: NodeId, to: &Path) {
+    unpack_directory(&kept().join(format!("node-{id}")), to);
+}
+
+fn unpack_directory(from: &Path, to: &Path) {
     fs::create_dir(to).expect("there is room for a folder");
-    let entries = fs::read_dir(kept().join(format!("node-{id}"))).expect("the folder is kept");
+    let entries = fs::read_dir(from).expect("the folder is kept");
     for entry in entries {
         let path = entry.expect("the folder can be listed").path();
         // Without `.lz4`.

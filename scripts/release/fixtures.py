@@ -1,0 +1,112 @@
+"""Records upgrade fixtures with the binaries of a release. Run by scripts/make_fixtures.sh.
+
+usage: fixtures.py SOURCE_DIR BINARY_DIR OUTPUT_DIR
+
+Writes two clusters, `open` (no users) and `users`. Each has keys, TTLs, leases, history and member
+changes both in its snapshots and in the log behind them. tests/upgrade/v0_2_0 asserts the contents.
+A .lz4 file is the original length (four bytes, little-endian) and one LZ4 block.
+"""
+
+import sys
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+import lz4.block  # type: ignore[import-untyped]
+from nodes import Nodes, free_address, wait_until
+from recorder import Recorder
+
+
+def pack(data: bytes, to: Path) -> None:
+    to.parent.mkdir(parents=True, exist_ok=True)
+    to.with_name(f"{to.name}.lz4").write_bytes(lz4.block.compress(data, mode="high_compression"))
+
+
+def write_keys(nodes: Nodes, prefix: str) -> None:
+    """Makes 12 changes below the prefix."""
+    lease = nodes.cli("lease", "grant", "2h").strip()
+    for line in [
+        "put @plain one",
+        "append @plain ,two",
+        "cas @plain one,two three",
+        "txn if missing @count then incr @count 42 and put @deleted x",
+        "delete --prefix @del",
+        "put @ttl hour --ttl 1h",
+        f"put @leased held --lease {lease}",
+        "put @removed x",
+        "delete @removed",
+        "put @expired x --ttl 100ms",
+    ]:
+        nodes.cli(*line.replace("@", prefix).split())
+    wait_until("expiry", lambda: not nodes.cli("get", f"{prefix}expired", check=False))
+    nodes.cli("lease", "keep", lease, "--once")
+
+
+def change_users(nodes: Nodes) -> None:
+    nodes.cli("user", "grant", "ann", "write", "log/")
+    nodes.cli("user", "remove", "bob")
+    # These two are refused, which adds the refusals to the recorded frames.
+    for name in "ann", "bob":
+        nodes.log_in(name)
+        nodes.cli("transfer", check=False)
+    nodes.log_in("root")
+
+
+def record(nodes: Nodes, recorder: Recorder, to: Path, has_users: bool) -> None:
+    listen = {node: free_address() for node in range(1, 6)}
+    address = {node: recorder.proxy(target) for node, target in listen.items()}
+    nodes.env.update(RAFTKV_CLUSTER=f"{address[1]},{address[2]}", RAFTKV_CLUSTER_NAME="upgrade")
+
+    def join(node: int, *options: str) -> None:
+        own = ["--listen", listen[node], "--address", address[node]]
+        nodes.start(node, "--join", address[1], *own, *options)
+
+    founders = ",".join(f"{node}={address[node]}" for node in (1, 2, 3))
+    for node in 1, 2, 3:
+        nodes.start(node, "--cluster", founders, "--listen", listen[node])
+    nodes.wait_for_transactions()
+    write_keys(nodes, "snapshot/")
+    join(4)
+    nodes.wait_for_role(4, "voter")
+    nodes.cli("member", "remove", "3")
+    nodes.kill(3)
+    if has_users:
+        nodes.add_user("root", "--admin")
+        nodes.log_in("root")
+        nodes.add_user("ann", "--read", "snapshot/")
+        nodes.add_user("bob", "--write", "")
+    nodes.cli("backup", "backup")
+    nodes.cli("snapshot")
+
+    join(5, "--learner")
+    nodes.wait_for_role(5, "learner")
+    for node in 1, 2:
+        nodes.cli("transfer", str(node))
+    write_keys(nodes, "log/")
+    if has_users:
+        change_users(nodes)
+    nodes.cli("scan")
+    nodes.cli("lease", "list")
+    first = str(nodes.json("get", "snapshot/plain", "--meta")["created"])
+    history = nodes.cli("watch", "--prefix", "", "--from", first, "--limit", "24")
+    nodes.close()
+
+    pack((nodes.directory / "backup").read_bytes(), to / "backup")
+    (to / "history.txt").write_text(history)
+    for file in nodes.directory.glob("node-[1245]/*"):
+        # A node recreates its lock file and removes unfinished files when it starts.
+        if file.name != "lock" and file.suffix != ".new":
+            pack(file.read_bytes(), to / file.relative_to(nodes.directory))
+
+
+def main() -> None:
+    source, binaries, output = map(Path, sys.argv[1:])
+    recorder = Recorder(source)
+    for name in "open", "users":
+        with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
+            record(nodes, recorder, output / name, has_users=name == "users")
+    pack(recorder.lines().encode(), output / "frames")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,43 @@
+#!/usr/bin/env bash
+# Functions for the scripts that work with an earlier release. Sourced; does nothing by itself.
+set -euo pipefail
+# shellcheck source=scripts/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+
+TARGET=$(cd "$ROOT" && realpath -m "${CARGO_TARGET_DIR:-target}")
+export PYTHONDONTWRITEBYTECODE=1
+
+# Extracts the source of a release, or of any other revision, and sets SOURCE to its directory.
+extract_release() { # VERSION|REVISION
+    local revision=$1 commit
+    case $1 in
+    0.1.0) revision=ead76cd ;;
+    0.2.0) revision=030144a ;;
+    esac
+    commit=$(git -C "$ROOT" rev-parse --verify --quiet "$revision^{commit}") ||
+        die 2 "revision $revision is not in this repository;" \
+            "in a shallow clone, run git fetch --unshallow"
+    SOURCE=$TARGET/older/$commit
+    mkdir -p "$SOURCE"
+    git -C "$ROOT" archive "$commit" | tar -x -C "$SOURCE"
+}
+
+# Sets OLDER to a directory with a release's kvnode and kvcli: RAFTKV_OLDER_DIR, or a cached build.
+build_release() { # VERSION|REVISION
+    OLDER=${RAFTKV_OLDER_DIR:-}
+    [[ -z $OLDER ]] || return 0
+    extract_release "$1"
+    OLDER=$SOURCE/target/release
+    say "building $1"
+    (cd "$SOURCE" && CARGO_TARGET_DIR=$SOURCE/target cargo build --quiet --release --bins) >&2 ||
+        die "the build of $1 failed; the compiler's messages are above"
+}
+
+# Runs Python with the packages of requirements.txt.
+python_with_packages() { # ARGUMENT...
+    local venv=$TARGET/release-python
+    [[ -x $venv/bin/pip ]] || python3 -m venv "$venv"
+    "$venv/bin/pip" install --quiet --disable-pip-version-check \
+        --requirement "$ROOT/scripts/release/requirements.txt"
+    "$venv/bin/python" "$@"
+}

@@ -1,0 +1,74 @@
+//! Frames recorded between nodes and clients of 0.2.0, each named after its enum and variant.
+
+use std::collections::BTreeSet;
+
+use raftkv::kv::{Kv, Limits, Query, Reply, Watch};
+use raftkv::machine::StateMachine;
+use raftkv::raft::Envelope;
+use raftkv::users::By;
+use raftkv::wire::client::{Answer, Ask, Request, Response};
+use raftkv::wire::handshake::{Hello, Welcome};
+use raftkv::wire::{codec, frame};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::fixture;
+use crate::frames::{framed, recorded};
+
+fn round_trip<T: Serialize + DeserializeOwned>(name: &str, bytes: &[u8]) -> T {
+    let value = codec::decode(bytes).expect(name);
+    assert_eq!(
+        codec::to_bytes(&value),
+        bytes,
+        "{name} is encoded differently"
+    );
+    value
+}
+
+/// Returns the `Debug` form of the enum that names the frame.
+fn decode(name: &str, kind: &str, payload: &[u8]) -> String {
+    match kind {
+        "Caller" => {
+            let hello: Hello = round_trip(name, payload);
+            assert_eq!(Hello::decode(payload).as_ref(), Ok(&hello));
+            format!("{:?}", hello.caller)
+        }
+        "Welcome" => format!("{:?}", round_trip::<Welcome>(name, payload)),
+        "Message" => format!("{:?}", round_trip::<Envelope>(name, payload).message),
+        "Ask" => {
+            let ask = round_trip::<Request>(name, payload).ask;
+            match &ask {
+                Ask::Submit(command) => {
+                    Kv::new(Limits::default()).gate()(command).expect(name);
+                    assert!(Kv::level_of(command) <= 2, "{name}");
+                }
+                Ask::Query(query) => drop(round_trip::<Query>(name, By::read(query).unwrap().1)),
+                Ask::Watch(watch) => drop(round_trip::<Watch>(name, By::read(watch).unwrap().1)),
+                _ => {}
+            }
+            format!("{ask:?}")
+        }
+        "Answer" => {
+            let answer = round_trip::<Response>(name, payload).answer;
+            if let Answer::Reply(reply) = &answer {
+                round_trip::<Reply>(name, reply);
+            }
+            format!("{answer:?}")
+        }
+        other => panic!("there is no kind {other:?}"),
+    }
+}
+
+#[test]
+fn frames_of_0_2_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
+    let mut names = BTreeSet::new();
+    for (name, bytes) in recorded(&fixture("frames.lz4")) {
+        let (payload, _) = frame::split(&bytes, frame::MAX_PAYLOAD).unwrap().unwrap();
+        assert_eq!(framed(payload), bytes, "{name}");
+        let (kind, variant) = name.split_once(' ').unwrap();
+        let decoded = decode(&name, kind, payload);
+        assert_eq!(decoded.split(['(', ' ']).next(), Some(variant));
+        names.insert(name);
+    }
+    assert!(names.len() > 35, "{names:?}");
+}

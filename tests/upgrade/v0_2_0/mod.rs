@@ -1,0 +1,169 @@
+//! The fixtures of 0.2.0, written by that release's binaries (`scripts/make_fixtures.sh 0.2.0`).
+//!
+//! There are two clusters: `open` (state version 2) and `users` (state version 3). Keys under
+//! `snapshot/` precede the newest snapshot and the backup; keys under `log/` are only in the log.
+//! Node 4 joined and node 3 was removed before the snapshot; learner 5 joined after it.
+
+mod cluster;
+mod frames;
+
+use std::fs;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use raftkv::client::{Clerk, Error};
+use raftkv::kv::{Changed, Expiry, Revision, Watch};
+use raftkv::raft::MemberRole::{Learner, Voter};
+use raftkv::storage::open_backup;
+use tempfile::TempDir;
+
+use super::{PATIENCE, contents, unpack};
+use cluster::Cluster;
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn fixture(name: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    root.join("tests/upgrade/0.2.0").join(name)
+}
+
+/// All changes, as `kvcli watch` of 0.2.0 printed them.
+fn history(name: &str) -> String {
+    fs::read_to_string(fixture(name).join("history.txt")).unwrap()
+}
+
+fn revision_of(history: &str, change: &str) -> Revision {
+    let revision = history.lines().find_map(|line| line.strip_suffix(change));
+    revision.expect(change).trim().parse().unwrap()
+}
+
+fn assert_keys(clerk: &Clerk, prefixes: &[&str]) {
+    let mut expected = contents::Table::new();
+    for prefix in prefixes {
+        let keys = [
+            ("plain", "three"),
+            ("count", "42"),
+            ("ttl", "hour"),
+            ("leased", "held"),
+        ];
+        expected.extend(keys.map(|(key, value)| (format!("{prefix}{key}"), value.into())));
+        let expiry = clerk.expiry(format!("{prefix}ttl")).unwrap();
+        let is_kept = matches!(expiry, Some(Expiry::In(ms)) if ms > HOUR_MS / 2 && ms <= HOUR_MS);
+        assert!(is_kept, "{expiry:?}");
+    }
+    assert_eq!(contents::read_all(clerk).unwrap(), expected);
+}
+
+fn assert_metadata(clerk: &Clerk, prefix: &str, history: &str) {
+    let plain = clerk
+        .get_versioned(format!("{prefix}plain"))
+        .unwrap()
+        .unwrap();
+    let put = |value| revision_of(history, &format!("put {prefix}plain {value}"));
+    assert_eq!(
+        (plain.version, plain.created, plain.modified),
+        (3, put("one"), put("three"))
+    );
+    let key = format!("{prefix}leased");
+    let Some(Expiry::Lease(lease)) = clerk.expiry(&key).unwrap() else {
+        panic!("{key} has lost its lease");
+    };
+    assert_eq!(clerk.lease_keys(lease).unwrap(), [key]);
+    assert_eq!(
+        clerk.renew(lease).unwrap().as_millis(),
+        u128::from(2 * HOUR_MS)
+    );
+}
+
+fn assert_history(clerk: &Clerk, history: &str) {
+    let first = revision_of(history, "put snapshot/plain one");
+    let mut watcher = clerk.watch(Watch::prefix("", first));
+    let mut seen = Vec::new();
+    while seen.len() < 24 {
+        for change in watcher.next_within(PATIENCE).unwrap().changes {
+            let (revision, key) = (change.revision, change.key.escape_ascii());
+            seen.push(match &change.now {
+                Changed::Put { value, .. } => {
+                    format!("{revision} put {key} {}", value.escape_ascii())
+                }
+                Changed::Deleted => format!("{revision} delete {key}"),
+                Changed::Expired => format!("{revision} expire {key}"),
+            });
+        }
+    }
+    assert_eq!(seen, history.lines().collect::<Vec<_>>());
+}
+
+/// Checks the contents, then again after a restart from a snapshot that this version wrote.
+fn assert_upgrades(name: &str, admin: Option<&str>, also: impl Fn(&Cluster)) {
+    let directory = TempDir::new().unwrap();
+    cluster::unpack_nodes(&fixture(name), directory.path());
+    let history = history(name);
+    for _ in 0..2 {
+        let cluster = Cluster::of_fixture(directory.path());
+        let clerk = cluster.clerk(admin);
+        assert_keys(&clerk, &["snapshot/", "log/"]);
+        assert_metadata(&clerk, "snapshot/", &history);
+        assert_metadata(&clerk, "log/", &history);
+        assert_history(&clerk, &history);
+        let members = clerk.members().unwrap().configuration.configuration;
+        let roles: Vec<_> = members
+            .members()
+            .iter()
+            .map(|it| (it.id, it.role))
+            .collect();
+        assert_eq!(roles, [(1, Voter), (2, Voter), (4, Voter), (5, Learner)]);
+        also(&cluster);
+        cluster.take_snapshots();
+    }
+}
+
+#[track_caller]
+fn assert_denied<T: std::fmt::Debug>(result: Result<T, Error>) {
+    assert!(matches!(result, Err(Error::Denied { .. })), "{result:?}");
+}
+
+#[test]
+fn data_directories_of_0_2_0_keep_keys_leases_history_and_members() {
+    assert_upgrades("open", None, |cluster| {
+        assert_eq!(cluster.clerk(None).users().unwrap(), []);
+    });
+}
+
+#[test]
+fn data_directories_of_0_2_0_keep_users_and_their_rights() {
+    assert_upgrades("users", Some("root"), |cluster| {
+        let ann = cluster.clerk(Some("ann"));
+        assert_eq!(ann.get("snapshot/count").unwrap().unwrap(), "42");
+        ann.put("log/count", "42").unwrap();
+        assert_denied(ann.put("snapshot/count", "0"));
+        assert_denied(cluster.clerk(Some("bob")).get("log/count"));
+        assert_denied(cluster.clerk(None).get("log/count"));
+    });
+}
+
+#[test]
+fn backups_of_0_2_0_become_clusters() {
+    for (name, state_version, admin) in [("open", 2, None), ("users", 3, Some("root"))] {
+        let directory = TempDir::new().unwrap();
+        let file = directory.path().join("backup");
+        unpack(&fixture(name).join("backup.lz4"), &file);
+        let mut state = Vec::new();
+        open_backup(&file)
+            .unwrap()
+            .1
+            .read_to_end(&mut state)
+            .unwrap();
+        assert_eq!(state[8..12], u32::to_le_bytes(state_version));
+
+        let cluster = Cluster::of_backup(&file, directory.path());
+        let clerk = cluster.clerk(admin);
+        assert_keys(&clerk, &["snapshot/"]);
+        assert_eq!(clerk.add("snapshot/count", 1), Ok(43));
+        if admin.is_some() {
+            // Bob was removed, and Ann was granted this right, only after the backup.
+            cluster.clerk(Some("bob")).put("log/new", "x").unwrap();
+            assert_denied(cluster.clerk(Some("ann")).put("log/new", "x"));
+        }
+    }
+}
