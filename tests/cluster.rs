@@ -2,6 +2,9 @@
 
 use std::thread;
 
+use bytes::Bytes;
+use raftkv::client::Clerk;
+use raftkv::kv::{MAX_DELETED, Scan};
 use raftkv::raft::NodeId;
 use raftkv::testkit::Cluster;
 
@@ -99,4 +102,83 @@ fn every_node_tells_where_its_time_goes() {
         let in_order = stage.p50_ns <= stage.p99_ns && stage.p99_ns <= stage.max_ns;
         assert!(in_order && stage.max_ns < 60_000_000_000, "{stage:?}");
     }
+}
+
+fn fill(clerk: &Clerk, keys: &[impl AsRef<[u8]>]) {
+    for batch in keys.chunks(1000) {
+        let txn = batch.iter().fold(clerk.txn(), |txn, key| txn.put(key, "v"));
+        txn.commit().unwrap();
+    }
+}
+
+fn keys(clerk: &Clerk) -> Vec<Bytes> {
+    let items = clerk
+        .pages(Scan::all())
+        .flat_map(|page| page.unwrap().items);
+    items.map(|item| item.key).collect()
+}
+
+#[test]
+fn delete_prefix_removes_more_keys_than_one_batch_and_spares_the_neighbours() {
+    let cluster = Cluster::of_stores(1);
+    let clerk = cluster.clerk();
+    fill(&clerk, &["a", "a.", "a0"]);
+    for count in [MAX_DELETED, 2 * MAX_DELETED + 1] {
+        let many: Vec<_> = (0..count).map(|n| format!("a/{n}")).collect();
+        fill(&clerk, &many);
+        assert_eq!(clerk.delete_prefix("a/"), Ok(count as u64));
+        assert_eq!(keys(&clerk), ["a", "a.", "a0"]);
+    }
+}
+
+/// In ascending order.
+const EDGES: [&[u8]; 10] = [
+    b"\0",
+    b"a",
+    b"a\0",
+    b"a\xff",
+    b"a\xff\xff",
+    b"b",
+    b"\xfe\xff",
+    b"\xff",
+    b"\xff\0",
+    b"\xff\xff",
+];
+
+/// Checks that `delete` removes and counts exactly the keys of [`EDGES`] that `is_meant` selects.
+fn assert_deletes(clerk: &Clerk, is_meant: impl Fn(&[u8]) -> bool, delete: impl Fn() -> u64) {
+    fill(clerk, &EDGES);
+    let (meant, kept): (Vec<_>, Vec<_>) = EDGES.into_iter().partition(|key| is_meant(key));
+    assert_eq!(delete(), meant.len() as u64, "{meant:?}");
+    assert_eq!(keys(clerk), kept);
+}
+
+#[test]
+fn delete_prefix_handles_empty_missing_and_0xff_prefixes() {
+    let cluster = Cluster::of_stores(3);
+    let clerk = cluster.clerk();
+    for prefix in EDGES.into_iter().chain([&b""[..], b"missing"]) {
+        let delete = || clerk.delete_prefix(prefix).unwrap();
+        assert_deletes(&clerk, |key| key.starts_with(prefix), delete);
+    }
+    cluster.wait_for_agreement();
+}
+
+#[test]
+fn delete_range_handles_half_open_endless_empty_and_inverted_ranges() {
+    let cluster = Cluster::of_stores(3);
+    let clerk = cluster.clerk();
+    let bounds: [&[u8]; 5] = [b"", b"a", b"a\0", b"c", b"\xff"];
+    for start in bounds {
+        for end in bounds.map(Some).into_iter().chain([None]) {
+            let is_meant = |key: &[u8]| start <= key && end.is_none_or(|end| key < end);
+            let delete = || {
+                clerk
+                    .delete_range(start.into(), end.map(Bytes::from))
+                    .unwrap()
+            };
+            assert_deletes(&clerk, is_meant, delete);
+        }
+    }
+    cluster.wait_for_agreement();
 }

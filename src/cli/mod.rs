@@ -24,6 +24,7 @@ pub mod bench;
 pub mod catalog;
 pub mod command;
 pub mod completion;
+mod confirm;
 pub mod described;
 pub mod doctor;
 pub mod grammar;

@@ -16,7 +16,8 @@ use super::output::{Answer, Forms, Printer};
 use super::status::Report;
 use super::versions::{Conditional, Exists, Known, Left};
 use super::{
-    backup, doctor, grammar, help, lease, lock, member, snapshot, tls, top, txn, user, watch,
+    backup, confirm, doctor, grammar, help, lease, lock, member, snapshot, tls, top, txn, user,
+    watch,
 };
 use crate::client::{CasOutcome, Clerk, Error, Kind};
 use crate::kv::{Life, Scan};
@@ -158,6 +159,8 @@ pub struct Session {
     pub format: Format,
     /// Whether kvcli tells after each answer how long it took.
     pub timing: bool,
+    /// Whether to ask at the terminal before deleting every key.
+    pub(super) confirms: bool,
 }
 
 impl Session {
@@ -169,6 +172,7 @@ impl Session {
             interrupt,
             format,
             timing,
+            confirms: false,
         }
     }
 
@@ -215,6 +219,9 @@ impl Session {
     /// Executes the commands that write their answer themselves, and those about kvcli. The others
     /// have one answer, which [`ask`](Self::ask) gets.
     fn execute(&mut self, command: &Command, printer: &mut Printer) -> Result<Outcome, Failure> {
+        if self.confirms && confirm::deletes_everything(command) {
+            confirm::ask(&self.clerk.servers(), &self.interrupt)?;
+        }
         match command {
             Command::Scan(range) => return self.scan(range, printer),
             Command::Watch(wish) => {

@@ -1,5 +1,8 @@
 //! `kvcli` on a cluster of processes.
 
+mod deleting;
+pub mod terminal;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Output, Stdio};

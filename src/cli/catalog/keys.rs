@@ -157,7 +157,9 @@ pub const DELETE: Spec = Spec {
     details: "The answer is how many of the keys existed. Keys that are named one by one are \
               removed one after the other: if the connection is lost in between, some of them may \
               be gone and others not; txn removes them at one moment. With --prefix, --from and \
-              --to, up to 10,000 keys are removed at one moment, and more in several steps.",
+              --to, up to 10,000 keys are removed at one moment, and more in several steps. \
+              If the range covers all keys and standard input is a terminal, kvcli asks first; \
+              add </dev/null to skip the question.",
     examples: &[
         "delete colour",
         "delete colour shape 'two words'",

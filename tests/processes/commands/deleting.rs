@@ -1,0 +1,64 @@
+//! Deleting every key needs a confirmation at a terminal, and only there.
+
+use super::terminal::Terminal;
+use super::{DONE, NO};
+use crate::cluster::Cluster;
+
+const QUESTION: &str = "[y/N] ";
+
+#[test]
+fn deleting_every_key_asks_first_at_a_terminal() {
+    let cluster = Cluster::start(1);
+    let clerk = cluster.clerk();
+    for (words, typed, code) in [
+        ("delete --prefix ''", "\n", NO),
+        ("delete --prefix ''", "\x04", NO),
+        ("delete --prefix ''", "\x03", Some(130)),
+        ("delete --prefix '' >/dev/null 2>&1", "no\n", NO),
+        ("del --from ''", "n\n", NO),
+        ("txn clear ''", "yesterday\n", NO),
+        ("txn if missing k then get k else clear ''", "n\n", NO),
+        ("delete --prefix ''", "y\n", DONE),
+        ("txn clear ''", "YES\n", DONE),
+    ] {
+        clerk.put("k", "v").unwrap();
+        let mut terminal = Terminal::run(&cluster, &format!("exec \"$KVCLI\" {words}"));
+        terminal.answer(QUESTION, typed);
+        assert_eq!(terminal.exit_code(), code, "{words}: {typed:?}");
+        assert_eq!(clerk.get("k").unwrap().is_none(), code == DONE, "{words}");
+    }
+}
+
+#[test]
+fn the_shell_asks_before_it_deletes_every_key() {
+    let cluster = Cluster::start(1);
+    let clerk = cluster.clerk();
+    clerk.put("k", "v").unwrap();
+    let mut terminal = Terminal::run(&cluster, "exec \"$KVCLI\"");
+    terminal.answer("raftkv> ", "delete --from \"\\x00\" --to \"\\xff\"\r");
+    for refusal in ["n\n", "\x03"] {
+        terminal.answer(QUESTION, refusal);
+        terminal.answer("raftkv> ", "delete --prefix ''\r");
+        assert!(clerk.get("k").unwrap().is_some());
+    }
+    terminal.answer(QUESTION, "y\n");
+    terminal.answer("raftkv> ", "exit\r");
+    assert_eq!(terminal.exit_code(), DONE);
+    assert_eq!(clerk.get("k"), Ok(None));
+}
+
+#[test]
+fn scripts_and_narrower_deletes_are_not_asked() {
+    let cluster = Cluster::start(1);
+    let clerk = cluster.clerk();
+    for line in [
+        r#""$KVCLI" delete --prefix '' </dev/null"#,
+        r#"echo "delete --prefix ''" | "$KVCLI""#,
+        r#""$KVCLI" delete --prefix k"#,
+        r#""$KVCLI" delete --to l"#,
+    ] {
+        clerk.put("k", "v").unwrap();
+        assert_eq!(Terminal::run(&cluster, line).exit_code(), DONE, "{line}");
+        assert_eq!(clerk.get("k"), Ok(None), "{line}");
+    }
+}
