@@ -1,6 +1,7 @@
 //! `kvcli` on a cluster of processes.
 
 mod deleting;
+mod restoring;
 pub mod terminal;
 
 use std::fs;

@@ -86,3 +86,54 @@ impl Transport for Contents {
         Ok(answer.into())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use serde_json::json;
+
+    use super::super::restoring::copy;
+    use super::*;
+    use crate::cli::interrupt::Interrupt;
+    use crate::cli::output::Forms;
+    use crate::kv::Life;
+    use crate::testkit::Cluster;
+
+    #[test]
+    fn restore_skips_a_key_that_was_due_to_expire() {
+        const HOUR_MS: u64 = 3_600_000;
+        let cluster = Cluster::of_stores(1);
+        let clerk = cluster.clerk();
+        clerk.put_with("due", "old", Life::For(HOUR_MS)).unwrap();
+        clerk
+            .put_with("later", "old", Life::For(2 * HOUR_MS))
+            .unwrap();
+        let store = cluster.node(1).with_machine(|store| {
+            let mut bytes = Vec::new();
+            Kv::write_snapshot(&store.snapshot(), &mut bytes).unwrap();
+            store.restore(&mut &bytes[..]).unwrap()
+        });
+        let (now_ms, by) = (store.last().time_ms + HOUR_MS, By::Nobody);
+        let backup = Arc::new(Contents { store, now_ms, by }).clerk(Options::default());
+        clerk
+            .txn()
+            .put("due", "new")
+            .delete("later")
+            .commit()
+            .unwrap();
+
+        let restored = copy(
+            &backup,
+            &clerk,
+            (&Bytes::new(), None),
+            &Interrupt::that_ends(),
+        );
+        let restored = restored.expect("a sound backup is restored");
+        assert_eq!(
+            restored.json(),
+            json!({"restored": 1, "leased": 0, "expired": 1})
+        );
+        assert_eq!(clerk.get("due").unwrap().unwrap(), "new");
+        assert_eq!(clerk.get("later").unwrap().unwrap(), "old");
+    }
+}

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::contents::Contents;
 use super::progress;
+use crate::cli::grammar;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
 use crate::cli::session::Failure;
@@ -17,6 +18,9 @@ use crate::kv::{Expiry, Life, MAX_STEPS, Outcome, Step, Transaction, Versioned};
 /// How many bytes of keys and values are put together. A larger value is put alone.
 const TOGETHER: usize = 256 << 10;
 
+/// After this many refused keys the cause is hardly a single key, and the restore stops.
+const MAX_REFUSED: usize = 100;
+
 /// The answer to `restore`.
 #[derive(Debug, Default)]
 pub struct Restored {
@@ -24,6 +28,29 @@ pub struct Restored {
     keys: u64,
     /// How many keys were left out, because they belonged to leases.
     leased: u64,
+    /// How many keys were left out, because their TTL had run out when the backup was made.
+    expired: u64,
+    /// The keys that the cluster refused, for instance because it has lower limits.
+    refused: Vec<(Bytes, Error)>,
+}
+
+impl Restored {
+    /// Fails if any key was refused. `rest` says what became of the other keys.
+    fn check(&self, rest: &str) -> Result<(), Failure> {
+        let Some((_, error)) = self.refused.first() else {
+            return Ok(());
+        };
+        let names: Vec<_> = self
+            .refused
+            .iter()
+            .map(|(key, _)| grammar::word(key))
+            .collect();
+        let (keys, count, names) = (self.keys, names.len(), names.join(" "));
+        Err(Failure::Partly {
+            done: format!("{keys} keys were restored and {count} refused ({names}); {rest}"),
+            error: error.clone(),
+        })
+    }
 }
 
 impl Forms for Restored {
@@ -32,22 +59,27 @@ impl Forms for Restored {
     }
 
     fn json(&self) -> Value {
-        json!({"restored": self.keys, "leased": self.leased})
+        json!({"restored": self.keys, "leased": self.leased, "expired": self.expired})
     }
 
     fn table(&self) -> String {
-        let left_out = match self.leased {
-            0 => String::new(),
-            leased => format!("; {leased} belonged to leases and were left out"),
-        };
-        format!("{} keys restored{left_out}", self.keys)
+        let mut text = format!("{} keys restored", self.keys);
+        for (count, why) in [
+            (self.leased, "belonged to leases"),
+            (self.expired, "had expired"),
+        ] {
+            if count > 0 {
+                text += &format!("; {count} {why} and were left out");
+            }
+        }
+        text
     }
 }
 
 /// Puts the keys from `start` on, and below `end`, with their values in the backup, in steps of
 /// some hundred. Other keys stay as they are. A key that was to expire has the time that it had
 /// left when the backup was made. A key of a lease is left out: its owner is gone, and would not
-/// renew it.
+/// renew it. So is a key with no time left.
 ///
 /// # Errors
 /// [`Failure`]; its sentence says how many keys were restored before.
@@ -58,16 +90,34 @@ pub fn restore(
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
     let backup = Contents::open(file).map_err(Failure::Input)?;
-    let backup = backup.clerk(Options::default());
+    copy(
+        &backup.clerk(Options::default()),
+        clerk,
+        (start, end),
+        interrupt,
+    )
+}
+
+pub(super) fn copy(
+    backup: &Clerk,
+    clerk: &Clerk,
+    (start, end): (&Bytes, Option<&Bytes>),
+    interrupt: &Interrupt,
+) -> Result<Restored, Failure> {
     let bar = progress("restoring {spinner} {pos} keys, {elapsed}");
     let mut restored = Restored::default();
     let (mut start, end) = (start.clone(), end.cloned());
     loop {
-        let (records, next) = page(&backup, start, end.clone())?;
+        let (records, next) = page(backup, start, end.clone())?;
         let mut steps = Steps::default();
         for (key, record) in records {
             let life = match record.expiry {
                 Expiry::Never => Life::UntilDeleted,
+                // The key was due, but the command that removes it came after the backup.
+                Expiry::In(0) => {
+                    restored.expired += 1;
+                    continue;
+                }
                 Expiry::In(ms) => Life::For(ms),
                 Expiry::Lease(_) => {
                     restored.leased += 1;
@@ -76,13 +126,23 @@ pub fn restore(
             };
             let weight = key.len() + record.value.len();
             if steps.is_full_with(weight) {
-                put(clerk, &mut steps, &mut restored, interrupt)?;
+                put(
+                    clerk,
+                    &mem::take(&mut steps).steps,
+                    &mut restored,
+                    interrupt,
+                )?;
                 bar.set_position(restored.keys);
             }
             let value = record.value;
             steps.add(Step::Put { key, value, life }, weight);
         }
-        put(clerk, &mut steps, &mut restored, interrupt)?;
+        put(
+            clerk,
+            &mem::take(&mut steps).steps,
+            &mut restored,
+            interrupt,
+        )?;
         bar.set_position(restored.keys);
         match next {
             Some(next) => start = next,
@@ -90,6 +150,7 @@ pub fn restore(
         }
     }
     bar.finish_and_clear();
+    restored.check("no others remain")?;
     Ok(restored)
 }
 
@@ -132,30 +193,43 @@ fn page(backup: &Clerk, start: Bytes, end: Option<Bytes>) -> Result<Page, Failur
     }
 }
 
+/// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.
 fn put(
     clerk: &Clerk,
-    steps: &mut Steps,
+    steps: &[Step],
     restored: &mut Restored,
     interrupt: &Interrupt,
 ) -> Result<(), Failure> {
-    let Steps { steps: then, .. } = mem::take(steps);
-    if then.is_empty() {
+    if steps.is_empty() {
         return Ok(());
     }
-    let count = then.len() as u64;
-    let done = match interrupt.is_set() {
-        true => Err(Error::Cancelled {
+    let done = if interrupt.is_set() {
+        Err(Error::Cancelled {
             maybe_executed: false,
-        }),
-        false => clerk.transact(Transaction {
-            then,
+        })
+    } else {
+        clerk.transact(Transaction {
+            then: steps.to_vec(),
             ..Transaction::default()
-        }),
+        })
     };
-    done.map_err(|error| Failure::Partly {
-        done: format!("{} keys were restored before", restored.keys),
-        error,
-    })?;
-    restored.keys += count;
+    match (done, steps) {
+        (Ok(_), _) => restored.keys += steps.len() as u64,
+        (Err(error @ Error::No { .. }), [Step::Put { key, .. }]) => {
+            restored.refused.push((key.clone(), error));
+            if restored.refused.len() == MAX_REFUSED {
+                restored.check("later keys were not tried")?;
+            }
+        }
+        (Err(Error::No { .. }), [_, _, ..]) => {
+            let (first, second) = steps.split_at(steps.len() / 2);
+            put(clerk, first, restored, interrupt)?;
+            put(clerk, second, restored, interrupt)?;
+        }
+        (Err(error), _) => {
+            let done = format!("{} keys were restored before", restored.keys);
+            return Err(Failure::Partly { done, error });
+        }
+    }
     Ok(())
 }

@@ -42,8 +42,9 @@ pub const RESTORE: Spec = Spec {
     summary: "give keys the values that a backup has",
     details: "Without KEY and --prefix, all keys of the backup. Keys that the backup lacks stay as \
               they are. Each key counts as changed now. A key that was to expire has as much time \
-              as it had left; keys of leases are left out, because their owners are gone. If it \
-              fails in the middle, it can be repeated.",
+              as it had left; keys of leases are left out, because their owners are gone. So are \
+              keys that had no time left. Keys beyond the cluster's size limits are named at the \
+              end, and kvcli exits with 1. If it fails in the middle, it can be repeated.",
     examples: &["restore monday.backup --prefix config/"],
     options: &[Opt::taking(
         "--prefix",
