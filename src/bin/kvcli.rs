@@ -2,5 +2,5 @@
 //! [`raftkv::cli`].
 
 fn main() -> std::process::ExitCode {
-    raftkv::cli::main()
+    raftkv::cli::program::run_if_guard().unwrap_or_else(raftkv::cli::main)
 }

@@ -2,6 +2,7 @@
 //!
 //! Nobody else may get the lock while the program runs. So kvcli does not wait until the lock is
 //! lost: if it cannot renew the lease, it ends the program while the lease still has time left.
+//! If kvcli is killed or stopped, a guard process ends the program (`program/guard.rs`).
 
 use std::fs;
 use std::process::ExitStatus;
@@ -35,6 +36,10 @@ const WARNING: u32 = 4;
 /// before the time is over. If the lock is gone, it is killed at once.
 const MERCY: u32 = 6;
 
+/// The guard kills the program when this part of the lock's time is left. That is after kvcli
+/// would have done so, unless kvcli is stopped.
+const LAST_RESORT: u32 = 16;
+
 /// The first and the longest pause between two looks at the program.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 
@@ -67,8 +72,9 @@ pub const LOCK: Spec = Spec {
               held, so txn if exists \"$RAFTKV_LOCK_KEY\" then ... changes nothing after that. \
               If kvcli cannot renew the lock, it ends COMMAND with all processes that it has \
               started before anybody else can get the lock: with SIGTERM when a quarter of \
-              --ttl is left, and soon after with SIGKILL; then kvcli exits with 4. At a \
-              terminal it ends only COMMAND itself. Signals that kvcli gets go to COMMAND. If \
+              --ttl is left, and soon after with SIGKILL; then kvcli exits with 4. They are \
+              also killed if kvcli is killed, or stays stopped until the lock is about to \
+              expire. SIGINT, SIGTERM and SIGHUP for kvcli go to COMMAND. If \
               the lock is not free within --wait, kvcli exits with 1.",
     examples: &[
         "lock backup -- /usr/local/bin/backup --full",
@@ -166,9 +172,12 @@ pub fn hold(clerk: &Clerk, wish: &Holding, interrupt: &Interrupt) -> Result<Outc
     program::set(&mut command, "RAFTKV_LOCK", &wish.name);
     program::set(&mut command, "RAFTKV_LOCK_KEY", lock.key());
     command.env("RAFTKV_TOKEN", lock.token().to_string());
-    let program = Program::start(command)?;
+    let program = Program::start_guarded(command, guard_deadline(&lock, wish.ttl))?;
     let (status, is_lost) = attend(program, interrupt, &lock, wish.ttl);
-    let status = status.map_err(Failure::Unreadable)?;
+    let status = status.map_err(|error| {
+        let name = String::from_utf8_lossy(&wish.program[0]);
+        Failure::Input(format!("cannot start {name}: {error}"))
+    })?;
     if is_lost {
         let (name, program) = (grammar::word(&wish.name), grammar::word(&wish.program[0]));
         return Err(Failure::Unfinished {
@@ -209,9 +218,11 @@ fn attend(
                 running.send(Signal::KILL);
             }
             let status = running.end();
+            let is_lost = kill_at.is_some() || running.has_expired();
             *slot = None;
-            return (status, kill_at.is_some());
+            return (status, is_lost);
         }
+        running.tend(guard_deadline(lock, ttl));
         match kill_at {
             None if lock.left() <= ttl / WARNING => {
                 running.send(Signal::TERM);
@@ -229,6 +240,12 @@ fn attend(
         thread::sleep(pause);
         pause = (2 * pause).min(longest);
     }
+}
+
+fn guard_deadline(lock: &Lock, ttl: Duration) -> Duration {
+    // The clock is read first, so a stop between the two reads cannot postpone the deadline.
+    let now = program::now();
+    now.saturating_add(lock.left().saturating_sub(ttl / LAST_RESORT))
 }
 
 /// Says who has the lock that was not free in time.

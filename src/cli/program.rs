@@ -1,15 +1,26 @@
 //! Programs of this machine that kvcli runs: for each change that a watch sees, or while it holds a
 //! lock.
 
+mod guard;
+mod guarded;
+mod link;
+mod tree;
+
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
+pub use guard::run_if_guard;
+use guarded::Guarded;
+pub(super) use link::now;
+
+use super::piped::say;
 use super::session::Failure;
 use crate::client::Clerk;
 
@@ -79,12 +90,15 @@ pub fn code(status: ExitStatus) -> u8 {
 ///
 /// It has a process group of its own, so that all processes that it starts can be ended with it.
 /// Only at a terminal it stays in the group of kvcli, because no other group may read from there.
-/// Then it alone can be ended, and has Ctrl-C from the terminal itself.
+/// Then signals go to the program alone, and it has Ctrl-C from the terminal itself. Under a guard
+/// ([`run_if_guard`]), SIGKILL reaches all of its descendants in either case.
 #[derive(Debug)]
 pub struct Program {
+    /// The guard if there is one, else the program.
     child: Child,
     pid: Pid,
     at_terminal: bool,
+    guarded: Option<Guarded>,
 }
 
 impl Program {
@@ -102,23 +116,57 @@ impl Program {
             child,
             pid,
             at_terminal,
+            guarded: None,
         })
+    }
+
+    /// Starts a program under a guard, which kills it when kvcli dies or [`now`] reaches `deadline`.
+    pub(super) fn start_guarded(command: Command, deadline: Duration) -> Result<Self, Failure> {
+        if !guard::is_available() {
+            return Self::start(command);
+        }
+        if !tree::is_visible() {
+            let warning = "kvcli: without /proc, the program keeps running if kvcli is killed";
+            say(&mut io::stderr(), warning);
+            return Self::start(command);
+        }
+        let started = Guarded::start(&command, deadline);
+        let (child, guarded) = started.map_err(|error| not_started(&command, &error))?;
+        Ok(Self {
+            pid: Pid::from_child(&child),
+            child,
+            at_terminal: io::stdin().is_terminal(),
+            guarded: Some(guarded),
+        })
+    }
+
+    /// Gives the guard a new deadline. Must be called regularly until the program has ended.
+    pub(super) fn tend(&mut self, deadline: Duration) {
+        if let Some(guarded) = &mut self.guarded {
+            guarded.tend(deadline);
+        }
+    }
+
+    /// Whether the guard killed the program at its deadline.
+    pub(super) fn has_expired(&self) -> bool {
+        self.guarded.as_ref().is_some_and(|it| it.has_expired)
     }
 
     /// Passes on a signal that kvcli has got.
     pub fn pass_on(&self, signal: Signal) {
         if !(self.at_terminal && signal == Signal::INT) {
             self.send(signal);
+        } else if let Some(guarded) = &self.guarded {
+            guarded.interrupt();
         }
     }
 
     /// Sends a signal to all processes of the program.
     pub fn send(&self, signal: Signal) {
-        // It fails only if the processes have ended: until `end`, nobody else gets their ids.
-        let _ = match self.at_terminal {
-            true => rustix::process::kill_process(self.pid, signal),
-            false => rustix::process::kill_process_group(self.pid, signal),
-        };
+        match &self.guarded {
+            Some(guarded) => guarded.send(self.pid, signal),
+            None => signal_program(self.pid, self.at_terminal, signal),
+        }
     }
 
     /// Whether the program has ended. Processes that it has started may still run.
@@ -131,6 +179,19 @@ impl Program {
 
     /// Waits for the end of the program, and returns how it ended.
     pub fn end(&mut self) -> io::Result<ExitStatus> {
-        self.child.wait()
+        let status = self.child.wait()?;
+        match &mut self.guarded {
+            Some(guarded) => guarded.end(status),
+            None => Ok(status),
+        }
     }
+}
+
+/// Signals a child that has not been reaped yet, so that no other process has its id.
+fn signal_program(pid: Pid, at_terminal: bool, signal: Signal) {
+    let _ = if at_terminal {
+        rustix::process::kill_process(pid, signal)
+    } else {
+        rustix::process::kill_process_group(pid, signal)
+    };
 }

@@ -1,5 +1,7 @@
 //! `kvcli lock` and `kvcli watch` as processes that get signals and lose the cluster.
 
+mod orphans;
+
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
