@@ -22,6 +22,7 @@ use tempfile::TempDir;
 
 mod contents;
 mod frames;
+mod names;
 mod v0_2_0;
 
 use contents::{BACKUP, CLUSTER};
