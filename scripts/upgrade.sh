@@ -3,7 +3,7 @@
 #
 # usage: scripts/upgrade.sh REVISION [SECONDS] [SEED]
 #
-# REVISION is the commit of the last release, in this repository. Three kvnode processes of it serve
+# REVISION is a release (0.1.0, 0.2.0) or any other commit. Three kvnode processes of it serve
 # clients of both versions. Then each is replaced by one of this version, two of them go back and
 # come again, and between the steps nodes are killed, frozen, and late so that they get a snapshot
 # of the other version. In the end the older version must refuse the folders, all nodes must hold
@@ -17,24 +17,8 @@
 #   RAFTKV_BIN_DIR    a folder with this version's programs; without it they are built
 #   RAFTKV_SOAK_DIR   the folder for the run; it must be new or empty
 set -euo pipefail
-# shellcheck source=scripts/lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-
-# Builds the older version in a folder of its own, which is kept for the next time. Sets OLDER.
-build_older() { # REVISION
-    local commit tree
-    commit=$(git -C "$ROOT" rev-parse --verify --quiet "$1^{commit}") ||
-        die 2 "there is no revision $1 in this repository"
-    tree=${CARGO_TARGET_DIR:-$ROOT/target}/older/$commit
-    OLDER=$tree/target/release
-    [[ -x $OLDER/kvnode && -x $OLDER/kvcli ]] && return
-    say "building $1"
-    rm -rf "$tree"
-    git -C "$ROOT" worktree prune
-    git -C "$ROOT" worktree add --quiet --detach "$tree" "$commit"
-    (cd "$tree" && CARGO_TARGET_DIR=$tree/target cargo build --quiet --release --bins) >&2 ||
-        die "the build of $1 failed; the compiler's messages are above"
-}
+# shellcheck source=scripts/release/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
 
 main() {
     if [[ ${1:-} == -h || ${1:-} == --help ]]; then
@@ -45,8 +29,7 @@ main() {
     local seconds=${2:-30} seed=${3:-$((RANDOM * 32768 + RANDOM))} folder programs
     need_number SECONDS "$seconds" 5 3600
     need_number SEED "$seed" 0 999999999
-    OLDER=${RAFTKV_OLDER_DIR:-}
-    [[ -n $OLDER ]] || build_older "$1"
+    build_release "$1"
     programs=${RAFTKV_BIN_DIR:-}
     if [[ -z $programs ]]; then
         (cd "$ROOT" && cargo build --quiet --release --bins &&

@@ -113,6 +113,10 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<Ended, String>
     let mut run = Run {
         options,
         plan,
+        has_transactions: options
+            .older
+            .as_ref()
+            .map_or(Ok(true), upgrade::has_transactions)?,
         history,
         keys: Keys::new(),
         notes: Mutex::default(),
@@ -142,6 +146,7 @@ pub fn check(folder: &Path) -> Result<usize, String> {
 struct Run<'a> {
     options: &'a Options,
     plan: Plan,
+    has_transactions: bool,
     history: History,
     keys: Keys,
     /// What the clients of transactions have learned.
@@ -169,8 +174,12 @@ impl Run<'_> {
         let last_reader = callers.len();
         let (history, keys, plan) = (&self.history, &self.keys, &self.plan);
         let seed = self.options.seed;
-        let has_transactions = self.options.older.is_none();
-        let servers = [self.testbed.nodes.addresses(), self.testbed.proxied()];
+        let has_transactions = self.has_transactions;
+        let mut servers = [self.testbed.nodes.addresses(), self.testbed.proxied()];
+        if self.options.older.is_some() {
+            // An upgrade runs without proxies.
+            servers[1] = servers[0].clone();
+        }
         let mut nemesis = Nemesis {
             testbed: &mut self.testbed,
             history,
@@ -184,7 +193,7 @@ impl Run<'_> {
             stood_still_us: 0,
         };
         nemesis.heal()?;
-        // As long as nodes of an older version take part, the cluster refuses transactions.
+        // As long as nodes of 0.1.0 take part, the cluster refuses transactions.
         let team = has_transactions.then(|| Team::gather(servers, seed, history, &self.notes));
         let team = team.transpose()?;
         let held = thread::scope(|scope| {
@@ -286,7 +295,7 @@ impl Run<'_> {
         let mut logged = logs.iter().flat_map(|log| log.lines());
         let panicked = logged.find(|line| line.contains("panicked at"));
         let notes = self.notes.into_inner();
-        let has_transactions = self.options.older.is_none();
+        let has_transactions = self.has_transactions;
         if has_transactions {
             let written = transactions::write(&self.options.folder, &notes);
             written.map_err(|error| error.to_string())?;

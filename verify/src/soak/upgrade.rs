@@ -1,11 +1,26 @@
 //! Nodes that change their version while the others go on.
 
+use super::Programs;
 use super::nemesis::{Nemesis, Verdict, sentence};
 use super::plan::{Fault, Kind};
 use raftkv::raft::NodeId;
 
-/// What a node says that cannot use a folder of a newer format.
-const REFUSES: &str = "Run the version of kvnode that wrote it";
+/// How an older version refuses a data directory: 0.1.0 for its format, 0.2.0 for the command that
+/// raised the cluster version, or for a snapshot taken since.
+const REFUSALS: [&str; 3] = [
+    "Run the version of kvnode that wrote it",
+    "this version knows levels up to",
+    "this program reads versions",
+];
+
+/// Whether a version has transactions. `--version` cannot tell: 0.2.0 calls itself 0.1.0.
+pub fn has_transactions(programs: &Programs) -> Verdict<bool> {
+    let help = raftkv::testkit::program(&programs.kvcli)
+        .args(["help", "txn"])
+        .output();
+    let help = help.map_err(|error| format!("{}: {error}", programs.kvcli.display()))?;
+    Ok(help.status.success())
+}
 
 impl Nemesis<'_> {
     /// Stops a node, and starts another version of the program on its folder.
@@ -20,17 +35,22 @@ impl Nemesis<'_> {
             _ => {
                 self.until("the cluster does not use what is new", &|this: &Self| {
                     let mut ids = this.testbed.nodes.ids().into_iter();
-                    ids.all(|id| this.testbed.log(id).contains("does not open it any more"))
+                    ids.all(|id| {
+                        this.testbed
+                            .status(id)
+                            .is_some_and(|it| it.level == it.newest_level)
+                    })
                 })?;
                 self.spared = Some(id);
                 self.replace(id, &older.kvnode, fault)?;
                 let end = self.testbed.nodes.end(id).map_err(sentence)?;
                 self.spared = None;
                 self.testbed.nodes.run(id, &present.kvnode);
-                match end.lines.iter().any(|line| line.contains(REFUSES)) {
-                    true => Ok(format!("node {id}: refused")),
-                    false => Err(format!("node {id} ended, {}: {:?}", end.status, end.lines)),
+                let said = end.lines.join("\n");
+                if !REFUSALS.iter().any(|refusal| said.contains(refusal)) {
+                    return Err(format!("node {id} ended, {}: {said}", end.status));
                 }
+                Ok(format!("node {id}: refused"))
             }
         }
     }
