@@ -5,6 +5,7 @@
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write as _};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::kv::Kv;
 use crate::machine::StateMachine;
 use crate::raft::{Configuration, NodeId};
 use crate::storage::{InspectedCommand, Inspection, Judge, ReadOnlyDisk, SnapshotInfo};
-use crate::storage::{StorageError, back_up, inspect_with, restore};
+use crate::storage::{QuarantineCause, Quarantined, StorageError, StoredState};
+use crate::storage::{back_up, check_absent, inspect_with, origin_of, quarantine_of, restore};
 
 /// Work on data folders without running a node.
 #[derive(Parser)]
@@ -33,10 +35,11 @@ pub enum Command {
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
-    /// Copy the newest valid snapshot of a data folder to a file, and verify the copy. A node may
-    /// run on the folder: let it take a snapshot first (kvcli snapshot), so that the copy is fresh.
+    /// Write the state of a data directory to a file: its newest snapshot and all log entries after
+    /// it. Reports up to which entry the state is known to be committed. A node may run on the
+    /// directory. From a damaged directory, what can be read is saved, with a warning.
     Backup {
-        /// The data folder to copy the snapshot from.
+        /// The data directory to back up.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         /// The file to make; it must not be there yet.
@@ -45,9 +48,9 @@ pub enum Command {
     /// Make a new data folder whose state is that of a backup, for a node of a new cluster. Do so
     /// for every node of the list, each from the same file, before any of them is started.
     Restore {
-        /// The file that kvnode backup made.
+        /// The file that kvcli backup or kvnode backup made.
         file: PathBuf,
-        /// The folder to make; it must be empty, or not be there yet.
+        /// The node's data directory, as in its settings: empty, a fresh volume, or missing.
         #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
         data: PathBuf,
         /// The id of the node, one of the --cluster list.
@@ -70,17 +73,18 @@ pub enum Command {
     /// this command says what it knows of that, and asks before it changes anything.
     ///
     /// The new cluster has the name of the old one, but another identity: nodes of the old one that
-    /// come back are refused by it, and refuse it. The folder stays, as DIR.before-recover.
+    /// come back are refused by it, and refuse it. The folder stays, as DIR.before-recover,
+    /// or as DIR/before-recover if DIR cannot be renamed.
     ///
     /// Exit codes: 0 done, 1 not confirmed or an error of the operating system, 2 there is no such
     /// folder, 3 a node runs on it, 4 it is damaged or no data folder. Unless it is 0, nothing has
     /// changed.
     #[command(verbatim_doc_comment)]
     Recover {
-        /// The data folder of the node that has survived. Of several, choose the one with the
-        /// longest log: kvnode inspect shows it.
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        /// The data directories of the surviving nodes. The one whose last entry has the highest
+        /// term, then the highest index, is recovered; the others are only read.
+        #[arg(value_name = "DIR", required = true)]
+        folders: Vec<PathBuf>,
         /// Where the node is reached from now on, if not at the address that it has had.
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<String>,
@@ -113,10 +117,10 @@ pub fn run(command: Command) -> Exit {
             cluster_name,
         } => make(&file, &data, id, &cluster, &cluster_name),
         Command::Recover {
-            folder,
+            folders,
             address,
             yes,
-        } => recover::recover(&folder, address, yes),
+        } => recover::recover(&folders, address, yes),
     };
     done.unwrap_or_else(|(exit, sentence)| {
         eprintln!("kvnode: {sentence}");
@@ -141,9 +145,9 @@ pub(super) fn failed(error: StorageError) -> (Exit, String) {
 
 fn look(folder: &Path) -> Done {
     let disk = Arc::new(ReadOnlyDisk::new(folder));
-    let inspection = inspect_with(disk, judge).map_err(failed)?;
+    let inspection = inspect_with(disk.clone(), judge).map_err(failed)?;
     let mut text = String::new();
-    describe(&inspection, &mut text).expect("writing into a string does not fail");
+    describe(&inspection, &disk, &mut text).expect("writing into a string does not fail");
     say(&text);
     match inspection.damage.is_empty() && inspection.inadmissible.is_empty() {
         true => Ok(Exit::Stopped),
@@ -165,6 +169,69 @@ fn judge(machine: &str) -> Judge {
 }
 
 fn copy(folder: &Path, file: &Path) -> Done {
+    check_absent(file).map_err(failed)?;
+    let mut stored = StoredState::read(Arc::new(ReadOnlyDisk::new(folder))).map_err(failed)?;
+    warn_of_quarantine(folder, stored.quarantined());
+    let snapshot = stored.take_snapshot();
+    let has_snapshot = snapshot.is_some();
+    let state = match recover::execute(&stored.identity().machine, snapshot, stored.entries()) {
+        Ok(state) => state,
+        Err((_, reason)) if has_snapshot => {
+            eprintln!("kvnode: warning: the writes after the snapshot are left out: {reason}");
+            return copy_snapshot(folder, file);
+        }
+        Err(error) => return Err(error),
+    };
+    let written = stored.back_up(file, |out| Kv::write_snapshot(&state.snapshot(), out));
+    let info = written.map_err(failed)?;
+    let (committed, last) = (stored.committed(), stored.last().index);
+    say(&format!("{}: {}\n", file.display(), Described(&info)));
+    say(&format!("known to be committed: up to entry {committed}\n"));
+    if committed < last {
+        say(&format!(
+            "also included: entries {} to {last}, which may contain writes that were never \
+             acknowledged\n",
+            committed + 1
+        ));
+    }
+    for damage in stored.damage() {
+        eprintln!("kvnode: warning: {damage}");
+    }
+    if !stored.damage().is_empty() {
+        eprintln!(
+            "kvnode: warning: the data directory is damaged. The backup ends at entry {last}, and \
+             may lack acknowledged writes"
+        );
+    }
+    Ok(Exit::Stopped)
+}
+
+pub(super) fn warn_of_quarantine(folder: &Path, quarantined: Option<&Quarantined>) {
+    let Some(found) = quarantined else {
+        return;
+    };
+    let effect = if found.cause == QuarantineCause::SecondCluster {
+        "It holds only the writes made to the second cluster"
+    } else {
+        "It lacks writes that the node acknowledged"
+    };
+    let folder = folder.display();
+    eprintln!("kvnode: warning: {folder} is quarantined ({found}). {effect}");
+}
+
+/// Says so if root found no service user to give the new files to.
+pub(super) fn note_root_owner(folder: &Path) {
+    if std::fs::metadata(folder.join("identity")).is_ok_and(|file| file.uid() == 0) {
+        eprintln!(
+            "kvnode: note: the files belong to root. If the node runs as another user: \
+             chown -R USER: {}",
+            folder.display()
+        );
+    }
+}
+
+/// Backs up a directory whose log this version cannot execute.
+fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     let backup = back_up(folder, file).map_err(failed)?;
     for error in backup.passed_over {
         eprintln!("kvnode: a newer snapshot was passed over: {error}");
@@ -178,10 +245,17 @@ fn make(file: &Path, data: &Path, id: NodeId, list: &str, name: &str) -> Done {
     let members = members(list, id).map_err(|sentence| (Exit::Usage, sentence))?;
     let founding = Configuration::founding(members);
     let info = restore(file, data, name, id, founding).map_err(failed)?;
-    let (data, info) = (data.display(), Described(&info));
+    let (path, info) = (data.display(), Described(&info));
     say(&format!(
-        "{data}: node {id} of cluster {name:?}, from the {info}\n"
+        "{path}: node {id} of cluster {name:?}, from the {info}\n"
     ));
+    if let Some(origin) = origin_of(Arc::new(ReadOnlyDisk::new(data))).map_err(failed)? {
+        let checksum = origin.checksum;
+        say(&format!(
+            "origin {checksum:08x}: it must be the same on every node\n"
+        ));
+    }
+    note_root_owner(data);
     Ok(Exit::Stopped)
 }
 
@@ -227,7 +301,7 @@ impl Display for Described<'_> {
     }
 }
 
-fn describe(inspection: &Inspection, out: &mut String) -> fmt::Result {
+fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String) -> fmt::Result {
     let identity = &inspection.identity;
     let (node, cluster) = (identity.node, &identity.cluster);
     writeln!(out, "node       {node} of cluster {cluster:?}")?;
@@ -263,6 +337,7 @@ fn describe(inspection: &Inspection, out: &mut String) -> fmt::Result {
     for name in &inspection.unused {
         writeln!(out, "unused     {name}")?;
     }
+    describe_history(inspection, disk, out)?;
     describe_start(inspection, out)?;
     for command in inspection.inadmissible.iter().take(MOST_COMMANDS) {
         describe_command(command, out)?;
@@ -282,6 +357,30 @@ fn describe(inspection: &Inspection, out: &mut String) -> fmt::Result {
         (1, _) => writeln!(out, "damaged: see above"),
         (count, _) => writeln!(out, "damaged in {count} places: see above"),
     }
+}
+
+/// Describes what decides between survivors. Errors are left out, because the inspection has them.
+fn describe_history(
+    inspection: &Inspection,
+    disk: &Arc<ReadOnlyDisk>,
+    out: &mut String,
+) -> fmt::Result {
+    if let Ok(Some(origin)) = origin_of(disk.clone()) {
+        let (checksum, index) = (origin.checksum, origin.index);
+        writeln!(
+            out,
+            "origin     {checksum:08x}, restored or recovered at entry {index}"
+        )?;
+    }
+    if let Ok(Some(quarantined)) = quarantine_of(disk.clone()) {
+        writeln!(out, "quarantine {quarantined}")?;
+    }
+    // A directory on which no node starts may still be the best one to recover or back up.
+    let readable = || StoredState::read(disk.clone()).ok().map(|it| it.last());
+    if let Some(last) = inspection.start.map(|(_, last)| last).or_else(readable) {
+        writeln!(out, "last entry term {}, index {}", last.term, last.index)?;
+    }
+    Ok(())
 }
 
 /// Describes the snapshot and the log that a node would start with, or says that it would not

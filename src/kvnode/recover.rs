@@ -2,24 +2,29 @@
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::Exit;
-use super::offline::{Done, failed, say};
+use super::offline::{Done, failed, note_root_owner, say, warn_of_quarantine};
 use crate::kv::Kv;
 use crate::machine::{At, StateMachine};
 use crate::node::parse_members;
-use crate::raft::{LoggedConfiguration, Member, NodeId, Payload};
-use crate::storage::{StorageError, Survivor, finish_recovery, interrupted_recovery};
+use crate::raft::{Entry, LoggedConfiguration, Member, NodeId, Payload};
+use crate::storage::{
+    SnapshotReader, StorageError, Survivor, finish_recovery, interrupted_recovery,
+};
 
 /// Executes the command.
-pub(super) fn recover(folder: &Path, address: Option<String>, yes: bool) -> Done {
-    if finish(folder, || yes || is_confirmed())? {
-        return Ok(Exit::Stopped);
+pub(super) fn recover(folders: &[PathBuf], address: Option<String>, yes: bool) -> Done {
+    for folder in folders {
+        if finish(folder, || yes || is_confirmed())? {
+            return Ok(Exit::Stopped);
+        }
     }
-    let survivor = Survivor::find(folder).map_err(refused)?;
+    let (folder, survivor) = choose(folders)?;
     let address = address_of(&survivor, address)?;
-    let state = execute(&survivor)?;
+    let snapshot = survivor.open_snapshot().map_err(failed)?;
+    let state = execute(&survivor.identity().machine, snapshot, survivor.entries())?;
     say(&describe(folder, &survivor, &address));
     if !yes && !is_confirmed() {
         return Err(not_confirmed());
@@ -30,22 +35,68 @@ pub(super) fn recover(folder: &Path, address: Option<String>, yes: bool) -> Done
     say(&format!(
         "{}: node {id} alone, folder {:032x}, with all up to entry {}\n\
          the folder as it was is {}\n\
-         next: start it with its --id and --data; then, for each other node, `kvcli member add`\n",
+         next: start it with its --id and --data; then each other node, empty, with --join\n",
         folder.display(),
         done.folder,
         done.snapshot.meta.last.index,
         done.aside.display(),
     ));
+    note_root_owner(folder);
     Ok(Exit::Stopped)
+}
+
+/// Reads all directories and returns the most up-to-date one. An unusable directory is an error and
+/// is not skipped, because it may hold writes that the others lack.
+fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
+    let (mut folders, mut survivors) = (Vec::<&Path>::new(), Vec::new());
+    for folder in named {
+        // A directory that is named twice would wait for its own lock.
+        let real = folder.canonicalize().ok();
+        if folders.iter().any(|seen| seen.canonicalize().ok() == real) {
+            continue;
+        }
+        let survivor = Survivor::find(folder).map_err(refused)?;
+        warn_of_quarantine(folder, survivor.quarantined());
+        folders.push(folder);
+        survivors.push(survivor);
+    }
+    let best = Survivor::choose(&survivors).map_err(failed)?;
+    if survivors.len() > 1 {
+        for (folder, survivor) in folders.iter().zip(&survivors) {
+            let (folder, node, last) =
+                (folder.display(), survivor.identity().node, survivor.last());
+            say(&format!(
+                "survivor   {folder}: node {node}, last entry term {}, index {}\n",
+                last.term, last.index
+            ));
+        }
+        say(&format!("chosen     {}\n", folders[best].display()));
+    }
+    Ok((folders[best], survivors.swap_remove(best)))
 }
 
 /// Finishes a recovery that was interrupted before its last step, if the person agrees again: the
 /// node may have gone on with its former folder since. Returns whether there was such a recovery.
 fn finish(folder: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, String)> {
-    let Some(complete) = interrupted_recovery(folder).map_err(failed)? else {
-        return Ok(false);
-    };
-    let last = Survivor::find(&complete).map_err(failed)?.last();
+    if let Some(complete) = interrupted_recovery(folder).map_err(failed)? {
+        describe_interrupted(folder, &complete)?;
+        if !confirm() {
+            return Err(not_confirmed());
+        }
+    }
+    // A recovery inside the directory needs no second answer: any start would have finished it.
+    let finished = finish_recovery(folder).map_err(failed)?;
+    if finished {
+        let folder = folder.display();
+        say(&format!(
+            "{folder}: finished a recovery that was interrupted\n"
+        ));
+    }
+    Ok(finished)
+}
+
+fn describe_interrupted(folder: &Path, complete: &Path) -> Result<(), (Exit, String)> {
+    let last = Survivor::find(complete).map_err(failed)?.last();
     say(&format!(
         "a recovery was interrupted before {} got its place, {}. It makes a cluster of this node \
          alone, up to entry {} of term {}. If the node has run since then, do not go on: what it \
@@ -55,15 +106,7 @@ fn finish(folder: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, 
         last.index,
         last.term
     ));
-    if !confirm() {
-        return Err(not_confirmed());
-    }
-    finish_recovery(folder).map_err(failed)?;
-    let folder = folder.display();
-    say(&format!(
-        "{folder}: finished a recovery that was interrupted\n"
-    ));
-    Ok(true)
+    Ok(())
 }
 
 fn not_confirmed() -> (Exit, String) {
@@ -78,7 +121,7 @@ fn refused(error: StorageError) -> (Exit, String) {
     match damaged {
         true => {
             let advice = "To recover, choose the folder of another node that has survived. If \
-                          there is none, make a backup of the newest snapshot in this one \
+                          there is none, make a backup of what can be read in this one \
                           (kvnode backup) and a new cluster of that (kvnode restore)";
             (exit, format!("{sentence}. {advice}"))
         }
@@ -109,9 +152,12 @@ fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exi
     })
 }
 
-/// Executes everything that the folder holds.
-fn execute(survivor: &Survivor) -> Result<Kv, (Exit, String)> {
-    let machine = &survivor.identity().machine;
+/// The store after the snapshot and all entries; `machine` is its identity.
+pub(super) fn execute(
+    machine: &str,
+    snapshot: Option<SnapshotReader>,
+    entries: &[Entry],
+) -> Result<Kv, (Exit, String)> {
     let empty = Kv::of_identity(machine).ok_or_else(|| {
         let sentence = format!(
             "this version cannot execute the commands of \"{machine}\". Use the version of kvnode \
@@ -119,7 +165,7 @@ fn execute(survivor: &Survivor) -> Result<Kv, (Exit, String)> {
         );
         (Exit::Folder, sentence)
     })?;
-    let mut state = match survivor.open_snapshot().map_err(failed)? {
+    let mut state = match snapshot {
         Some(mut reader) => empty.restore(&mut reader).map_err(|error| {
             let sentence = format!("the state of the snapshot cannot be taken over: {error}");
             (Exit::Folder, sentence)
@@ -127,7 +173,7 @@ fn execute(survivor: &Survivor) -> Result<Kv, (Exit, String)> {
         None => empty,
     };
     let gate = state.gate();
-    for entry in survivor.entries() {
+    for entry in entries {
         let Payload::Command(command) = &entry.payload else {
             continue;
         };
@@ -217,7 +263,7 @@ mod tests {
 
     use super::*;
     use crate::kv::Limits;
-    use crate::raft::{Entry, EntryId, HardState, Write};
+    use crate::raft::{EntryId, HardState, Write};
     use crate::storage::{Identity, Options, RealDisk, Storage};
 
     /// A data folder with one entry.

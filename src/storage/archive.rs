@@ -9,10 +9,8 @@
 //!
 //! - *While a backup is made:* an unfinished file, whose name is that of the backup and `.new`. A
 //!   file that has the backup's own name is complete and verified.
-//! - *While a folder is restored:* an unfinished folder, whose name is that of the data folder and
-//!   `.new`. It is renamed as a whole when it is complete. A node that was started before that
-//!   would begin with an empty state, so [`check_not_half_restored`] looks for the unfinished
-//!   folder and refuses the start.
+//! - *While a folder is restored:* see [`in_place`]. Earlier versions left a directory named like
+//!   the data directory and `.new`, which [`check_not_half_restored`] looks for.
 
 use std::ffi::OsString;
 use std::fs;
@@ -25,12 +23,14 @@ use bytes::Bytes;
 use crate::raft::{Configuration, HardState, LoggedConfiguration, NodeId, SnapshotMeta, Write};
 
 use super::disk::real_disk::names_in;
-use super::disk::{Disk, Folder, NamedFile, ReadOnlyDisk, RealDisk, unfinished};
+use super::disk::{Disk, Folder, NamedFile, Owner, ReadOnlyDisk, RealDisk, unfinished};
 use super::error::StorageError;
+use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo, SnapshotReader};
 use super::voter::identity::{self, Identity};
 use super::voter::origin::OriginWriter;
-use super::{Options, Storage};
+use super::voter::quarantine;
+use super::{Options, Storage, layout};
 
 /// How many times a backup tries to copy a snapshot. A running node may remove a snapshot while the
 /// backup copies it; then the next try copies a newer snapshot.
@@ -50,18 +50,20 @@ pub struct Backup {
 }
 
 /// Copies the newest valid snapshot of a data folder to the file `to`, and verifies the copy. The
-/// folder is only read, so a node may run on it.
+/// folder is only read, so a node may run on it. Writes after the snapshot are left out:
+/// [`StoredState`](super::StoredState) includes them.
 ///
 /// # Errors
 /// [`StorageError::Unusable`] if the folder holds no valid snapshot, or if `to` exists already;
 /// [`StorageError::Io`] if copying fails; as [`inspect`](super::inspect) if the folder cannot be
-/// read.
+/// read; [`StorageError::WrongFolder`] if it is quarantined as diverged.
 pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
     check_absent(to)?;
     let source = Folder::new(Arc::new(ReadOnlyDisk::new(folder)));
     // List the folder before reading any file in it: if the folder is missing, the error then names
     // the folder and not a file.
-    source.list()?;
+    in_place::check_complete(&source, &source.list()?)?;
+    quarantine::check_not_diverged(&source)?;
     let (_, identity) = identity::look(&source)?;
     let owner = snapshot::SnapshotOwner::from(&identity);
     let mut passed_over = Vec::new();
@@ -101,7 +103,7 @@ pub fn gather<E: From<StorageError>>(
     next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
 ) -> Result<SnapshotInfo, E> {
     check_absent(to)?;
-    gather_into(&beside(to)?, file_name(to)?, next)
+    gather_into(&beside(to, Owner::default())?, file_name(to)?, next)
 }
 
 /// Refuses the name of a new backup if there is a file with this name.
@@ -119,11 +121,44 @@ pub fn check_absent(to: &Path) -> Result<(), StorageError> {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
-    copy_into(&open_file(from)?, &beside(to)?, file_name(to)?)
+    copy_into(
+        &open_file(from)?,
+        &beside(to, Owner::of(parent(from)))?,
+        file_name(to)?,
+    )
 }
 
-fn beside(file: &Path) -> Result<Folder, StorageError> {
-    let disk = RealDisk::unlocked(parent(file)).map_err(at(parent(file), "open the folder"))?;
+/// Writes a backup of the state that `write_state` writes.
+pub(super) fn write(
+    to: &Path,
+    owner: Owner,
+    identity: &Identity,
+    meta: SnapshotMeta,
+    write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> Result<SnapshotInfo, StorageError> {
+    check_absent(to)?;
+    let (folder, name) = (beside(to, owner)?, file_name(to)?);
+    check_no_leftover(&folder, &unfinished(name))?;
+    snapshot::export(&folder, name, identity.into(), meta, |writer| {
+        write_state(writer).map_err(|error| error.downcast().unwrap_or_else(at(to, "write to")))
+    })
+}
+
+fn check_no_leftover(folder: &Folder, temp: &str) -> Result<(), StorageError> {
+    if folder.list()?.iter().any(|name| name == temp) {
+        let advice = "It is left from a backup that was interrupted: remove it and try again";
+        return Err(unusable(
+            &folder.path().join(temp),
+            "it exists already",
+            advice,
+        ));
+    }
+    Ok(())
+}
+
+fn beside(file: &Path, owner: Owner) -> Result<Folder, StorageError> {
+    let disk =
+        RealDisk::unlocked(parent(file), owner).map_err(at(parent(file), "open the folder"))?;
     Ok(Folder::new(Arc::new(disk)))
 }
 
@@ -150,11 +185,7 @@ fn gather_into<E: From<StorageError>>(
     next: impl FnMut(u64) -> Result<Option<Bytes>, E>,
 ) -> Result<SnapshotInfo, E> {
     let temp = unfinished(name);
-    if folder.list()?.contains(&temp) {
-        let advice = "It is left from a backup that was interrupted: remove it and try again";
-        let path = folder.path().join(temp);
-        return Err(unusable(&path, "it exists already", advice).into());
-    }
+    check_no_leftover(folder, &temp)?;
     let gathered = write_pieces(folder, &temp, next).and_then(|info| {
         folder.rename(&temp, name)?;
         Ok(info)
@@ -201,10 +232,13 @@ pub fn open_backup(file: &Path) -> Result<(String, SnapshotReader), StorageError
 /// `members` is what the new cluster is founded with: whatever configuration the file holds, it is
 /// that of another cluster.
 ///
+/// The directory may be a mount point. If root restores, the files belong to the owner of the
+/// directory, or else to the owner of the closest directory above it.
+///
 /// # Errors
 /// [`StorageError::Unusable`] if the folder is not empty; [`StorageError::Damaged`] if `from` is
-/// not a valid snapshot; [`StorageError::Io`]. After an error the folder is as it was, unless only
-/// the last sync failed.
+/// not a valid snapshot; [`StorageError::Io`]. After an error the folder has no state, or the
+/// next start finishes the restore.
 pub fn restore(
     from: &Path,
     folder: &Path,
@@ -212,38 +246,47 @@ pub fn restore(
     node: NodeId,
     members: Configuration,
 ) -> Result<SnapshotInfo, StorageError> {
-    let (owner, reader) = open(from)?;
-    let is_empty = match fs::read_dir(folder) {
-        Ok(mut entries) => entries.next().is_none(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-        Err(error) => return Err(at(folder, "list the folder")(error)),
-    };
-    if !is_empty {
-        let advice = "A restored node needs a new or an empty one; nothing was changed";
-        return Err(unusable(folder, "it is not empty", advice));
+    // Check both paths before anything is created.
+    open(from)?;
+    RealDisk::prepare(folder)?;
+    let existed = folder.exists();
+    if existed {
+        check_empty(&Folder::new(Arc::new(ReadOnlyDisk::new(folder))))?;
     }
-    let temp = sibling(folder)?;
-    if temp.exists() {
-        let advice = "It is left from a restore that was interrupted: remove it and try again";
-        return Err(unusable(&temp, "it exists already", advice));
-    }
-    let identity = Identity {
-        cluster: cluster.into(),
+    let owner = Owner::of_new(folder);
+    let to = Arc::new(RealDisk::open_for(folder.to_path_buf(), owner)?);
+    owner.give_dir(folder);
+    let (source, file) = (Arc::new(ReadOnlyDisk::new(parent(from))), file_name(from)?);
+    let restored = restore_in(
+        source,
+        file,
+        to.clone(),
+        cluster,
         node,
-        machine: owner.machine,
-    };
-    let disk = RealDisk::open(&temp).map(Arc::new);
-    let filled = disk.and_then(|disk| fill(disk, Options::default(), &identity, reader, members));
-    let filled = filled.and_then(|info| {
-        fs::rename(&temp, folder).map_err(at(folder, "rename a folder to"))?;
-        Ok(info)
-    });
-    match &filled {
-        Ok(_) => sync_parent(folder)?,
-        // Remove the incomplete folder, so that no later start takes it for a restored one.
-        Err(_) => drop(fs::remove_dir_all(&temp)),
+        members,
+        Options::default(),
+    );
+    if restored.is_err() && !existed && to.list().is_ok_and(|names| names.is_empty()) {
+        let _ = fs::remove_dir_all(folder);
     }
-    filled
+    restored
+}
+
+/// Refuses to restore into a directory with anything but leftovers and set-aside files in it.
+fn check_empty(folder: &Folder) -> Result<(), StorageError> {
+    let names = folder.list()?;
+    in_place::check_complete(folder, &names)?;
+    let counts = |name: &&String| !in_place::is_leftover(name) && !layout::is_set_aside(name);
+    let Some(name) = names.iter().filter(counts).min() else {
+        return Ok(());
+    };
+    let advice = "Name the directory of the node's `data` setting, and move its files away first. \
+                  Nothing was changed";
+    Err(unusable(
+        folder.path(),
+        format!("it is not empty (it holds {name:?})"),
+        advice,
+    ))
 }
 
 /// As [`restore`], from the backup `file` on the disk `from` onto the empty disk `to`. The new
@@ -261,16 +304,15 @@ pub fn restore_in(
     options: Options,
 ) -> Result<SnapshotInfo, StorageError> {
     let (owner, reader) = snapshot::open_any(Folder::new(from).open(file)?).map_err(for_backup)?;
-    if !Folder::new(to.clone()).list()?.is_empty() {
-        let advice = "A restored node needs a new or an empty one; nothing was changed";
-        return Err(unusable(to.folder(), "it is not empty", advice));
-    }
+    check_empty(&Folder::new(to.clone()))?;
     let identity = Identity {
         cluster: cluster.into(),
         node,
         machine: owner.machine,
     };
-    fill(to, options, &identity, reader, members)
+    in_place::replace(to, None, |new| {
+        fill(new, options, &identity, reader, members)
+    })
 }
 
 /// Makes the files of a data folder that is restored from a snapshot; all of them are durable when
@@ -397,11 +439,4 @@ fn parent(path: &Path) -> &Path {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     }
-}
-
-fn sync_parent(path: &Path) -> Result<(), StorageError> {
-    let parent = parent(path);
-    fs::File::open(parent)
-        .and_then(|folder| folder.sync_all())
-        .map_err(at(parent, "sync the folder"))
 }

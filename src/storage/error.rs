@@ -1,9 +1,11 @@
 //! The errors of a data folder, in words for the operator of the node.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::raft::EntryId;
+
+use super::voter::quarantine;
 
 /// Why a data folder cannot be opened, or why a write did not become durable.
 #[derive(Debug, thiserror::Error)]
@@ -44,8 +46,8 @@ pub enum StorageError {
     /// A file no longer holds what was made durable in it, and no crash explains that. Nothing has
     /// been changed.
     #[error(
-        "{} is damaged at offset {offset}: {problem}. Nothing has been changed. {advice}",
-        path.display()
+        "{}. Nothing has been changed. {advice}",
+        describe_damage(path, *offset, problem)
     )]
     Damaged {
         /// The path of the damaged file.
@@ -206,9 +208,17 @@ impl StorageError {
         else {
             return None;
         };
-        let path = path.display();
-        Some(format!("{path} is damaged at offset {offset}: {problem}"))
+        Some(describe_damage(path, *offset, problem))
     }
+}
+
+fn describe_damage(path: &Path, offset: u64, problem: &str) -> String {
+    let path = path.display();
+    // A quarantine is repaired like damage, but has no position in a file.
+    if problem.starts_with(quarantine::PROBLEM) {
+        return format!("the data directory {path} cannot be used: {problem}");
+    }
+    format!("{path} is damaged at offset {offset}: {problem}")
 }
 
 /// What the operator can do about an error of the operating system.

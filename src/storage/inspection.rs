@@ -14,9 +14,12 @@ use super::error::StorageError;
 use super::log::replay::{self, Replay};
 use super::log::segment;
 use super::recovery;
+use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo};
 use super::voter::identity::{self, FolderOwner, Identity};
+use super::voter::origin::{self, Origin};
 use super::voter::peers::Peers;
+use super::voter::quarantine::{self, Quarantined};
 use super::voter::vote;
 
 /// What a data folder contains, and what is damaged in it.
@@ -117,6 +120,7 @@ pub fn inspect_with(
     let folder = Folder::new(disk);
     let mut names = folder.list()?;
     names.sort();
+    in_place::check_complete(&folder, &names)?;
     let (owner, identity) = identity::look(&folder)?;
     let mut inspection = Inspection {
         identity,
@@ -139,18 +143,41 @@ pub fn inspect_with(
             inspection.note_damage(read);
         } else if let Some(last) = snapshot::last_of(name) {
             inspection.snapshot(&folder, name, last);
-        } else if is_unfinished(name) || name.ends_with(snapshot::SET_ASIDE) {
+        } else if is_unfinished(name)
+            || in_place::is_leftover(name)
+            || name.ends_with(snapshot::SET_ASIDE)
+        {
             inspection.unused.push(name.clone());
         }
     }
+    let origin = inspection.note_damage(origin::read(&folder, &owner));
+    let allowed = inspection.note_damage(quarantine::check(&folder));
     let start = inspection.start(&folder, &owner);
     if let Some((start, log)) = inspection.note_damage(start).flatten() {
         let judge = judge(&inspection.identity.machine);
         let refused = log.iter().filter_map(|entry| refused(entry, &judge));
         inspection.inadmissible = refused.collect();
-        inspection.start = Some(start);
+        inspection.start = origin.and(allowed).and(Some(start));
     }
     Ok(inspection)
+}
+
+/// The state that a restore or a recovery started a data directory with; `None` if it started
+/// empty.
+///
+/// # Errors
+/// As [`inspect`], also for the file `origin`.
+pub fn origin_of(disk: Arc<dyn Disk>) -> Result<Option<Origin>, StorageError> {
+    let folder = Folder::new(disk);
+    origin::read(&folder, &identity::look(&folder)?.0)
+}
+
+/// Why a data directory is quarantined; `None` if it is not.
+///
+/// # Errors
+/// [`StorageError::Io`].
+pub fn quarantine_of(disk: Arc<dyn Disk>) -> Result<Option<Quarantined>, StorageError> {
+    quarantine::read(&Folder::new(disk))
 }
 
 impl Inspection {

@@ -12,6 +12,8 @@
 //! | `disk/` | reads and writes any disk, real or simulated | `lock` |
 //! | `recovery.rs` | chooses the snapshot to start from, and fits the log to it | |
 //! | `archive.rs` | makes backups, and data folders from backups | |
+//! | `stored_state.rs` | reads snapshot and log for a backup, also of a running or damaged node | |
+//! | `layout.rs` | which names are the node's; refuses nested data directories | |
 //! | `repair/` | puts a new folder in the place of one that is damaged, or has lost its cluster | |
 //! | `scrub.rs` | reads the files of a running node again, and verifies them | |
 //! | `inspection.rs` | reports what a folder holds, for `kvnode inspect` | |
@@ -73,11 +75,13 @@ mod disk;
 mod error;
 mod format;
 mod inspection;
+mod layout;
 mod log;
 mod recovery;
 mod repair;
 mod scrub;
 mod snapshot;
+mod stored_state;
 #[cfg(test)]
 mod tests;
 mod voter;
@@ -90,7 +94,8 @@ pub use archive::{Backup, back_up, check_absent, gather, open_backup, restore, r
 pub use disk::{Disk, DiskFile, Outcome, Parent, ReadOnlyDisk, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub use inspection::{
-    InspectedCommand, InspectedSegment, InspectedSnapshot, Inspection, Judge, inspect, inspect_with,
+    InspectedCommand, InspectedSegment, InspectedSnapshot, Inspection, Judge, inspect,
+    inspect_with, origin_of, quarantine_of,
 };
 pub use log::{Shortage, Spares, Unneeded};
 pub use repair::{
@@ -99,14 +104,16 @@ pub use repair::{
 };
 pub use scrub::{DamagedPart, Scrub, Scrubbed};
 pub use snapshot::{Incoming, Sealed, SnapshotInfo, SnapshotReader, SnapshotWriter, Snapshots};
+pub use stored_state::StoredState;
 pub use voter::{
     Acquaintance, AddressBook, Grounds, Identity, Origin, Peers, Quarantine, QuarantineCause,
-    may_witness, welcomes_needed,
+    Quarantined, may_witness, welcomes_needed,
 };
 
 use disk::Folder;
 use log::writer::{self, LogWriter};
 use recovery::{Contents, Fit};
+use repair::in_place;
 use voter::identity::{self, FolderOwner};
 use voter::vote::{self, VoteFile};
 
@@ -198,14 +205,17 @@ impl Storage {
         options: Options,
     ) -> Result<(Self, Recovered), StorageError> {
         let folder = Folder::new(disk);
-        let names = folder.list()?;
+        let names = in_place::finish(&folder)?;
         let found = identity::read(&folder, &names, identity)?;
         let owner = match found {
             Some((owner, format)) => {
                 folder.is_of(format);
                 owner
             }
-            None => create(&folder, identity, &options)?,
+            None => {
+                in_place::check_nothing_staged(&folder, &names)?;
+                create(&folder, identity, &options)?
+            }
         };
         let snapshot_owner = snapshot::SnapshotOwner::from(identity);
         let Contents {
@@ -227,6 +237,7 @@ impl Storage {
             snapshot: snapshots.newest.clone(),
             entries: std::mem::take(&mut replay.entries),
         };
+        in_place::remove_staged(&folder, &names)?;
         folder.remove_unfinished()?;
         let vote = vote.settle()?;
         let writing = snapshot::SnapshotOptions::from(&options);

@@ -214,6 +214,12 @@ impl FoundSnapshots {
         })
     }
 
+    /// What is wrong with each snapshot that is passed over.
+    pub(super) fn problems(&self) -> impl Iterator<Item = String> {
+        let bad = self.bad.iter();
+        bad.map(|bad| format!("{}: {}", snapshot::name(bad.last), bad.problem))
+    }
+
     /// Decides how the log fits the snapshot, and keeps only the entries after the snapshot's last
     /// one in `replay`. Changes nothing on disk.
     ///

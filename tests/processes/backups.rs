@@ -1,5 +1,7 @@
 //! Backups that kvcli makes of a running cluster, over the network.
 
+mod offline;
+
 use std::fs;
 use std::process::{Command, Output};
 use std::thread;

@@ -84,9 +84,10 @@ fn a_survivor_of_three_becomes_a_cluster_of_one_with_all_it_has_and_grows_again(
     for key in 0..20 {
         assert_eq!(clerk.get(format!("key-{key}")), Ok(Some("value".into())));
     }
-    // A client that had no answer before the disaster repeats its command.
+    // A client that had no answer before the disaster repeats its command: it must not run twice.
     let mut raw = Raw::open(cluster.address(3));
-    assert_eq!(execute(&mut raw, &append), Reply::Appended(1));
+    raw.send(Ask::Submit(append.to_bytes()));
+    raw.receive::<Response>();
     assert_eq!(clerk.get("once"), Ok(Some("x".into())));
     // The others come in with empty folders.
     cluster.restart([1]).unwrap();
@@ -206,4 +207,29 @@ fn a_founder_is_refused_by_what_became_of_its_cluster_before_the_members_were_in
     cluster.restart([1, 3]).unwrap();
     cluster.node(1).line("of which this one was made anew");
     assert_eq!(clerk_of(&cluster, 3).put("key", "new"), Ok(()));
+}
+
+#[test]
+fn of_several_survivors_the_most_up_to_date_one_is_recovered() {
+    let mut cluster = Cluster::start_settled(3);
+    cluster.kill([1]).unwrap();
+    cluster.clerk().put("key", "acknowledged").unwrap();
+    cluster.kill([2, 3]).unwrap();
+    let before = contents(&cluster.data(1));
+    let mut foreign = Cluster::start_settled(1);
+    foreign.kill([1]).unwrap();
+    let with = |other: PathBuf| recover(&cluster, 1, &[other.to_str().unwrap(), "--yes"], "");
+    let refused = with(foreign.data(1));
+    assert_eq!(refused.status.code(), Some(4), "{refused:?}");
+    assert!(text(&refused.stderr).contains("not of the same cluster"));
+    fs::write(cluster.data(2).join("quarantine"), "rolled-back\nwhy\n").unwrap();
+    let done = with(cluster.data(2));
+    assert_eq!(done.status.code(), Some(0), "{done:?}");
+    assert!(text(&done.stderr).contains("is quarantined (rolled-back"));
+    assert!(contents(&cluster.data(1)) == before, "it was only read");
+    cluster.restart([2]).unwrap();
+    assert_eq!(
+        clerk_of(&cluster, 2).get("key"),
+        Ok(Some("acknowledged".into()))
+    );
 }

@@ -87,6 +87,15 @@ impl Folder {
         renamed.map_err(at(&path, "rename a file to"))
     }
 
+    pub(in crate::storage) fn move_into(
+        &self,
+        subdirectory: &str,
+        names: &[String],
+    ) -> Result<(), StorageError> {
+        let moved = self.disk.move_into(subdirectory, names);
+        moved.map_err(at(&self.path().join(subdirectory), "move files to"))
+    }
+
     /// Creates an empty file under a name that [`unfinished`] returned, which ends in `.new`.
     pub(in crate::storage) fn create_unfinished(
         &self,

@@ -7,6 +7,8 @@
 //! | [`read_only_disk`] | a folder that can be read but not changed |
 //! | [`sim_disk`], [`sim_contents`], [`sim_names`] | a disk in memory, for tests: the contents of its files, and their names |
 //! | [`folder`] | adds the file's name to errors, and creates files as a whole |
+//! | [`ownership`] | the owners and modes of real files |
+//! | [`prefixed`] | a second set of files in one directory |
 //! | [`parent`] | the folder above, in which a data folder is put in the place of another one |
 //!
 //! # Assumptions
@@ -28,7 +30,9 @@
 //! module.
 
 mod folder;
+mod ownership;
 mod parent;
+mod prefixed;
 pub(super) mod read_only_disk;
 pub(super) mod real_disk;
 mod real_file;
@@ -45,12 +49,14 @@ pub use real_disk::RealDisk;
 pub use sim_disk::{Outcome, SimDisk, Unreadable};
 
 pub(super) use folder::{Folder, NamedFile, is_unfinished, unfinished};
+pub(super) use ownership::Owner;
 pub(super) use parent::RealParent;
+pub(super) use prefixed::Prefixed;
 
 /// The unit in bytes that a disk writes as a whole. The log's memory and files are aligned to it.
 pub(super) const SECTOR: usize = 512;
 
-/// The folder of one node. File names contain no path: the node makes no folders inside it.
+/// The folder of one node. File names contain no path.
 pub trait Disk: Send + Sync {
     /// The folder's path, for error messages.
     fn folder(&self) -> &Path;
@@ -78,6 +84,17 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// The error of the operating system.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Moves files into a subdirectory, which is created if it is missing. Each move is atomic, and
+    /// durable after [`sync_dir`](Self::sync_dir). Only a data directory that cannot be renamed
+    /// needs this, to set its files aside.
+    ///
+    /// # Errors
+    /// The error of the operating system; by default `Unsupported`.
+    fn move_into(&self, subdirectory: &str, names: &[String]) -> io::Result<()> {
+        let _ = (subdirectory, names);
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Removes a file.
     ///

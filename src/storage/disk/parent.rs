@@ -3,15 +3,19 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use rustix::fs::{Access, access};
 
 use crate::storage::error::StorageError;
 use crate::storage::repair;
 
+use super::real_disk::LOST_AND_FOUND;
 use super::sim_disk::failure;
 use super::sim_names::Names;
-use super::{Disk, ReadOnlyDisk, RealDisk, SimDisk};
+use super::{Disk, Owner, ReadOnlyDisk, RealDisk, SimDisk};
 
 /// A folder that data folders lie in, each under a name. A crash may undo what changes a name until
 /// [`sync`](Self::sync) has returned, and a rename is atomic, as in a data folder.
@@ -37,6 +41,30 @@ pub trait Parent: Send + Sync {
     /// # Errors
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Io`].
     fn look(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError>;
+
+    /// Creates the data directory `name`, which is to replace `old` and gets its owner.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    fn open_successor(&self, name: &str, old: &str) -> Result<Arc<dyn Disk>, StorageError> {
+        let _ = old;
+        self.open(name)
+    }
+
+    /// Opens a data directory for writing that the caller has open already.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    fn reopen(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
+        self.open(name)
+    }
+
+    /// Whether the directory must stay where it is, as a mount point must. Self-repair and recovery
+    /// then replace the files inside it.
+    fn is_pinned(&self, name: &str) -> bool {
+        let _ = name;
+        false
+    }
 
     /// Renames a folder. There must be nothing of the new name.
     ///
@@ -96,6 +124,25 @@ impl Parent for RealParent {
 
     fn look(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
         Ok(Arc::new(ReadOnlyDisk::locked(self.folder.join(name))?))
+    }
+
+    fn open_successor(&self, name: &str, old: &str) -> Result<Arc<dyn Disk>, StorageError> {
+        let old = self.folder.join(old);
+        let owner = Owner::of(&old);
+        owner.make_private(&old);
+        Ok(Arc::new(RealDisk::open_for(self.folder.join(name), owner)?))
+    }
+
+    fn reopen(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
+        Ok(Arc::new(RealDisk::reopen(self.folder.join(name))?))
+    }
+
+    fn is_pinned(&self, name: &str) -> bool {
+        let folder = self.folder.join(name);
+        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+        device(&folder) != device(&self.folder)
+            || folder.join(LOST_AND_FOUND).exists()
+            || access(&self.folder, Access::READ_OK | Access::WRITE_OK).is_err()
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {

@@ -4,20 +4,25 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
 use crate::storage::error::StorageError;
-use crate::storage::{archive, repair};
+use crate::storage::repair::{self, in_place};
+use crate::storage::{archive, layout};
 
+use super::ownership::{Owner, PRIVATE};
 use super::real_file::RealFile;
-use super::{Disk, DiskFile};
+use super::{Disk, DiskFile, Folder};
 
 /// The name of the file that is locked while a node runs. It holds the node's process id, which is
 /// shown to a person who starts a second node on the folder.
 const LOCK: &str = "lock";
+/// The directory at the root of an ext4 volume, which only root may read.
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// How long to wait for a lock that another process has, and how long to pause between two attempts
 /// to get it.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -32,47 +37,76 @@ pub struct RealDisk {
     /// A handle of the folder, for syncing it. `None` after a sync has failed: the kernel reports a
     /// failure only once, but every thread that syncs the folder later must get an error, too.
     handle: Mutex<Option<File>>,
+    owner: Owner,
     _lock: Option<File>,
 }
 
 impl RealDisk {
-    /// Opens a folder without a lock, to write a single file into it; it is not a data folder.
-    pub(in crate::storage) fn unlocked(folder: &Path) -> io::Result<Self> {
+    /// Opens a folder without a lock, because it is no data directory or the caller has the lock.
+    pub(in crate::storage) fn unlocked(folder: &Path, owner: Owner) -> io::Result<Self> {
         Ok(Self {
             handle: Mutex::new(Some(File::open(folder)?)),
             folder: folder.to_path_buf(),
+            owner,
             _lock: None,
         })
     }
 
-    /// Opens and locks a data folder, and creates it if it does not exist.
+    /// Opens and locks a data folder, and creates it if it does not exist. Its files are private to
+    /// their owner. Files that root creates in another user's directory belong to that user.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Unusable`] if
-    /// restoring or recovering it was interrupted; [`StorageError::Io`] if it cannot be created,
-    /// read or written.
+    /// restoring or recovering it was interrupted, or if it is new and inside another data
+    /// directory; [`StorageError::Io`] if it cannot be created, read or written.
     pub fn open(folder: impl Into<PathBuf>) -> Result<Self, StorageError> {
         let folder = folder.into();
+        Self::prepare(&folder)?;
+        let owner = Owner::of(&folder);
+        Self::open_for(folder, owner)
+    }
+
+    /// Finishes an interrupted self-repair, and refuses a path at which a node would wrongly start
+    /// empty.
+    pub(in crate::storage) fn prepare(folder: &Path) -> Result<(), StorageError> {
+        repair::finish_interrupted(folder)?;
+        archive::check_not_half_restored(folder)?;
+        layout::check_not_nested(folder)
+    }
+
+    /// Opens a data directory for writing while the caller holds its lock, if it has a lock file.
+    pub(super) fn reopen(folder: PathBuf) -> Result<Self, StorageError> {
+        let owner = Owner::of(&folder);
+        if !folder.join(LOCK).exists() {
+            return Self::open_for(folder, owner);
+        }
+        owner.make_private(&folder);
+        Self::unlocked(&folder, owner).map_err(failed_in(&folder, "open the data folder"))
+    }
+
+    /// As [`open`](Self::open) without [`prepare`](Self::prepare). New files belong to `owner`.
+    pub(in crate::storage) fn open_for(
+        folder: PathBuf,
+        owner: Owner,
+    ) -> Result<Self, StorageError> {
         let failed = |operation| failed_in(&folder, operation);
-        repair::finish_interrupted(&folder)?;
-        archive::check_not_half_restored(&folder)?;
-        create_durably(&folder).map_err(failed("create the data folder"))?;
-        let mut lock = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .read(true)
-            .write(true)
-            .open(folder.join(LOCK))
+        owner
+            .create_dir(&folder, PRIVATE)
+            .map_err(failed("create the data folder"))?;
+        let mut lock = owner
+            .create(&folder.join(LOCK), false)
             .map_err(failed("open the lock file in the data folder"))?;
         lock_for_us(&folder, &mut lock)?;
         lock.set_len(0)
             .and_then(|()| write!(lock, "{}", std::process::id()))
             .map_err(failed("write the lock file in the data folder"))?;
-        let handle = File::open(&folder).map_err(failed("open the data folder"))?;
+        let unlocked = || Self::unlocked(&folder, owner).map_err(failed("open the data folder"));
+        // Not left to `Storage::open`: a disk that wraps this one may lack `move_into`.
+        in_place::finish(&Folder::new(Arc::new(unlocked()?)))?;
+        owner.make_private(&folder);
         Ok(Self {
-            folder,
-            handle: Mutex::new(Some(handle)),
             _lock: Some(lock),
+            ..unlocked()?
         })
     }
 
@@ -131,31 +165,14 @@ fn lock_soon(lock: &File) -> Result<(), TryLockError> {
     }
 }
 
-/// Creates the folder and its missing parents. The parent of each new folder is synced, so that no
-/// crash removes the new folder.
-fn create_durably(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
-        return Ok(());
-    }
-    let parent = match folder.parent() {
-        Some(parent) if parent != Path::new("") => parent,
-        _ => Path::new("."),
-    };
-    create_durably(parent)?;
-    match fs::create_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
-        result => result?,
-    }
-    File::open(parent)?.sync_all()
-}
-
-/// The names of the files in a data folder, without the lock file.
+/// The names of the files in a data folder, without the lock file and `lost+found`.
 pub(in crate::storage) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
         // Leave out names that are not UTF-8, because the node gives no file such a name.
         if let Ok(name) = entry?.file_name().into_string()
             && name != LOCK
+            && name != LOST_AND_FOUND
         {
             names.push(name);
         }
@@ -180,12 +197,7 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(true)
-            .read(true)
-            .write(true)
-            .open(self.path(name))?;
+        let file = self.owner.create(&self.path(name), true)?;
         Ok(Box::new(RealFile::new(file)))
     }
 
@@ -197,6 +209,15 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.path(from), self.path(to))
+    }
+
+    fn move_into(&self, subdirectory: &str, names: &[String]) -> io::Result<()> {
+        let target = self.path(subdirectory);
+        self.owner.create_dir(&target, PRIVATE)?;
+        for name in names {
+            fs::rename(self.path(name), target.join(name))?;
+        }
+        File::open(target)?.sync_all()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {

@@ -340,7 +340,17 @@ impl Disk for SimDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut state = self.state.lock();
         state.read(None)?;
-        Ok(state.folders[self.at].now.keys().cloned().collect())
+        let paths = state.folders[self.at].now.keys();
+        let names = paths.filter_map(|path| path.split('/').next());
+        let mut names: Vec<String> = names.map(String::from).collect();
+        names.dedup();
+        Ok(names)
+    }
+
+    /// A moved file is named `SUBDIRECTORY/NAME`.
+    fn move_into(&self, subdirectory: &str, names: &[String]) -> io::Result<()> {
+        let mut names = names.iter();
+        names.try_for_each(|name| self.rename(name, &format!("{subdirectory}/{name}")))
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {

@@ -122,6 +122,44 @@ fn torn_bytes(last: &LastSegment, bytes: &[u8], sequence: u64) -> Result<usize, 
         .map_err(damaged_in(&last.file))
 }
 
+/// The entries of a damaged log that follow `base` without a gap. Only for backups: a node must not
+/// vote with them, because later records may be lost.
+///
+/// Reading starts again at the next segment after each damage, so damage in a segment that the
+/// snapshot covers costs nothing.
+pub(in crate::storage) fn salvage(
+    folder: &Folder,
+    owner: &FolderOwner,
+    base: EntryId,
+) -> Result<Vec<Entry>, StorageError> {
+    let mut runs: Vec<Replay> = Vec::new();
+    let mut bytes = Vec::new();
+    for number in numbers(folder)? {
+        let header = folder.open(&segment::name(number)).and_then(|file| {
+            file.read_all(&mut bytes)?;
+            read_header(&file, &bytes, number, owner)
+        });
+        let Ok(header) = header else {
+            continue;
+        };
+        let continued = runs.pop_if(|run| {
+            run.sequence == header.first_sequence && run.outline.last() == header.previous
+        });
+        let mut run = continued.unwrap_or_else(|| Replay {
+            covered: base.index,
+            ..Replay::starting_with(&header)
+        });
+        // After an error, the run holds the records before the invalid one.
+        let _ = run.records(number, &bytes, header.marks);
+        runs.push(run);
+    }
+    let fits = |run: &Replay| run.outline.agrees(base);
+    Ok(runs
+        .into_iter()
+        .rfind(fits)
+        .map_or(Vec::new(), |run| run.entries))
+}
+
 impl LastSegment {
     /// A sentence that tells the operator that a torn record will be cut off; `None` if there is no
     /// torn record.

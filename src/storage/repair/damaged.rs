@@ -44,6 +44,7 @@ use crate::storage::voter::identity::{self, FolderOwner, Identity};
 use crate::storage::voter::{members, quarantine};
 use crate::storage::{Options, Storage, archive, recovery};
 
+use super::in_place;
 use super::replacing::{Place, Purpose};
 
 /// A data folder that is damaged, locked against other processes.
@@ -70,7 +71,7 @@ pub struct SetAside {
 
 impl DamagedFolder {
     /// Looks whether the data folder at this path, which must be there, is damaged. `None` if it is
-    /// sound. Nothing is changed.
+    /// sound. Nothing is changed, except that an interrupted replacement is finished.
     ///
     /// # Errors
     /// Whatever keeps a node from opening the folder and is no damage.
@@ -138,19 +139,19 @@ impl DamagedFolder {
     }
 
     /// Sets the folder aside, as `NAME.damaged-N`, and puts a new one in its place; see
-    /// [`replacing`](super::replacing) for the steps.
+    /// [`replacing`](super::replacing) for the steps. A directory that cannot be renamed keeps its
+    /// old files in `NAME/damaged-N`.
     ///
     /// The caller has made sure that the cluster will let the new folder in.
     ///
     /// # Errors
     /// [`StorageError::Io`]; then the folder is as it was, or the next start finishes the work.
     pub fn set_aside(self) -> Result<SetAside, StorageError> {
-        let aside = self.place.free_name("damaged", true)?;
-        let (folder, snapshot) = self
+        let (aside, (folder, snapshot)) = self
             .place
-            .replace(Purpose::Healing, &aside, |new| self.renew(new))?;
+            .replace(Purpose::Healing, |new| self.renew(new))?;
         Ok(SetAside {
-            aside: self.place.parent.path().join(aside),
+            aside,
             folder,
             snapshot,
         })
@@ -199,7 +200,7 @@ fn problem_of(
     wanted: &Identity,
     options: &Options,
 ) -> Result<Option<(FolderOwner, StorageError)>, StorageError> {
-    let names = folder.list()?;
+    let names = in_place::finish(folder)?;
     let owner = match identity::read(folder, &names, wanted) {
         Ok(Some((owner, _))) => owner,
         // An empty folder, or one whose making was interrupted.

@@ -3,12 +3,14 @@
 //! | file | what |
 //! | --- | --- |
 //! | [`replacing`] | puts a new folder in the place of another one, step by step |
+//! | [`in_place`] | replaces the files inside a directory that cannot be renamed |
 //! | [`damaged`] | sets a damaged folder aside; its node begins anew beside it |
 //! | [`survivor`] | makes a cluster of one from the folder of a node that has survived |
 //!
 //! Nothing is ever removed but what an interrupted attempt has left.
 
 mod damaged;
+pub(super) mod in_place;
 mod replacing;
 mod survivor;
 

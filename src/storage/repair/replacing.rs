@@ -10,6 +10,8 @@
 //! 4. `1` is renamed to `1.damaged-1`.
 //! 5. `1.healed` is renamed to `1`.
 //!
+//! A directory that cannot be renamed is left to [`in_place`].
+//!
 //! # What a crash may leave on disk
 //!
 //! - *Before step 4* the folder is as it was, and whoever opens it decides anew what is to be done.
@@ -27,8 +29,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::storage::disk::{Disk, Parent, RealParent};
+use crate::storage::disk::{Disk, Folder, Parent, RealParent};
 use crate::storage::error::StorageError;
+use crate::storage::layout::{BEFORE_RECOVER, DAMAGED};
+
+use super::in_place;
 
 /// Why a folder is replaced: the names of the new one follow from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,27 @@ pub(super) enum Purpose {
     Healing,
     /// A majority of the cluster is lost.
     Recovering,
+}
+
+impl Purpose {
+    /// The first name for the old files that is not taken.
+    fn free_name(
+        self,
+        is_taken: impl Fn(&str) -> Result<bool, StorageError>,
+    ) -> Result<String, StorageError> {
+        let mut number = 1;
+        loop {
+            let name = match (self, number) {
+                (Self::Healing, _) => format!("{DAMAGED}-{number}"),
+                (Self::Recovering, 1) => BEFORE_RECOVER.into(),
+                (Self::Recovering, _) => format!("{BEFORE_RECOVER}-{number}"),
+            };
+            if !is_taken(&name)? {
+                return Ok(name);
+            }
+            number += 1;
+        }
+    }
 }
 
 /// A data folder that is to be replaced, by its name in the folder above.
@@ -90,46 +116,76 @@ impl Place {
         self.parent.has(name).map_err(at(&path, "look for"))
     }
 
-    /// The first of `NAME.ENDING`, `NAME.ENDING-2` and so on that is free; with `counts_from_one`
-    /// the first is `NAME.ENDING-1`.
-    pub(super) fn free_name(
-        &self,
-        ending: &str,
-        counts_from_one: bool,
-    ) -> Result<String, StorageError> {
-        let mut number = 1;
-        loop {
-            let name = match number {
-                1 if !counts_from_one => self.with(ending),
-                _ => self.with(&format!("{ending}-{number}")),
-            };
-            if !self.has(&name)? {
-                return Ok(name);
-            }
-            number += 1;
-        }
-    }
-
     /// Takes all the steps: `make` fills the new folder, and all that it wrote must be durable when
-    /// it returns. Until then the folder that is replaced is as it was.
+    /// it returns. Until then the folder that is replaced is as it was. Also returns where the old
+    /// files are.
     ///
     /// The caller has locked the folder that is replaced, and keeps the lock meanwhile.
     pub(super) fn replace<T>(
         &self,
         purpose: Purpose,
-        aside: &str,
         make: impl FnOnce(Arc<dyn Disk>) -> Result<T, StorageError>,
-    ) -> Result<T, StorageError> {
+    ) -> Result<(PathBuf, T), StorageError> {
+        if self.parent.is_pinned(&self.name) {
+            return self.replace_in_place(purpose, make);
+        }
+        let aside = self.with(&purpose.free_name(|name| self.has(&self.with(name)))?);
         // Of either purpose: the next start must find no other complete folder than this one.
         for purpose in [Purpose::Healing, Purpose::Recovering] {
             self.remove_left(purpose)?;
         }
         let (making, complete) = self.names(purpose);
-        let made = make(self.parent.open(&making)?)?;
+        let made = make(self.parent.open_successor(&making, &self.name)?)?;
         self.rename(&making, &complete)?;
-        self.rename(&self.name, aside)?;
+        if let Err(error) = self.parent.rename(&self.name, &aside) {
+            use io::ErrorKind::{CrossesDevices, PermissionDenied, ResourceBusy};
+            if !matches!(
+                error.kind(),
+                CrossesDevices | PermissionDenied | ResourceBusy
+            ) {
+                return Err(at(&self.path(), "rename")(error));
+            }
+            // Only the attempt reveals a bind mount, or a directory in a lower overlay layer. The
+            // copy's source loses its name first, so that it can never become a second member with
+            // the same number.
+            self.rename(&complete, &making)?;
+            let copy =
+                |new| copy_files(&Folder::new(self.parent.look(&making)?), &Folder::new(new));
+            let (aside, ()) = self.replace_in_place(purpose, copy)?;
+            self.remove(&making)?;
+            return Ok((aside, made));
+        }
+        self.sync()?;
         self.rename(&complete, &self.name)?;
-        Ok(made)
+        Ok((self.parent.path().join(aside), made))
+    }
+
+    fn replace_in_place<T>(
+        &self,
+        purpose: Purpose,
+        make: impl FnOnce(Arc<dyn Disk>) -> Result<T, StorageError>,
+    ) -> Result<(PathBuf, T), StorageError> {
+        let disk = self.parent.reopen(&self.name)?;
+        let names = Folder::new(disk.clone()).list()?;
+        let aside = purpose.free_name(|name| Ok(names.iter().any(|taken| taken == name)))?;
+        let made = in_place::replace(disk, Some(&aside), make)?;
+        Ok((self.path().join(aside), made))
+    }
+
+    fn finish_recovery(&self) -> Result<bool, StorageError> {
+        if !self.has(&self.name)? {
+            return self.finish(Purpose::Recovering);
+        }
+        let locked = match self.parent.look(&self.name) {
+            // A node runs on it, so nothing is left to finish.
+            Err(StorageError::Locked { .. }) => return Ok(false),
+            disk => Folder::new(disk?),
+        };
+        let is_recovering = in_place::is_recovering(&locked)?;
+        if is_recovering {
+            in_place::finish(&Folder::new(self.parent.reopen(&self.name)?))?;
+        }
+        Ok(is_recovering)
     }
 
     /// Removes what an interrupted attempt has left. A complete folder first loses its name: a
@@ -178,6 +234,23 @@ impl Place {
             renamed => renamed.map(|()| true),
         }
     }
+}
+
+/// Copies all files, durably.
+fn copy_files(from: &Folder, to: &Folder) -> Result<(), StorageError> {
+    const CHUNK: usize = 1 << 20;
+    for name in from.list()? {
+        let source = from.open(&name)?;
+        let len = source.len()?;
+        to.create(&name, |file| {
+            (0..len).step_by(CHUNK).try_for_each(|offset| {
+                let mut bytes = vec![0; (len - offset).min(CHUNK as u64) as usize];
+                source.read(&mut bytes, offset)?;
+                file.write(&bytes, offset)
+            })
+        })?;
+    }
+    Ok(())
 }
 
 /// To be called before a node's data folder is opened, or made: takes the last step of replacing
@@ -248,14 +321,14 @@ pub fn interrupted_recovery(folder: &Path) -> Result<Option<PathBuf>, StorageErr
     Ok(is_left.then(|| place.parent.path().join(complete)))
 }
 
-/// Takes the last step of a recovery, if it was interrupted before that: the folder at this path is
-/// gone, and the new one is complete. Returns whether there was such a recovery.
+/// Finishes a recovery that was interrupted after its new files were complete and the old ones were
+/// given up. Returns whether there was such a recovery.
 ///
 /// # Errors
 /// [`StorageError::Io`].
 pub fn finish_recovery(folder: &Path) -> Result<bool, StorageError> {
     match Place::named(&linked(folder)) {
-        Ok(place) => place.finish(Purpose::Recovering),
+        Ok(place) => place.finish_recovery(),
         Err(_) => Ok(false),
     }
 }
@@ -266,7 +339,7 @@ pub fn finish_recovery(folder: &Path) -> Result<bool, StorageError> {
 /// As [`finish_recovery`].
 pub fn finish_recovery_in(parent: Arc<dyn Parent>, name: &str) -> Result<bool, StorageError> {
     let name = name.to_string();
-    Place { parent, name }.finish(Purpose::Recovering)
+    Place { parent, name }.finish_recovery()
 }
 
 pub(super) fn at(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> StorageError {

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use crate::raft::{
     Configuration, Entry, EntryId, FolderId, HardState, LoggedConfiguration, Member, MemberRole,
-    Payload, SnapshotMeta, Term, Write,
+    SnapshotMeta, Term, Write,
 };
 use crate::storage::disk::{Disk, Folder, Parent};
 use crate::storage::error::StorageError;
@@ -30,10 +30,12 @@ use crate::storage::log::replay;
 use crate::storage::recovery::{self, Fit};
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
 use crate::storage::voter::identity::{self, FolderOwner, Identity};
-use crate::storage::voter::origin::OriginWriter;
+use crate::storage::voter::origin::{self, Origin, OriginWriter};
+use crate::storage::voter::quarantine::{self, Quarantined};
 use crate::storage::voter::vote;
-use crate::storage::{Options, Storage};
+use crate::storage::{Options, Storage, stored_state};
 
+use super::in_place;
 use super::replacing::{Place, Purpose, at};
 
 /// The folder of a node that has survived, as far as it was read. No other process opens the folder
@@ -50,6 +52,8 @@ pub struct Survivor {
     snapshot: Option<SnapshotInfo>,
     entries: Vec<Entry>,
     last: EntryId,
+    origin: Option<Origin>,
+    quarantined: Option<Quarantined>,
 }
 
 /// What a recovery has made.
@@ -68,7 +72,8 @@ impl Survivor {
     ///
     /// # Errors
     /// [`StorageError::Locked`] if a node runs on it; [`StorageError::Damaged`] if a part of its
-    /// log is; [`StorageError::Unusable`] if it holds no entry; as for a node's start.
+    /// log is; [`StorageError::Unusable`] if it holds no entry; [`StorageError::WrongFolder`] if it
+    /// is quarantined as diverged; as for a node's start.
     pub fn find(path: &Path) -> Result<Self, StorageError> {
         Self::look(Place::of(path)?, Options::default())
     }
@@ -90,7 +95,14 @@ impl Survivor {
     fn look(place: Place, options: Options) -> Result<Self, StorageError> {
         let disk = place.parent.look(&place.name)?;
         let folder = Folder::new(disk.clone());
+        in_place::check_complete(&folder, &folder.list()?)?;
         let (owner, identity) = identity::look(&folder)?;
+        let quarantined = quarantine::check_not_diverged(&folder)?;
+        let origin = match origin::read(&folder, &owner) {
+            // The new directory gets an origin of its own.
+            Err(StorageError::Damaged { .. }) => None,
+            found => found?,
+        };
         let term = match vote::read(&folder, &owner) {
             Ok(found) => Some(found.state().term),
             Err(StorageError::Damaged { .. }) => None,
@@ -120,6 +132,8 @@ impl Survivor {
             snapshot: snapshots.newest,
             entries,
             last,
+            origin,
+            quarantined,
         })
     }
 
@@ -150,17 +164,64 @@ impl Survivor {
 
     /// The last configuration in the log or in the snapshot; `None` if no folders were ever logged.
     pub fn members(&self) -> Option<LoggedConfiguration> {
-        let logged = self.entries.iter().rev().find_map(|entry| {
-            let Payload::Configuration(configuration) = &entry.payload else {
-                return None;
-            };
-            Some(LoggedConfiguration {
-                index: entry.id.index,
-                configuration: (**configuration).clone(),
-            })
-        });
-        let carried = self.snapshot.as_ref().map(|info| &info.meta.configuration);
-        logged.or_else(|| carried.cloned())
+        stored_state::last_members(self.snapshot.as_ref(), &self.entries)
+    }
+
+    /// Why the directory is quarantined, if it is. It may then lack acknowledged writes.
+    pub fn quarantined(&self) -> Option<&Quarantined> {
+        self.quarantined.as_ref()
+    }
+
+    /// The position of the survivor to recover from: the one whose last entry has the highest term,
+    /// then the highest index; of equals, the first. As in an election, that log has every
+    /// committed entry that any of the others has. A longer log may be a deposed leader's.
+    ///
+    /// # Errors
+    /// [`StorageError::WrongFolder`] if two of them are not of one cluster, so that their terms
+    /// cannot be compared.
+    ///
+    /// # Panics
+    /// If there is no survivor.
+    pub fn choose(survivors: &[Self]) -> Result<usize, StorageError> {
+        for (at, one) in survivors.iter().enumerate() {
+            for other in &survivors[..at] {
+                if let Some(what) = one.difference(other) {
+                    let other = other.place.path();
+                    return Err(StorageError::WrongFolder {
+                        folder: one.place.path(),
+                        problem: format!(
+                            "it is not of the same cluster as {}: {what}",
+                            other.display()
+                        ),
+                        advice: "Name only directories of the cluster that is to be recovered",
+                    });
+                }
+            }
+        }
+        let candidates = survivors.iter().enumerate().rev();
+        let best = candidates.max_by_key(|(_, it)| (it.last.term, it.last.index));
+        Ok(best.expect("there is a survivor").0)
+    }
+
+    /// What shows that the two are of different clusters.
+    fn difference(&self, other: &Self) -> Option<&'static str> {
+        if self.identity.cluster != other.identity.cluster {
+            return Some("the cluster names differ");
+        }
+        if self.identity.machine != other.identity.machine {
+            return Some("the state machines or their limits differ");
+        }
+        let logged = |it: &Self| {
+            let members = it.members().map(|members| members.configuration);
+            members.filter(|members| !members.is_founding())
+        };
+        let is_same = match (logged(self), logged(other)) {
+            (Some(one), Some(two)) => one.lineage() == two.lineage(),
+            (Some(one), None) | (None, Some(one)) if one.is_made_anew() => false,
+            // A founder has no lineage until the members are in its log.
+            _ => self.origin == other.origin,
+        };
+        (!is_same).then_some("they were founded, restored or recovered separately")
     }
 
     /// Opens the snapshot to read its state.
@@ -178,7 +239,8 @@ impl Survivor {
     /// Makes the folder of a cluster that consists of this node alone, reached at `address`, and
     /// puts it in the place of the folder, which stays as `NAME.before-recover`; see
     /// [`replacing`](super::replacing) for the steps. `write_state` writes the state of the machine
-    /// as of [`last`](Self::last).
+    /// as of [`last`](Self::last). A directory that cannot be renamed keeps its old files in
+    /// `NAME/before-recover`.
     ///
     /// # Errors
     /// [`StorageError::Io`]; then the folder is as it was, or a repetition finishes the work.
@@ -187,13 +249,12 @@ impl Survivor {
         address: &str,
         write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> Result<Recovery, StorageError> {
-        let aside = self.place.free_name("before-recover", false)?;
-        let made = self.place.replace(Purpose::Recovering, &aside, |new| {
+        let made = self.place.replace(Purpose::Recovering, |new| {
             self.fill(new, address, write_state)
         });
-        let (folder, snapshot) = made?;
+        let (aside, (folder, snapshot)) = made?;
         Ok(Recovery {
-            aside: self.place.parent.path().join(aside),
+            aside,
             folder,
             snapshot,
         })

@@ -216,7 +216,7 @@ impl Snapshots {
     /// If there are so many members that they do not fit into a block: some two hundred.
     pub fn create(&self, meta: SnapshotMeta) -> Result<SnapshotWriter, StorageError> {
         self.check_new(meta.last)?;
-        SnapshotWriter::new(self, meta)
+        SnapshotWriter::new(self, meta, self.temp_name("snapshot"))
     }
 
     /// Opens the snapshot that ends with the entry `last`, to read its state.
@@ -429,6 +429,25 @@ pub(super) fn verify(
     last: EntryId,
 ) -> Result<SnapshotInfo, StorageError> {
     open(folder, owner, last)?.verify()
+}
+
+/// Writes a snapshot as the file `name` outside of any data directory. Until the file is synced and
+/// verified, its name ends in `.new`.
+pub(super) fn export(
+    folder: &Folder,
+    name: &str,
+    owner: SnapshotOwner,
+    meta: SnapshotMeta,
+    fill: impl FnOnce(&mut SnapshotWriter) -> Result<(), StorageError>,
+) -> Result<SnapshotInfo, StorageError> {
+    let snapshots = Snapshots::new(folder, owner, Vec::new(), (&Options::default()).into());
+    let mut writer = SnapshotWriter::new(&snapshots, meta, unfinished(name))?;
+    fill(&mut writer)?;
+    let temp = writer.seal()?.temp;
+    let info = open_any(folder.open(temp.name())?)?.1.verify()?;
+    temp.keep(name)?;
+    folder.sync()?;
+    Ok(info)
 }
 
 fn open_file(folder: &Folder, last: EntryId) -> Result<NamedFile, StorageError> {

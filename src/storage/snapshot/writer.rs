@@ -47,7 +47,11 @@ pub(super) struct UnfinishedFile {
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(snapshots: &Snapshots, meta: SnapshotMeta) -> Result<Self, StorageError> {
+    pub(super) fn new(
+        snapshots: &Snapshots,
+        meta: SnapshotMeta,
+        name: String,
+    ) -> Result<Self, StorageError> {
         let shared = &snapshots.shared;
         let header = SnapshotHeader {
             owner: shared.owner.clone(),
@@ -56,7 +60,7 @@ impl SnapshotWriter {
             salt: shared.folder.unique_id(),
             compression: Compression::Lz4,
         };
-        let temp = UnfinishedFile::create(snapshots, snapshots.temp_name("snapshot"))?;
+        let temp = UnfinishedFile::create(snapshots, name)?;
         let (block, header) = header.seal(&shared.folder)?;
         temp.file.write(&block, 0)?;
         shared.written.store(BLOCK as u64, Ordering::Relaxed);

@@ -6,7 +6,7 @@ use crate::raft::Configuration;
 use crate::storage::archive::{copy_into, fill};
 use crate::storage::disk::Folder;
 use crate::storage::snapshot::{self, SnapshotReader};
-use crate::storage::{Disk, RealDisk, restore};
+use crate::storage::{Disk, RealDisk, restore, restore_in};
 
 use super::crashes::{outcomes, stop_everywhere};
 use super::story::*;
@@ -16,7 +16,7 @@ const NAME: &str = "backup";
 
 /// A disk with nothing but the backup of a snapshot of several pieces; also returns the snapshot's
 /// state.
-fn backup() -> (SimDisk, Vec<u8>) {
+pub(super) fn backup() -> (SimDisk, Vec<u8>) {
     let disk = SimDisk::new(31);
     let (mut storage, _) = open(&disk);
     for index in 1..=3 {
@@ -52,9 +52,14 @@ fn fill_from(backup: &SimDisk, disk: &SimDisk) -> Result<(), StorageError> {
     fill(disk, small(), &identity(), reader(backup), members()).map(drop)
 }
 
+pub(super) fn restore_from(backup: &SimDisk, disk: &SimDisk) -> Result<(), StorageError> {
+    let (from, to) = (Arc::new(backup.clone()), Arc::new(disk.clone()));
+    restore_in(from, NAME, to, "test", 1, members(), small()).map(drop)
+}
+
 /// Whether a node finds everything from the backup in its folder. If not, it must find no snapshot
 /// at all.
-fn is_whole(disk: &SimDisk, state: &[u8]) -> bool {
+pub(super) fn is_whole(disk: &SimDisk, state: &[u8]) -> bool {
     let Ok((storage, recovered)) = try_open(disk) else {
         return false;
     };
@@ -82,8 +87,8 @@ fn is_whole(disk: &SimDisk, state: &[u8]) -> bool {
 fn a_folder_that_a_restore_has_filled_is_whole_after_any_crash_and_before_that_holds_no_part_of_it()
 {
     let (backup, state) = backup();
-    // A crash may leave an incomplete folder here, because a restore fills a folder of another name
-    // and renames it when it is complete.
+    // A crash may leave an incomplete folder here, because a restore writes files of other names
+    // and renames them when all are complete.
     stop_everywhere(
         &SimDisk::new(33),
         20,
@@ -215,4 +220,27 @@ fn a_snapshot_that_a_client_copies_stays_until_the_client_has_been_silent_for_a_
     assert_eq!(files(), 2);
     let error = lend(1, 0).expect_err("it is gone");
     assert!(matches!(error, StorageError::NoSnapshot { .. }), "{error}");
+}
+
+#[test]
+fn no_node_starts_empty_one_level_away_from_a_restored_directory() {
+    let root = tempfile::tempdir().unwrap();
+    let file = root.path().join(NAME);
+    std::fs::write(&file, backup().0.contents(NAME).unwrap()).unwrap();
+    let (above, data) = (root.path().join("a"), root.path().join("a/b"));
+    restore(&file, &data, "test", 1, members()).unwrap();
+    for (path, problem) in [
+        (data.join("node"), "is inside the data directory"),
+        (data.join("nodes/1"), "is inside the data directory"),
+        (above, "contains the restored data directory"),
+    ] {
+        let error = RealDisk::open(&path).expect_err("the node starts empty");
+        assert!(error.to_string().contains(problem), "{error}");
+        assert!(!path.join("lock").exists());
+    }
+    // A nested directory that is in use already still opens.
+    let used = root.path().join("used");
+    restore(&file, &used, "test", 1, members()).unwrap();
+    std::fs::rename(used, data.join("node")).unwrap();
+    RealDisk::open(data.join("node")).unwrap();
 }

@@ -14,8 +14,8 @@ use super::*;
 
 const ASIDE: &str = "1.before-recover";
 /// The length of the state, in bytes.
-const STATE: usize = 2_000;
-const ADDRESS: &str = "host:7001";
+pub(super) const STATE: usize = 2_000;
+pub(super) const ADDRESS: &str = "host:7001";
 
 fn find(disk: &SimDisk) -> Result<Survivor, StorageError> {
     Survivor::find_in(Arc::new(disk.clone()), NAME, small())
@@ -34,7 +34,7 @@ fn recover(disk: &SimDisk) -> Result<Option<Recovery>, StorageError> {
 
 /// Checks that the folder is that of a cluster of one, which goes on behind the survivor's log.
 #[track_caller]
-fn assert_alone(disk: &SimDisk, former: u128) {
+pub(super) fn assert_alone(disk: &SimDisk, former: u128) {
     let (storage, recovered) = open(&of(disk, NAME));
     let last = id(4, 8);
     let folder = storage.own_folder();

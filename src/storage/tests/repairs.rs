@@ -90,7 +90,7 @@ pub(super) fn number(disk: &SimDisk) -> Option<u128> {
 /// Checks that the node begins anew: as another member, which knows that its cluster exists, with
 /// this snapshot and nothing else.
 #[track_caller]
-fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
+pub(super) fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
     let folder = of(disk, NAME);
     let (storage, recovered) = open(&folder);
     assert_ne!(

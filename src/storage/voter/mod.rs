@@ -31,4 +31,4 @@ pub use identity::Identity;
 pub use members::AddressBook;
 pub use origin::Origin;
 pub use peers::{Acquaintance, Grounds, Peers, may_witness, welcomes_needed};
-pub use quarantine::{Quarantine, QuarantineCause};
+pub use quarantine::{Quarantine, QuarantineCause, Quarantined};

@@ -5,8 +5,8 @@
 //! nodes that have the same one.
 //!
 //! The file is one [block] with the magic `rkvorig\n`. Its body is the owner, as in the file
-//! `identity`, then the fields of [`Origin`]. It is written once, before the directory gets its
-//! name.
+//! `identity`, then the fields of [`Origin`]. It is written once, before a node can open the
+//! directory.
 
 use std::io;
 

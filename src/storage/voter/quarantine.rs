@@ -6,10 +6,15 @@
 //! The file is text: the name of a [`QuarantineCause`] on the first line, then the evidence, for
 //! the operator. A first line that names no cause counts as `diverged`, which trusts the least.
 
+use std::fmt;
+
 use crate::storage::disk::Folder;
 use crate::storage::error::StorageError;
 
 pub(in crate::storage) const NAME: &str = "quarantine";
+
+/// How the problem in an error about a quarantine begins.
+pub(in crate::storage) const PROBLEM: &str = "it is quarantined";
 
 /// Why a data directory is quarantined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +39,22 @@ impl QuarantineCause {
     }
 }
 
+/// What the file `quarantine` says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Quarantined {
+    /// Why the directory is quarantined.
+    pub cause: QuarantineCause,
+    /// What revealed the problem, for the operator.
+    pub evidence: String,
+}
+
+impl fmt::Display for Quarantined {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.cause.name(), self.evidence)
+    }
+}
+
 /// Quarantines the data directory of a running node. Any thread may use it.
 #[derive(Clone)]
 pub struct Quarantine(pub(in crate::storage) Folder);
@@ -54,29 +75,46 @@ impl Quarantine {
 }
 
 /// The cause and the evidence; `None` if the directory is not quarantined.
-pub(in crate::storage) fn read(
-    folder: &Folder,
-) -> Result<Option<(QuarantineCause, String)>, StorageError> {
+pub(in crate::storage) fn read(folder: &Folder) -> Result<Option<Quarantined>, StorageError> {
     use QuarantineCause::{Diverged, RolledBack, SecondCluster};
     Ok(folder.read_if_present(NAME)?.map(|bytes| {
         let text = String::from_utf8_lossy(&bytes);
         let (name, evidence) = text.split_once('\n').unwrap_or((&text, ""));
         let mut causes = [RolledBack, SecondCluster].into_iter();
         let cause = causes.find(|cause| cause.name() == name.trim());
-        (cause.unwrap_or(Diverged), evidence.trim().to_string())
+        Quarantined {
+            cause: cause.unwrap_or(Diverged),
+            evidence: evidence.trim().to_string(),
+        }
     }))
 }
 
 /// Refuses a quarantined directory.
 pub(in crate::storage) fn check(folder: &Folder) -> Result<(), StorageError> {
     match read(folder)? {
-        Some((cause, evidence)) => Err(refusal(folder, cause, &evidence)),
+        Some(Quarantined { cause, evidence }) => Err(refusal(folder, cause, &evidence)),
         None => Ok(()),
     }
 }
 
+/// Refuses to copy the state of a diverged replica. Returns any other quarantine: that state is one
+/// that a cluster had.
+pub(in crate::storage) fn check_not_diverged(
+    folder: &Folder,
+) -> Result<Option<Quarantined>, StorageError> {
+    match read(folder)? {
+        Some(found) if found.cause == QuarantineCause::Diverged => Err(StorageError::WrongFolder {
+            folder: folder.path().to_path_buf(),
+            problem: format!("{PROBLEM} (diverged): {}", found.evidence),
+            advice: "Its data may be wrong: use another node's directory or a backup. If there is \
+                     neither, copy the directory and delete the file `quarantine` in the copy",
+        }),
+        found => Ok(found),
+    }
+}
+
 fn refusal(folder: &Folder, cause: QuarantineCause, evidence: &str) -> StorageError {
-    let problem = format!("it is quarantined ({}): {evidence}", cause.name());
+    let problem = format!("{PROBLEM} ({}): {evidence}", cause.name());
     match cause {
         // Not reported as damage, which is repaired automatically: the second cluster may have
         // acknowledged writes, and only the operator knows which cluster is wanted.

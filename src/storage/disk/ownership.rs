@@ -1,0 +1,134 @@
+//! Keeps files private, and gives what root creates to the user who runs the node.
+//!
+//! A failure to change an owner or a mode is no error: some file systems have neither, and an
+//! existing installation on one must still open.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use rustix::fs::OFlags;
+use rustix::process::geteuid;
+
+use crate::storage::layout::{is_node_file, is_set_aside};
+use crate::storage::voter::identity;
+
+use super::real_disk::names_in;
+
+/// The mode of a data directory.
+pub(super) const PRIVATE: u32 = 0o700;
+/// The mode bit of a directory that all users share.
+const STICKY: u32 = 0o1000;
+
+/// The user and the group that new files are given to. By default they stay with their creator.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::storage) struct Owner(Option<(u32, u32)>);
+
+impl Owner {
+    /// For a root process, the unprivileged user whose directory this is. The file `identity`
+    /// counts first, because a volume may belong to root and be writable through its group.
+    pub(in crate::storage) fn of(folder: &Path) -> Self {
+        if !geteuid().is_root() {
+            return Self(None);
+        }
+        // Anybody can create a file named `identity` in a world-writable directory.
+        let own = fs::metadata(folder).ok();
+        let is_shared = own.as_ref().is_some_and(|own| own.mode() & STICKY != 0);
+        let file = fs::symlink_metadata(folder.join(identity::NAME)).ok();
+        let mut found = file.filter(|_| !is_shared).into_iter().chain(own);
+        Self(
+            found
+                .find(|it| it.uid() != 0)
+                .map(|it| (it.uid(), it.gid())),
+        )
+    }
+
+    /// For a new data directory: its owner, or else the owner of the closest directory above it.
+    pub(in crate::storage) fn of_new(folder: &Path) -> Self {
+        let folder = std::path::absolute(folder).unwrap_or_default();
+        let above = folder.ancestors().skip(1).find(|path| path.is_dir());
+        Self(Self::of(&folder).0.or_else(|| Self::of(above?).0))
+    }
+
+    /// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.
+    pub(super) fn create(self, path: &Path, truncate: bool) -> io::Result<File> {
+        let mut options = without_links();
+        options.write(true).create(true).truncate(truncate);
+        let file = options.mode(0o600).open(path)?;
+        self.give(&file);
+        Ok(file)
+    }
+
+    /// Creates a directory and its missing parents. The parent of each new directory is synced, so
+    /// that no crash removes it.
+    pub(super) fn create_dir(self, folder: &Path, mode: u32) -> io::Result<()> {
+        if folder.is_dir() {
+            return Ok(());
+        }
+        let parent = match folder.parent() {
+            Some(parent) if parent != Path::new("") => parent,
+            _ => Path::new("."),
+        };
+        self.create_dir(parent, 0o777)?;
+        match DirBuilder::new().mode(mode).create(folder) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
+            result => result?,
+        }
+        self.give_dir(folder);
+        File::open(parent)?.sync_all()
+    }
+
+    pub(in crate::storage) fn give_dir(self, folder: &Path) {
+        if let Ok(handle) = without_links().open(folder) {
+            self.give(&handle);
+        }
+    }
+
+    fn give(self, file: &File) {
+        // A file with a second name may be a hard link to one of root's files.
+        if let Some((user, group)) = self.0
+            && file
+                .metadata()
+                .is_ok_and(|it| it.is_dir() || it.nlink() == 1)
+            && let Err(error) = fchown(file, Some(user), Some(group))
+        {
+            log::debug!("cannot give a new file to user {user}: {error}");
+        }
+    }
+
+    /// Removes the access of group and others from the node's files, which earlier versions
+    /// created with the umask, and from the directory unless it has another use or owner.
+    pub(super) fn make_private(self, folder: &Path) {
+        let user = self.0.map_or(geteuid().as_raw(), |(user, _)| user);
+        let restrict = |file: io::Result<File>| {
+            if let Ok(file) = file
+                && let Ok(found) = file.metadata()
+                && found.uid() == user
+                && found.mode() & 0o077 != 0
+            {
+                let _ = file.set_permissions(Permissions::from_mode(found.mode() & !0o077));
+            }
+        };
+        let Ok(names) = names_in(folder) else {
+            return;
+        };
+        for name in names.iter().filter(|name| is_node_file(name)) {
+            restrict(without_links().open(folder.join(name)));
+        }
+        // An empty shared directory, such as a fresh tmpfs, keeps its mode.
+        let is_shared = fs::metadata(folder).is_ok_and(|it| it.mode() & STICKY != 0);
+        if !is_shared && names.iter().all(|it| is_node_file(it) || is_set_aside(it)) {
+            restrict(File::open(folder));
+        }
+    }
+}
+
+/// Root must not follow a link that the directory's owner has put in place of a file.
+fn without_links() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options
+        .read(true)
+        .custom_flags(OFlags::NOFOLLOW.bits() as i32);
+    options
+}

@@ -1,0 +1,206 @@
+//! Reads the newest snapshot of a data directory and the log after it, for a backup.
+//!
+//! No lock is taken, so a node may run meanwhile. Its writes can look like damage, and it may
+//! remove a file that was just listed. So damage is believed only if a second reading agrees.
+//!
+//! The commit index is not on disk. The end of the log may hold entries that were never committed;
+//! no client was told that they succeeded. Leaving the end out would drop acknowledged writes.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::raft::{
+    Configuration, Entry, EntryId, Index, LoggedConfiguration, Payload, SnapshotMeta,
+};
+
+use super::disk::{Disk, Folder, Owner};
+use super::error::StorageError;
+use super::log::replay;
+use super::repair::in_place;
+use super::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
+use super::voter::identity::{self, FolderOwner, Identity};
+use super::voter::members;
+use super::voter::quarantine::{self, Quarantined};
+use super::{Options, archive, recovery};
+
+/// How often a directory is read at most.
+const ATTEMPTS: usize = 5;
+
+/// All that can be read of the state in a data directory.
+pub struct StoredState {
+    folder: Folder,
+    owner: FolderOwner,
+    identity: Identity,
+    snapshot: Option<SnapshotInfo>,
+    /// Kept open, because a running node may remove the file.
+    reader: Option<SnapshotReader>,
+    entries: Vec<Entry>,
+    quarantined: Option<Quarantined>,
+    damage: Vec<String>,
+}
+
+impl StoredState {
+    /// Reads a data directory. Nothing is changed.
+    ///
+    /// # Errors
+    /// [`StorageError::Unusable`] if no entry can be read; [`StorageError::WrongFolder`] if it is
+    /// quarantined as diverged; as [`inspect`](super::inspect).
+    pub fn read(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
+        let folder = Folder::new(disk);
+        let mut found = Self::read_once(&folder);
+        let mut earlier = Vec::new();
+        for _ in 1..ATTEMPTS {
+            match &found {
+                Ok(state) if state.damage.is_empty() || state.damage == earlier => break,
+                Ok(state) => earlier.clone_from(&state.damage),
+                Err(StorageError::NoSnapshot { .. }) => {}
+                Err(_) => break,
+            }
+            found = Self::read_once(&folder);
+        }
+        let state = found?;
+        if state.last().index > 0 {
+            return Ok(state);
+        }
+        let mut problems = vec!["it holds no valid snapshot and no usable log entry".to_string()];
+        problems.extend(state.damage);
+        Err(StorageError::Unusable {
+            path: folder.path().to_path_buf(),
+            problem: problems.join("; "),
+            advice: "Use the data directory of another node",
+        })
+    }
+
+    fn read_once(folder: &Folder) -> Result<Self, StorageError> {
+        in_place::check_complete(folder, &folder.list()?)?;
+        let (owner, identity) = identity::look(folder)?;
+        let quarantined = quarantine::check_not_diverged(folder)?;
+        let snapshot_owner = SnapshotOwner::from(&identity);
+        let mut snapshots = recovery::find(folder, &snapshot_owner)?;
+        let base = snapshots.last();
+        let reader = (base.index > 0).then(|| snapshot::open(folder, &snapshot_owner, base));
+        let reader = reader.transpose()?;
+        let mut damage: Vec<String> = snapshots.problems().collect();
+        let log = replay::read(folder, &owner, &Options::default(), base.index);
+        let log = log.and_then(|(mut log, _)| snapshots.fit(folder, &mut log).map(|_| log.entries));
+        let entries = match log {
+            Ok(entries) => entries,
+            // The file is probably intact, so a partial backup would lose writes needlessly.
+            Err(error) if is_denied(&error) => return Err(error),
+            Err(error) => {
+                damage.push(error.damage().unwrap_or_else(|| error.to_string()));
+                replay::salvage(folder, &owner, base)?
+            }
+        };
+        Ok(Self {
+            folder: folder.clone(),
+            owner,
+            identity,
+            snapshot: snapshots.newest,
+            reader,
+            entries,
+            quarantined,
+            damage,
+        })
+    }
+
+    /// The cluster, node and state machine that the directory belongs to.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// The state of the newest valid snapshot; `None` if there is none, or it was taken before.
+    pub fn take_snapshot(&mut self) -> Option<SnapshotReader> {
+        self.reader.take()
+    }
+
+    /// The log entries after the snapshot.
+    pub fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// The last entry of the log, or of the snapshot if none follows it.
+    pub fn last(&self) -> EntryId {
+        self.entries.last().map_or(self.base(), |entry| entry.id)
+    }
+
+    fn base(&self) -> EntryId {
+        self.snapshot
+            .as_ref()
+            .map_or(EntryId::ZERO, |info| info.meta.last)
+    }
+
+    /// The index up to which the directory proves that entries are committed.
+    pub fn committed(&self) -> Index {
+        // The address book holds only committed configurations.
+        let book = members::members(&self.folder, &self.owner).ok();
+        let logged = last_members(self.snapshot.as_ref(), &self.entries);
+        let Some(known) = logged.filter(|logged| Some(logged) == book.as_ref()) else {
+            return self.base().index;
+        };
+        let members = &known.configuration;
+        let own = Some(self.owner.folder);
+        if !members.is_joint() && members.voters().all(|voter| voter.folder == own) {
+            // The only voter's disk is a majority.
+            return self.last().index;
+        }
+        known.index.max(self.base().index)
+    }
+
+    /// One sentence for each damage. If there is any, acknowledged writes may be missing.
+    pub fn damage(&self) -> &[String] {
+        &self.damage
+    }
+
+    /// Why the directory is quarantined, if it is. It may then lack acknowledged writes.
+    pub fn quarantined(&self) -> Option<&Quarantined> {
+        self.quarantined.as_ref()
+    }
+
+    /// Writes the backup `to` and verifies it. `write_state` writes the state of the machine as of
+    /// [`last`](Self::last). A backup that root writes belongs to the owner of the data directory.
+    ///
+    /// # Errors
+    /// [`StorageError::Unusable`] if `to` exists already; [`StorageError::Io`].
+    pub fn back_up(
+        &self,
+        to: &Path,
+        write_state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<SnapshotInfo, StorageError> {
+        // A snapshot must name a voter. A restore replaces the members anyway.
+        let alone = Configuration::founding([(self.identity.node, String::new())]);
+        let members = last_members(self.snapshot.as_ref(), &self.entries);
+        let time_ms = self.entries.last().map(|entry| entry.time_ms);
+        let carried = self.snapshot.as_ref().map(|info| info.meta.time_ms);
+        let meta = SnapshotMeta {
+            last: self.last(),
+            time_ms: time_ms.or(carried).unwrap_or(0),
+            configuration: members.unwrap_or_else(|| LoggedConfiguration::founding(alone)),
+        };
+        let owner = Owner::of(self.folder.path());
+        archive::write(to, owner, &self.identity, meta, write_state)
+    }
+}
+
+fn is_denied(error: &StorageError) -> bool {
+    let denied = io::ErrorKind::PermissionDenied;
+    matches!(error, StorageError::Io { source, .. } if source.kind() == denied)
+}
+
+/// The last configuration in the entries, or else that of the snapshot before them.
+pub(super) fn last_members(
+    snapshot: Option<&SnapshotInfo>,
+    entries: &[Entry],
+) -> Option<LoggedConfiguration> {
+    let logged = entries.iter().rev().find_map(|entry| {
+        let Payload::Configuration(configuration) = &entry.payload else {
+            return None;
+        };
+        Some(LoggedConfiguration {
+            index: entry.id.index,
+            configuration: (**configuration).clone(),
+        })
+    });
+    logged.or_else(|| snapshot.map(|info| info.meta.configuration.clone()))
+}

@@ -1,0 +1,76 @@
+//! What a backup reads from a data directory.
+
+use crate::storage::{StoredState, Unreadable};
+
+use super::story::*;
+use super::*;
+
+/// A log of 20 entries in four segments, one sector each, and a snapshot up to entry 7.
+fn used() -> SimDisk {
+    let disk = SimDisk::new(61);
+    let (mut storage, _) = open(&disk);
+    (1..=20).for_each(|index| storage.write(&write(1, index, 1, 100)).unwrap());
+    take(&storage.snapshots(), id(1, 7), 100).unwrap();
+    assert_eq!(segments(&disk).len(), 4);
+    disk
+}
+
+fn stored(disk: &SimDisk) -> StoredState {
+    StoredState::read(Arc::new(disk.clone())).unwrap()
+}
+
+#[test]
+fn the_log_is_included_and_not_claimed_to_be_committed() {
+    let state = stored(&used());
+    assert!(
+        state.entries() == write(1, 8, 13, 100).entries,
+        "the log is left out"
+    );
+    assert_eq!((state.committed(), state.damage().len()), (7, 0));
+}
+
+#[test]
+fn a_damaged_log_is_salvaged_up_to_the_first_gap_after_the_snapshot() {
+    for damaged in 1..=20_u64 {
+        let disk = used();
+        let at = damaged as usize - 1;
+        disk.flip_bit(&segments(&disk)[at / 5], 4096 + at % 5 * 512 + 60, 0);
+        let last = if damaged <= 5 {
+            20
+        } else {
+            (damaged - 1).max(7)
+        };
+        let state = stored(&disk);
+        let expected = write(1, 8, last - 7, 100).entries;
+        assert!(
+            state.entries() == expected,
+            "wrong entries after damage to {damaged}"
+        );
+        assert_eq!(state.damage().len(), 1);
+    }
+}
+
+#[test]
+fn the_log_takes_the_place_of_a_damaged_snapshot() {
+    let disk = used();
+    disk.flip_bit("snapshot-00000000000000000007-1", 20, 0);
+    let state = stored(&disk);
+    assert_eq!(state.entries(), write(1, 1, 20, 100).entries);
+    assert_eq!((state.committed(), state.damage().len()), (0, 1));
+    disk.take_away(&segments(&disk)[0]);
+    assert!(StoredState::read(Arc::new(disk)).is_err());
+}
+
+#[test]
+fn a_read_that_fails_once_does_not_shorten_a_backup() {
+    let disk = used();
+    let retried = (0..60).filter(|after| {
+        disk.fail_reads(Unreadable::Once(*after));
+        let found = StoredState::read(Arc::new(disk.clone()));
+        if let Ok(state) = &found {
+            assert_eq!((state.last().index, state.damage().len()), (20, 0));
+        }
+        !disk.take_failed_reads().is_empty() && found.is_ok()
+    });
+    assert!(retried.count() >= 12);
+}
