@@ -3,6 +3,8 @@
 //! The three machines are folders, and addresses of this machine. What would go there by `scp` and
 //! `ssh` is done in the folder, and systemd is a function that starts and stops the node.
 
+mod recovery;
+
 use std::path::Path;
 use std::process::Command;
 
