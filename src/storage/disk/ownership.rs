@@ -29,26 +29,21 @@ impl Owner {
     /// For a root process, the unprivileged user whose directory this is. The file `identity`
     /// counts first, because a volume may belong to root and be writable through its group.
     pub(in crate::storage) fn of(folder: &Path) -> Self {
-        if !geteuid().is_root() {
-            return Self(None);
-        }
-        // Anybody can create a file named `identity` in a world-writable directory.
-        let own = fs::metadata(folder).ok();
-        let is_shared = own.as_ref().is_some_and(|own| own.mode() & STICKY != 0);
-        let file = fs::symlink_metadata(folder.join(identity::NAME)).ok();
-        let mut found = file.filter(|_| !is_shared).into_iter().chain(own);
-        Self(
-            found
-                .find(|it| it.uid() != 0)
-                .map(|it| (it.uid(), it.gid())),
-        )
+        let file = fs::symlink_metadata(folder.join(identity::NAME));
+        Self::first_unprivileged([file, fs::metadata(folder)].into_iter().flatten())
     }
 
     /// For a new data directory: its owner, or else the owner of the closest directory above it.
     pub(in crate::storage) fn of_new(folder: &Path) -> Self {
         let folder = std::path::absolute(folder).unwrap_or_default();
         let above = folder.ancestors().skip(1).find(|path| path.is_dir());
-        Self(Self::of(&folder).0.or_else(|| Self::of(above?).0))
+        let paths = [folder.as_path()].into_iter().chain(above);
+        Self::first_unprivileged(paths.flat_map(fs::metadata))
+    }
+
+    fn first_unprivileged(mut candidates: impl Iterator<Item = fs::Metadata>) -> Self {
+        let found = candidates.find(|it| it.uid() != 0 && geteuid().is_root());
+        Self(found.map(|it| (it.uid(), it.gid())))
     }
 
     /// Opens a file for reading and writing, and creates it with mode 0600 if it is missing.

@@ -71,7 +71,8 @@ fn a_backup_needs_no_snapshot_and_reports_quarantine_and_damage() {
         assert!(text(&output.stderr).contains(warning), "{output:?}");
     }
     assert_eq!(get(&file, "key-4"), "value");
-    assert_ne!(get(&file, "key-6"), "value");
+    let keys = said(kvcli().arg("--backup").arg(&file).arg("scan"));
+    assert_eq!(keys.lines().count(), 5, "{keys}");
 }
 
 #[test]
