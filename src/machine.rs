@@ -182,6 +182,28 @@ pub trait StateMachine: Send + 'static {
         Users::default()
     }
 
+    /// The users that this state would have after these commands, each with its log index. A node
+    /// that restarts without a quorum applies nothing, and serves diagnostics to these users.
+    fn users_after(&self, commands: &mut dyn Iterator<Item = (Index, &Bytes)>) -> Users {
+        let _ = commands;
+        self.users()
+    }
+
+    /// A query that needs no rights, and from whose reply [`revision_in`](Self::revision_in) reads
+    /// how far the state is. With it a node confirms that its users are current before it grants
+    /// access. A machine that can have [users](Self::users) should provide it: with `None`, a node
+    /// trusts the users that it has.
+    fn revision_query() -> Option<Bytes> {
+        None
+    }
+
+    /// The revision in an encoded reply to [`revision_query`](Self::revision_query): the log index
+    /// of the last applied command plus the [offset](Self::index_offset).
+    fn revision_in(reply: &[u8]) -> Option<u64> {
+        let _ = reply;
+        None
+    }
+
     /// Returns a copy of the latest events, made in O(1): no command is executed while it is made.
     fn events(&self) -> Self::Events;
 

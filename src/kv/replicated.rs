@@ -4,6 +4,8 @@
 //! what a command does depends on the command, its index, its cluster time, the state, and the
 //! limits, which are the same on all nodes.
 
+mod logged_users;
+
 use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -435,6 +437,25 @@ impl StateMachine for Kv {
 
     fn users(&self) -> Users {
         self.users.clone()
+    }
+
+    fn users_after(&self, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
+        logged_users::after(self, commands)
+    }
+
+    fn revision_query() -> Option<Bytes> {
+        static EMPTY: LazyLock<Bytes> =
+            LazyLock::new(|| Query::Transact(Transaction::default()).to_bytes());
+        Some(EMPTY.clone())
+    }
+
+    fn revision_in(reply: &[u8]) -> Option<u64> {
+        match codec::decode(reply).ok()? {
+            Reply::Transacted(transacted) => Some(transacted.revision),
+            // Level 1 has neither revisions nor users.
+            Reply::NotYet => Some(0),
+            _ => None,
+        }
     }
 
     fn events(&self) -> Events {

@@ -118,6 +118,12 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
 
 /// Adds the first administrator as soon as this node leads, unless there are users by then.
 pub(super) fn begin(node: &Handle<Kv>, begin: &Command) {
+    let mut first = users::Users::default();
+    if let Command::Begin { name, password } = begin
+        && first.begin(1, name, password).is_ok()
+    {
+        node.expect_users(first);
+    }
     let users = || node.with_machine(StateMachine::users);
     while users().is_empty() && !node.is_stopping() {
         if !node.wait_until(PATIENCE, |raft| raft.role() == RoleName::Leader) {

@@ -106,10 +106,18 @@ pub trait Service: Send {
 
     /// Finds out whether a client is the user that it says it is, and tells on any thread. A login
     /// without a password has shown a certificate for the user's name. By default there are no
-    /// users.
+    /// users. The result may be [provisional](Who::is_provisional).
     fn log_in(&mut self, login: Login, from: SocketAddr, tell: TellWho) {
         let _ = (login, from);
         tell(Err(Denial::Wrong("there are no users here".into())));
+    }
+
+    /// Confirms that the node's users are current, and tells on any thread who the client is by
+    /// them. A provisional login becomes its user, or [`Denial::Wrong`] if its credential was
+    /// replaced; any other `who` stays as it is. A stale node tells [`Denial::NotNow`].
+    fn confirm(&mut self, who: Who, patience: Patience, tell: TellWho) {
+        let _ = patience;
+        tell(Ok(who));
     }
 
     /// Whether clients that have not logged in are refused.
@@ -136,6 +144,18 @@ pub trait Service: Send {
     /// service can do work that is cheaper for many messages at once, such as sending gathered
     /// [`Replies`].
     fn flush(&mut self);
+}
+
+/// How long a node tries to [confirm](Service::confirm) that its state is current.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Patience {
+    /// Less than a second, and only while it hears a leader.
+    Brief,
+    /// This long, but only while it hears a leader.
+    WhileLed(Duration),
+    /// This long, with or without a leader.
+    AcrossElections(Duration),
 }
 
 /// Takes the result of a login.

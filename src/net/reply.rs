@@ -1,8 +1,8 @@
 //! Sends answers to clients, and bounds how many requests and bytes of answers each client has
 //! under way.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use super::announced::Announced;
@@ -24,6 +24,8 @@ pub(super) struct Client {
     pub(super) outlet: Arc<Outlet>,
     /// Who the client is.
     who: Who,
+    /// Replaces a provisional `who`.
+    confirmed: OnceLock<Who>,
     pub(super) in_flight: AtomicUsize,
     throttled: AtomicBool,
     max_in_flight: usize,
@@ -40,6 +42,7 @@ impl Client {
         Self {
             outlet: outlet.clone(),
             who,
+            confirmed: OnceLock::new(),
             in_flight: AtomicUsize::new(0),
             throttled: AtomicBool::new(false),
             max_in_flight,
@@ -172,7 +175,8 @@ enum Way {
 
 impl ReplyTo {
     pub(super) fn new(client: &Arc<Client>, id: u64) -> Self {
-        Self::by(Way::Response(Waiting::new(client), id), client.who)
+        let who = *client.confirmed.get().unwrap_or(&client.who);
+        Self::by(Way::Response(Waiting::new(client), id), who)
     }
 
     /// For a request that this node makes itself: the answer goes to `take`, which is called on any
@@ -194,6 +198,23 @@ impl ReplyTo {
     /// Who asks.
     pub fn who(&self) -> Who {
         self.who
+    }
+
+    /// The connection's provisional login is confirmed: later requests come from this user.
+    pub(crate) fn confirm_as(&self, who: Who) {
+        if let Way::Response(waiting, _) = &self.way {
+            waiting.client().confirmed.get_or_init(|| who);
+        }
+    }
+
+    /// Sends the answer and closes the connection, so that the client logs in again.
+    pub(crate) fn send_last(self, answer: Answer) {
+        let Way::Response(waiting, _) = &self.way else {
+            return self.send(answer);
+        };
+        let outlet = waiting.client().outlet.clone();
+        self.send(answer);
+        outlet.cut("its login is no longer valid");
     }
 
     /// The same for a request that is to be counted.

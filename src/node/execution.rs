@@ -169,7 +169,8 @@ impl<S: StateMachine> Machine<S> {
     /// Copies what other threads read without the machine's lock.
     fn publish(&mut self, hub: &Hub<S>) {
         *hub.execution.gauges.lock() = self.state.gauges();
-        hub.known_users.are(self.state.users());
+        hub.known_users
+            .set_applied(self.executor.last(), self.state.users());
         hub.files
             .history
             .note_index_offset(self.state.index_offset());

@@ -20,6 +20,7 @@ use super::{NodeError, StartError, service, sync};
 use crate::machine::StateMachine;
 use crate::raft::{Envelope, Index, Raft, RoleName};
 use crate::storage::QuarantineCause;
+use crate::users::Users;
 use crate::wire::client::{Answer, Ask, Doubt, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
@@ -233,6 +234,11 @@ impl<S: StateMachine> Handle<S> {
         // There is no other voter to lead, so nothing is to be waited for.
         let timeout = successor.map_or(Duration::ZERO, |_| timeout);
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)
+    }
+
+    /// Names the users who get diagnostics without a quorum while this node's log has no user.
+    pub fn expect_users(&self, users: Users) {
+        self.hub.known_users.set_configured(users);
     }
 
     /// Why the node has quarantined its data directory, if it has.

@@ -14,11 +14,12 @@ use std::time::{Duration, Instant};
 use super::announcing::Known;
 use super::clock::Clock;
 use super::config::Config;
+use super::confirmation::Confirmations;
 use super::consequences::{Consequences, Errands, Wanted};
-use super::entitled;
 use super::execution::{Execution, Machine};
 use super::files::Files;
 use super::history::Verification;
+use super::known_users::KnownUsers;
 use super::outcome::{Outcome, Waiter, answer, encode};
 use super::replica::{End, Replica};
 use super::scheduling::Scheduling;
@@ -85,7 +86,8 @@ pub struct Hub<S: StateMachine> {
     pub(super) identity: String,
     pub(super) execution: Execution<S>,
     /// The users, for what this node judges itself.
-    pub(super) known_users: entitled::Known,
+    pub(super) known_users: KnownUsers,
+    pub(super) confirmations: Confirmations,
     pub(super) files: Files,
     /// A copy of the state that is to be written as a snapshot. At most one: the replica lets no
     /// copy be made until the last one is written or has failed.
@@ -123,7 +125,8 @@ impl<S: StateMachine> Hub<S> {
             changed: Condvar::new(),
             ended: Condvar::new(),
             sending: Mutex::new(()),
-            known_users: entitled::Known::new(machine.users()),
+            known_users: KnownUsers::new(machine.users()),
+            confirmations: Confirmations::default(),
             execution: Execution::new(machine),
             files,
             copied: Mutex::new(None),
@@ -429,6 +432,8 @@ impl<S: StateMachine> Hub<S> {
         ];
         tasks.into_iter().for_each(|task| self.wake(task));
         self.verification.wake();
+        self.expire_confirmations();
+        self.confirmations.wake();
         (self.surroundings.on_stop)();
     }
 

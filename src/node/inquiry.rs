@@ -1,8 +1,8 @@
 //! Questions to an address: who is there, and a request to whoever is.
 //!
 //! The connections of the event loop lead to the members. These ones lead to an address that a
-//! person or a node has named, are opened for one question, and close after the answer. They block,
-//! so each is asked on a thread that has nothing else to do.
+//! person or a node has named, are opened for one question, and close after the answer; only a
+//! [`Link`] stays open. They block, so each is asked on a thread that has nothing else to do.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -94,6 +94,67 @@ impl Transport for Tcp {
     }
 }
 
+impl Tcp {
+    /// A link that is not connected yet.
+    pub fn link(&self) -> Link {
+        Link {
+            cluster: self.cluster.clone(),
+            tls: self.tls.clone(),
+            caller: Caller::Node {
+                address: self.address.clone(),
+            },
+            line: None,
+        }
+    }
+}
+
+/// Sends one request at a time as a node, and keeps the connection for the next one.
+pub(super) struct Link {
+    cluster: String,
+    tls: Option<Arc<Credentials>>,
+    caller: Caller,
+    line: Option<Line>,
+}
+
+impl Link {
+    /// Any error closes the connection, so a late answer is never taken for the next one.
+    pub fn ask(&mut self, address: &str, ask: &Ask, timeout: Duration) -> Result<Answer, String> {
+        let mut line = match self.line.take().filter(|line| line.address == address) {
+            Some(line) => line,
+            None => self.connect(address, timeout)?,
+        };
+        line.deadline = Instant::now() + timeout;
+        let mut bytes = Vec::new();
+        frame::put(&request(ask, timeout), &mut bytes);
+        line.write(&bytes)?;
+        let response: Response = line.hear(MAX_ANSWER)?;
+        self.line = Some(line);
+        Ok(response.answer)
+    }
+
+    fn connect(&self, address: &str, timeout: Duration) -> Result<Line, String> {
+        let mut line = Line::open(address, self.tls.as_ref(), timeout)?;
+        line.stream
+            .socket()
+            .set_nodelay(true)
+            .map_err(|error| line.broken(&error))?;
+        line.say(&self.cluster, self.caller.clone(), None)?;
+        match line.hear(MAX_HELLO)? {
+            Welcome::Refused(why) | Welcome::Denied(why) => Err(why),
+            Welcome::Accepted { .. } | Welcome::Peer(_) => Ok(line),
+        }
+    }
+}
+
+fn request(ask: &Ask, timeout: Duration) -> Request {
+    Request {
+        id: 1,
+        timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+        known: 0,
+        ask: ask.clone(),
+    }
+}
+
 /// The name of the cluster whose nodes are asked, and with what they are called in TLS.
 type OfCluster<'a> = (&'a str, Option<&'a Arc<Credentials>>);
 
@@ -105,14 +166,8 @@ pub(super) fn question(
     ask: &Ask,
     timeout: Duration,
 ) -> Result<Answer, String> {
-    let request = Request {
-        id: 1,
-        timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
-        known: 0,
-        ask: ask.clone(),
-    };
     let mut line = Line::open(address, tls, timeout)?;
-    line.say(cluster, caller, Some(&request))?;
+    line.say(cluster, caller, Some(&request(ask, timeout)))?;
     match line.hear::<Welcome>(MAX_HELLO)? {
         Welcome::Refused(why) | Welcome::Denied(why) => {
             return Err(format!("at {address}: {why}"));
@@ -141,19 +196,19 @@ fn probe(
 }
 
 /// A connection for one question.
-struct Line<'a> {
+struct Line {
     stream: Stream,
-    address: &'a str,
+    address: String,
     timeout: Duration,
     deadline: Instant,
     /// What has been read and not been looked at.
     read: Vec<u8>,
 }
 
-impl<'a> Line<'a> {
+impl Line {
     /// Connects to the first of the addresses that the name stands for and that takes the call.
     fn open(
-        address: &'a str,
+        address: &str,
         tls: Option<&Arc<Credentials>>,
         timeout: Duration,
     ) -> Result<Self, String> {
@@ -172,7 +227,7 @@ impl<'a> Line<'a> {
                 Ok(socket) => {
                     return Ok(Self {
                         stream: Stream::new(socket, session),
-                        address,
+                        address: address.to_string(),
                         timeout,
                         deadline,
                         read: Vec::new(),
@@ -201,9 +256,13 @@ impl<'a> Line<'a> {
         if let Some(request) = request {
             frame::put(request, &mut bytes);
         }
+        self.write(&bytes)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
         let left = self.left()?;
         let sent = self.stream.socket().set_write_timeout(Some(left));
-        let sent = sent.and_then(|()| self.stream.say(&bytes));
+        let sent = sent.and_then(|()| self.stream.say(bytes));
         sent.map_err(|error| self.broken(&error))
     }
 

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use super::changing::Tell;
+use super::confirmation::Stale;
 use super::hub::Hub;
 use super::signals::Task;
 use super::sync::Mutex;
@@ -40,6 +41,10 @@ pub(super) struct Wanted {
 impl<S: StateMachine> Hub<S> {
     /// Has the courier read a piece of the snapshot up to this index, for a client.
     pub fn lend(&self, snapshot: Index, offset: u64, tell: Tell) {
+        // The snapshots of a diverged replica must not become backups.
+        if self.replica().is_abandoned() {
+            return tell(Answer::Invalid(Stale::Stopping.refusal()));
+        }
         let mut waiting = self.files.lending.waiting.lock();
         if waiting.len() == MAX_WAITING {
             drop(waiting);

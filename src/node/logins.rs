@@ -8,9 +8,8 @@
 //! twice as late, and only [`MAX_GUESSES`] of them wait at a time: so nobody guesses quickly. Who
 //! has given the right one before does not wait, whoever guesses at the same address.
 //!
-//! A node may not have executed yet what has made a user, or has changed a password. So it looks
-//! again before it says no. A node that has not executed anything of the present term may have
-//! missed more than that, and says that it cannot tell.
+//! Each login first waits for a [confirmation](super::confirmation) that the users are current.
+//! Without one, a right password gives a provisional login, and a wrong one is told to try again.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
@@ -21,11 +20,12 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, Sender, bounded};
 
 use super::NodeError;
+use super::confirmation::Stale;
 use super::hub::Hub;
 use super::sync;
 use crate::machine::StateMachine;
-use crate::net::{Denial, TellWho};
-use crate::users::{UserId, Users, Who, hash, is_password};
+use crate::net::{Denial, Patience, TellWho};
+use crate::users::{User, Who, hash, is_password};
 use crate::wire::handshake::Login;
 
 /// After what time the first wrong password from an address is answered.
@@ -38,7 +38,7 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 /// How many addresses are remembered. Those who guess from more of them have many machines.
 const MAX_ADDRESSES: usize = 4096;
 /// How many logins wait for the thread, and how many wrong ones for their answer.
-const MOST: (usize, usize) = (256, 1024);
+const MOST: (usize, usize) = (1024, 1024);
 /// How many wrong passwords from one address wait for their answer. Meanwhile no other one from
 /// there is verified.
 const MAX_GUESSES: u32 = 8;
@@ -52,6 +52,7 @@ struct Attempt {
     login: Login,
     from: IpAddr,
     came: Instant,
+    confirmed: Result<(), Stale>,
     tell: TellWho,
 }
 
@@ -62,19 +63,22 @@ impl Logins {
         (Self(sender), Clerk::new(attempts))
     }
 
-    /// Leaves a login to the thread.
-    pub fn put(&self, login: Login, from: IpAddr, tell: TellWho) {
-        let came = sync::now();
-        let attempt = Attempt {
-            login,
-            from: network(from),
-            came,
-            tell,
-        };
-        if let Err(error) = self.0.try_send(attempt) {
-            let why = "too many log in at this moment: try again".to_string();
-            (error.into_inner().tell)(Err(Denial::NotNow(why)));
-        }
+    /// Leaves a login to the thread, once the users are confirmed or cannot be.
+    pub fn put<S: StateMachine>(&self, hub: &Hub<S>, login: Login, from: IpAddr, tell: TellWho) {
+        let (came, attempts) = (sync::now(), self.0.clone());
+        hub.confirm(Patience::Brief, move |confirmed| {
+            let attempt = Attempt {
+                login,
+                from: network(from),
+                came,
+                confirmed,
+                tell,
+            };
+            if let Err(error) = attempts.try_send(attempt) {
+                let why = "too many log in at this moment: try again".to_string();
+                (error.into_inner().tell)(Err(Denial::NotNow(why)));
+            }
+        });
     }
 }
 
@@ -96,7 +100,8 @@ pub(super) struct Clerk {
     /// The logins that were wrong and are answered at a later time, with the number by which they
     /// are found.
     due: BinaryHeap<Reverse<(Instant, u64)>>,
-    wrong: HashMap<u64, (Attempt, Users)>,
+    /// Those logins, each with whether there were users when it was verified.
+    wrong: HashMap<u64, (Attempt, bool)>,
     last: u64,
     /// The addresses from which wrong passwords came lately.
     guesses: HashMap<IpAddr, Guesses>,
@@ -137,7 +142,11 @@ impl Clerk {
                 due.saturating_duration_since(sync::now())
             });
             match self.attempts.recv_timeout(patience) {
-                Ok(attempt) => self.verify(attempt, &hub.known_users.all()),
+                Ok(attempt) => {
+                    self.verify(attempt, hub.known_users.are_any(), |attempt, is_right| {
+                        hub.identify(&attempt.login, attempt.confirmed, is_right)
+                    })
+                }
                 Err(error) if error.is_disconnected() => return Ok(()),
                 Err(_) => {}
             }
@@ -146,11 +155,17 @@ impl Clerk {
     }
 
     /// Answers a login that is right, and lets a wrong one wait.
-    fn verify(&mut self, attempt: Attempt, users: &Users) {
+    fn verify(
+        &mut self,
+        attempt: Attempt,
+        has_users: bool,
+        identify: impl FnOnce(&Attempt, &mut dyn FnMut(Option<&User>) -> bool) -> Option<Who>,
+    ) {
         let guesses = self.guesses.get(&attempt.from);
         let is_late = guesses.is_some_and(|guesses| guesses.waiting >= MAX_GUESSES);
-        if let Some(id) = self.who(&attempt.login, users, !is_late) {
-            return (attempt.tell)(Ok(Who::User(id)));
+        let mut is_right = |user: Option<&User>| self.is_right(&attempt.login, user, !is_late);
+        if let Some(who) = identify(&attempt, &mut is_right) {
+            return (attempt.tell)(Ok(who));
         }
         if is_late || self.wrong.len() >= MOST.1 {
             let why = "too many wrong passwords come from this address: try again".to_string();
@@ -159,7 +174,7 @@ impl Clerk {
         self.last += 1;
         let due = attempt.came + self.wait(attempt.from, attempt.came);
         self.due.push(Reverse((due, self.last)));
-        self.wrong.insert(self.last, (attempt, users.clone()));
+        self.wrong.insert(self.last, (attempt, has_users));
     }
 
     /// For how long a wrong password from this address waits.
@@ -186,24 +201,21 @@ impl Clerk {
         WAIT * (1 << before.min(DOUBLINGS))
     }
 
-    /// The user whom a login proves. If there is no `time` to verify a password, only one that was
-    /// right before counts.
-    fn who(&mut self, login: &Login, users: &Users, time: bool) -> Option<UserId> {
-        let user = users.named(&login.user);
-        if login.password.is_empty() {
-            // The client has shown a certificate for this name.
-            return user.map(|user| user.id);
-        }
+    /// Whether the login has the user's password. If there is no `time` to verify a password, only
+    /// one that was right before counts.
+    fn is_right(&mut self, login: &Login, user: Option<&User>, time: bool) -> bool {
         let kept = user.map_or(&self.nobody, |user| &user.password);
         let proof = (user.map(|user| user.id), kept, &login.password);
         let proof = (self.keys.0.hash_one(proof), self.keys.1.hash_one(proof));
         let is_right = self.proved.contains(&proof) || time && is_password(&login.password, kept);
-        let user = user.filter(|_| is_right)?;
+        if !is_right || user.is_none() {
+            return false;
+        }
         if self.proved.len() >= MAX_PROVED && !self.proved.contains(&proof) {
             self.proved.clear();
         }
         self.proved.insert(proof);
-        Some(user.id)
+        true
     }
 
     /// Answers the wrong logins whose time has come.
@@ -212,38 +224,32 @@ impl Clerk {
             && due <= sync::now()
         {
             self.due.pop();
-            let Some((attempt, users)) = self.wrong.remove(&number) else {
+            let Some((attempt, had_users)) = self.wrong.remove(&number) else {
                 continue;
             };
             if let Some(guesses) = self.guesses.get_mut(&attempt.from) {
                 guesses.waiting -= 1;
             }
-            let present = hub.known_users.all();
-            let who = match present.is_same(&users) {
-                true => None,
-                false => self.who(&attempt.login, &present, true),
-            };
-            (attempt.tell)(match who {
-                Some(id) => Ok(Who::User(id)),
-                None => Err(denial(hub, &present)),
-            });
+            (attempt.tell)(Err(denial(hub, attempt.confirmed, had_users)));
         }
     }
 }
 
 /// Why a login is refused.
-fn denial<S: StateMachine>(hub: &Hub<S>, users: &Users) -> Denial {
-    let (leader, term) = hub.with_raft(|raft| (raft.leader(), raft.term()));
-    if leader.is_none() || hub.executed().term != term {
-        let why = "this node does not know yet which users there are: try another one";
-        return Denial::NotNow(why.into());
+fn denial<S: StateMachine>(hub: &Hub<S>, confirmed: Result<(), Stale>, had_users: bool) -> Denial {
+    if let Err(stale) = confirmed {
+        return Denial::NotNow(format!(
+            "the user or password is unknown here, but may be new, because {stale}: check them, or \
+             try another node"
+        ));
     }
-    if users.is_empty() && hub.config.requires_login {
+    if !had_users && hub.config.requires_login {
         return Denial::NotNow("this cluster has no users yet".into());
     }
-    Denial::Wrong(match users.is_empty() {
-        true => "this cluster has no users: leave the user's name out".into(),
-        false => "there is no such user, or the password is wrong".into(),
+    Denial::Wrong(if had_users {
+        "there is no such user, or the password is wrong".into()
+    } else {
+        "this cluster has no users: leave the user's name out".into()
     })
 }
 
@@ -254,6 +260,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
+    use crate::users::Users;
 
     #[test]
     fn machines_are_told_apart_by_their_networks() {
@@ -279,9 +286,12 @@ mod tests {
                 },
                 from: IpAddr::from([10, 0, 0, 1]),
                 came: sync::now(),
+                confirmed: Ok(()),
                 tell: Box::new(move |result| told.lock().push(result)),
             };
-            clerk.verify(attempt, &users);
+            clerk.verify(attempt, true, |_, is_right| {
+                is_right(users.named("ann")).then_some(Who::User(7))
+            });
         };
         verify("right");
         (0..MAX_GUESSES).for_each(|guess| verify(&guess.to_string()));

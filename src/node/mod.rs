@@ -15,6 +15,7 @@
 //! | `watch` | [`Watcher::step`](steps::Watcher::step) | answers clients that watch |
 //! | `scrub` | [`Scrubber::step`](steps::Scrubber::step) | verifies the files of the log and of snapshots |
 //! | `verify` | [`Verifier::step`](steps::Verifier::step) | compares the state with that of the other replicas |
+//! | `confirm` | [`Hub::begin_confirmation`](steps::Hub::begin_confirmation) | asks the leader for its revision before access is granted |
 //! | `join` | | asks to be let in, if the node is new; ends when it is a member |
 //! | `peers` | [`Registrar::step`](steps::Registrar::step) | writes down which founders the node has met, and whether its folder is admitted; ends when nothing of that can change any more |
 //!
@@ -27,6 +28,8 @@ mod announcing;
 mod changing;
 mod clock;
 mod config;
+mod confirmation;
+mod confirmer;
 mod consequences;
 mod courier;
 mod entitled;
@@ -42,6 +45,7 @@ mod hub;
 mod inquiry;
 mod intake;
 mod joining;
+mod known_users;
 mod lending;
 mod levels;
 mod logins;
@@ -111,7 +115,6 @@ use greeter::Greeter;
 use greeting::{Given, founding_digest};
 use hub::{Hub, Surroundings};
 use inquiry::Tcp;
-use logins::Logins;
 use opened::{Opened, admin_address, check_is_told, joiner, listen_address, open, resolve};
 use register::{Register, Registrar};
 use service::NodeService;
@@ -321,6 +324,7 @@ impl Node {
             writer.stop();
         });
         let transport = transport(&config, &given, &register, &net);
+        let link = transport.link();
         let mut handle = launch(config, machine, opened, Arc::new(transport), on_stop)?;
         receive_guests(&given, &handle.hub, &mut net)?;
         (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
@@ -333,11 +337,7 @@ impl Node {
         })?;
         let on_estranged = handle.hub.on_estranged();
         let greeter = Greeter::new(given, register, net.announced(), on_estranged);
-        let (logins, clerk) = Logins::new();
-        let service = NodeService::new(handle.hub.clone(), greeter, logins);
-        handle
-            .threads
-            .start("login", &handle.hub, move |hub| clerk.run(hub))?;
+        let service = NodeService::start(&mut handle, greeter, link)?;
         handle.threads.start("rpc", &handle.hub, move |_| {
             net.run(service).map_err(NodeError::Net)
         })?;

@@ -6,14 +6,16 @@ use std::time::{Duration, Instant};
 
 use super::greeter::Greeter;
 use super::hub::Hub;
+use super::inquiry::Link;
 use super::intake::Intake;
 use super::logins::Logins;
 use super::outcome::Waiter;
 use super::scheduling::Worker;
-use super::sync;
+use super::{Handle, StartError, confirmer, sync};
 use crate::machine::StateMachine;
-use crate::net::{Kind, Replies, ReplyTo, Service, TellWho};
+use crate::net::{Kind, Patience, Replies, ReplyTo, Service, TellWho};
 use crate::raft::{Envelope, NodeId, Raft};
+use crate::users::Who;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 
@@ -37,9 +39,14 @@ pub(super) struct NodeService<S: StateMachine> {
 }
 
 impl<S: StateMachine> NodeService<S> {
-    pub fn new(hub: Arc<Hub<S>>, greeter: Greeter, logins: Logins) -> Self {
+    /// Starts the threads that the service needs.
+    pub fn start(node: &mut Handle<S>, greeter: Greeter, link: Link) -> Result<Self, StartError> {
+        let (hub, threads) = (node.hub.clone(), &mut node.threads);
+        let (logins, clerk) = Logins::new();
+        threads.start("login", &hub, move |hub| clerk.run(hub))?;
+        threads.start("confirm", &hub, move |hub| confirmer::run(hub, link))?;
         hub.with_raft(|raft| greeter.notice(raft));
-        Self {
+        Ok(Self {
             greeter,
             logins,
             intake: Intake::new(hub.clone()),
@@ -47,7 +54,7 @@ impl<S: StateMachine> NodeService<S> {
             ask_for_status: Vec::new(),
             now: None,
             worker: Worker::new(),
-        }
+        })
     }
 }
 
@@ -75,7 +82,14 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn log_in(&mut self, login: Login, from: SocketAddr, tell: TellWho) {
-        self.logins.put(login, from.ip(), tell);
+        self.logins.put(&self.hub, login, from.ip(), tell);
+    }
+
+    fn confirm(&mut self, who: Who, patience: Patience, tell: TellWho) {
+        let hub = self.hub.clone();
+        self.hub.confirm(patience, move |confirmed| {
+            tell(hub.confirmed_as(who, confirmed))
+        });
     }
 
     fn turns_strangers_away(&self) -> bool {
@@ -100,6 +114,9 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn request(&mut self, request: Request, reply: ReplyTo) {
         let timeout = Duration::from_millis(request.timeout_ms.into());
+        if !self.hub.decides_at_once(&request.ask, reply.who()) {
+            return authorize_and_serve(&self.hub, request.ask, timeout, reply);
+        }
         let ask = match self.hub.entitled(request.ask, reply.who()) {
             Ok(ask) => ask,
             Err(denied) => return reply.send(denied),
@@ -113,26 +130,8 @@ impl<S: StateMachine> Service for NodeService<S> {
                 let waiter = Waiter::Remote(reply.counted(Kind::Read, self.now()));
                 self.intake.query(query, timeout, waiter);
             }
-            Ask::Watch(question) => self.hub.watch(question, timeout, Waiter::Remote(reply)),
             Ask::Status => self.ask_for_status.push(reply),
-            Ask::Transfer(to) => reply.send(transfer(&self.hub, to)),
-            Ask::Snapshot => reply.send(snapshot(&self.hub)),
-            Ask::Members => {
-                let report = Box::new(self.hub.members_report());
-                reply.send(Answer::Members(report));
-            }
-            Ask::Change { change, force } => {
-                let tell = Box::new(|answer| reply.send(answer));
-                self.hub.change(change, force, tell);
-            }
-            Ask::Join(request) => {
-                let tell = Box::new(|answer| reply.send(answer));
-                self.hub.join(request, tell);
-            }
-            Ask::Fetch { snapshot, offset } => {
-                let tell = Box::new(|answer| reply.send(answer));
-                self.hub.lend(snapshot, offset, tell);
-            }
+            ask => serve(&self.hub, ask, timeout, reply),
         }
     }
 
@@ -141,6 +140,43 @@ impl<S: StateMachine> Service for NodeService<S> {
         self.worker.look(&self.hub.scheduling);
         self.intake.flush();
         self.answer_statuses();
+    }
+}
+
+fn authorize_and_serve<S: StateMachine>(
+    hub: &Arc<Hub<S>>,
+    ask: Ask,
+    timeout: Duration,
+    reply: ReplyTo,
+) {
+    let (shared, arrived) = (hub.clone(), hub.uptime());
+    hub.authorize(ask, reply.who(), timeout, move |authorized| {
+        if let Some(who) = authorized.who.filter(|who| *who != reply.who()) {
+            reply.confirm_as(who);
+        }
+        let left = (arrived + timeout).saturating_sub(shared.uptime());
+        match authorized.request {
+            Ok(ask) => serve(&shared, ask, left, reply),
+            Err(refusal) if authorized.who.is_none() => reply.send_last(refusal),
+            Err(refusal) => reply.send(refusal),
+        }
+    });
+}
+
+/// Serves an authorized request on any thread.
+fn serve<S: StateMachine>(hub: &Arc<Hub<S>>, ask: Ask, timeout: Duration, reply: ReplyTo) {
+    let tell = |reply: ReplyTo| Box::new(|answer| reply.send(answer));
+    match ask {
+        // Only the event loop takes these in.
+        Ask::Submit(_) | Ask::Query(_) => reply.send(Answer::Busy),
+        Ask::Watch(question) => hub.watch(question, timeout, Waiter::Remote(reply)),
+        Ask::Status => reply.send(Answer::Status(Box::new(hub.status()))),
+        Ask::Members => reply.send(Answer::Members(Box::new(hub.members_report()))),
+        Ask::Transfer(to) => reply.send(transfer(hub, to)),
+        Ask::Snapshot => reply.send(snapshot(hub)),
+        Ask::Change { change, force } => hub.change(change, force, tell(reply)),
+        Ask::Join(request) => hub.join(request, tell(reply)),
+        Ask::Fetch { snapshot, offset } => hub.lend(snapshot, offset, tell(reply)),
     }
 }
 

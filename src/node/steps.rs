@@ -7,6 +7,12 @@
 //! next steps are due. Nothing
 //! happens between steps. The steps of one task must be taken one after the other; those of
 //! different tasks may be taken in any order, and from any thread.
+//!
+//! Access is decided in steps too. A login is [`Hub::confirm`] and then [`Hub::identify`]; each
+//! request passes [`Hub::authorize`]. After these, and again after ticks, the caller sends the
+//! [`LeaderRead`] of [`Hub::begin_confirmation`], if there is one, and passes its answer to
+//! [`Hub::finish_confirmation`]. A machine that wraps another has to forward `users`,
+//! `users_after`, `revision_query`, `revision_in` and `index_offset`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,12 +27,15 @@ use super::levels::Levels;
 use super::replica::Replica;
 use super::{NodeError, StartError};
 use crate::machine::StateMachine;
-use crate::raft::{self, Raft, SnapshotMeta};
+use crate::raft::{self, Entry, EntryId, Payload, Raft, SnapshotMeta};
 use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
+use crate::users::Users;
 
 pub use super::changing::Tell;
 pub use super::clock::Clock;
+pub use super::confirmation::{LeaderRead, Stale};
 pub use super::courier::Courier;
+pub use super::entitled::Authorized;
 pub use super::executor::restore;
 pub use super::greeter::Greeter;
 pub use super::greeting::{
@@ -45,6 +54,7 @@ pub use super::signals::{Task, Wake};
 pub use super::taker::Taker;
 pub use super::ticker::Ticker;
 pub use super::watching::Watcher;
+pub use crate::net::Patience;
 
 /// The parts of a node that does not run yet.
 pub struct Parts<S: StateMachine> {
@@ -84,6 +94,7 @@ pub fn assemble<S: StateMachine>(
     let identity = machine.identity();
     let (machine, meta) = revive(machine, &files.snapshots, recovered.snapshot.as_ref())?;
     let executor = Executor::behind(meta);
+    let logged = logged_users(&machine, executor.last(), &recovered.entries);
     let snapshot = recovered.snapshot.clone().map(stored_as);
     let core = raft::Config {
         folder: storage.own_folder(),
@@ -106,6 +117,9 @@ pub fn assemble<S: StateMachine>(
     let ticker = Ticker::new(&config.timing, now);
     let scrubber = Scrubber::new(storage.scrub(), config.scrub);
     let hub = Hub::new(config, identity, replica, machine, files, surroundings);
+    if let Some((last, users)) = logged {
+        hub.known_users.set_logged(last, users);
+    }
     let awaits_fork = hub.with_machine(|machine| hub.pending_fork(machine).is_some());
     hub.replica().awaits_fork = awaits_fork;
     Ok(Parts {
@@ -117,6 +131,20 @@ pub fn assemble<S: StateMachine>(
         ticker,
         scrubber,
     })
+}
+
+/// The last entry after `applied`, and the users that the log leads to; `None` if there is none.
+fn logged_users<S: StateMachine>(
+    machine: &S,
+    applied: EntryId,
+    log: &[Entry],
+) -> Option<(EntryId, Users)> {
+    let unapplied = &log[log.partition_point(|entry| entry.id.index <= applied.index)..];
+    let mut commands = unapplied.iter().filter_map(|entry| match &entry.payload {
+        Payload::Command(command) => Some((entry.id.index, command)),
+        _ => None,
+    });
+    Some((unapplied.last()?.id, machine.users_after(&mut commands)))
 }
 
 /// Restores the machine from `snapshot`, and returns it with the snapshot's meta data; without a

@@ -69,6 +69,10 @@ impl Ticker {
             }
         });
         hub.mind_watchers();
+        if hub.confirmations.is_awaited() {
+            hub.expire_confirmations();
+            hub.release_confirmed();
+        }
         self.next
     }
 

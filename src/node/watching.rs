@@ -10,7 +10,7 @@
 //! before the copy is in it. A thread that executes something later finds the question counted, and
 //! wakes the task again.
 //!
-//! A node that knows no leader may be cut off from the majority. Its clients would then wait for
+//! A node that hears no leader may be cut off from the majority. Its clients would then wait for
 //! events that the node cannot learn of. So the node refuses new questions at once, and waiting
 //! questions after an election timeout, and the clients ask another node.
 //!
@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::NodeError;
+use super::confirmation::Stale;
 use super::hub::Hub;
 use super::outcome::{Outcome, Waiter};
 use super::replica::End;
@@ -157,19 +158,18 @@ impl<S: StateMachine> Hub<S> {
     /// A batch is done, and the lock of the state machine is free again. If the batch has changed
     /// something, those who wait for that are told.
     pub(super) fn tell_watchers(&self, has_moved: bool) {
+        self.release_confirmed();
         if has_moved && self.watching.count() > 0 {
             self.wake(Task::Watch);
         }
     }
 
-    /// How a question ends at a node that knows no leader; `None` if it knows one.
+    /// How a question ends at a node that follows no leader; `None` if it follows one.
     fn refusal(&self) -> Option<End> {
-        let replica = self.replica();
-        if replica.is_abandoned() {
-            return Some(End::Unknown(Doubt::ShuttingDown));
-        }
-        let is_led = replica.raft().leader().is_some();
-        (!is_led).then(|| replica.not_leader())
+        Some(match self.followed_leader().err()? {
+            Stale::Stopping => End::Unknown(Doubt::ShuttingDown),
+            _ => self.replica().not_leader(),
+        })
     }
 
     /// Time has passed: wakes the task if it has something to do by now.

@@ -31,6 +31,21 @@ pub enum Who {
     Node,
 }
 
+/// Marks the id of a provisional login. The ids of users are revisions, which stay below 2^53.
+const PROVISIONAL: UserId = 1 << 63;
+
+impl Who {
+    pub(crate) fn provisional(credential: u64) -> Self {
+        Self::User(PROVISIONAL | credential)
+    }
+
+    /// Whether the login was verified by users that may be stale. It gets diagnostics only, until
+    /// the node confirms it. Its id belongs to no user, so it passes no check of rights.
+    pub fn is_provisional(self) -> bool {
+        matches!(self, Self::User(id) if id & PROVISIONAL != 0)
+    }
+}
+
 /// The first byte of what is signed. Commands and questions of the store begin with the number of a
 /// variant, and there will never be so many. It is the largest number that the codec writes as one
 /// byte.
