@@ -84,6 +84,7 @@ fn thousands_of_clusters_keep_every_promise_under_every_fault() {
     assert!(per_hundred(|report| report.stats.admitted) > 100);
     assert!(sum(|report| report.stats.refused) > 0);
     assert!(per_hundred(|report| report.stats.changes) > 100);
+    assert!(per_hundred(|report| report.stats.verified) > 300);
     let latest = reports.iter().map(|report| report.stats.led_after_us).max();
     println!("led after {} us at the latest", latest.unwrap_or(0));
 }

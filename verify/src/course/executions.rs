@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use raftkv::kv::{CommandOf, Kv, Limits, Reply};
 use raftkv::machine::{At, Gate, StateMachine};
 use raftkv::raft::Index;
+use raftkv::users::Users;
 
 /// What the replicas of a cluster have executed. Clones share it.
 ///
@@ -136,6 +137,22 @@ impl StateMachine for Watched {
 
     fn due(&self) -> Option<(u64, Bytes)> {
         self.kv.due()
+    }
+
+    fn fork(&self, after: Index, unix_ms: u64) -> Option<Bytes> {
+        self.kv.fork(after, unix_ms)
+    }
+
+    fn index_offset(&self) -> u64 {
+        self.kv.index_offset()
+    }
+
+    fn take_checkpoint(&mut self) -> Option<(Index, Self::Snapshot)> {
+        self.kv.take_checkpoint()
+    }
+
+    fn users(&self) -> Users {
+        self.kv.users()
     }
 
     fn query(&self, now_ms: u64, query: &Bytes) -> Reply {

@@ -142,7 +142,8 @@ impl World {
 
     fn empty_machine(&self) -> Watched {
         let plan = &self.plan;
-        let machine = Kv::new(plan.limits.clone());
+        let interval = plan.verify_interval.map(Duration::from_micros);
+        let machine = Kv::new(plan.limits.clone()).with_verify_interval(interval);
         Watched::new(machine, plan.compare_every, plan.newest_level)
     }
 
@@ -247,7 +248,8 @@ impl World {
             let founders: Vec<NodeId> = config.members.keys().copied().collect();
             let told = (n, &founders[..]);
             let machine = machine.identity();
-            let knows = greeter.insert(Greeter::new((peers, &book), told, &machine, &outside));
+            let stored = (peers, &book, opened.0.origin());
+            let knows = greeter.insert(Greeter::new(stored, told, &machine, &outside));
             core.admitted = knows.is_admitted();
         }
         self.nodes[n].admitted = core.admitted;

@@ -15,8 +15,9 @@ use raftkv::net::Announced;
 use raftkv::node::NodeError;
 use raftkv::node::steps::{self, Given, Register, Registrar, Written, founding_digest};
 use raftkv::raft::{FolderId, NodeId};
-use raftkv::storage::{AddressBook, Peers};
+use raftkv::storage::{AddressBook, Origin, Peers};
 use raftkv::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, VERSION, Welcome};
+use raftkv::wire::replica::Founding;
 
 use super::check::member;
 use super::disk::CLUSTER;
@@ -84,7 +85,7 @@ impl Greeter {
     /// A greeter of node `n` that knows what is on disk. `founders` are those that the node was
     /// told of.
     pub fn new(
-        (peers, book): (Peers, &AddressBook),
+        (peers, book, origin): (Peers, &AddressBook, Option<Origin>),
         (n, founders): (usize, &[NodeId]),
         machine: &str,
         outside: &Arc<Outside>,
@@ -103,7 +104,8 @@ impl Greeter {
             begins_anew: book.begins_anew(),
             has_older_peers: false,
         };
-        let announced = outside.announce(founding);
+        let origin = origin.map_or(0, |origin| origin.checksum);
+        let announced = outside.announce(Founding::pack(origin, founding));
         let told = outside.clone();
         let on_estranged = Box::new(move |estranged: &_| told.estranged(estranged));
         let judge = steps::Greeter::new(given, register.clone(), announced.clone(), on_estranged);
@@ -245,7 +247,7 @@ impl World {
             let Some(greeter) = &mut running.greeter else {
                 return;
             };
-            let judged = hub.with_raft(|raft| greeter.judge.judge(&called.hello, raft));
+            let judged = hub.judge_hello(&greeter.judge, &called.hello);
             match greeter.judge.answer(judged) {
                 Some(Welcome::Peer(welcome)) => {
                     if let Caller::Peer(peer) = &called.hello.caller {

@@ -39,6 +39,7 @@ mod random;
 mod rot;
 mod snapshots;
 mod trace;
+mod verifying;
 mod watching;
 mod workload;
 mod world;

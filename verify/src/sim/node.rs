@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv::kv::Kv;
 use raftkv::node::steps::{
-    Courier, Hub, Intake, Parts, Replicator, Scrubber, Taker, Task, Ticker, Watcher,
+    Courier, Hub, Intake, Parts, Replicator, Scrubber, Taker, Task, Ticker, Verifier, Watcher,
 };
 use raftkv::node::{NodeError, steps};
 use raftkv::raft::{
@@ -121,6 +121,9 @@ pub(super) struct Running {
     watcher: Watcher<Watched>,
     ticker: Ticker,
     pub scrubber: Scrubber,
+    pub verifier: Verifier,
+    /// When the verifier takes its next step.
+    pub verifies_at: Time,
     /// What it has sent of its snapshots.
     pub sent: SentParts,
     /// Whether it asks for a place.
@@ -178,6 +181,8 @@ impl Running {
             watcher,
             ticker,
             scrubber,
+            verifier: Verifier::default(),
+            verifies_at: 0,
             sent: SentParts::default(),
             joining: Joining::Not,
             greeter,
@@ -255,6 +260,7 @@ impl World {
             }
             Step::Run(Task::Tick) => {
                 self.tick(n);
+                self.compare_replicas(n)?;
                 Ok(())
             }
             Step::Run(Task::Scrub) => self.scrub(n),

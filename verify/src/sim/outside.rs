@@ -14,6 +14,7 @@ use raftkv::net::Announced;
 use raftkv::node::steps::{Estranged, Task, Waiter as ToAnswer};
 use raftkv::node::{Outcome, ProbeEnd, Transport};
 use raftkv::raft::{Contact, Envelope, Index, NodeId};
+use raftkv::users::Users;
 use raftkv::wire::client::Answer;
 use raftkv::wire::members::MemberList;
 
@@ -210,6 +211,22 @@ impl StateMachine for Watched {
 
     fn due(&self) -> Option<(u64, Bytes)> {
         self.kv.due()
+    }
+
+    fn fork(&self, after: Index, unix_ms: u64) -> Option<Bytes> {
+        self.kv.fork(after, unix_ms)
+    }
+
+    fn index_offset(&self) -> u64 {
+        self.kv.index_offset()
+    }
+
+    fn take_checkpoint(&mut self) -> Option<(Index, Self::Snapshot)> {
+        self.kv.take_checkpoint()
+    }
+
+    fn users(&self) -> Users {
+        self.kv.users()
     }
 
     fn query(&self, now_ms: u64, query: &Bytes) -> Reply {

@@ -122,6 +122,8 @@ pub(super) struct Plan {
     pub mixed_keys: u64,
     /// The newest level of the store that nodes can execute; from 2 on, clients send transactions.
     pub newest_level: u32,
+    /// How often replicas compare their state, from level 3 on.
+    pub verify_interval: Option<Time>,
     /// How many clients watch.
     pub watchers: usize,
     /// How long values are at the most, but for what makes them different.
@@ -204,6 +206,7 @@ impl Plan {
             append_keys: random.between(1, 3),
             mixed_keys: random.between(1, 4),
             newest_level: 1,
+            verify_interval: None,
             watchers: 0,
             // Of long values, the state becomes larger than the largest pieces.
             value_bytes: *random.pick(&[20, 20, 20, 20, 20, 600]),
@@ -258,7 +261,8 @@ impl Plan {
             append_keys: 1,
             mixed_keys: 1,
             // To put a level in force takes an entry, which the course's limits do not know.
-            newest_level: if clients > 0 { 2 } else { 1 },
+            newest_level: if clients > 0 { 3 } else { 1 },
+            verify_interval: None,
             watchers: 0,
             value_bytes: 20,
             chaos: 0,
@@ -344,10 +348,11 @@ impl Plan {
     /// The store has all that it can do in most runs, and clients use it.
     pub fn draw_transactions(&mut self, random: &mut Random) {
         if random.chance(0.9) {
-            self.newest_level = 2;
             self.watchers = random.below(4) as usize;
             let all = Limits::default().history_bytes;
             self.limits.history_bytes = *random.pick(&[all, all, all, 4000]);
+            self.newest_level = *random.pick(&[2, 3, 3, 3]);
+            self.verify_interval = *random.pick(&[None, Some(SECOND), Some(3 * SECOND)]);
         }
     }
 

@@ -136,6 +136,8 @@ pub struct Stats {
     pub failed_reads: u64,
     /// How long after the end of the faults the nodes had a leader.
     pub led_after_us: Time,
+    /// State digests that a node fetched from another one and found equal to its own.
+    pub verified: u64,
     /// Faults of all kinds.
     pub faults: u64,
 }

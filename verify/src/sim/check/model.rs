@@ -10,12 +10,13 @@ use crate::sim::watching::{Told, Watcher};
 use crate::sim::workload::ACCOUNTS;
 use crate::sim::{Failure, Time};
 use raftkv::kv::{
-    Change, Changed, Command, Expiry, Kv, Outcome, Query, Reply, Revision, SessionId, Step,
-    Transacted, Transaction, Values,
+    Change, Changed, Command, Expiry, Kv, Maintenance, Outcome, Query, Reply, Revision, SessionId,
+    Step, Transacted, Transaction, Values,
 };
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
 use raftkv::testkit::Model;
+use raftkv::users::By;
 use raftkv::wire::codec;
 
 /// What is over must be gone when so much more cluster time has passed. To remove it takes the
@@ -75,6 +76,9 @@ impl<'a> Twin<'a> {
     pub fn execute(&mut self, at: At, command: &[u8], reply: &Reply) -> Result<(), Failure> {
         self.reads_before(at.index)?;
         self.last = at;
+        if command == By::Node.sign(&Maintenance::Checkpoint.to_bytes()) {
+            return Ok(());
+        }
         let command: Command = codec::decode(command).expect("the store has executed it");
         match command {
             Command::Raise { .. } => self.model.raise(at),
