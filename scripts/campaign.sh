@@ -21,7 +21,7 @@ SOAK_SECONDS=120
 SCHEDULES_A_MINUTE=20000
 # What the simulator runs in a second of two processors, at least.
 SEEDS_A_SECOND=50
-# The commit of the last release, 0.1.0: its nodes must form one cluster with those of this version.
+# The last release: its nodes must form one cluster with those of this version.
 LAST_RELEASE=0.2.0
 FAILED=()
 

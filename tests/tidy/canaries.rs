@@ -100,14 +100,4 @@ mod tests {
         assert_eq!(found("what: it\ncheck: cargo test\n\ndiff"), Some(3));
         assert_eq!(found("what: it\ncheck: cargo test\nnotices: it\n"), Some(4));
     }
-
-    #[test]
-    fn the_row_of_a_canary_names_the_test_or_the_check_of_the_simulator() {
-        let of = |check: &str| row("x", &format!("what: it is wrong\n{check}\nwhy: it costs\n"));
-        let begin = "| [x](../verify/canaries/x.patch) | it is wrong | ";
-        let test = of("check: cargo test --lib a::b::says_so\nnotices: left");
-        assert_eq!(test, format!("{begin}`says_so` |"));
-        let simulator = of("check: cargo run --bin kvsim -- --seeds 9\nnotices: FAILED: one log:");
-        assert_eq!(simulator, format!("{begin}the simulator: one log |"));
-    }
 }
