@@ -36,9 +36,9 @@ dependents() { # RELEASE_DIR
     mkdir -p "$package"
     # The examples become part of the verify package, in a workspace of its own.
     tar -xzf "$1/dependents.tar.gz" -C "$package" --transform 's,^verify/,./,'
+    grep -E '^(clap_complete|clap_mangen|hdrhistogram|lz4_flex) =' Cargo.toml >"$package/extra"
     sed -i -e "s|^raftkv = .*|raftkv = { path = \"$ROOT\" }|" \
-        -e '/^\[dev-dependencies\]/a lz4_flex = { version = "0.14", default-features = false }' \
-        "$package/Cargo.toml"
+        -e "/^\[dev-dependencies\]/r $package/extra" "$package/Cargo.toml"
     # The same profiles and versions let cargo reuse the dependencies that it has checked.
     { echo '[workspace]' && sed -n '/^\[profile/,$p' Cargo.toml; } >>"$package/Cargo.toml"
     cp Cargo.lock "$package"

@@ -146,13 +146,12 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         None => args.clerk(options),
     };
     let session_clerk = clerk(options.clone())?;
-    let (stdin, stdout) = (io::stdin(), io::stdout());
+    let (stdin, stdout, mut errors) = (io::stdin(), io::stdout(), io::stderr());
     let interactive = request.is_none() && stdin.is_terminal();
     let interrupt = Arc::new(match interactive {
         true => Interrupt::that_stays(),
         false => Interrupt::that_ends(),
     });
-    let mut errors = io::stderr();
     if let Err(error) = interrupt.handle(session_clerk.canceller()) {
         let text = format!("kvcli: Ctrl-C ends kvcli instead of cancelling a command: {error}");
         say(&mut errors, &text);

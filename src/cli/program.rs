@@ -120,7 +120,7 @@ impl Program {
         })
     }
 
-    /// Starts a program under a guard, which kills it when kvcli dies or [`now`] reaches `deadline`.
+    /// Starts a program under a guard, which kills it if kvcli dies or [`now`] reaches `deadline`.
     pub(super) fn start_guarded(command: Command, deadline: Duration) -> Result<Self, Failure> {
         if !guard::is_available() {
             return Self::start(command);

@@ -1,6 +1,6 @@
 //! The messages between kvcli and its [guard](super::guard), one per packet of a socket pair.
 //!
-//! The socket is the guard's standard input, so the program's own input travels in the first packet.
+//! The socket is the guard's standard input, so the program's input travels in the first packet.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
