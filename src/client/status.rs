@@ -33,8 +33,11 @@ pub enum Unserved {
 }
 
 impl Unserved {
-    /// An answer that does not fit the request.
+    /// A refusal, or an answer that does not fit the request.
     pub(super) fn nonsense(answer: &Answer, what: &str) -> Self {
+        if let Answer::Invalid(why) = answer {
+            return CallError::Lost(why.clone()).into();
+        }
         CallError::Lost(format!("{} instead of {what}", shortened(answer))).into()
     }
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use super::keys::{self, Question};
 use super::office::Asker;
-use crate::client::{Attempt, Carrier, Errands, Options, Routes, Step, Told, Wish};
+use crate::client::{Attempt, Carrier, Errands, Fence, Options, Routes, Step, Told, Wish};
 use crate::net::Home;
 use crate::users::By;
 
 /// How long a client waits for the cluster at the most. That is more than an election takes.
-const PATIENCE: Duration = Duration::from_secs(4);
+pub const PATIENCE: Duration = Duration::from_secs(4);
 
 /// How long a node may take to answer before another one is asked.
 const ATTEMPT: Duration = Duration::from_millis(500);
@@ -27,6 +27,7 @@ const FIRST: usize = 1;
 /// The requests about keys that are under way. There is no more than one for each connection.
 pub struct ToLeader {
     errands: Errands<Trip>,
+    pub fence: Fence,
 }
 
 /// Who waits for an answer, and what makes it.
@@ -45,6 +46,7 @@ impl ToLeader {
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self {
             errands: Errands::new(routes, PATIENCE, ATTEMPT),
+            fence: Fence::default(),
         })
     }
 
@@ -82,7 +84,8 @@ impl ToLeader {
         let Some(server) = told.server.checked_sub(FIRST) else {
             return Some(told);
         };
-        self.errands.heard(told.at, (told.tag, server), told.result);
+        let result = self.fence.check(server, told.result);
+        self.errands.heard(told.at, (told.tag, server), result);
         None
     }
 }
@@ -94,6 +97,6 @@ fn attempt_at(home: &Home, attempt: Attempt, carrier: &mut Carrier) {
         false => attempt.address,
     };
     let way = (attempt.server + FIRST, &*address);
-    let ask = (attempt.ask, attempt.known);
+    let ask = (attempt.ask, Fence::KNOWN);
     carrier.ask(0, way, attempt.errand, ask, attempt.timeout);
 }

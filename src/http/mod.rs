@@ -6,7 +6,7 @@
 //! | --- | --- | --- |
 //! | `/` | the cluster in a browser | by the thread `http` |
 //! | `/livez` | whether this node runs, with a quorum or without | by the event loop |
-//! | `/readyz` | whether a request that comes here is served: a read that the leader confirms | by the thread `http` |
+//! | `/readyz` | whether the leader confirms a read, and this node has applied the log up to it | by the thread `http` |
 //! | `/metrics` | [numbers](metrics) for Prometheus | by the thread `http` |
 //! | `/user` | who asks, and what he may do | by the thread `http` |
 //! | `/keys`, `/keys/KEY` | [keys](keys), which can be changed, too | by the leader |
@@ -102,7 +102,7 @@ impl Host for Porter {
     }
 
     fn flush(&self, node: &mut dyn Service) -> bool {
-        self.office.log_in(node);
+        self.office.check_access(node);
         false
     }
 

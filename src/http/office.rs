@@ -11,16 +11,17 @@ use bytes::Bytes;
 use mio::Waker;
 use parking_lot::Mutex;
 
-use super::errands::ToLeader;
+use super::errands::{self, ToLeader};
 use super::request::{Method, Request};
 use super::response::{Response, Status};
 use super::{keys, metrics, names, status};
 use crate::client::{Carrier, Told};
 use crate::kv::Query;
-use crate::net::{Denial, Hold, Home, Line, Overview, Service};
+use crate::net::{Denial, Hold, Home, Line, Overview, Patience, Service};
 use crate::users::{By, LOG_IN, Who};
 use crate::wire::client::Ask;
 use crate::wire::codec;
+use crate::wire::handshake::Login;
 
 /// How long the leader may take to confirm a read. Those who watch over a node wait for a second or
 /// more.
@@ -70,6 +71,15 @@ impl Matter {
     }
 }
 
+/// What the node has to find out before a request goes on.
+enum Check {
+    Login(Login),
+    /// Whether a provisional login is valid by the current users.
+    Provisional(Who),
+    /// Whether the node follows the log.
+    Readiness,
+}
+
 /// A client that waits for an answer.
 pub struct Asker {
     line: Line,
@@ -78,6 +88,8 @@ pub struct Asker {
     reader: Option<String>,
     /// What came of the client's login, as soon as that has ended.
     proved: Option<Result<Who, Denial>>,
+    /// The result of [`Check::Readiness`].
+    is_current: Option<Result<Who, Denial>>,
     /// Set as soon as one of the client's logins was right.
     is_known: Arc<AtomicBool>,
     /// Dropped after the answer is in the connection's buffer.
@@ -92,6 +104,7 @@ impl Asker {
             line: line.clone(),
             reader: None,
             proved: None,
+            is_current: None,
             is_known: is_known.clone(),
             request,
         }
@@ -115,8 +128,8 @@ impl Asker {
 pub struct Office {
     home: Home,
     inbox: Mutex<Vec<(Matter, Asker)>>,
-    /// Logins that the event loop is to have verified.
-    logins: Mutex<Vec<(Matter, Asker)>>,
+    /// What the event loop is to ask the node.
+    checks: Mutex<Vec<(Check, Matter, Asker)>>,
     waker: Waker,
     closes: AtomicBool,
 }
@@ -145,7 +158,7 @@ impl Office {
         let office = Arc::new(Self {
             home,
             inbox: Mutex::default(),
-            logins: Mutex::default(),
+            checks: Mutex::default(),
             waker: carrier.waker()?,
             closes: AtomicBool::new(false),
         });
@@ -173,19 +186,33 @@ impl Office {
         }
     }
 
-    /// Has the node verify the logins of clients, after which their matters come back.
-    pub fn log_in(self: &Arc<Self>, node: &mut dyn Service) {
-        for (matter, mut asker) in std::mem::take(&mut *self.logins.lock()) {
-            let Some(login) = asker.request.login.take() else {
-                continue;
-            };
+    /// Has the node verify logins and confirm its state, after which the matters come back.
+    pub fn check_access(self: &Arc<Self>, node: &mut dyn Service) {
+        for (check, matter, mut asker) in std::mem::take(&mut *self.checks.lock()) {
             let (office, from) = (self.clone(), asker.line.address());
-            let tell = move |proved| {
-                asker.proved = Some(proved);
+            let is_readiness = matches!(check, Check::Readiness);
+            let tell = Box::new(move |result| {
+                if is_readiness {
+                    asker.is_current = Some(result);
+                } else {
+                    asker.proved = Some(result);
+                }
                 office.leave(matter, asker);
-            };
-            node.log_in(login, from, Box::new(tell));
+            });
+            match check {
+                Check::Login(login) => node.log_in(login, from, tell),
+                Check::Provisional(who) => {
+                    node.confirm(who, Patience::AcrossElections(errands::PATIENCE), tell)
+                }
+                Check::Readiness => node.confirm(Who::Nobody, Patience::WhileLed(PATIENCE), tell),
+            }
         }
+    }
+
+    /// Leaves a check to the event loop.
+    fn check(&self, check: Check, matter: Matter, asker: Asker) {
+        self.checks.lock().push((check, matter, asker));
+        (self.home.wake)();
     }
 
     /// Ends the thread.
@@ -206,6 +233,7 @@ impl Office {
             let inbox = std::mem::take(&mut *self.inbox.lock());
             if !inbox.is_empty() {
                 let overview = (self.home.look)();
+                to_leader.fence.learn(&overview.members);
                 let mut desk = Desk {
                     office: self,
                     overview: &overview,
@@ -288,16 +316,20 @@ impl Desk<'_> {
         }
         let by = match home.turns_strangers_away() && !matter.is_for_strangers() {
             false => By::Nobody,
-            true => match asker.proved.take() {
+            true => match asker.proved.clone() {
+                Some(Ok(who)) if who.is_provisional() && matter == Matter::Keys => {
+                    // The wait may outlast the time that an unauthenticated connection has.
+                    asker.is_known.store(true, Ordering::SeqCst);
+                    return self.office.check(Check::Provisional(who), matter, asker);
+                }
                 Some(Ok(Who::User(id))) => {
                     asker.is_known.store(true, Ordering::SeqCst);
                     By::NodeFor(id)
                 }
                 Some(Err(Denial::NotNow(why))) => return asker.refuse(Status::Unavailable, &why),
                 Some(Err(Denial::Wrong(why))) => return asker.refuse(Status::LoggedOut, &why),
-                None if asker.request.login.is_some() => {
-                    self.office.logins.lock().push((matter, asker));
-                    return (home.wake)();
+                None if let Some(login) = asker.request.login.clone() => {
+                    return self.office.check(Check::Login(login), matter, asker);
                 }
                 _ => return asker.refuse(Status::LoggedOut, LOG_IN),
             },
@@ -310,6 +342,9 @@ impl Desk<'_> {
         let json = |text: &Bytes| Response::new(Status::Fine, "application/json", text.clone());
         let response = match matter {
             Matter::Page => Response::new(Status::Fine, "text/html; charset=utf-8", PAGE),
+            Matter::Ready { .. } if asker.is_current.is_none() => {
+                return self.office.check(Check::Readiness, matter, asker);
+            }
             Matter::Ready { is_verbose } => {
                 let tells = match is_verbose {
                     true => Tells::All,
@@ -328,7 +363,11 @@ impl Desk<'_> {
                 self.status
                     .get_or_insert_with(|| status::json(home, overview).to_string().into()),
             ),
-            Matter::User => json(&status::user(&(home.users)(), by).to_string().into()),
+            Matter::User => json(
+                &status::user(&(home.users)(), by, &asker.request)
+                    .to_string()
+                    .into(),
+            ),
             Matter::Preflight => Response::text(Status::Done, "")
                 .with("access-control-allow-methods", "GET, PUT, DELETE")
                 .with(
@@ -357,11 +396,18 @@ fn tell_readiness(overview: &Overview, told: Told, askers: Vec<(Tells, Asker)>) 
         };
         all += &format!("[{mark}] {}: {text}\n", check.name);
     }
-    let (status, word) = match is_ready {
-        true => (Status::Fine, "ready\n"),
-        false => (Status::Unavailable, "not ready\n"),
-    };
     for (tells, asker) in askers {
+        let (mut all, mut is_ready) = (all.clone(), is_ready);
+        // The leader also answers a node that was removed, or that does not apply its log.
+        if is_ready && let Some(Err(Denial::NotNow(why))) = &asker.is_current {
+            all += &format!("[-] log: {why}\n");
+            is_ready = false;
+        }
+        let (status, word) = if is_ready {
+            (Status::Fine, "ready\n")
+        } else {
+            (Status::Unavailable, "not ready\n")
+        };
         let text = match tells == Tells::All || tells == Tells::Trouble && !is_ready {
             true => format!("{all}{word}"),
             false => word.to_string(),

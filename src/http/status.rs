@@ -7,7 +7,7 @@ use super::request::Request;
 use crate::client::CallError;
 use crate::net::{Home, Overview, Times};
 use crate::raft::NodeId;
-use crate::users::{By, Grant, Users};
+use crate::users::{By, Grant, Users, Who};
 use crate::wire::client::{Answer, Doubt};
 use crate::wire::json::fields;
 use crate::wire::members::MemberReport;
@@ -85,7 +85,11 @@ pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check;
 }
 
 /// Who the client is, and what the user may do. Without users everybody may do everything.
-pub fn user(users: &Users, by: By) -> Value {
+pub fn user(users: &Users, by: By, request: &Request) -> Value {
+    if by.user().is_some_and(|id| Who::User(id).is_provisional()) {
+        let name = request.login.as_ref().map(|login| &login.user);
+        return json!({"user": name, "grants": []});
+    }
     let user = by.user().and_then(|id| users.get(id));
     let grant = |grant: &Grant| {
         let prefix = String::from_utf8_lossy(&grant.prefix);

@@ -62,7 +62,8 @@ fn tell(news: &[NotifyState<'_>]) {
 
 fn described(raft: &Raft) -> String {
     let term = raft.term();
-    match raft.leader() {
+    match raft.leader().filter(|_| raft.hears_leader()) {
+        _ if raft.is_removed() => "was removed from the cluster".into(),
         Some(leader) if leader == raft.id() => format!("leads in term {term}"),
         Some(leader) => format!("follows node {leader} in term {term}"),
         None => format!("knows no leader in term {term}"),

@@ -1,6 +1,7 @@
 //! How a node ends, on real threads.
 
 mod always_writing;
+mod confirmations;
 pub(super) mod disk;
 mod greetings;
 mod handshakes;

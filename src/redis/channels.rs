@@ -187,6 +187,8 @@ impl<T> Channels<T> {
 
     /// Tells a client which of its copies are out of date, by changes after this revision.
     pub fn keep(&mut self, id: u64, (reach, copies): (T, Arc<Copies>), after: Revision) {
+        // A client that tracks already still needs the changes that it was not told of yet.
+        let after = self.keepers.get(&id).map_or(after, |(first, ..)| *first);
         self.keepers.insert(id, (after, reach, copies));
     }
 

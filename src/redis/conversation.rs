@@ -12,20 +12,20 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::cluster::slot;
-use super::door::{Back, Door};
+use super::door::{Back, Door, PATIENCE};
 use super::gathered::Gathered;
+use super::guards;
 use super::journey::Batch;
 use super::listen;
 use super::parser::{Parser, ProtocolError, Words};
 use super::plan::Plan;
 use super::slow::Timed;
 use super::table::{self, Act, Spec};
-use super::talk::{Answers, Profile, Talk};
+use super::talk::{Answers, Profile, Proof, Talk};
 use super::value::Value;
-use crate::net::{Guest, Heard, Input, ReplyTo, Service};
+use crate::net::{Denial, Guest, Heard, Input, Patience, ReplyTo, Service, TellWho};
 use crate::users::Who;
 use crate::wire::client::Answer;
-use crate::wire::handshake::Login;
 
 /// How many commands are taken out of the input at a time.
 const MAX_BACKLOG: usize = 4096;
@@ -39,6 +39,11 @@ pub struct Conversation {
     parser: Parser,
     /// Commands that have come and were not begun.
     backlog: VecDeque<Vec<Bytes>>,
+    /// The result of the confirmation that the next command has asked for.
+    confirmation: Proof,
+    is_confirming: bool,
+    /// The error of a failed confirmation. The rest of the backlog gets it without waiting again.
+    unconfirmed: Option<Value>,
 }
 
 /// What becomes of the next command.
@@ -56,6 +61,9 @@ impl Conversation {
             talk: Talk::new(door, profile),
             parser: Parser::default(),
             backlog: VecDeque::new(),
+            confirmation: Proof::default(),
+            is_confirming: false,
+            unconfirmed: None,
         }
     }
 
@@ -91,6 +99,7 @@ impl Conversation {
                 places.into_iter().map(word).collect::<Vec<_>>()
             }
         });
+        self.unconfirmed = None;
         self.backlog.extend(commands);
         Ok(())
     }
@@ -108,14 +117,17 @@ impl Conversation {
         if words[0].eq_ignore_ascii_case(b"POST") || words[0].eq_ignore_ascii_case(b"Host:") {
             return Next::Plan(Plan::Farewell(Value::error("ERR this is not HTTP")));
         }
+        // Taken first, so that it cannot count for a later command if this one is refused.
+        let was_confirming = std::mem::take(&mut self.is_confirming);
+        let confirmation = was_confirming
+            .then(|| self.confirmation.lock().take())
+            .flatten();
+        // Whatever refuses this SELECT, even a missing login, the client means another database.
+        let is_bad_select = guards::selects_other_database(words);
+        self.talk.has_no_database |= is_bad_select;
         let spec = match table::find(words) {
             Ok(spec) => spec,
-            Err(error) => {
-                if let Some(queue) = &mut self.talk.queue {
-                    queue.is_broken = true;
-                }
-                return Next::Said(error);
-            }
+            Err(error) => return self.reject(error),
         };
         if self.talk.is_stranger() && !matches!(spec.name, "auth" | "hello" | "quit" | "reset") {
             return Next::Said(Value::error("NOAUTH Authentication required."));
@@ -123,6 +135,12 @@ impl Conversation {
         self.note(spec, words, at);
         if self.talk.only_listens() && !spec.is_for_listeners() {
             return Next::Said(listen::refused(spec.name));
+        }
+        if self.talk.has_no_database && guards::uses_keys(spec) {
+            return self.reject(Value::error(guards::NO_DATABASE));
+        }
+        if is_bad_select && self.talk.queue.is_some() {
+            return self.reject(Value::error("ERR DB index is out of range"));
         }
         if let Some(queue) = &mut self.talk.queue
             && !matches!(
@@ -135,6 +153,11 @@ impl Conversation {
         if let Some(elsewhere) = self.elsewhere(spec, words) {
             return Next::Said(elsewhere);
         }
+        if guards::needs_confirmation(&self.talk, spec, words)
+            && let Some(next) = self.unless_confirmed(spec, confirmation)
+        {
+            return next;
+        }
         let plan = match spec.act {
             Act::Store(plan) => plan(words),
             Act::Talk(plan) => plan(&mut self.talk, words),
@@ -143,6 +166,45 @@ impl Conversation {
             Plan::Answer(value) => Next::Said(value),
             plan => Next::Plan(plan),
         }
+    }
+
+    /// Refuses a command, and with it the transaction that it belongs to.
+    fn reject(&mut self, error: Value) -> Next {
+        if let Some(queue) = &mut self.talk.queue {
+            queue.is_broken = true;
+        }
+        Next::Said(error)
+    }
+
+    /// What happens instead of a command that needs confirmed users; `None` if it may run.
+    fn unless_confirmed(
+        &mut self,
+        spec: &Spec,
+        confirmation: Option<Result<Who, Denial>>,
+    ) -> Option<Next> {
+        match confirmation {
+            Some(Ok(who)) => {
+                self.talk.profile.is(who);
+                return None;
+            }
+            // Client libraries log in only when they connect.
+            Some(Err(Denial::Wrong(why))) => {
+                let error = Value::error(format!("NOAUTH {why}"));
+                return Some(Next::Plan(Plan::Farewell(error)));
+            }
+            Some(Err(Denial::NotNow(why))) => {
+                self.unconfirmed = Some(Value::error(format!("CLUSTERDOWN {why}")));
+            }
+            None => {}
+        }
+        let Some(error) = self.unconfirmed.clone() else {
+            return Some(Next::Plan(Plan::Confirm));
+        };
+        if spec.name == "exec" {
+            super::transactions::discard(&mut self.talk, &[]);
+            return Some(Next::Said(error));
+        }
+        Some(self.reject(error))
     }
 
     /// Sends a client that can find the leader itself there. Nodes cannot send a client in a
@@ -207,7 +269,7 @@ impl Conversation {
                     }
                 }
                 Next::Plan(plan) if gathered.plans.is_empty() => {
-                    if let Plan::LogIn(_) = &plan {
+                    if let Plan::LogIn(_) | Plan::Confirm = &plan {
                         self.backlog.push_front(words.clone());
                     }
                     return (Some(plan), words);
@@ -234,8 +296,7 @@ impl Conversation {
                     };
                     back.tell(&[value], replies);
                 });
-                let user = self.talk.profile.by().user();
-                let reply = reply.made_for(user.map_or(Who::Nobody, Who::User));
+                let reply = reply.made_for(self.talk.profile.who());
                 self.talk.door.ask_node(ask, node, reply);
             }
             Plan::Pass(pass) => pass(back),
@@ -255,15 +316,13 @@ impl Conversation {
         Heard::Message
     }
 
-    /// Has the node verify a login. Nothing more is heard from the client until that has ended.
-    fn log_in(&self, login: Login, node: &mut dyn Service) {
-        let line = &self.talk.profile.line;
-        let (proof, hold) = (self.talk.proof.clone(), line.hold());
-        let tell = move |proved| {
-            *proof.lock() = Some(proved);
+    /// Reads nothing more from the client until the node has put its result into `slot`.
+    fn await_result(&self, slot: &Proof) -> TellWho {
+        let (slot, hold) = (slot.clone(), self.talk.profile.line.hold());
+        Box::new(move |result| {
+            *slot.lock() = Some(result);
             drop(hold);
-        };
-        node.log_in(login, line.address(), Box::new(tell));
+        })
     }
 
     /// What the client has sent is no command, so it is not known where the next one begins.
@@ -319,7 +378,15 @@ impl Guest for Conversation {
         let timed = Timed::new(&self.talk, now, first, others);
         let heard = match alone {
             Some(Plan::LogIn(login)) => {
-                self.log_in(login, node);
+                let from = self.talk.profile.line.address();
+                node.log_in(login, from, self.await_result(&self.talk.proof));
+                return Heard::Message;
+            }
+            Some(Plan::Confirm) => {
+                self.is_confirming = true;
+                let (who, patience) =
+                    (self.talk.profile.who(), Patience::AcrossElections(PATIENCE));
+                node.confirm(who, patience, self.await_result(&self.confirmation));
                 return Heard::Message;
             }
             Some(plan) => self.begin(plan, timed, node),

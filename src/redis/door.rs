@@ -29,7 +29,7 @@ use super::slow::{SlowLog, Timed};
 use super::talk::{Answers, Profile, Talk};
 use super::tracking::Copies;
 use super::value::{Value, Version};
-use crate::client::{Attempt, Carrier, Errands, Error, Step, Wish};
+use crate::client::{Attempt, Carrier, Errands, Error, Fence, Step, Wish};
 use crate::kv::Reply;
 use crate::net::{Hold, Home, Line, Replies, ReplyTo, Service};
 use crate::users::By;
@@ -41,7 +41,7 @@ pub use porter::host;
 /// How long a client waits for the cluster at the most. That is more than an election takes, and
 /// less than the time after which most clients give up by themselves: a client that gives up cannot
 /// know what has become of its write.
-const PATIENCE: Duration = Duration::from_secs(4);
+pub const PATIENCE: Duration = Duration::from_secs(4);
 
 /// How long a node may take to answer before another one is asked.
 const ATTEMPT: Duration = Duration::from_millis(500);
@@ -444,12 +444,17 @@ impl Door {
     /// The forwarding thread: makes the attempts that are left to it, until the node stops.
     fn forward(self: &Arc<Self>, mut carrier: Carrier) -> io::Result<()> {
         let (mut told, mut replies) = (Vec::new(), Replies::new());
+        let mut fence = Fence::default();
         while !self.stops.load(Ordering::SeqCst) {
             // In this order: whoever adds an attempt after the outbox was taken wakes this thread.
             self.is_woken.store(false, Ordering::SeqCst);
-            for attempt in std::mem::take(&mut *self.outbox.lock()) {
+            let attempts = std::mem::take(&mut *self.outbox.lock());
+            if !attempts.is_empty() && !fence.has_lineage() {
+                fence.learn(&(self.home.look)().members);
+            }
+            for attempt in attempts {
                 let way = (attempt.server, &*attempt.address);
-                let ask = (attempt.ask, attempt.known);
+                let ask = (attempt.ask, Fence::KNOWN);
                 carrier.ask(0, way, attempt.errand, ask, attempt.timeout);
             }
             let due = self.errands.lock().due();
@@ -457,7 +462,11 @@ impl Door {
             let mut errands = self.errands.lock();
             errands.wake(carrier.now());
             for told in told.drain(..) {
-                errands.heard(told.at, (told.tag, told.server), told.result);
+                errands.heard(
+                    told.at,
+                    (told.tag, told.server),
+                    fence.check(told.server, told.result),
+                );
             }
             drop(errands);
             self.settle_elsewhere(&mut replies);

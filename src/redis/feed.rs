@@ -7,7 +7,8 @@
 //! channel overtakes the answer to the client's command.
 //!
 //! A client that is still connected has missed nothing. If it cannot be told everything, because it
-//! does not read, or because the history does not reach back far enough, its connection ends.
+//! does not read, the history does not reach back far enough, or the node does not follow the log,
+//! its connection ends.
 
 use std::io;
 use std::sync::Arc;
@@ -34,8 +35,13 @@ const MAX_UNREAD: usize = 32 << 20;
 /// How many bytes of changes the thread takes at a time, between two looks at its orders.
 const PAGE: u32 = 64 << 10;
 
-/// How long a question about changes waits for its answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a question about changes waits for its answer. A node notices that it lags only when it
+/// gets a new question.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long the node may refuse questions before its subscribers are disconnected. An election
+/// takes less.
+const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 /// How long the thread waits if the node does not answer, for instance because it knows no leader.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -66,6 +72,8 @@ struct Progress {
     question: usize,
     /// No question is asked before this moment.
     pause_until: Duration,
+    /// Since when every question has failed.
+    failing_since: Option<Duration>,
 }
 
 impl Feed {
@@ -162,6 +170,7 @@ impl Progress {
             _ => subscriptions.after(),
         };
         self.next = after.map(|after| Position::before(after + 1));
+        self.failing_since = None;
         self.is_asking = false;
     }
 
@@ -208,9 +217,15 @@ impl Progress {
         match reply {
             Some(Reply::Changes(Changes { changes, next })) => {
                 self.next = Some(next);
+                self.failing_since = None;
                 for change in &changes {
                     // Each client is told only of keys that it may read at this moment.
                     let may_know = |client: &Profile| {
+                        if client.who().is_provisional() {
+                            client
+                                .line
+                                .cut("it subscribed, and its later login is unconfirmed");
+                        }
                         let key = Range::one(&change.key);
                         users.allow(client.by(), Right::Read, key).is_ok()
                     };
@@ -226,13 +241,25 @@ impl Progress {
                 }
             }
             Some(Reply::Forgotten(_)) => {
-                for client in subscriptions.clear() {
-                    let why = "more has changed than the history keeps (--history-bytes) before \
-                               the client could be told";
-                    client.line.cut(why);
+                let why = "more has changed than the history keeps (--history-bytes) before the \
+                           client could be told";
+                self.disconnect(subscriptions, why);
+            }
+            _ => {
+                self.pause_until = told.at + PAUSE;
+                let since = *self.failing_since.get_or_insert(told.at);
+                if told.at.saturating_sub(since) >= MAX_SILENCE {
+                    let why = "this node does not follow the log, so the client would miss changes";
+                    self.disconnect(subscriptions, why);
                 }
             }
-            _ => self.pause_until = told.at + PAUSE,
+        }
+    }
+
+    fn disconnect(&mut self, subscriptions: &mut Subscriptions, why: &str) {
+        self.next = None;
+        for client in subscriptions.clear() {
+            client.line.cut(why);
         }
     }
 }

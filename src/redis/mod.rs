@@ -31,6 +31,7 @@ mod door;
 mod feed;
 mod gathered;
 mod glob;
+mod guards;
 mod journey;
 mod keys;
 mod keyspace;

@@ -30,6 +30,8 @@ pub enum Plan {
     Pass(Pass),
     /// The client logs in first; then the same command comes again.
     LogIn(Login),
+    /// The node confirms that its users are current; then the same command comes again.
+    Confirm,
     /// The connection ends after this answer.
     Farewell(Value),
 }

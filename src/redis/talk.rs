@@ -47,6 +47,9 @@ pub struct Talk {
     pub copies: Option<Arc<Copies>>,
     /// What came of the login that the present command has asked for.
     pub proof: Proof,
+    /// Whether the last `SELECT` named another database than 0. Some clients ignore the error, and
+    /// would change database 0 in the belief that it is theirs.
+    pub has_no_database: bool,
 }
 
 /// Who a client has proved to be, or why it has not; `None` before a login has ended.
@@ -116,8 +119,13 @@ impl Profile {
         }
     }
 
+    /// Who the client is.
+    pub fn who(&self) -> Who {
+        self.by().user().map_or(Who::Nobody, Who::User)
+    }
+
     /// The client has proved who it is.
-    fn is(&self, who: Who) {
+    pub fn is(&self, who: Who) {
         let id = match who {
             Who::User(id) => id,
             Who::Nobody | Who::Node => 0,
@@ -153,6 +161,7 @@ impl Talk {
             has_subscribed: false,
             copies: None,
             proof: Proof::default(),
+            has_no_database: false,
         }
     }
 
@@ -161,7 +170,8 @@ impl Talk {
         self.profile.by() == By::Nobody && self.door.home().turns_strangers_away()
     }
 
-    /// Whether the client may do what concerns other clients.
+    /// Whether the client may do what concerns other clients. Each command that calls this is
+    /// listed in [`needs_confirmation`](super::guards::needs_confirmation).
     pub fn check_admin(&self) -> Result<(), Value> {
         let users = (self.door.home().users)();
         let allowed = users.allow_all(self.profile.by());
@@ -189,6 +199,7 @@ impl Talk {
         self.reads_here = false;
         self.has_subscribed = false;
         self.copies = None;
+        self.has_no_database = false;
     }
 }
 
@@ -227,9 +238,12 @@ pub fn reset(talk: &mut Talk, _: &[Bytes]) -> Plan {
 }
 
 /// `SELECT index`
-pub fn select(_: &mut Talk, words: &[Bytes]) -> Plan {
+pub fn select(talk: &mut Talk, words: &[Bytes]) -> Plan {
     match number(&words[1]) {
-        Ok(0) => Value::OK.into(),
+        Ok(0) => {
+            talk.has_no_database = false;
+            Value::OK.into()
+        }
         Ok(_) => Value::error("ERR DB index is out of range").into(),
         Err(error) => error.into(),
     }

@@ -26,6 +26,9 @@ const TABLE: usize = 1024;
 /// How many keys wait for an answer at the most. If there are more, the client is told that all its
 /// copies are out of date.
 const MAX_LATE: usize = 1024;
+/// How many prefixes a client can accumulate by repeating `CLIENT TRACKING ON`, and how many bytes.
+const MAX_PREFIXES: usize = 1024;
+const MAX_PREFIX_BYTES: usize = 1 << 20;
 
 /// What a client may have copies of.
 pub struct Copies {
@@ -37,7 +40,7 @@ pub struct Copies {
 
 enum Kept {
     /// Keys that begin with one of these.
-    Prefixes(Vec<Bytes>),
+    Prefixes(Mutex<Vec<Bytes>>),
     /// Keys that the client has read: a bit for each hash.
     Read(Box<[AtomicU64]>),
 }
@@ -46,8 +49,36 @@ impl Copies {
     fn new(prefixes: Option<Vec<Bytes>>) -> Self {
         let table = || (0..TABLE).map(|_| AtomicU64::new(0)).collect();
         Self {
-            kept: prefixes.map_or_else(|| Kept::Read(table()), Kept::Prefixes),
+            kept: prefixes
+                .map(Mutex::new)
+                .map_or_else(|| Kept::Read(table()), Kept::Prefixes),
             late: Mutex::new(None),
+        }
+    }
+
+    /// Handles a repeated `CLIENT TRACKING ON`. The client still has its cache, so everything that
+    /// was tracked stays tracked.
+    fn extend(&self, more: Option<Vec<Bytes>>) -> Result<(), &'static str> {
+        match (&self.kept, more) {
+            (Kept::Read(_), None) => Ok(()),
+            (Kept::Prefixes(prefixes), Some(more)) => {
+                let mut all = prefixes.lock().clone();
+                // A slice would keep the whole input buffer alive.
+                all.extend(more.iter().map(|prefix| Bytes::copy_from_slice(prefix)));
+                all.sort();
+                all.dedup();
+                if all.len() > MAX_PREFIXES
+                    || all.iter().map(Bytes::len).sum::<usize>() > MAX_PREFIX_BYTES
+                {
+                    return Err("ERR too many tracked prefixes: use fewer and shorter ones");
+                }
+                *prefixes.lock() = all;
+                Ok(())
+            }
+            _ => Err(
+                "ERR You can't switch BCAST mode on/off before disabling tracking for this client, \
+                 and then re-enabling it with a different mode.",
+            ),
         }
     }
 
@@ -61,7 +92,9 @@ impl Copies {
 
     fn may_have(&self, key: &Bytes) -> bool {
         match &self.kept {
-            Kept::Prefixes(prefixes) => prefixes.iter().any(|prefix| key.starts_with(prefix)),
+            Kept::Prefixes(prefixes) => {
+                prefixes.lock().iter().any(|prefix| key.starts_with(prefix))
+            }
             Kept::Read(table) => {
                 let (place, bit) = place(key);
                 table[place].load(Ordering::SeqCst) & bit != 0
@@ -119,8 +152,12 @@ pub fn track(talk: &mut Talk, words: &[Bytes]) -> Plan {
         b"OFF" => false,
         _ => return Value::error(SYNTAX).into(),
     };
-    let copies = match options(&words[1..]) {
-        Ok(prefixes) => Arc::new(Copies::new(prefixes)),
+    let copies = options(&words[1..]).and_then(|prefixes| match &talk.copies {
+        Some(copies) if is_on => copies.extend(prefixes).map(|()| copies.clone()),
+        _ => Ok(Arc::new(Copies::new(prefixes))),
+    });
+    let copies = match copies {
+        Ok(copies) => copies,
         Err(error) => return Value::error(error).into(),
     };
     talk.copies = None;
@@ -148,13 +185,13 @@ pub fn track(talk: &mut Talk, words: &[Bytes]) -> Plan {
 /// `CLIENT TRACKINGINFO`
 pub fn info(talk: &Talk) -> Value {
     let (flags, redirect, prefixes): (&[&str], _, _) = match &talk.copies {
-        None => (&["off"], -1, &[][..]),
+        None => (&["off"], -1, Vec::new()),
         Some(copies) => match &copies.kept {
-            Kept::Prefixes(prefixes) => (&["on", "bcast"], 0, &prefixes[..]),
-            Kept::Read(_) => (&["on"], 0, &[][..]),
+            Kept::Prefixes(prefixes) => (&["on", "bcast"], 0, prefixes.lock().clone()),
+            Kept::Read(_) => (&["on"], 0, Vec::new()),
         },
     };
-    let prefixes = prefixes.iter().cloned().map(Value::Bulk);
+    let prefixes = prefixes.into_iter().map(Value::Bulk);
     Value::map([
         (
             "flags",

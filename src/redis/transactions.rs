@@ -50,6 +50,11 @@ impl Queue {
         Value::Simple("QUEUED".into())
     }
 
+    /// The queued commands.
+    pub fn commands(&self) -> impl Iterator<Item = &(&'static Spec, Vec<Bytes>)> {
+        self.commands.iter()
+    }
+
     /// How many commands there are.
     pub fn len(&self) -> usize {
         self.commands.len()
@@ -62,16 +67,27 @@ const CHECK_BITS: u32 = 12;
 /// The number of a client that has this session. Its last bits follow from the others: a client
 /// that makes up a number must not come into the session of another one, whose writes would then be
 /// taken for repeated ones.
-fn number_of(session: SessionId) -> i64 {
+fn number_of(session: SessionId) -> i128 {
     let mut digest = Digest::new();
     digest.number(session);
     let check = digest.finish() >> (u64::BITS - CHECK_BITS);
-    ((session << CHECK_BITS) | check) as i64
+    (i128::from(session) << CHECK_BITS) | i128::from(check)
+}
+
+/// The reply to `ONCE OPEN`. After a restore the number exceeds 2^53, where clients in JavaScript
+/// would round an integer.
+fn opened(session: SessionId) -> Value {
+    let number = number_of(session);
+    if number < 1 << 53 {
+        Value::Int(number as i64)
+    } else {
+        Value::text(number.to_string())
+    }
 }
 
 /// The session of the client with this number, if it can be one.
-fn session_of(number: i64) -> Option<SessionId> {
-    let session = u64::try_from(number).ok()? >> CHECK_BITS;
+fn session_of(number: i128) -> Option<SessionId> {
+    let session = u64::try_from(number >> CHECK_BITS).ok()?;
     (session > 0 && number_of(session) == number).then_some(session)
 }
 
@@ -83,7 +99,7 @@ impl Journey for Opening {
         Round::Tell(vec![match answer {
             // A second copy of the command opens another session, which nobody uses.
             None => return Round::Ask(Wish::Submit(Command::OpenSession.to_bytes())),
-            Some(Ok(Reply::Opened(id))) => Value::Int(number_of(id)),
+            Some(Ok(Reply::Opened(id))) => opened(id),
             Some(Ok(_)) => nonsense("a session was to be opened"),
             Some(Err(error)) => told(&error),
         }])
@@ -213,7 +229,9 @@ pub fn once(_: &mut Talk, words: &[Bytes]) -> Plan {
     if words.len() < 4 {
         return table::too_few("once").into();
     }
-    let client = number(&words[1]).ok().and_then(session_of);
+    let client = str::from_utf8(&words[1])
+        .ok()
+        .and_then(|text| session_of(text.parse().ok()?));
     let (Some(client), Ok(seq @ 1..)) = (client, number(&words[2])) else {
         let error = "ERR ONCE needs the number of a client, from ONCE OPEN, and that of the write";
         return Value::error(error).into();
@@ -239,7 +257,7 @@ mod tests {
 
     #[test]
     fn numbers_that_clients_make_up_are_no_clients() {
-        for session in [1, 52, 1 << 40] {
+        for session in [1, 52, 1 << 40, (1 << 53) - 1] {
             assert_eq!(session_of(number_of(session)), Some(session));
         }
         let made_up = (-10..100_000).filter_map(session_of).count();

@@ -1,5 +1,7 @@
 //! Users and their rights, with the programs that people have.
 
+mod stale;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Output, Stdio};

@@ -12,5 +12,6 @@ mod redirected;
 mod resp;
 mod scans;
 mod scripts;
+mod select;
 mod subscriptions;
 mod users;

@@ -160,8 +160,6 @@ const COMMANDS: &[&str] = &[
     "PING hello",
     "ECHO VALUE",
     "SELECT 0",
-    "SELECT 99",
-    "SELECT x",
     "LPOPP KEY 1",
     "GET",
     "MULTI",

@@ -194,3 +194,32 @@ fn a_client_that_does_not_read_loses_its_connection_and_nobody_else_does() {
     assert!(is_cut, "{end}");
     assert_eq!(writer.ask("PING"), "+PONG\r\n");
 }
+
+#[test]
+fn a_second_tracking_on_keeps_what_was_tracked() {
+    let nodes = Nodes::start(1);
+    for (first, second, other_mode) in [
+        ("", "", " BCAST"),
+        (" BCAST PREFIX a", " BCAST PREFIX b", ""),
+    ] {
+        let (mut cache, mut writer) = (nodes.client(0), nodes.client(0));
+        cache.ask("HELLO 3");
+        for (options, key) in [(first, "a"), (second, "b")] {
+            assert_eq!(
+                cache.ask(&format!("CLIENT TRACKING ON{options}")),
+                "+OK\r\n"
+            );
+            cache.ask(&format!("GET {key}"));
+        }
+        let switched = cache.ask(&format!("CLIENT TRACKING ON{other_mode}"));
+        writer.ask("MSET a 1 b 1");
+        for key in ["a", "b"] {
+            let told = cache.answer();
+            assert!(
+                told.ends_with(&format!("\n{key}\r\n")),
+                "missed invalidation of {key}"
+            );
+        }
+        assert!(switched.starts_with("-ERR You can't switch"), "{switched}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Confirmations, with the test in the place of the thread that asks the leader.
+
+use super::*;
+use crate::kv::{Command, Kv, Limits, Reply, Transacted};
+use crate::net::Patience;
+use crate::node::steps::Stale;
+use crate::wire::codec;
+
+struct NoPeers;
+
+impl Transport for NoPeers {
+    fn send(&self, _: Vec<Envelope>) {}
+}
+
+fn store() -> Handle<Kv> {
+    let config = Config::new(1, [(1, "127.0.0.1:1".to_string())], "unused");
+    let (kv, disk) = (Kv::new(Limits::default()), Arc::new(SimDisk::new(1)));
+    let node = Node::start_on(config, kv, disk, Arc::new(NoPeers)).unwrap();
+    assert!(node.wait_until(PATIENCE, |raft| raft.applied_index() > 0));
+    node
+}
+
+fn confirm(node: &Handle<Kv>) -> Receiver<Result<(), Stale>> {
+    let (tell, told) = sync_channel(1);
+    node.hub
+        .confirm(Patience::WhileLed(PATIENCE), move |result| {
+            let _ = tell.send(result);
+        });
+    told
+}
+
+fn leader_at(revision: u64) -> Answer {
+    let reply = Reply::Transacted(Transacted {
+        revision,
+        held: true,
+        outcomes: Vec::new(),
+    });
+    Answer::Reply(codec::to_bytes(&reply))
+}
+
+#[test]
+fn a_read_confirms_only_requests_that_arrived_before_it_began() {
+    let node = store();
+    let early = confirm(&node);
+    let read = node.hub.begin_confirmation().unwrap();
+    let late = confirm(&node);
+    assert!(!node.hub.finish_confirmation(&read, &Answer::Busy));
+    assert!(node.hub.finish_confirmation(&read, &leader_at(1)));
+    assert_eq!(early.recv_timeout(PATIENCE), Ok(Ok(())));
+    assert!(
+        node.hub.begin_confirmation().is_some(),
+        "confirmed by an earlier read"
+    );
+    node.shutdown();
+    assert_eq!(late.recv_timeout(PATIENCE), Ok(Err(Stale::Stopping)));
+}
+
+#[test]
+fn a_confirmation_waits_until_the_leaders_revision_is_applied() {
+    let node = store();
+    let told = confirm(&node);
+    let read = node.hub.begin_confirmation().unwrap();
+    node.hub.finish_confirmation(&read, &leader_at(20));
+    assert!(
+        node.hub.confirmations.is_awaited(),
+        "confirmed while lagging"
+    );
+    for _ in 0..20 {
+        assert!(
+            node.start(Command::OpenSession.to_bytes(), PATIENCE)
+                .is_ok()
+        );
+    }
+    assert_eq!(told.recv_timeout(PATIENCE), Ok(Ok(())));
+}
+
+#[test]
+fn a_diverged_replica_confirms_nothing_and_lends_no_snapshot() {
+    let node = store();
+    let told = confirm(&node);
+    let read = node.hub.begin_confirmation().unwrap();
+    node.hub.input(Replica::abandon);
+    node.hub.finish_confirmation(&read, &leader_at(1));
+    for told in [told, confirm(&node)] {
+        assert_eq!(told.recv_timeout(PATIENCE), Ok(Err(Stale::Stopping)));
+    }
+    let answer = node.ask(
+        &Ask::Fetch {
+            snapshot: 1,
+            offset: 0,
+        },
+        PATIENCE,
+    );
+    assert_eq!(
+        answer,
+        Answer::Invalid(Stale::Stopping.refusal()),
+        "a diverged replica lends"
+    );
+}
