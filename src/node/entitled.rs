@@ -101,6 +101,8 @@ impl<S: StateMachine> Hub<S> {
             Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Members => true,
             _ if S::revision_query().is_none() => true,
             _ if who == Who::Nobody && self.turns_strangers_away() => true,
+            // There is no state to take a snapshot of.
+            Ask::Snapshot if self.replica().applying() == 0 => true,
             // A cluster without users does not pay a read for each poll, nor does a node's feed.
             Ask::Watch(_) => !matches!(who, Who::User(_)) && self.was_confirmed_recently(),
             _ => who == Who::Node,

@@ -6,16 +6,9 @@ use crate::net::Patience;
 use crate::node::steps::Stale;
 use crate::wire::codec;
 
-struct NoPeers;
-
-impl Transport for NoPeers {
-    fn send(&self, _: Vec<Envelope>) {}
-}
-
 fn store() -> Handle<Kv> {
-    let config = Config::new(1, [(1, "127.0.0.1:1".to_string())], "unused");
     let (kv, disk) = (Kv::new(Limits::default()), Arc::new(SimDisk::new(1)));
-    let node = Node::start_on(config, kv, disk, Arc::new(NoPeers)).unwrap();
+    let node = Node::start_on(config(), kv, disk, Arc::new(Nowhere)).unwrap();
     assert!(node.wait_until(PATIENCE, |raft| raft.applied_index() > 0));
     node
 }

@@ -265,7 +265,6 @@ fn redis_and_http_clients_notice_a_restore() {
     let _restored = restore_alone(&cluster, new, &file);
     await_ready(&cluster, new, 200);
 
-    assert_closed(subscriber);
     await_ready(&cluster, old, 503);
     for _ in 0..2 {
         let answer = client.ask("GET a");
@@ -278,6 +277,7 @@ fn redis_and_http_clients_notice_a_restore() {
     client.ask("SET a forwarded");
     assert_error(&client.ask("EXEC"), "-");
     assert!(http::ask(cluster.address(old), "PUT /keys/a", &[], "x").status >= 500);
+    assert_closed(subscriber);
 
     let at = cluster.address(new);
     assert_eq!(http::ask(at, "PUT /keys/a", &[&condition], "x").status, 412);
