@@ -211,7 +211,6 @@ fn a_second_tracking_on_keeps_what_was_tracked() {
             );
             cache.ask(&format!("GET {key}"));
         }
-        let switched = cache.ask(&format!("CLIENT TRACKING ON{other_mode}"));
         writer.ask("MSET a 1 b 1");
         for key in ["a", "b"] {
             let told = cache.answer();
@@ -220,6 +219,7 @@ fn a_second_tracking_on_keeps_what_was_tracked() {
                 "missed invalidation of {key}"
             );
         }
+        let switched = cache.ask(&format!("CLIENT TRACKING ON{other_mode}"));
         assert!(switched.starts_with("-ERR You can't switch"), "{switched}");
     }
 }

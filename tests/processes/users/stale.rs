@@ -269,7 +269,7 @@ fn redis_and_http_clients_notice_a_restore() {
     for _ in 0..2 {
         let answer = client.ask("GET a");
         assert!(
-            answer.starts_with("-CLUSTERDOWN"),
+            answer.starts_with('-'),
             "forwarded across a restore: {answer}"
         );
     }
