@@ -7,7 +7,7 @@ use super::greeting::{Estranged, Given, Judged, Learned, Own, View, judge, learn
 use super::register::Register;
 use super::sync::Mutex;
 use crate::net::Announced;
-use crate::raft::Raft;
+use crate::raft::{FolderId, NodeId, Raft};
 use crate::wire::handshake::{Hello, PeerWelcome, Standing, Welcome};
 
 /// The greetings of a node that runs.
@@ -54,6 +54,11 @@ impl Greeter {
         self.notice(raft);
         self.announce_admission();
         judge(hello, &View::of(raft, &self.given, &self.register))
+    }
+
+    /// The data directory that this node has recorded for another founder.
+    pub(super) fn witnessed(&self, id: NodeId) -> Option<FolderId> {
+        self.register.folder_of(id)
     }
 
     /// Stops announcing that this node founds its cluster, if the core's log has a configuration.

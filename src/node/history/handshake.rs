@@ -30,7 +30,7 @@ impl<S: StateMachine> Hub<S> {
                 return (judged, None);
             };
             if matches!(judged, Judged::Peer { .. })
-                && let Some(reason) = history.objection(peer, raft)
+                && let Some(reason) = history.objection(peer, greeter.witnessed(peer.from), raft)
             {
                 judged = Judged::Answered(Welcome::Refused(reason));
             }
@@ -71,8 +71,14 @@ impl<S: StateMachine> Hub<S> {
 }
 
 impl History {
-    /// Why a peer is refused, if it is.
-    fn objection(&self, peer: &PeerHello, raft: &Raft) -> Option<String> {
+    /// Why a peer is refused, if it is. `witnessed` is the data directory with which this node
+    /// first met the peer's id as a founder.
+    fn objection(
+        &self,
+        peer: &PeerHello,
+        witnessed: Option<FolderId>,
+        raft: &Raft,
+    ) -> Option<String> {
         let (id, from, lineage) = (raft.id(), peer.from, self.lineage(raft));
         if let Some(reason) = other_lineage(peer, id, lineage) {
             return Some(reason);
@@ -86,7 +92,9 @@ impl History {
         let (ours, theirs) = (self.checksum(), Founding::unpack(peer.founding));
         let (we_found, they_found) = (raft.configuration().index == 0, theirs.founders != 0);
         // An empty directory is safe in any cluster that exists: it receives the state from there.
-        let is_at_risk = we_found && ours != 0 || they_found && theirs.origin != 0;
+        // An admitted founder may have a log, even if it started empty.
+        let is_at_risk = we_found && (ours != 0 || raft.is_admitted())
+            || they_found && (theirs.origin != 0 || peer.admitted);
         if is_at_risk && ours != theirs.origin {
             return Some(format!(
                 "the nodes have different initial data: node {id} {}, node {from} {}. To restore a \
@@ -96,7 +104,18 @@ impl History {
                 describe_origin(theirs.origin),
             ));
         }
-        None
+        // Two restores of one backup have the same origin, and different histories.
+        let is_replaced = seated
+            .or(witnessed)
+            .is_some_and(|known| known != peer.folder);
+        (they_found && theirs.origin != 0 && is_replaced).then(|| {
+            format!(
+                "node {from} was restored again, while node {id} still belongs to an earlier \
+                 restore of that backup. To restore a cluster, stop all of its nodes and restore \
+                 the same backup on each. To bring one node back into a running cluster, start it \
+                 on an empty data directory"
+            )
+        })
     }
 
     /// Whether the peer expects another data directory here, while this node has founded a cluster
@@ -131,4 +150,91 @@ fn seat_in_larger_cluster(report: &MembersReport, raft: &Raft) -> Option<FolderI
     let is_live = report.leader == Some(report.id);
     let folder = theirs.contact(raft.id())?.folder?;
     (is_larger && (size == 1 || is_live) && folder != raft.member().folder).then_some(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::raft::{Config, Configuration, Entry, EntryId, HardState, Payload};
+    use crate::storage::{Identity, Options, Origin, SimDisk, Storage};
+
+    fn history(checksum: u32) -> History {
+        let identity = Identity {
+            cluster: "c".into(),
+            node: 1,
+            machine: "m".into(),
+        };
+        let (storage, _) =
+            Storage::open(Arc::new(SimDisk::new(1)), &identity, Options::default()).unwrap();
+        History {
+            origin: (checksum != 0).then_some(Origin { index: 1, checksum }),
+            ..History::of(&storage).unwrap()
+        }
+    }
+
+    fn core(admitted: bool, log: Vec<Entry>) -> Raft {
+        let founders = Configuration::founding((1..=5).map(|id| (id, format!("n{id}:1"))));
+        let config = Config {
+            admitted,
+            ..Config::new(1, founders, 1)
+        };
+        Raft::new(
+            config,
+            HardState {
+                term: 1,
+                vote: None,
+            },
+            log,
+        )
+    }
+
+    fn peer(origin: u32, founds: bool, admitted: bool) -> PeerHello {
+        PeerHello {
+            from: 5,
+            to: 1,
+            machine: "m".into(),
+            folder: 55,
+            to_folder: None,
+            address: "n5:1".into(),
+            lineage: 0,
+            configuration: 0,
+            founding: Founding::pack(origin, founds.into()),
+            admitted,
+        }
+    }
+
+    #[test]
+    fn a_founder_from_another_restore_of_the_same_backup_is_refused() {
+        let raft = core(true, Vec::new());
+        let refuses = |origin, witnessed| {
+            history(origin)
+                .objection(&peer(origin, true, false), witnessed, &raft)
+                .is_some()
+        };
+        assert!(refuses(7, Some(54)), "two restores mix");
+        assert!(!refuses(7, Some(55)) && !refuses(7, None));
+        assert!(!refuses(0, Some(54)), "a wiped founder cannot rejoin");
+    }
+
+    #[test]
+    fn an_admitted_founder_of_an_old_cluster_does_not_count_as_empty() {
+        let members = Entry {
+            id: EntryId { term: 1, index: 1 },
+            time_ms: 0,
+            payload: Payload::Configuration(Configuration::of_voters(1..=4).into()),
+        };
+        let restored = core(true, vec![members]);
+        for admitted in [false, true] {
+            let by_new = history(7).objection(&peer(0, true, admitted), None, &restored);
+            let by_old =
+                history(0).objection(&peer(7, false, true), None, &core(admitted, Vec::new()));
+            assert_eq!(
+                [by_new.is_some(), by_old.is_some()],
+                [admitted; 2],
+                "an old log counts as empty"
+            );
+        }
+    }
 }
