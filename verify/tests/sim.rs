@@ -1,6 +1,7 @@
 //! The simulator: seeds that must hold, and the same trace for the same seed. The wrong variants of
 //! the product that it must notice are in `verify/canaries`. See `docs/testing.md`.
 
+use std::collections::BTreeMap;
 use std::num::NonZero;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
@@ -15,6 +16,41 @@ const SECONDS: u64 = 150;
 const FEWEST: u64 = 400;
 /// How many seeds are run in which members change all the time.
 const MEMBERS: u64 = 100;
+/// How many seeds are run in which an operator forks the history.
+const FORKS: u64 = 150;
+
+/// What those seeds must bring about, ten times at least.
+const FORK_EVENTS: &[&str] = &[
+    "backup",
+    "restore",
+    "restore on four of five",
+    "restore beside another backup",
+    "restore beside empty nodes",
+    "restore beside old nodes",
+    "restore beside stopped nodes",
+    "same backup twice",
+    "recover",
+    "recover beside old nodes",
+    "recover on two nodes",
+    "peer refused",
+    "rolled-back directory",
+    "diverged replica",
+    "quarantine",
+    "rebuild",
+    "append",
+    "session meets another history",
+    "token after a fork",
+    "lock taken",
+    "guarded write",
+    "holder from another history fenced",
+    "user change",
+    "access granted",
+    "access denied",
+    "login",
+    "login refused",
+    "provisional login",
+    "revoked password at a stale node",
+];
 
 fn plain(seed: u64) -> Report {
     run(Options {
@@ -121,6 +157,28 @@ fn clusters_whose_members_change_all_the_time_keep_every_promise() {
     assert!(changes / MEMBERS > 20, "{changes} changes of members");
 }
 
+#[test]
+fn restores_recoveries_and_operator_mistakes_keep_every_promise() {
+    let mut occurred = BTreeMap::new();
+    for seed in 1..=FORKS {
+        let report = run(Options {
+            seed,
+            scenario: Scenario::Forks,
+            ..Options::default()
+        });
+        if let Some(failure) = &report.failure {
+            let again = "again, with a trace: scripts/sim.sh --forks --seed";
+            panic!("seed {seed}: {failure}\n{again} {seed}");
+        }
+        for (what, count) in report.occurred {
+            *occurred.entry(what).or_insert(0) += count;
+        }
+    }
+    for what in FORK_EVENTS {
+        assert!(occurred.get(what) >= Some(&10), "{what}: {occurred:?}");
+    }
+}
+
 /// One of three nodes is replaced, a fourth one is added, or the leader is removed. In clusters of
 /// four, too: `scripts/sim.sh --moments`.
 #[test]
@@ -153,13 +211,17 @@ fn the_same_seed_gives_the_same_trace_byte_for_byte() {
         let options = Options {
             seed,
             trace,
-            ..Options::default()
+            scenario: if seed > 20 {
+                Scenario::Forks
+            } else {
+                Scenario::Drawn
+            },
         };
         run(options).trace_hash
     };
-    let first: Vec<u64> = (1..=20).map(hash).collect();
+    let first: Vec<u64> = (1..=25).map(hash).collect();
     // In another order: nothing may be left of the run before.
-    for seed in (1..=20).rev() {
+    for seed in (1..=25).rev() {
         assert_eq!(hash(seed), first[seed as usize - 1], "seed {seed}");
     }
     assert_ne!(first[0], first[1]);

@@ -1,5 +1,6 @@
 //! Runs seeds of the simulator and says what became of them. See `docs/testing.md`.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,14 +14,15 @@ use raftkv_verify::sim::{self, Failure, Options, Report, Scenario, Trace};
 const USAGE: &str = "\
 Runs whole clusters in virtual time, one for each seed, and checks what must hold.
 
-Usage: kvsim [--members] [--seeds N] [--start SEED] [--threads T]
-       kvsim [--members] --seed SEED      one seed, with a trace
+Usage: kvsim [--members | --forks] [--seeds N] [--start SEED] [--threads T]
+       kvsim [--members | --forks] --seed SEED      one seed, with a trace
        kvsim --moments [--seeds N] [--start SEED] [--threads T]
        kvsim --moments --seed SEED --at NUMBER
        kvsim --distances [--seeds N]      how long writes and elections take between continents
 
 With --members the members change all the time in each run, else in some. With --moments one member
-is replaced, added or removed, and each node goes down in turn at each moment of that.";
+is replaced, added or removed, and each node goes down in turn at each moment of that. With --forks an
+operator restores and recovers the cluster, with mistakes, and users change.";
 
 /// After so many failures the rest of the seeds is left out.
 const MOST_FAILURES: usize = 10;
@@ -76,6 +78,10 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
     while let Some(name) = arguments.next() {
         if name == "--members" {
             parsed.scenario = Scenario::Members;
+            continue;
+        }
+        if name == "--forks" {
+            parsed.scenario = Scenario::Forks;
             continue;
         }
         if name == "--distances" {
@@ -232,12 +238,16 @@ struct Total {
     wishes: u64,
     changes: u64,
     led_after_us: u64,
+    occurred: BTreeMap<&'static str, u64>,
 }
 
 impl Total {
     fn add(&mut self, report: &Report) {
         let stats = &report.stats;
         self.runs += 1;
+        for (what, count) in &report.occurred {
+            *self.occurred.entry(what).or_default() += count;
+        }
         self.virtual_us += stats.virtual_us;
         self.operations += stats.operations;
         self.replies += stats.replies;
@@ -280,11 +290,12 @@ fn many(arguments: &Arguments) -> bool {
             total.add(&report);
             if let Some(failure) = report.failure {
                 println!("seed {seed} FAILED: {failure}");
-                let members = match arguments.scenario {
+                let flag = match arguments.scenario {
                     Scenario::Drawn => "",
                     Scenario::Members => "--members ",
+                    Scenario::Forks => "--forks ",
                 };
-                println!("  again, with a trace: scripts/sim.sh {members}--seed {seed}");
+                println!("  again, with a trace: scripts/sim.sh {flag}--seed {seed}");
                 total.failures.push(seed);
                 if total.failures.len() >= MOST_FAILURES {
                     next.store(end, Ordering::Relaxed);
@@ -306,17 +317,32 @@ fn many(arguments: &Arguments) -> bool {
 fn summary(total: &Total, seconds: f64) -> bool {
     println!(
         "{} of {} seeds held, {:.1} seeds/s; {:.2} virtual hours in {seconds:.1} s; {} operations, \
-         {} with a reply, {} of them transactions; {} answers to watches; {} elections; \
-         {} crashes; {} failed disks, {} that hung; \
-         {} snapshots, {} sent and installed; {} logs cut; {} folders lost, \
-         {} set aside, {} greetings refused; {} changes of members of {} that were asked for; \
-         after the faults a leader within {} ms",
+         {} with a reply; {}",
         total.runs - total.failures.len() as u64,
         total.runs,
         total.runs as f64 / seconds,
         total.virtual_us as f64 / 3.6e9,
         total.operations,
         total.replies,
+        details(total)
+    );
+    total.failures.is_empty()
+}
+
+fn details(total: &Total) -> String {
+    if !total.occurred.is_empty() {
+        let counts = total
+            .occurred
+            .iter()
+            .map(|(what, count)| format!("{what}: {count}"));
+        return counts.collect::<Vec<_>>().join("; ");
+    }
+    format!(
+        "{} transactions; {} answers to watches; {} elections; \
+         {} crashes; {} failed disks, {} that hung; \
+         {} snapshots, {} sent and installed; {} logs cut; {} folders lost, \
+         {} set aside, {} greetings refused; {} changes of members of {} that were asked for; \
+         after the faults a leader within {} ms",
         total.transactions,
         total.watched,
         total.elections,
@@ -332,6 +358,5 @@ fn summary(total: &Total, seconds: f64) -> bool {
         total.changes,
         total.wishes,
         total.led_after_us / 1000
-    );
-    total.failures.is_empty()
+    )
 }

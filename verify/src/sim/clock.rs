@@ -43,6 +43,11 @@ pub(super) fn now() -> Instant {
     *ORIGIN + Duration::from_nanos(ns)
 }
 
+/// The time of day, in milliseconds since 1970. Each run begins in January 2027.
+pub(super) fn unix_ms() -> u64 {
+    1_800_000_000_000 + NOW.get().0 / 1_000_000
+}
+
 /// Nobody rests in virtual time: what nobody waits for is a step of its own.
 pub(super) fn rest(_: Duration) {}
 

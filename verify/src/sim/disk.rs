@@ -22,7 +22,7 @@ use super::trace::trace;
 use super::world::{Event, TICK, World};
 use raftkv::kv::Kv;
 use raftkv::machine::StateMachine;
-use raftkv::node::steps::{self, Clock, Surroundings};
+use raftkv::node::steps;
 use raftkv::node::{self, NodeError, Share, Shares, Takes, Timing};
 use raftkv::raft::{self, EntryId, NodeId, Write};
 use raftkv::storage::{self, Identity, Parent, Recovered, SimDisk, Storage, StorageError};
@@ -225,17 +225,7 @@ impl World {
         clock::begin_step(self.now, self.nodes[n].life);
         let snapshot = opened.1.snapshot.as_ref().map(|info| info.meta.last);
         let outside = Arc::new(Outside::default());
-        let woken = outside.clone();
-        let surroundings = Surroundings {
-            transport: outside.clone(),
-            wake: Box::new(move |task| woken.wake(task)),
-            on_stop: Box::new(|| {}),
-            clock: Clock {
-                now: clock::now,
-                rest: clock::rest,
-            },
-            shares: SHARES,
-        };
+        let surroundings = outside.surroundings(SHARES);
         let board = Board::new(self.now, TICK);
         let config = self.node_config(n);
         let mut core = self.raft_config(&config);

@@ -11,9 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raftkv::machine::StateMachine;
 use raftkv::net::Announced;
 use raftkv::node::NodeError;
-use raftkv::node::steps::{self, Given, Register, Registrar, Written, founding_digest};
+use raftkv::node::steps::{
+    self, Estranged, Given, Hub, Register, Registrar, Written, founding_digest,
+};
 use raftkv::raft::{FolderId, NodeId};
 use raftkv::storage::{AddressBook, Origin, Peers};
 use raftkv::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, VERSION, Welcome};
@@ -29,11 +32,11 @@ use super::trace::trace;
 use super::world::{Event, World};
 
 /// How likely a node dials, within a tick, another one that it has no connection to.
-const DIALS: f64 = 0.3;
+pub(super) const DIALS: f64 = 0.3;
 
 /// How likely a node dials all others anew, within a tick, if one of them could not tell where the
 /// node stands: that one knew of no committed members yet.
-const DIALS_ANEW: f64 = 0.01;
+pub(super) const DIALS_ANEW: f64 = 0.01;
 
 /// What a node says first to another one.
 #[derive(Clone, Debug)]
@@ -57,16 +60,16 @@ pub(super) struct Welcomed {
 
 /// Whom a process knows and who knows it.
 pub(super) struct Greeter {
-    judge: steps::Greeter,
+    pub judge: steps::Greeter,
     register: Arc<Register>,
-    registrar: Registrar,
+    pub registrar: Registrar,
     announced: Arc<Announced>,
     folder: FolderId,
     machine: String,
     /// Those whose folder is not on disk yet: they are answered when it is.
     waiting: Vec<Called>,
     /// The processes that have welcomed this one, each node with its life.
-    connections: BTreeMap<usize, u64>,
+    pub connections: BTreeMap<usize, u64>,
     /// The processes that this one has welcomed, each node with its life and its folder.
     callers: BTreeMap<usize, (u64, FolderId)>,
     /// Whether the registrar has a step ahead of it.
@@ -142,7 +145,74 @@ impl Greeter {
         self.waiting.push(called);
     }
 
-    fn hello(&self, from: usize, to: usize, to_folder: Option<FolderId>) -> Hello {
+    /// The nodes that node `n` dials, each with the data directory that it expects there.
+    pub fn targets(
+        &self,
+        n: usize,
+        outside: &Outside,
+        lives: impl Fn(usize, u64) -> bool,
+    ) -> BTreeMap<usize, Option<FolderId>> {
+        let mut targets = BTreeMap::new();
+        outside.with_contacts(|contacts| {
+            for contact in contacts {
+                let to = place_of(&contact.address).filter(|to| *to != n);
+                targets.extend(to.map(|to| (to, contact.folder)));
+            }
+        });
+        // A caller may have another folder than the contact of its id: it is answered all the same.
+        let callers = self.callers.iter();
+        let live = callers.filter(|(from, (life, _))| lives(**from, *life));
+        targets.extend(live.map(|(from, (_, folder))| (*from, Some(*folder))));
+        targets
+    }
+
+    /// Closes the connections to all but `targets`; see [`DIALS_ANEW`] for `redials`.
+    pub fn hang_up(&mut self, targets: &BTreeMap<usize, Option<FolderId>>, redials: bool) {
+        self.connections.retain(|to, _| targets.contains_key(to));
+        if redials && std::mem::take(&mut self.is_unsure) {
+            self.connections.clear();
+        }
+    }
+
+    /// Answers the hello of a process; `None` until its folder is recorded on disk.
+    pub fn answer<S: StateMachine>(
+        &mut self,
+        hub: &Hub<S>,
+        (from, life): (usize, u64),
+        hello: &Hello,
+    ) -> Option<Welcome> {
+        let welcome = self.judge.answer(hub.judge_hello(&self.judge, hello))?;
+        if let (Welcome::Peer(_), Caller::Peer(peer)) = (&welcome, &hello.caller) {
+            self.callers.insert(from, (life, peer.folder));
+        }
+        Some(welcome)
+    }
+
+    /// Takes the welcome of a process. Returns its word that this node is no member, if it said so.
+    pub fn welcomed<S: StateMachine>(
+        &mut self,
+        hub: &Hub<S>,
+        outside: &Outside,
+        (from, life): (usize, u64),
+        welcome: &PeerWelcome,
+    ) -> Option<Estranged> {
+        self.connections.insert(from, life);
+        self.is_unsure |= matches!(
+            welcome.standing,
+            Standing::Stranger {
+                configuration: 0,
+                ..
+            }
+        );
+        let learned = hub.with_raft(|raft| self.judge.learn(welcome, raft));
+        self.judge.conclude(learned, welcome, &address(from));
+        let estranged = outside.take_estranged()?;
+        self.is_stranger |= !estranged.was_member && estranged.known.is_some();
+        hub.estranged(&estranged);
+        Some(estranged)
+    }
+
+    pub fn hello(&self, from: usize, to: usize, to_folder: Option<FolderId>) -> Hello {
         let (list, founding) = (self.announced.list(), self.announced.founding());
         Hello {
             version: VERSION,
@@ -194,27 +264,10 @@ impl World {
         let Some(greeter) = &running.greeter else {
             return;
         };
-        let mut targets: BTreeMap<usize, Option<FolderId>> = BTreeMap::new();
-        running.outside.with_contacts(|contacts| {
-            for contact in contacts {
-                let to = place_of(&contact.address).filter(|to| *to != n);
-                targets.extend(to.map(|to| (to, contact.folder)));
-            }
-        });
-        // A caller may have another folder than the contact of its id: it is answered all the same.
-        let callers = greeter.callers.iter();
-        let live = callers.filter(|(from, (life, _))| nodes[**from].life == *life);
-        targets.extend(live.map(|(from, (_, folder))| (*from, Some(*folder))));
-        if let Some(greeter) = self.greeter(n) {
-            let connections = &mut greeter.connections;
-            connections.retain(|to, _| targets.contains_key(to));
-        }
+        let targets = greeter.targets(n, &running.outside, |from, life| nodes[from].life == life);
         let dials_anew = self.random.chance(DIALS_ANEW);
-        if let Some(greeter) = self.greeter(n)
-            && dials_anew
-            && std::mem::take(&mut greeter.is_unsure)
-        {
-            greeter.connections.clear();
+        if let Some(greeter) = self.greeter(n) {
+            greeter.hang_up(&targets, dials_anew);
         }
         for (to, to_folder) in targets {
             if self.is_connected(n, to) || !self.random.chance(DIALS) {
@@ -247,13 +300,8 @@ impl World {
             let Some(greeter) = &mut running.greeter else {
                 return;
             };
-            let judged = hub.judge_hello(&greeter.judge, &called.hello);
-            match greeter.judge.answer(judged) {
+            match greeter.answer(&hub, (called.from, called.life), &called.hello) {
                 Some(Welcome::Peer(welcome)) => {
-                    if let Caller::Peer(peer) = &called.hello.caller {
-                        let caller = (called.life, peer.folder);
-                        greeter.callers.insert(called.from, caller);
-                    }
                     let welcomed = Welcomed {
                         from: n,
                         life,
@@ -282,7 +330,8 @@ impl World {
         if welcomed.of != life {
             return;
         }
-        greeter.connections.insert(welcomed.from, welcomed.life);
+        let by = (welcomed.from, welcomed.life);
+        let estranged = greeter.welcomed(&hub, &running.outside, by, &welcomed.welcome);
         let standing = &welcomed.welcome.standing;
         trace!(
             self,
@@ -290,26 +339,9 @@ impl World {
             n + 1,
             welcomed.from + 1
         );
-        let running = self.running(n);
-        let Some(greeter) = &mut running.greeter else {
-            return;
-        };
-        greeter.is_unsure |= matches!(
-            welcomed.welcome.standing,
-            Standing::Stranger {
-                configuration: 0,
-                ..
-            }
-        );
-        let at = address(welcomed.from);
-        let learned = hub.with_raft(|raft| greeter.judge.learn(&welcomed.welcome, raft));
-        greeter.judge.conclude(learned, &welcomed.welcome, &at);
-        let Some(estranged) = running.outside.take_estranged() else {
-            return;
-        };
-        greeter.is_stranger |= !estranged.was_member && estranged.known.is_some();
-        hub.estranged(&estranged);
-        trace!(self, "node {}: {estranged:?}", n + 1);
+        if let Some(estranged) = estranged {
+            trace!(self, "node {}: {estranged:?}", n + 1);
+        }
     }
 
     /// The registrar of a node writes the next entry that it is asked for, if there is one.

@@ -20,6 +20,7 @@ mod disk;
 mod durable;
 mod faults;
 mod folders;
+mod forks;
 mod greeting;
 mod hanging;
 mod healing;
@@ -44,6 +45,7 @@ mod watching;
 mod workload;
 mod world;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -78,6 +80,8 @@ pub enum Scenario {
     Drawn,
     /// Members change all the time.
     Members,
+    /// An operator restores and recovers the cluster, with mistakes, and users change.
+    Forks,
 }
 
 /// How a run went.
@@ -89,6 +93,8 @@ pub struct Report {
     pub failure: Option<Failure>,
     /// What happened, in numbers.
     pub stats: Stats,
+    /// How often each kind of event of [`Scenario::Forks`] occurred.
+    pub occurred: BTreeMap<&'static str, u64>,
     /// The hash of the trace, where [`Trace::Hash`] was asked for.
     pub trace_hash: u64,
 }
@@ -115,6 +121,9 @@ impl Failure {
 /// Runs one seed to its end, or to the first promise that is broken. A panic anywhere in the
 /// product or in the simulator counts as one.
 pub fn run(options: Options) -> Report {
+    if options.scenario == Scenario::Forks {
+        return forks::run(options);
+    }
     let mut world = World::new(options);
     let failure = caught(|| world.run()).err();
     if let Some(failure) = &failure {
@@ -125,6 +134,7 @@ pub fn run(options: Options) -> Report {
         failure,
         trace_hash: world.tracer.hash(),
         stats: world.stats(),
+        occurred: BTreeMap::new(),
     }
 }
 

@@ -11,13 +11,14 @@ use parking_lot::Mutex;
 use raftkv::kv::{self, Kv, Reply};
 use raftkv::machine::{At, Gate, StateMachine};
 use raftkv::net::Announced;
-use raftkv::node::steps::{Estranged, Task, Waiter as ToAnswer};
-use raftkv::node::{Outcome, ProbeEnd, Transport};
+use raftkv::node::steps::{Clock, Estranged, Surroundings, Task, Waiter as ToAnswer};
+use raftkv::node::{Outcome, ProbeEnd, Shares, Transport};
 use raftkv::raft::{Contact, Envelope, Index, NodeId};
 use raftkv::users::Users;
 use raftkv::wire::client::Answer;
 use raftkv::wire::members::MemberList;
 
+use super::clock;
 use super::node::Waiter;
 
 /// What has come out of a node since the world looked last.
@@ -60,9 +61,19 @@ impl Transport for Outside {
 }
 
 impl Outside {
-    /// A task is to be carried out.
-    pub fn wake(&self, task: Task) {
-        self.woken.lock().push(task);
+    /// The surroundings of a node whose output comes here, on the virtual clock.
+    pub fn surroundings(self: &Arc<Self>, shares: Shares) -> Surroundings {
+        let outside = self.clone();
+        Surroundings {
+            transport: self.clone(),
+            wake: Box::new(move |task| outside.woken.lock().push(task)),
+            on_stop: Box::new(|| {}),
+            clock: Clock {
+                now: clock::now,
+                rest: clock::rest,
+            },
+            shares,
+        }
     }
 
     /// The registrar is to look whether there is something to be written down.

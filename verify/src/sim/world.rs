@@ -195,9 +195,10 @@ impl World {
         let mut plan = Plan::draw(&mut random);
         // Drawn apart, so that whatever else a seed leads to stays as it is.
         let mut apart = Random::new(options.seed ^ MEMBERS);
-        match options.scenario {
-            Scenario::Drawn => plan.draw_members(&mut apart),
-            Scenario::Members => plan.play_members(&mut apart),
+        if options.scenario == Scenario::Members {
+            plan.play_members(&mut apart);
+        } else {
+            plan.draw_members(&mut apart);
         }
         plan.draw_transactions(&mut Random::new(options.seed ^ TRANSACTIONS));
         Self::of(options, plan, random)

@@ -1,0 +1,277 @@
+//! Clients that keep running through every incident, on the product's [`Errands`], and the check
+//! that every acknowledged append was executed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftkv::client::{Answered, Attempt, CallError, Errands, Routes, Step, Wish};
+use raftkv::kv::{Kv, Op, Query, Reply};
+use raftkv::machine::StateMachine;
+use raftkv::users::By;
+use raftkv::wire::client::Answer;
+
+use super::ledger::Position;
+use super::locks::Claim;
+use super::server::ATTEMPT;
+use super::{Event, MS, SECOND, Site};
+use crate::sim::client::text;
+use crate::sim::members::place_of;
+use crate::sim::node::{Waiter, address};
+use crate::sim::random::Random;
+use crate::sim::trace::trace;
+use crate::sim::{Failure, Time};
+
+pub(super) const EXECUTED: &str = "every ok is executed";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Writer,
+    /// Writes so rarely that its session is often from a discarded history.
+    Sleeper,
+    Locker,
+    Admin,
+    User,
+}
+
+/// A client with one operation in flight at most.
+pub(super) struct Client {
+    role: Role,
+    /// The principal with which nodes sign its requests.
+    pub by: By,
+    /// Its place in the queue for the lock.
+    pub claim: Option<Claim>,
+    /// If not, only the server can protect the client from another history.
+    checks_lineage: bool,
+    errands: Errands<(Wish, Time)>,
+    attempts: BTreeMap<u64, Attempt>,
+    /// The position of the replica that answered last.
+    answered_at: Position,
+}
+
+/// An operation that was answered without an error.
+#[derive(Debug)]
+pub(super) struct Acknowledged {
+    pub client: usize,
+    pub wish: Wish,
+    pub called: Time,
+    pub reply: Reply,
+    /// The position of the replica when it answered.
+    pub at: Position,
+}
+
+impl Client {
+    pub fn draw_all(nodes: usize, random: &mut Random) -> Vec<Self> {
+        let mut roles = [
+            &[Role::Writer; 2][..],
+            &[Role::Sleeper; 8],
+            &[Role::Locker; 3],
+        ]
+        .concat();
+        if random.chance(0.6) {
+            roles.extend([Role::Admin, Role::User, Role::User]);
+        }
+        let client = |role| Self {
+            role,
+            // Has every right, with users and without.
+            by: By::Node,
+            claim: None,
+            checks_lineage: random.chance(0.25),
+            errands: connect(nodes, random),
+            attempts: BTreeMap::new(),
+            answered_at: Position::default(),
+        };
+        roles.into_iter().map(client).collect()
+    }
+}
+
+fn connect<T>(nodes: usize, random: &mut Random) -> Errands<T> {
+    let mut servers: Vec<String> = (0..nodes).map(address).collect();
+    random.shuffle(&mut servers);
+    let routes = Routes::new(servers, random.number()).expect("the addresses are valid");
+    Errands::new(routes, Duration::from_secs(2), ATTEMPT)
+}
+
+pub(super) fn value_of(state: &Kv, key: &Bytes) -> Option<Bytes> {
+    let get = Query::Get { key: key.clone() }.to_bytes();
+    match state.query(0, &By::Node.sign(&get)) {
+        Reply::Value(value) => value,
+        other => panic!("a get is answered with {other:?}"),
+    }
+}
+
+impl Site {
+    pub(super) fn begin(&mut self, c: usize) -> Result<(), Failure> {
+        self.last_id += 1;
+        let wish = match self.clients[c].role {
+            Role::Writer | Role::Sleeper => self.draw_append(c),
+            Role::Locker => self.draw_lock_step(c),
+            Role::Admin => self.draw_user_change(),
+            Role::User => self.draw_access(c)?,
+        };
+        trace!(self, "client {c} begins {wish:?}");
+        self.stats.operations += 1;
+        let now = Duration::from_micros(self.now);
+        self.clients[c]
+            .errands
+            .begin(now, wish.clone(), (wish, self.now));
+        self.carry_out(c)
+    }
+
+    /// Replaces a client by one that has no session and knows no lineage.
+    pub(super) fn reconnect(&mut self, c: usize) {
+        self.clients[c].errands = connect(self.servers.len(), &mut self.random);
+        self.clients[c].attempts.clear();
+    }
+
+    fn draw_append(&mut self, c: usize) -> Wish {
+        // Many short sessions make it likely that a reused id meets a reused sequence number.
+        if self.random.chance(0.4) {
+            self.reconnect(c);
+        }
+        Wish::Write(Op::Append {
+            key: format!("log/{c}").into(),
+            value: format!("<{}>", self.last_id).into(),
+        })
+    }
+
+    pub(super) fn retry(&mut self, c: usize) -> Result<(), Failure> {
+        let (now, errands) = (
+            Duration::from_micros(self.now),
+            &mut self.clients[c].errands,
+        );
+        if errands.due().is_none_or(|due| due > now) {
+            return Ok(());
+        }
+        errands.wake(now);
+        self.carry_out(c)
+    }
+
+    pub(super) fn hear(
+        &mut self,
+        c: usize,
+        attempt: u64,
+        result: Result<(Answer, Position), CallError>,
+    ) -> Result<(), Failure> {
+        let client = &mut self.clients[c];
+        let Some(attempt) = client.attempts.remove(&attempt) else {
+            return Ok(());
+        };
+        let before = client.answered_at.history;
+        let result = result.map(|(answer, at)| {
+            client.answered_at = at;
+            let hub = place_of(&attempt.address).and_then(|n| self.servers[n].hub());
+            let members = hub
+                .filter(|_| client.checks_lineage)
+                .and_then(|hub| hub.members_after(attempt.known));
+            Answered { answer, members }
+        });
+        let has_crossed =
+            before != client.answered_at.history && client.errands.sessions().next().is_some();
+        let now = Duration::from_micros(self.now);
+        client
+            .errands
+            .heard(now, (attempt.errand, attempt.server), result);
+        if has_crossed {
+            self.count("session meets another history");
+        }
+        self.carry_out(c)
+    }
+
+    fn carry_out(&mut self, c: usize) -> Result<(), Failure> {
+        while let Some(step) = self.clients[c].errands.step() {
+            match step {
+                Step::Ask(attempt) => self.ask(c, attempt),
+                Step::Done((wish, called), Ok(reply)) => {
+                    let at = self.clients[c].answered_at;
+                    self.check(&Acknowledged {
+                        client: c,
+                        wish,
+                        called,
+                        reply,
+                        at,
+                    })?;
+                    self.think(c);
+                }
+                Step::Done(_, Err(error)) => {
+                    trace!(self, "client {c} fails: {error}");
+                    if matches!(error, raftkv::client::Error::Denied { .. }) {
+                        self.count("access denied");
+                    }
+                    if self.clients[c].checks_lineage {
+                        self.reconnect(c);
+                    }
+                    self.think(c);
+                }
+            }
+        }
+        if let Some(due) = self.clients[c].errands.due() {
+            self.queue
+                .add(self.now.max(due.as_micros() as Time + 1), Event::Retry(c));
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, client: usize, attempt: Attempt) {
+        self.last_id += 1;
+        self.stats.attempts += 1;
+        let from = Waiter {
+            client: self.servers.len() + client,
+            attempt: self.last_id,
+        };
+        let n = place_of(&attempt.address).expect("clients know no other addresses");
+        self.send(
+            from.client,
+            n,
+            &Event::Request(n, from, attempt.ask.clone()),
+        );
+        let lost = Err(CallError::Lost("no answer in time".into()));
+        self.after(
+            attempt.timeout.as_micros() as Time,
+            Event::Answer(from, lost),
+        );
+        self.clients[client].attempts.insert(from.attempt, attempt);
+    }
+
+    fn think(&mut self, c: usize) {
+        let mean = match self.clients[c].role {
+            Role::Sleeper => 2 * SECOND,
+            // A holder that stalls may outlast its lease, or its history.
+            Role::Locker if self.random.chance(0.05) => SECOND,
+            Role::Admin => 200 * MS,
+            Role::Writer | Role::Locker | Role::User => 100 * MS,
+        };
+        let pause = self.random.exponential(mean);
+        self.after(pause, Event::Begin(c));
+    }
+
+    fn check(&mut self, done: &Acknowledged) -> Result<(), Failure> {
+        trace!(self, "{done:?}");
+        self.stats.replies += 1;
+        match self.clients[done.client].role {
+            Role::Writer | Role::Sleeper => self.check_append(done),
+            Role::Locker => self.check_lock_step(done),
+            Role::User => self.check_access(done),
+            Role::Admin => {
+                self.count("user change");
+                Ok(())
+            }
+        }
+    }
+
+    /// The history that acknowledged an append holds it once. The ledger sees to it that this
+    /// history never loses it.
+    fn check_append(&mut self, done: &Acknowledged) -> Result<(), Failure> {
+        let Wish::Write(Op::Append { key, value }) = &done.wish else {
+            unreachable!("writers only append");
+        };
+        let stored = value_of(self.ledger.lock().state(done.at), key).unwrap_or_default();
+        let found = text(&stored).matches(&text(value)).count();
+        if found != 1 {
+            let sentence = format!("the value is there {found} times after {done:?}");
+            return Err(Failure::new(EXECUTED, sentence));
+        }
+        self.count("append");
+        Ok(())
+    }
+}

@@ -1,0 +1,379 @@
+//! The script of a run: the operator takes backups, and handles a few incidents, often wrongly at
+//! first. After each incident, all nodes must become equal voters of one cluster that serves.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use raftkv::machine::{At, StateMachine};
+use raftkv::node::steps;
+use raftkv::raft::{Configuration, Index, MemberRole, NodeId, Payload, Raft, RoleName};
+use raftkv::storage::{QuarantineCause, SimDisk, Survivor, restore_in};
+use raftkv::wire::client::Answer;
+
+use super::ledger::{Cut, EQUAL_REPLICAS};
+use super::machine::Tracked;
+use super::peers::committed_role;
+use super::server::{STORAGE, Server, position};
+use super::{Event, MS, SECOND, Site};
+use crate::sim::disk::{CLUSTER, DATA, data_folder};
+use crate::sim::node::address;
+use crate::sim::trace::trace;
+use crate::sim::{Failure, Time};
+
+const INCIDENTS: usize = 3;
+const BACKUP: &str = "backup";
+/// How long the cluster may take to reach a state that the operator waits for.
+const PATIENCE: Time = 30 * SECOND;
+
+/// What happens to the nodes that a restore gets wrong.
+#[derive(Clone, Copy, Debug)]
+enum Mistake {
+    WrongBackup,
+    Empty,
+    LeftRunning,
+    LeftDown,
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::new("the procedures work", error)
+}
+
+impl Site {
+    pub(super) fn operate(&mut self) -> Result<(), Failure> {
+        (0..self.servers.len()).for_each(|n| self.enable(n));
+        (0..self.clients.len()).for_each(|c| self.after(0, Event::Begin(c)));
+        self.after(0, Event::Fault);
+        self.converge()?;
+        for _ in 0..INCIDENTS {
+            self.carry_on()?;
+            match self.random.below(8) {
+                0..4 => self.restore()?,
+                4..6 => self.recover()?,
+                6 => self.roll_back()?,
+                _ => self.diverge()?,
+            }
+            self.converge()?;
+        }
+        Ok(())
+    }
+
+    /// Lets clients work under faults, with a backup in between.
+    fn carry_on(&mut self) -> Result<(), Failure> {
+        self.has_faults = true;
+        let before = self.random.between(500 * MS, 1500 * MS);
+        self.run_for(before)?;
+        self.back_up()?;
+        let after = self.random.below(1500 * MS);
+        self.run_for(after)
+    }
+
+    /// Asks any node for a snapshot and fetches it, as `kvcli backup` does. A crash may prevent it.
+    fn back_up(&mut self) -> Result<(), Failure> {
+        let n = self.any_node();
+        let Some(hub) = self.servers[n].hub() else {
+            return Ok(());
+        };
+        let Answer::Snapshot { up_to, .. } = steps::snapshot(&hub) else {
+            return Err(failed("a snapshot is refused"));
+        };
+        let outside = self.process(n).outside.clone();
+        self.run_for(50 * MS)?;
+        let (newest, told) = (hub.status().snapshot_index, outside.clone());
+        if newest >= up_to {
+            hub.lend(newest, 0, Box::new(move |answer| told.tell(answer)));
+            self.run_for(30 * MS)?;
+        }
+        if let Some(Answer::Piece { bytes, .. }) = outside.take_told().pop() {
+            let disk = SimDisk::new(0);
+            disk.set_contents(BACKUP, &bytes);
+            self.backups.push(disk);
+            self.count("backup");
+        }
+        Ok(())
+    }
+
+    fn enable(&mut self, n: usize) {
+        self.servers[n].is_disabled = false;
+        let delay = self.random.below(100 * MS);
+        self.after(delay, Event::Start(n));
+    }
+
+    fn disable(&mut self, n: usize) {
+        self.power_off(n);
+        self.servers[n].is_disabled = true;
+    }
+
+    /// Restarts a node on an empty disk.
+    fn wipe(&mut self, n: usize) {
+        trace!(self, "operator: node {} gets a new disk", n + 1);
+        self.servers[n] = Server {
+            life: self.servers[n].life,
+            ..Server::new(self.random.number())
+        };
+        self.enable(n);
+    }
+
+    fn join_empty(&mut self, n: usize) {
+        self.wipe(n);
+        self.servers[n].joins = true;
+    }
+
+    fn cut_at(&self, index: Index) -> Cut {
+        Cut {
+            index,
+            time: self.now,
+            token: self.locks.highest_token(),
+        }
+    }
+
+    fn shuffled_nodes(&mut self) -> Vec<usize> {
+        let mut nodes: Vec<usize> = (0..self.servers.len()).collect();
+        self.random.shuffle(&mut nodes);
+        nodes
+    }
+
+    /// Restores the cluster, again and again until the operator gets it right.
+    fn restore(&mut self) -> Result<(), Failure> {
+        for _ in 0..100 {
+            if self.backups.len() < 2 {
+                self.run_for(100 * MS)?;
+                self.back_up()?;
+            }
+        }
+        if self.backups.len() < 2 {
+            return Err(failed("no backup succeeds"));
+        }
+        loop {
+            let (backup, mut nodes) = (self.choose_backup(), self.shuffled_nodes());
+            // Four empty founders of five would be a new cluster, which promises nothing.
+            let missed = *self.random.pick(&[0, 0, 0, 1, 1, 1, nodes.len() / 2 + 1]);
+            let missed = nodes.split_off(nodes.len() - missed);
+            for n in &nodes {
+                self.restore_node(*n, backup)?;
+            }
+            if missed.is_empty() {
+                self.count("restore");
+                return Ok(());
+            }
+            self.make_mistake(&missed, backup, self.servers[nodes[0]].cut)?;
+            self.carry_on()?;
+            if nodes.len() == 4 && self.random.chance(0.5) {
+                self.count("restore on four of five");
+                self.join_empty(missed[0]);
+                return Ok(());
+            }
+        }
+    }
+
+    fn choose_backup(&mut self) -> usize {
+        let newest = self.backups.len() - 1;
+        let any = self.random.between(0, newest as u64) as usize;
+        let backup = *self
+            .random
+            .pick(&[newest, any, self.restored.unwrap_or(newest)]);
+        if self.restored.replace(backup) == Some(backup) {
+            self.count("same backup twice");
+        }
+        backup
+    }
+
+    fn make_mistake(&mut self, nodes: &[usize], backup: usize, cut: Cut) -> Result<(), Failure> {
+        let (mistake, name) = *self.random.pick(&[
+            (Mistake::WrongBackup, "restore beside another backup"),
+            (Mistake::Empty, "restore beside empty nodes"),
+            (Mistake::LeftRunning, "restore beside old nodes"),
+            (Mistake::LeftDown, "restore beside stopped nodes"),
+        ]);
+        self.count(name);
+        for &n in nodes {
+            // The product cannot tell a late founder from one of a second restore of the same
+            // backup. This operator never leaves such a node behind; see docs/testing.md.
+            let old = &self.servers[n];
+            let is_ambiguous = old.has_open_seat && old.cut.index == cut.index;
+            match mistake {
+                Mistake::LeftRunning | Mistake::LeftDown if is_ambiguous => self.wipe(n),
+                Mistake::WrongBackup => self.restore_node(n, (backup + 1) % self.backups.len())?,
+                Mistake::Empty => self.wipe(n),
+                Mistake::LeftRunning => self.enable(n),
+                Mistake::LeftDown => self.disable(n),
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_node(&mut self, n: usize, backup: usize) -> Result<(), Failure> {
+        self.wipe(n);
+        trace!(
+            self,
+            "operator: node {} is restored from backup {backup}",
+            n + 1
+        );
+        let from = Arc::new(self.backups[backup].clone());
+        let to = Arc::new(data_folder(&self.servers[n].disk));
+        let (id, members) = (n as NodeId + 1, Configuration::founding(self.founders()));
+        let info = restore_in(from, BACKUP, to, CLUSTER, id, members, STORAGE).map_err(failed)?;
+        self.servers[n].cut = self.cut_at(info.meta.last.index);
+        Ok(())
+    }
+
+    /// Makes a cluster of one survivor, and lets the others join it with empty disks.
+    fn recover(&mut self) -> Result<(), Failure> {
+        let mut others = self.shuffled_nodes();
+        let survivor = others.remove(0);
+        // The survivor misses what the others acknowledge meanwhile.
+        self.disable(survivor);
+        let lag = self.random.below(SECOND);
+        self.run_for(lag)?;
+        self.recover_node(survivor)?;
+        match self.random.below(3) {
+            0 => self.count("recover beside old nodes"),
+            1 => {
+                self.count("recover on two nodes");
+                self.run_for(lag)?;
+                self.recover_node(others[0])?;
+            }
+            _ => {
+                self.count("recover");
+                others.iter().for_each(|n| self.disable(*n));
+            }
+        }
+        if self.random.chance(0.8) {
+            self.carry_on()?;
+        }
+        others.into_iter().for_each(|n| self.join_empty(n));
+        Ok(())
+    }
+
+    /// Does what `kvnode recover` does.
+    fn recover_node(&mut self, n: usize) -> Result<(), Failure> {
+        self.power_off(n);
+        let disk = Arc::new(self.servers[n].disk.clone());
+        let survivor = Survivor::find_in(disk, DATA, STORAGE).map_err(failed)?;
+        trace!(
+            self,
+            "operator: node {} is recovered at {}",
+            n + 1,
+            survivor.last()
+        );
+        let cut = self.cut_at(survivor.last().index);
+        let mut state = Tracked::new(&self.ledger, cut);
+        if let Some(mut reader) = survivor.open_snapshot().map_err(failed)? {
+            state = state.restore(&mut reader).map_err(failed)?;
+        }
+        for entry in survivor.entries() {
+            if let Payload::Command(command) = &entry.payload {
+                let (index, time_ms) = (entry.id.index, entry.time_ms);
+                state.kv.apply(At { index, time_ms }, command);
+            }
+        }
+        // The log may end with uncommitted entries, so no history need have this state.
+        state.position = self.ledger.lock().add(None, cut, state.kv.clone());
+        let recovered = survivor.recover(&address(n), |out| {
+            Tracked::write_snapshot(&state.snapshot(), out)
+        });
+        recovered.map_err(failed)?;
+        self.servers[n].cut = cut;
+        self.enable(n);
+        Ok(())
+    }
+
+    /// Puts an older copy of a follower's disk back. No other fault strikes meanwhile: only the
+    /// leader that received the lost acknowledgements can reveal the rollback.
+    fn roll_back(&mut self) -> Result<(), Failure> {
+        self.converge()?;
+        let follows = |n: &usize| {
+            self.servers[*n]
+                .hub()
+                .is_some_and(|hub| hub.with_raft(Raft::role) == RoleName::Follower)
+        };
+        let n = (0..self.servers.len())
+            .find(follows)
+            .expect("all nodes follow one leader");
+        let copy = self.servers[n].disk.crash();
+        self.run_for(1500 * MS)?;
+        self.count("rolled-back directory");
+        self.power_off(n);
+        self.servers[n].disk = copy;
+        self.servers[n].defect = Some(QuarantineCause::RolledBack);
+        self.enable(n);
+        self.wait_for("a rolled-back node is rebuilt", |site| {
+            site.servers[n].defect.is_none()
+        })
+    }
+
+    /// Corrupts the state of a replica, which may be the leader. No other fault strikes meanwhile:
+    /// a restart could undo the damage, and a snapshot transfer could spread it.
+    fn diverge(&mut self) -> Result<(), Failure> {
+        self.converge()?;
+        let n = self.any_node();
+        self.count("diverged replica");
+        let hub = &self.process(n).parts.hub;
+        hub.with_machine(|machine| machine.is_faulty.store(true, Ordering::Relaxed));
+        self.servers[n].defect = Some(QuarantineCause::Diverged);
+        self.wait_for("a diverged replica is rebuilt", |site| {
+            site.servers[n].defect.is_none()
+        })
+    }
+
+    /// Ends the faults, waits for a whole cluster that serves, and checks the state of each node.
+    fn converge(&mut self) -> Result<(), Failure> {
+        self.has_faults = false;
+        self.network.heal();
+        self.wait_for("the cluster becomes whole", Self::is_whole)?;
+        let replies = self.stats.replies;
+        self.wait_for("the cluster serves again", |site| {
+            site.stats.replies > replies + 10 && site.is_whole()
+        })?;
+        for n in 0..self.servers.len() {
+            let hub = &self.process(n).parts.hub;
+            let (at, digest) = (position(hub), hub.with_machine(Tracked::digest));
+            if digest != self.ledger.lock().state(at).digest() {
+                let sentence = format!("node {} has a wrong state at {at:?}", n + 1);
+                return Err(Failure::new(EQUAL_REPLICAS, sentence));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether all nodes are voters with the same leader and the same position.
+    fn is_whole(&self) -> bool {
+        let view = |server: &Server| {
+            let hub = server.hub()?;
+            let leader = hub.with_raft(|raft| {
+                let is_stable = !raft.configuration().configuration.is_joint();
+                raft.leader()
+                    .filter(|_| is_stable && committed_role(raft) == Some(MemberRole::Voter))
+            })?;
+            Some((leader, position(&hub)))
+        };
+        let first = view(&self.servers[0]);
+        first.is_some() && self.servers.iter().all(|server| view(server) == first)
+    }
+
+    fn wait_for(
+        &mut self,
+        check: &'static str,
+        holds: impl Fn(&Self) -> bool,
+    ) -> Result<(), Failure> {
+        let deadline = self.now + PATIENCE;
+        while !holds(self) {
+            if self.now > deadline {
+                let nodes: Vec<String> = self.servers.iter().map(describe).collect();
+                return Err(Failure::new(check, nodes.join("; ")));
+            }
+            self.run_for(20 * MS)?;
+        }
+        Ok(())
+    }
+}
+
+fn describe(server: &Server) -> String {
+    let Some(hub) = server.hub() else {
+        return "down".into();
+    };
+    let at = position(&hub);
+    hub.with_raft(|raft| {
+        let (id, role, members) = (raft.id(), raft.role(), &raft.configuration().configuration);
+        format!("node {id} is {role} at {at:?} with members {members}")
+    })
+}

@@ -1,0 +1,161 @@
+//! A node's requests to other nodes: handshakes, joins, digests, and leave to rebuild. Each is
+//! answered at once if the other node can be reached. Only Raft messages are delayed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftkv::node::NodeError;
+use raftkv::node::steps::{Asking, Hub, Verdict};
+use raftkv::raft::{Configuration, MemberRole, Raft};
+use raftkv::storage::DamagedFolder;
+use raftkv::wire::handshake::{Standing, Welcome};
+use raftkv::wire::members::JoinRequest;
+
+use super::ledger::Cut;
+use super::machine::Tracked;
+use super::server::{STORAGE, identity};
+use super::{Event, MS, Site};
+use crate::sim::disk::DATA;
+use crate::sim::greeting::{DIALS, DIALS_ANEW};
+use crate::sim::members::place_of;
+use crate::sim::node::address;
+use crate::sim::trace::trace;
+use crate::sim::{Failure, Time};
+
+/// The pause between two attempts to rebuild a node.
+const ROUND: Time = 200 * MS;
+
+/// The role of a node's data directory in the committed configuration, if it has one.
+pub(super) fn committed_role(raft: &Raft) -> Option<MemberRole> {
+    let member = raft
+        .committed_configuration()
+        .configuration
+        .contact(raft.id())?;
+    (member.folder == Some(raft.member().folder)).then_some(member.role)
+}
+
+impl Site {
+    pub(super) fn reach(&mut self, from: usize, to: usize) -> Option<Arc<Hub<Tracked>>> {
+        let is_cut = self.network.is_cut(from, to, self.now);
+        self.servers[to].hub().filter(|_| !is_cut)
+    }
+
+    pub(super) fn is_connected(&mut self, n: usize, to: usize) -> bool {
+        if self.reach(n, to).is_none() {
+            self.process(n).greeter.connections.remove(&to);
+        }
+        let life = self.servers[to].life;
+        self.process(n).greeter.connections.get(&to) == Some(&life)
+    }
+
+    pub(super) fn dial(&mut self, n: usize) -> Result<(), Failure> {
+        if !self.random.chance(DIALS) {
+            return Ok(());
+        }
+        let process = self.servers[n].process.as_ref().expect("the node runs");
+        let lives = |other: usize, life| self.servers[other].lives(life);
+        let targets = process.greeter.targets(n, &process.outside, lives);
+        let redials = self.random.chance(DIALS_ANEW / DIALS);
+        self.process(n).greeter.hang_up(&targets, redials);
+        for (to, folder) in targets {
+            let Some(other) = self.reach(n, to).filter(|_| !self.is_connected(n, to)) else {
+                continue;
+            };
+            let hello = self.process(n).greeter.hello(n, to, folder);
+            let (caller, callee) = ((n, self.servers[n].life), (to, self.servers[to].life));
+            match self.process(to).greeter.answer(&other, caller, &hello) {
+                Some(Welcome::Peer(welcome)) => {
+                    trace!(self, "{hello:?} gets {:?}", welcome.standing);
+                    let process = self.process(n);
+                    process.greeter.welcomed(
+                        &process.parts.hub,
+                        &process.outside,
+                        callee,
+                        &welcome,
+                    );
+                }
+                Some(refusal) => {
+                    trace!(self, "node {} tells node {}: {refusal:?}", to + 1, n + 1);
+                    self.count("peer refused");
+                }
+                None => {}
+            }
+            self.settle(to)?;
+        }
+        Ok(())
+    }
+
+    /// Does what the thread `join` does.
+    pub(super) fn ask_to_join(&mut self, n: usize) -> Result<(), Failure> {
+        let joins = self.servers[n].joins;
+        let process = self.process(n);
+        let hub = process.parts.hub.clone();
+        let asks = joins || process.greeter.begins_anew || process.greeter.can_only_join();
+        if !asks || hub.with_raft(committed_role).is_some() || !self.random.chance(0.3) {
+            return Ok(());
+        }
+        let to = self.any_node();
+        let Some(other) = self.reach(n, to).filter(|_| to != n) else {
+            return Ok(());
+        };
+        let me = hub.with_raft(Raft::member);
+        let request = JoinRequest {
+            id: me.id,
+            folder: me.folder,
+            address: address(n),
+            role: MemberRole::Joining,
+            only_back: !joins,
+        };
+        other.join(request, Box::new(drop));
+        for probed in self.process(to).outside.take_probes() {
+            probed(Ok(hub.introduction(Standing::Member)));
+        }
+        self.settle(to)
+    }
+
+    pub(super) fn verify(&mut self, n: usize) -> Result<(), NodeError> {
+        let process = self.process(n);
+        let (hub, mut verifier) = (
+            process.parts.hub.clone(),
+            std::mem::take(&mut process.verifier),
+        );
+        verifier.step(&hub, |_, at| Some(self.reach(n, place_of(at)?)?.status()))?;
+        self.process(n).verifier = verifier;
+        Ok(())
+    }
+
+    /// Sets a quarantined data directory aside if the others agree, as `kvnode` does at its start.
+    pub(super) fn rebuild(&mut self, n: usize) -> Result<(), Failure> {
+        let failed = |why: String| {
+            Failure::new(
+                "a quarantined node is rebuilt",
+                format!("node {}: {why}", n + 1),
+            )
+        };
+        let disk = Arc::new(self.servers[n].disk.clone());
+        let damaged = DamagedFolder::find_in(disk, DATA, &identity(n), STORAGE)
+            .map_err(|error| failed(error.to_string()))?
+            .ok_or_else(|| failed("its data directory counts as sound".into()))?;
+        let config = self.config(n);
+        let mut asking = Asking::of(&config, &damaged);
+        let others = asking
+            .addresses()
+            .iter()
+            .filter_map(|at| self.reach(n, place_of(at)?));
+        let reports: Vec<_> = others.map(|hub| Box::new(hub.members_report())).collect();
+        // Voters count if the leader has heard them within the time since the last round.
+        let verdict = asking.decide(&reports, &[], Duration::from_micros(ROUND));
+        trace!(self, "node {} has asked the others: {verdict:?}", n + 1);
+        if matches!(verdict, Verdict::Willing) {
+            let damaged = damaged.with_founders(Configuration::founding(config.members));
+            damaged
+                .set_aside()
+                .map_err(|error| failed(error.to_string()))?;
+            let server = &mut self.servers[n];
+            (server.defect, server.is_quarantined, server.cut) = (None, false, Cut::default());
+            self.count("rebuild");
+        }
+        self.after(ROUND, Event::Start(n));
+        Ok(())
+    }
+}

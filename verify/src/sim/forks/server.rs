@@ -1,0 +1,405 @@
+//! A machine and the node on it: starts the node, takes the steps of its tasks, and carries on what
+//! comes out of them.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftkv::client::CallError;
+use raftkv::machine::StateMachine;
+use raftkv::node::steps::{self, Hub, Intake, Parts, Task, Verifier, Written};
+use raftkv::node::{Config, NodeError, Shares, StartError};
+use raftkv::raft::{Envelope, Message, NodeId};
+use raftkv::storage::{
+    self, Disk, DiskFile, Identity, QuarantineCause, SimDisk, Storage, StorageError,
+};
+use raftkv::users::By;
+use raftkv::wire::client::Ask;
+
+use super::ledger::{Cut, EQUAL_REPLICAS, Position};
+use super::logins::Logins;
+use super::machine::{Tracked, empty_store};
+use super::{Event, MS, Site};
+use crate::sim::Failure;
+use crate::sim::clock::{self, Board};
+use crate::sim::disk::{CLUSTER, data_folder};
+use crate::sim::greeting::Greeter;
+use crate::sim::node::{Waiter, address};
+use crate::sim::outside::Outside;
+use crate::sim::trace::trace;
+use crate::sim::verifying::POLL;
+use crate::sim::world::TICK;
+
+/// How long a client waits for one answer.
+pub(super) const ATTEMPT: Duration = Duration::from_millis(300);
+
+pub(super) const STORAGE: storage::Options = storage::Options {
+    segment_bytes: 32 << 10,
+    allocate_bytes: 4 << 10,
+    snapshot_piece_bytes: 64 << 10,
+    snapshot_sync_bytes: 512 << 10,
+};
+
+/// A thread of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Job {
+    Task(Task),
+    Register,
+    Verify,
+}
+
+pub(super) struct Server {
+    /// The disk that holds the data directory.
+    pub disk: SimDisk,
+    pub process: Option<Process>,
+    /// Counts the starts.
+    pub life: u64,
+    /// The default, unless the data directory was restored or recovered.
+    pub cut: Cut,
+    /// Whether the node starts with `--join` instead of `--cluster`.
+    pub joins: bool,
+    /// Whether the operator keeps it down.
+    pub is_disabled: bool,
+    /// What the node has to find out about its data directory.
+    pub defect: Option<QuarantineCause>,
+    pub is_quarantined: bool,
+    /// Whether the node votes while its log lacks the data directory of some founder.
+    pub has_open_seat: bool,
+}
+
+pub(super) struct Process {
+    pub parts: Parts<Tracked>,
+    pub greeter: Greeter,
+    pub outside: Arc<Outside>,
+    pub verifier: Verifier,
+    pub logins: Logins,
+    /// The jobs that have a step ahead of them.
+    awake: Vec<Job>,
+}
+
+impl Server {
+    pub fn new(seed: u64) -> Self {
+        Self {
+            disk: SimDisk::new(seed),
+            process: None,
+            life: 0,
+            cut: Cut::default(),
+            joins: false,
+            is_disabled: false,
+            defect: None,
+            is_quarantined: false,
+            has_open_seat: false,
+        }
+    }
+
+    pub fn lives(&self, life: u64) -> bool {
+        self.process.is_some() && self.life == life
+    }
+
+    pub fn hub(&self) -> Option<Arc<Hub<Tracked>>> {
+        Some(self.process.as_ref()?.parts.hub.clone())
+    }
+}
+
+pub(super) fn identity(n: usize) -> Identity {
+    Identity {
+        cluster: CLUSTER.into(),
+        node: n as NodeId + 1,
+        machine: empty_store().identity(),
+    }
+}
+
+pub(super) fn position(hub: &Hub<Tracked>) -> Position {
+    hub.with_machine(|machine| machine.position)
+}
+
+impl Site {
+    pub(super) fn process(&mut self, n: usize) -> &mut Process {
+        self.servers[n].process.as_mut().expect("the node runs")
+    }
+
+    pub(super) fn founders(&self) -> impl Iterator<Item = (NodeId, String)> + use<> {
+        (0..self.servers.len()).map(|n| (n as NodeId + 1, address(n)))
+    }
+
+    pub(super) fn config(&self, n: usize) -> Config {
+        let members = self.founders().filter(|_| !self.servers[n].joins);
+        Config {
+            cluster: CLUSTER.into(),
+            snapshot_log_bytes: Some(30 << 10),
+            scrub: None,
+            ..Config::new(n as NodeId + 1, members, "simulated")
+        }
+    }
+
+    pub(super) fn start(&mut self, n: usize) -> Result<(), Failure> {
+        if self.servers[n].process.is_some() || self.servers[n].is_disabled {
+            return Ok(());
+        }
+        let process = match (self.assemble(n), self.servers[n].is_quarantined) {
+            (Ok(process), false) => process,
+            (Err(StartError::Storage(StorageError::Damaged { .. })), true) => {
+                return self.rebuild(n);
+            }
+            (Ok(_), true) => {
+                let sentence = format!("node {} starts again", n + 1);
+                return Err(Failure::new("a quarantine survives a restart", sentence));
+            }
+            (Err(error), _) => {
+                return Err(Failure::new(
+                    "a node starts",
+                    format!("node {}: {error}", n + 1),
+                ));
+            }
+        };
+        trace!(
+            self,
+            "node {} starts at {:?}",
+            n + 1,
+            position(&process.parts.hub)
+        );
+        self.stats.starts += 1;
+        self.servers[n].process = Some(process);
+        self.servers[n].life += 1;
+        self.wake(n, Job::Task(Task::Tick));
+        self.wake(n, Job::Verify);
+        self.settle(n)
+    }
+
+    fn assemble(&mut self, n: usize) -> Result<Process, StartError> {
+        let (config, identity) = (self.config(n), identity(n));
+        let disk = Arc::new(WithWallClock(data_folder(&self.servers[n].disk)));
+        let (storage, recovered) = Storage::open(disk, &identity, STORAGE)?;
+        let outside = Arc::new(Outside::default());
+        let founders: Vec<NodeId> = config.members.keys().copied().collect();
+        let stored = (storage.peers()?, &storage.address_book()?, storage.origin());
+        let greeter = Greeter::new(stored, (n, &founders), &identity.machine, &outside);
+        let mut core = config.raft(self.random.number())?;
+        core.admitted = greeter.is_admitted();
+        let machine = Tracked::new(&self.ledger, self.servers[n].cut);
+        let surroundings = outside.surroundings(Shares::default());
+        let now = Board::new(0, TICK).at(self.now);
+        let parts = steps::assemble(
+            config,
+            core,
+            machine,
+            (storage, recovered),
+            surroundings,
+            now,
+        )?;
+        parts.hub.with_raft(|raft| greeter.judge.notice(raft));
+        Ok(Process {
+            parts,
+            greeter,
+            outside,
+            verifier: Verifier::default(),
+            logins: Logins::default(),
+            awake: Vec::new(),
+        })
+    }
+
+    /// Ends the node, and loses or tears what it has not synced.
+    pub(super) fn power_off(&mut self, n: usize) {
+        trace!(self, "node {} goes down", n + 1);
+        let server = &mut self.servers[n];
+        server.disk = server.disk.crash();
+        server.process = None;
+    }
+
+    fn wake(&mut self, n: usize, job: Job) {
+        if self.process(n).awake.contains(&job) {
+            return;
+        }
+        self.process(n).awake.push(job);
+        let delay = match job {
+            Job::Task(Task::Tick) => TICK,
+            Job::Verify => POLL,
+            _ => self.random.exponential(MS),
+        };
+        self.after(delay, Event::Job(n, self.servers[n].life, job));
+    }
+
+    pub(super) fn work(&mut self, n: usize, job: Job) -> Result<(), Failure> {
+        self.process(n).awake.retain(|awake| *awake != job);
+        match self.step(n, job) {
+            Ok(true) => self.wake(n, job),
+            Ok(false) => {}
+            Err(error) => self.process(n).parts.hub.stop(Some(error)),
+        }
+        if job == Job::Task(Task::Tick) {
+            self.ask_leader(n);
+            self.dial(n)?;
+            self.ask_to_join(n)?;
+        }
+        self.settle(n)
+    }
+
+    /// Returns whether the job has another step to take.
+    fn step(&mut self, n: usize, job: Job) -> Result<bool, NodeError> {
+        let now = Board::new(0, TICK).at(self.now);
+        let Process { parts, greeter, .. } = self.process(n);
+        let hub = &parts.hub;
+        match job {
+            Job::Task(Task::Tick) => {
+                parts.ticker.step(hub, now);
+                Ok(true)
+            }
+            Job::Task(Task::Replicate) => parts.replicator.step(hub),
+            Job::Task(Task::Carry) => parts.courier.step(hub),
+            Job::Task(Task::TakeSnapshot) => Ok(parts.taker.step(hub)),
+            Job::Task(Task::Apply) if hub.begin_apply() => hub.finish_apply().map(|()| true),
+            Job::Task(Task::Apply | Task::Watch | Task::Scrub) => Ok(false),
+            Job::Register => Ok(greeter.registrar.step(hub)? != Written::Nothing),
+            Job::Verify => self.verify(n).map(|()| true),
+        }
+    }
+
+    /// Delivers a message. A node that follows its sender must have the same history.
+    pub(super) fn receive(
+        &mut self,
+        n: usize,
+        envelope: Envelope,
+        sender: Position,
+    ) -> Result<(), Failure> {
+        let hub = self.process(n).parts.hub.clone();
+        let (from, term) = (envelope.from, envelope.term);
+        let is_heartbeat = matches!(envelope.message, Message::Heartbeat { .. });
+        let is_for_us = envelope
+            .to_folder
+            .is_none_or(|it| it == hub.with_raft(|raft| raft.member().folder));
+        let mut intake = Intake::new(hub.clone());
+        intake.message(envelope);
+        intake.flush();
+        let follows = hub.with_raft(|raft| raft.leader() == Some(from) && raft.term() == term);
+        let own = position(&hub);
+        if is_heartbeat && is_for_us && follows && !self.ledger.lock().are_compatible(own, sender) {
+            let sentence = format!(
+                "node {} at {own:?} follows node {from} at {sender:?}",
+                n + 1
+            );
+            return Err(Failure::new(EQUAL_REPLICAS, sentence));
+        }
+        self.settle(n)
+    }
+
+    pub(super) fn serve(&mut self, n: usize, from: Waiter, ask: Ask) -> Result<(), Failure> {
+        let Some(process) = &self.servers[n].process else {
+            let refused = CallError::NotSent("connection refused".into());
+            self.after(MS, Event::Answer(from, Err(refused)));
+            return Ok(());
+        };
+        let mut intake = Intake::new(process.parts.hub.clone());
+        let (waiter, by) = (
+            process.outside.to_answer(from),
+            self.client_of(from)
+                .map_or(By::Nobody, |c| self.clients[c].by),
+        );
+        match ask {
+            Ask::Submit(command) => intake.submit(by.sign(&command), ATTEMPT, waiter),
+            Ask::Query(query) => intake.query(by.sign(&query), ATTEMPT, waiter),
+            other => unreachable!("no simulated client sends {other:?}"),
+        }
+        intake.flush();
+        self.settle(n)
+    }
+
+    /// Carries on what has come out of a node.
+    pub(super) fn settle(&mut self, n: usize) -> Result<(), Failure> {
+        let process = self.process(n);
+        let (hub, outside) = (process.parts.hub.clone(), process.outside.clone());
+        let position = position(&hub);
+        self.servers[n].has_open_seat = hub.with_raft(|raft| {
+            let mut members = raft.configuration().configuration.contacts();
+            raft.is_admitted() && members.any(|member| member.folder.is_none())
+        });
+        for envelope in outside.take_messages() {
+            let Envelope { from, to, term, .. } = envelope;
+            let other = to as usize - 1;
+            if self.is_connected(n, other) {
+                trace!(
+                    self,
+                    "{from} -> {to} in term {term}: {:?}", envelope.message
+                );
+                let life = self.servers[other].life;
+                self.send(n, other, &Event::Message(other, life, envelope, position));
+            }
+        }
+        for (waiter, outcome) in outside.take_answers() {
+            let answer = Event::Answer(waiter, Ok((hub.answer(outcome), position)));
+            self.send(n, waiter.client, &answer);
+        }
+        for task in outside.take_woken() {
+            self.wake(n, Job::Task(task));
+        }
+        if outside.take_registrar_woken() {
+            self.wake(n, Job::Register);
+        }
+        self.check_logins(n)?;
+        match hub.failure() {
+            Some(error) => self.stopped(n, &error, hub.quarantined()),
+            None => Ok(()),
+        }
+    }
+
+    fn stopped(
+        &mut self,
+        n: usize,
+        error: &NodeError,
+        cause: Option<QuarantineCause>,
+    ) -> Result<(), Failure> {
+        trace!(self, "node {} stops: {error}", n + 1);
+        if cause.is_none() || cause != self.servers[n].defect {
+            return Err(Failure::new(
+                "a sound node keeps running",
+                format!("node {}: {error}", n + 1),
+            ));
+        }
+        self.count("quarantine");
+        self.servers[n].is_quarantined = true;
+        self.power_off(n);
+        self.after(100 * MS, Event::Start(n));
+        Ok(())
+    }
+}
+
+/// A simulated disk whose time of day follows virtual time. Forks take their revisions from it.
+struct WithWallClock(SimDisk);
+
+impl Disk for WithWallClock {
+    fn now_ms(&self) -> u64 {
+        clock::unix_ms()
+    }
+
+    fn folder(&self) -> &Path {
+        self.0.folder()
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.0.list()
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        self.0.create(name)
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        self.0.open(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name)
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        self.0.sync_dir()
+    }
+
+    fn unique_id(&self) -> u64 {
+        self.0.unique_id()
+    }
+}
