@@ -10,9 +10,10 @@ use std::time::Duration;
 use clap::Parser;
 
 use super::backup::contents::Contents;
-use super::command::{self, Command, Format, Request, UsageError};
+use super::command::{Command, Format, UsageError};
 use super::grammar::Word;
 use super::interrupt::Interrupt;
+use super::invocation::Invocation;
 use super::login::Identity;
 use super::piped::{self, say};
 use super::session::{Session, exit};
@@ -138,7 +139,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         _ => {}
     }
     let request = args.request()?;
-    let options = args.options(request.as_ref().map(|request| &request.command))?;
+    let options = args.options(request.as_ref().and_then(Invocation::command))?;
     let backup = args.backup.as_deref().map(Contents::open);
     let backup = backup.transpose().map_err(UsageError)?;
     let clerk = |options| match &backup {
@@ -171,7 +172,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     }
     let mut out = BufWriter::new(&stdout);
     let code = match request {
-        Some(request) => piped::one(&mut session, &request, &mut out, &mut errors),
+        Some(request) => piped::invoke(&mut session, &request, &mut out, &mut errors),
         None if interactive => {
             let keys = clerk(shell::for_keys(options))?;
             shell::run(&mut session, keys, &mut out)
@@ -190,16 +191,13 @@ fn run(args: &Args) -> Result<u8, UsageError> {
 
 impl Args {
     /// The single command that the arguments contain; `None` if there is none.
-    fn request(&self) -> Result<Option<Request>, UsageError> {
+    fn request(&self) -> Result<Option<Invocation>, UsageError> {
         // On Unix the encoded bytes are exactly those of the argument, even if they are not UTF-8.
         let words = self.command.iter();
         let words: Vec<_> = words
             .map(|word| Word::bare(word.as_encoded_bytes()))
             .collect();
-        match words.is_empty() {
-            true => Ok(None),
-            false => command::parse(&words).map(Some),
-        }
+        Invocation::parse(&words)
     }
 
     /// Runs `kvcli bench`, with the options that follow the word `bench`.

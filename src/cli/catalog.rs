@@ -1,5 +1,5 @@
 //! The catalogue of commands, one row each. Parsing, help, completion and hints all use these rows.
-//! To add a command, add a row, a variant of [`Command`], and an arm in the
+//! To add a command, add a row, a variant of `Invocation`, and an arm in the
 //! [session](super::session), which executes the command.
 
 use std::str::FromStr;
@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::command::{Arguments, Command};
-use super::{backup, doctor, grammar, lease, lock, member, time, tls, top, txn, user, watch};
+use super::{
+    backup, doctor, grammar, lease, lock, member, time, tls, top, txn, user, verify, watch,
+};
 use crate::kv::LeaseId;
 
 mod itself;
@@ -176,6 +178,7 @@ pub static COMMANDS: &[Spec] = &[
     nodes::STATUS,
     top::SPEC,
     doctor::SPEC,
+    verify::SPEC,
     nodes::TRANSFER,
     nodes::SNAPSHOT,
     backup::words::BACKUP,

@@ -30,6 +30,7 @@ pub mod doctor;
 pub mod grammar;
 pub mod help;
 pub mod interrupt;
+mod invocation;
 pub mod lease;
 pub mod lock;
 pub mod login;
@@ -47,6 +48,7 @@ pub mod tls;
 pub mod top;
 pub mod txn;
 pub mod user;
+mod verify;
 pub mod versions;
 pub mod watch;
 

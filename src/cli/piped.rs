@@ -5,6 +5,7 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Instant;
 
 use super::command::{self, Request, UsageError};
+use super::invocation::Invocation;
 use super::output::{Printer, Style};
 use super::session::{Failure, Outcome, Session, exit};
 use crate::wire::frame::MAX_PAYLOAD;
@@ -20,10 +21,20 @@ pub fn one(
     out: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> u8 {
+    invoke(session, &Invocation::Request(request.clone()), out, errors)
+}
+
+/// As [`one`], for any command.
+pub(super) fn invoke(
+    session: &mut Session,
+    request: &Invocation,
+    out: &mut dyn Write,
+    errors: &mut dyn Write,
+) -> u8 {
     let terminal = io::stdout().is_terminal();
     let mut printer = Printer::new(out, Style::Single { terminal }, session.format);
     let start = Instant::now();
-    let result = session.run(request, &mut printer);
+    let result = session.invoke(request, &mut printer);
     let code = tell(&result, "kvcli: ", errors);
     if session.timing {
         say(errors, &took(start));
@@ -82,10 +93,10 @@ fn execute(
     printer: &mut Printer,
 ) -> Option<Result<Outcome, Failure>> {
     let error = match line
-        .and_then(|line| command::parse_line(&line))
+        .and_then(|line| Invocation::parse_line(&line))
         .transpose()?
     {
-        Ok(request) => return Some(session.run(&request, printer)),
+        Ok(request) => return Some(session.invoke(&request, printer)),
         Err(error) => error,
     };
     printer.format = session.format;

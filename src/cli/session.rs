@@ -10,10 +10,12 @@ use bytes::Bytes;
 
 use super::command::{Command, Extent, Format, Input, Range, Request, UsageError};
 use super::interrupt::Interrupt;
+use super::invocation::Invocation;
 use super::lease::Order;
 use super::member::list::Listing;
 use super::output::{Answer, Forms, Printer};
 use super::status::Report;
+use super::verify;
 use super::versions::{Conditional, Exists, Known, Left};
 use super::{
     backup, confirm, doctor, grammar, help, lease, lock, member, snapshot, tls, top, txn, user,
@@ -203,10 +205,23 @@ impl Session {
     /// # Errors
     /// [`Failure`]. It is also marked in the output, where the output would be misread otherwise.
     pub fn run(&mut self, request: &Request, printer: &mut Printer) -> Result<Outcome, Failure> {
+        self.invoke(&Invocation::Request(request.clone()), printer)
+    }
+
+    /// As [`run`](Self::run), for any command.
+    pub(super) fn invoke(
+        &mut self,
+        invocation: &Invocation,
+        printer: &mut Printer,
+    ) -> Result<Outcome, Failure> {
         let interrupt = Arc::clone(&self.interrupt);
         let _busy = interrupt.begin();
-        printer.format = request.format.unwrap_or(self.format);
-        match self.execute(&request.command, printer) {
+        printer.format = invocation.format().unwrap_or(self.format);
+        let result = match invocation {
+            Invocation::Request(request) => self.execute(&request.command, printer),
+            Invocation::Verify(_) => self.verify(printer),
+        };
+        match result {
             Err(Failure::Output(error)) => Err(Failure::Output(error)),
             Err(failure) => {
                 printer.failed(failure.kind(), &failure.to_string())?;
@@ -214,6 +229,15 @@ impl Session {
             }
             done => done,
         }
+    }
+
+    fn verify(&self, printer: &mut Printer) -> Result<Outcome, Failure> {
+        let answer = of(verify::run(&self.clerk, &self.interrupt)?);
+        printer.answer(&answer)?;
+        Ok(Outcome {
+            code: answer.code(),
+            ..Outcome::default()
+        })
     }
 
     /// Executes the commands that write their answer themselves, and those about kvcli. The others

@@ -18,6 +18,7 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use super::catalog;
 use super::command;
 use super::completion;
+use super::invocation::Invocation;
 use super::output::{Printer, Style};
 use super::piped::{say, tell, took};
 use super::session::{Failure, Session, exit};
@@ -96,7 +97,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
 /// written to the terminal any more.
 fn execute(session: &mut Session, line: &str, out: &mut dyn Write) -> Result<bool, Failure> {
     let mut errors = io::stderr();
-    let request = match command::parse_line(line.as_bytes()) {
+    let request = match Invocation::parse_line(line.as_bytes()) {
         Ok(None) => return Ok(true),
         Ok(Some(request)) => request,
         Err(error) => {
@@ -106,7 +107,7 @@ fn execute(session: &mut Session, line: &str, out: &mut dyn Write) -> Result<boo
     };
     let mut printer = Printer::new(out, Style::Shell, session.format);
     let start = Instant::now();
-    let result = match session.run(&request, &mut printer) {
+    let result = match session.invoke(&request, &mut printer) {
         Err(Failure::Output(error)) => return Err(Failure::Output(error)),
         result => result,
     };

@@ -10,7 +10,7 @@ use raftkv::machine::StateMachine;
 use raftkv::raft::NodeId;
 use raftkv::storage::{Identity, Options, RealDisk, Storage};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, text};
 
 /// Changes one value in a node's snapshot, under valid checksums, as bad memory would.
 fn corrupt(cluster: &mut Cluster, id: NodeId) {
@@ -68,6 +68,42 @@ fn await_rebuilt(cluster: &Cluster, id: NodeId, former: Option<u128>) {
     cluster.await_members(id % 3 + 1, |now| {
         now.voters().any(|it| it.id == id && it.folder != former)
     });
+}
+
+#[track_caller]
+fn verify(cluster: &Cluster, code: i32, verdict: &str) {
+    let output = cluster.run(&["verify"]);
+    assert!(text(&output.stdout).starts_with(verdict), "{output:?}");
+    assert_eq!(output.status.code(), Some(code));
+}
+
+#[test]
+fn verify_finds_a_diverged_leader_which_is_rebuilt_only_once_a_majority_agrees() {
+    let mut cluster = Cluster::start_settled(3);
+    let former = cluster.folder_of(3, 1);
+    verify(&cluster, 0, "equal");
+    corrupt(&mut cluster, 3);
+    make_leader(&cluster, 3);
+    // Node 2 has to catch up from the log later: a snapshot would copy the leader's wrong state.
+    cluster.await_report(3, |it| {
+        it.members
+            .iter()
+            .all(|member| member.matched == it.last_index)
+    });
+    cluster.kill([2]).unwrap();
+    verify(&cluster, 1, "different");
+    cluster.await_that("doctor reports it", || {
+        cluster.doctor().contains("had different data")
+    });
+    assert_eq!(cluster.folder_of(3, 1), former);
+    cluster.clerk().put("both", "still serve").unwrap();
+
+    cluster.restart([2]).unwrap();
+    await_rebuilt(&cluster, 3, former);
+    verify(&cluster, 0, "equal");
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "right");
+    cluster.kill([2]).unwrap();
+    verify(&cluster, 3, "incomplete");
 }
 
 #[test]
