@@ -25,7 +25,7 @@ fn ask(cluster: &Cluster<Kv>, id: NodeId, from: Position, timeout: Duration) -> 
 fn first_revision(cluster: &Cluster<Kv>) -> Revision {
     cluster.wait_for("the history to begin", |cluster| {
         let levels = cluster.ids().map(|id| cluster.node(id).status().level);
-        let is_raised = levels.min() == Some(2);
+        let is_raised = levels.min() >= Some(2);
         is_raised.then(|| cluster.wait_for_agreement() + 1)
     })
 }

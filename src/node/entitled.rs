@@ -4,7 +4,7 @@
 //! | request | judged by |
 //! | --- | --- |
 //! | command, query | the leader's state machine |
-//! | status, members | this node's users, stale or not |
+//! | status, members, snapshot | this node's users, stale or not |
 //! | login, and all others | this node's users, once [confirmed](super::confirmation) |
 
 use std::sync::Arc;
@@ -98,11 +98,9 @@ impl<S: StateMachine> Hub<S> {
     pub(super) fn decides_at_once(&self, ask: &Ask, who: Who) -> bool {
         match ask {
             _ if who.is_provisional() => false,
-            Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Members => true,
+            Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Members | Ask::Snapshot => true,
             _ if S::revision_query().is_none() => true,
             _ if who == Who::Nobody && self.turns_strangers_away() => true,
-            // There is no state to take a snapshot of.
-            Ask::Snapshot if self.replica().applying() == 0 => true,
             // A cluster without users does not pay a read for each poll, nor does a node's feed.
             Ask::Watch(_) => !matches!(who, Who::User(_)) && self.was_confirmed_recently(),
             _ => who == Who::Node,
@@ -127,9 +125,11 @@ impl<S: StateMachine> Hub<S> {
         }
         let limit = timeout.min(MAX_WAIT);
         let patience = match &mut ask {
-            Ask::Status | Ask::Members => return then(self.authorize_diagnostics(ask, who)),
-            // These concern this very node, so the client cannot go elsewhere.
-            Ask::Snapshot | Ask::Fetch { .. } => Patience::AcrossElections(limit),
+            Ask::Status | Ask::Members | Ask::Snapshot => {
+                return then(self.authorize_diagnostics(ask, who));
+            }
+            // This concerns this very node, so the client cannot go elsewhere.
+            Ask::Fetch { .. } => Patience::AcrossElections(limit),
             // The client sends it again, so that large values do not pile up here.
             Ask::Submit(bytes) | Ask::Query(bytes) => {
                 drop(std::mem::take(bytes));
@@ -148,14 +148,21 @@ impl<S: StateMachine> Hub<S> {
     /// A provisional login gets diagnostics until this node learns that it is out of date.
     fn authorize_diagnostics(&self, ask: Ask, who: Who) -> Authorized {
         let known = &self.known_users;
-        if self.turns_strangers_away() && known.resolve(who, &known.newest()).is_none() {
+        let users = known.newest();
+        let resolved = known.resolve(who, &users);
+        if self.turns_strangers_away() && resolved.is_none() {
             return Authorized {
                 request: Err(Answer::Denied(REPLACED.into())),
                 who: None,
             };
         }
+        // Taking a snapshot exposes no data, and frees disk space also without a quorum.
+        let allowed = match (&ask, resolved) {
+            (Ask::Snapshot, Some(Who::User(id))) => users.allow_all(By::User(id)),
+            _ => Ok(()),
+        };
         Authorized {
-            request: Ok(ask),
+            request: allowed.map(|()| ask).map_err(Answer::Denied),
             who: Some(who),
         }
     }
@@ -183,7 +190,7 @@ impl<S: StateMachine> Hub<S> {
 
     /// The refusal after which clients of every version try again, at another node if they can.
     fn unconfirmed(&self, ask: &Ask, why: String) -> Answer {
-        if matches!(ask, Ask::Snapshot | Ask::Fetch { .. }) {
+        if matches!(ask, Ask::Fetch { .. }) {
             return Answer::Invalid(why);
         }
         let end = self.replica().not_leader();

@@ -206,6 +206,8 @@ fn a_damaged_backup_makes_no_folder_and_a_damaged_snapshot_no_backup() {
         assert!(!other.exists() && !folder.join("other.new").exists());
     }
     damage(&file_named(&data, "snapshot-"), 5000);
+    // A sound log would stand in for the snapshot.
+    damage(&file_named(&data, "log-"), 4096 + 40);
     let output = offline("backup", &[&data, &other]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(
@@ -302,4 +304,12 @@ fn a_node_that_has_applied_nothing_has_nothing_to_take_a_snapshot_of() {
     let output = kvcli().args(words).output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert_eq!(text(&output.stdout), "node 1: it has applied nothing yet\n");
+}
+
+#[test]
+fn a_node_takes_a_snapshot_without_a_quorum() {
+    let mut cluster = Cluster::start_settled(3);
+    cluster.kill([2, 3]).unwrap();
+    let output = cluster.run(&["snapshot", "1"]);
+    assert!(output.status.success(), "{output:?}");
 }

@@ -88,7 +88,6 @@ fn assert_grants_nothing(raw: &mut Raw, snapshot: u64) {
             snapshot,
             offset: 0,
         },
-        Ask::Snapshot,
         watch,
     ] {
         let answer = ask(raw, request);
