@@ -1,5 +1,6 @@
 //! Refuses peers of another history, and notices that this node has founded a second cluster.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::History;
@@ -24,7 +25,7 @@ impl<S: StateMachine> Hub<S> {
         let (judged, claimant) = self.with_raft(|raft| {
             let mut judged = greeter.judge(hello, raft);
             if let Judged::Answered(Welcome::Peer(probed)) = &mut judged {
-                probed.lineage = history.lineage(raft);
+                probed.lineage = history.lineage_to_join(raft);
             }
             let Caller::Peer(peer) = &hello.caller else {
                 return (judged, None);
@@ -33,6 +34,9 @@ impl<S: StateMachine> Hub<S> {
                 && let Some(reason) = history.objection(peer, greeter.witnessed(peer.from), raft)
             {
                 judged = Judged::Answered(Welcome::Refused(reason));
+            }
+            if matches!(judged, Judged::Peer { .. }) {
+                history.note_accepted(peer);
             }
             let claims = hello.cluster == self.config.cluster && history.is_claimed(peer, raft);
             (
@@ -71,6 +75,22 @@ impl<S: StateMachine> Hub<S> {
 }
 
 impl History {
+    fn note_accepted(&self, peer: &PeerHello) {
+        if peer.lineage != 0 && Founding::unpack(peer.founding).origin == self.checksum() {
+            self.origin_lineage.store(peer.lineage, Ordering::SeqCst);
+        }
+    }
+
+    /// The lineage by which a leader decides whether to add this node. A restored founder that
+    /// starts late has no lineage, but its untouched state is where the cluster's history begins.
+    fn lineage_to_join(&self, raft: &Raft) -> u64 {
+        let is_untouched = self.origin.is_some_and(|it| it.index == raft.last().index);
+        match self.lineage(raft) {
+            0 if is_untouched => self.origin_lineage.load(Ordering::SeqCst),
+            lineage => lineage,
+        }
+    }
+
     /// Why a peer is refused, if it is. `witnessed` is the data directory with which this node
     /// first met the peer's id as a founder.
     fn objection(

@@ -33,6 +33,8 @@ pub(super) struct History {
     origin: Option<Origin>,
     /// The lineage that an earlier run knew to be committed; 0 if none.
     stored_lineage: u64,
+    /// The lineage of a cluster that was founded on this directory's origin; 0 if none was met.
+    origin_lineage: AtomicU64,
     /// A copy of [`StateMachine::index_offset`], which a status reads without the machine's lock.
     index_offset: AtomicU64,
     quarantine: Quarantine,
@@ -48,6 +50,7 @@ impl History {
         Ok(Self {
             origin: storage.origin(),
             stored_lineage: book.members().map_or(0, |it| it.configuration.lineage()),
+            origin_lineage: AtomicU64::new(0),
             index_offset: AtomicU64::new(0),
             quarantine: storage.quarantine(),
             imposed: Mutex::new(None),
@@ -130,7 +133,12 @@ impl<S: StateMachine> Hub<S> {
     /// Stops the node for a fault that the core has found. If the fault proves that the data
     /// directory is unsafe, that is recorded first.
     pub(super) fn stop_for(&self, fault: Fault) {
-        if let Fault::AcknowledgedEntriesLost { acknowledged, last } = fault {
+        // While a cluster is founded, its leader may take a new directory for a lost one. A restart
+        // cures that, and a directory that is not admitted cannot vote.
+        let may_vote = self.with_raft(|raft| raft.is_admitted() || raft.configuration().index > 0);
+        if let Fault::AcknowledgedEntriesLost { acknowledged, last } = fault
+            && (may_vote || self.config.members.is_empty())
+        {
             let evidence = format!(
                 "the node acknowledged the log up to {acknowledged} but holds it up to {last} only"
             );

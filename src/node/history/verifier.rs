@@ -90,6 +90,8 @@ impl<S: StateMachine> Verification<S> {
 /// Hashes checkpoints and compares the digests with those of the other members.
 #[derive(Default)]
 pub struct Verifier {
+    /// The log index of the last checkpoint.
+    index: Index,
     /// The digests of the last checkpoint, this node's included; empty once the comparison is over.
     digests: BTreeMap<NodeId, u64>,
     /// The node's uptime at which the comparison ends.
@@ -112,7 +114,6 @@ impl Verifier {
         if self.digests.is_empty() {
             return Ok(false);
         }
-        let index = hub.verification.results.lock().index;
         let members = hub.with_raft(|raft| raft.committed_configuration().configuration.clone());
         let mut is_complete = true;
         for member in members.contacts() {
@@ -121,9 +122,12 @@ impl Verifier {
             }
             let status = status_of(member.id, &member.address);
             let status = status.filter(|status| status.id == member.id);
+            let offset = status.as_ref().and_then(|it| it.gauge(gauge::INDEX_OFFSET));
+            // A replica of another fork has another offset, and must not be skipped.
+            let expected = self.index.saturating_add(offset.unwrap_or(0));
             let found = status.as_ref().and_then(StateDigest::of);
             match found.filter(|found| found.lineage == gauge::shorten(members.lineage())) {
-                Some(found) if found.index == index => self.record(hub, member.id, found.digest),
+                Some(found) if found.index == expected => self.record(hub, member.id, found.digest),
                 _ => is_complete = false,
             }
         }
@@ -139,6 +143,7 @@ impl Verifier {
             return;
         };
         self.digests.clear();
+        self.index = index;
         let began = hub.uptime();
         let pace = || {
             if hub.is_stopping() {

@@ -114,7 +114,8 @@ pub trait Disk: Send + Sync {
     fn unique_id(&self) -> u64;
 
     /// The time of day in milliseconds since 1970. It is shown to people, and decides for how long
-    /// a snapshot stays that a client copies. The state of the machine does not depend on it.
+    /// a snapshot stays that a client copies. The first leader after a restore or a recovery logs
+    /// it, to move revisions forward.
     fn now_ms(&self) -> u64;
 
     /// How many bytes are free; `None` if that cannot be told.

@@ -77,9 +77,6 @@ impl World {
             {
                 trace!(self, "node {} stops: {fault}", n + 1);
                 self.stats.denied += 1;
-                // The node takes its new directory for a rolled-back one. The operator knows that
-                // it never acknowledged anything, and lifts the quarantine.
-                self.nodes[n].disk.take_away("quarantine");
                 self.go_down(n);
                 Ok(())
             }
