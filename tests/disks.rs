@@ -11,6 +11,7 @@ use parking_lot::{Condvar, Mutex};
 
 use raftkv::client::{Clerk, Error, Options};
 use raftkv::kv::{Kv, Limits};
+use raftkv::machine::StateMachine;
 use raftkv::node::Handle;
 use raftkv::raft::NodeId;
 use raftkv::storage::{Disk, DiskFile, SimDisk};
@@ -360,6 +361,11 @@ fn a_snapshot_in_which_a_bit_flips_is_set_aside_and_another_one_taken_though_nob
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", VALUE).expect("all is well");
     let node = cluster.node(1);
+    // The leader raises the cluster version at a tick, which may come after the put.
+    cluster.wait_for("the newest cluster version", |_| {
+        node.with_machine(|kv| kv.level() == kv.newest_level())
+            .then_some(())
+    });
     assert!(node.take_snapshot());
     let taken = |cluster: &Cluster| cluster.node(1).status().snapshot_index > 0;
     assert!(cluster.wait_until(PATIENCE, taken));
