@@ -34,7 +34,7 @@ use crate::machine::StateMachine;
 use crate::node::{
     Config, Handle, Node, NodeError, StartError, Timing, check_address, parse_members,
 };
-use crate::raft::{MemberRole, NodeId};
+use crate::raft::{Fault, MemberRole, NodeId};
 use crate::redis;
 use crate::storage::{Disk, QuarantineCause, StorageError};
 use crate::tls::Credentials;
@@ -478,6 +478,9 @@ fn serve(
     });
     match ended {
         Ok(()) => Ok(Exit::Stopped),
+        Err(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. })) => {
+            Err((Exit::Folder, fault.to_string()))
+        }
         Err(error @ NodeError::Replaced { .. }) => Err((Exit::Folder, error.to_string())),
         Err(error) => Err((Exit::Failed, error.to_string())),
     }

@@ -137,7 +137,7 @@ impl<S: StateMachine> Hub<S> {
             machine: self.identity.clone(),
             level: raft.newest_level(),
             folder: raft.member().folder,
-            lineage: self.files.history.lineage(raft),
+            lineage: self.files.history.lineage_to_join(raft),
             is_blank: is_empty && !raft.is_admitted(),
             standing,
         }

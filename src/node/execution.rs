@@ -123,6 +123,7 @@ impl<S: StateMachine> Machine<S> {
             let files = &hub.files.snapshots;
             self.executor.install(&mut self.state, files, meta)?;
             files.unpin();
+            hub.verification.note_installed(meta.last.index);
         }
         let unanswered = self.execute(work, &share);
         let executed = sync::now();

@@ -1,6 +1,7 @@
 //! The greetings of a node that runs: what [`greeting`](super::greeting) judges, with what the node
 //! keeps of it on disk and tells others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::greeting::{Estranged, Given, Judged, Learned, Own, View, judge, learn, let_in, short};
@@ -21,6 +22,8 @@ pub struct Greeter {
     on_estranged: Box<dyn Fn(&Estranged) + Send>,
     /// What was logged already about what others say of this node's folder.
     said: Mutex<Vec<Learned>>,
+    /// The data directories of the founders that have answered as witnesses of this node's.
+    witnesses: Mutex<BTreeMap<NodeId, FolderId>>,
 }
 
 impl Greeter {
@@ -38,6 +41,7 @@ impl Greeter {
             announced,
             on_estranged,
             said: Mutex::new(Vec::new()),
+            witnesses: Mutex::new(BTreeMap::new()),
         };
         greeter.announce_admission();
         greeter
@@ -56,9 +60,10 @@ impl Greeter {
         judge(hello, &View::of(raft, &self.given, &self.register))
     }
 
-    /// The data directory that this node has recorded for another founder.
+    /// The data directory with which this node first met another founder, whichever of them called.
     pub(super) fn witnessed(&self, id: NodeId) -> Option<FolderId> {
-        self.register.folder_of(id)
+        let recorded = self.register.folder_of(id);
+        recorded.or_else(|| self.witnesses.lock().get(&id).copied())
     }
 
     /// Stops announcing that this node founds its cluster, if the core's log has a configuration.
@@ -105,7 +110,13 @@ impl Greeter {
     pub fn conclude(&self, learned: Learned, welcome: &PeerWelcome, address: &str) {
         match learned {
             Learned::Nothing => return,
-            Learned::Witness => return self.register.welcomed_by(welcome.id),
+            Learned::Witness => {
+                self.witnesses
+                    .lock()
+                    .entry(welcome.id)
+                    .or_insert(welcome.folder);
+                return self.register.welcomed_by(welcome.id);
+            }
             Learned::OtherFolder | Learned::Outside | Learned::Removed => {}
         }
         self.say(learned, welcome, address);

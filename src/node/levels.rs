@@ -177,10 +177,13 @@ impl<W> Replica<W> {
     }
 
     /// Whether this is a founder that has not turned up. The cluster works without it, so it must
-    /// not hold the level down.
+    /// not hold the level down. Nor must a founder that fails before a restored cluster has
+    /// forked: nobody is served until then, and the handshake has refused versions that cannot.
     fn is_absent_founder(&self, member: &MemberProgress) -> bool {
         let is_unknown = member.folder.is_none() && member.level.is_none();
-        is_unknown && self.raft().is_silent(member) && !self.levels.has_older_founders
+        (is_unknown || self.is_forking())
+            && self.raft().is_silent(member)
+            && !self.levels.has_older_founders
     }
 
     /// Whether a node that can execute the commands up to this level may become a member. To be
@@ -218,7 +221,7 @@ impl<W> Replica<W> {
         let newest_members = raft.configuration();
         let configuration = &newest_members.configuration;
         let may_be_older = configuration.is_founding() && self.levels.has_older_founders;
-        let is_changing = configuration.is_joint() || may_be_older;
+        let is_changing = configuration.is_joint() || may_be_older || self.awaits_lineage();
         if newest_members.index > raft.commit() || is_changing {
             return;
         }

@@ -35,7 +35,7 @@ impl<W> Replica<W> {
             false => raft.leads_since(),
         };
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
-        if is_up_to_date && *from_ms <= raft.time_ms() {
+        if is_up_to_date && *from_ms <= raft.time_ms() && !self.awaits_lineage() {
             let id = self.enter(command.clone());
             self.own_wish.proposed = id.unwrap_or(proposed);
         }

@@ -19,8 +19,9 @@ use super::snapshot_due::SnapshotDue;
 use super::waiters::{Reads, Writes};
 use super::work::{ReadyReads, Share, Takes, Work};
 use crate::raft::{
-    Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, NodeId,
-    ProposeError, Raft, ReadError, RoleName, Room, SnapshotMeta, StoredSnapshot, Term, WriteId,
+    Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, MemberProgress,
+    NodeId, ProposeError, Raft, ReadError, RoleName, Room, SnapshotMeta, StoredSnapshot, Term,
+    WriteId,
 };
 use crate::wire::client::Doubt;
 
@@ -153,6 +154,7 @@ impl<W> Replica<W> {
         let late = late.chain(self.reads.expired(self.ticks));
         let ends = late.map(|waiter| (waiter, End::Unknown(Doubt::Timeout)));
         self.ended.extend(ends);
+        self.establish_lineage();
         self.mind_level();
         self.settle();
         self.serve_machine();
@@ -227,6 +229,26 @@ impl<W> Replica<W> {
 
     pub(super) fn is_forking(&self) -> bool {
         self.awaits_fork && self.raft.role() == RoleName::Leader
+    }
+
+    /// Whether this node leads a restored cluster that has no lineage yet. It logs no command until
+    /// then: only the lineage tells two restores of one backup apart.
+    pub(super) fn awaits_lineage(&self) -> bool {
+        self.is_forking()
+            && self
+                .raft
+                .committed_configuration()
+                .configuration
+                .is_founding()
+    }
+
+    /// A restored cluster serves nobody without a lineage, so it waits for an absent founder for
+    /// one election timeout only.
+    fn establish_lineage(&mut self) {
+        let is_decided = |it: &MemberProgress| it.level.is_some() || self.raft.is_silent(it);
+        if self.awaits_lineage() && self.raft.member_progress().iter().all(is_decided) {
+            self.raft.stop_awaiting_founders();
+        }
     }
 
     /// Whether the node refuses all requests: it stops, or its state has diverged.

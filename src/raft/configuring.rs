@@ -40,6 +40,13 @@ impl Raft {
         changed
     }
 
+    /// Makes a leader log the first configuration without waiting for absent founders.
+    pub(crate) fn stop_awaiting_founders(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.settles_now = true;
+        }
+    }
+
     /// Whether [`change`](Self::change) would be made now. For who has to find out something else
     /// first that takes time.
     ///

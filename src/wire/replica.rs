@@ -22,6 +22,8 @@ pub mod gauge {
     pub const VERIFY_DIFFERING: &str = "verify_differing";
     /// At how many checkpoints since the node's start a member had another digest.
     pub const VERIFY_MISMATCHES: &str = "verify_mismatches";
+    /// 1 if the node has installed a snapshot since all members last had equal digests, else 0.
+    pub const VERIFY_COPIED: &str = "verify_copied";
 
     /// The first 52 bits of a number, which JSON readers keep exact.
     pub fn shorten(number: u64) -> u64 {

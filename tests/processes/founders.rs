@@ -66,13 +66,31 @@ fn four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_resto
     cluster.node(5).line("different initial data");
     cluster.kill([5]).unwrap();
     assert_eq!(cluster.clerk().get("lost").unwrap(), None);
-    // Any change makes the leader log the members without waiting for node 5.
-    cluster.change(&["demote", "4"]);
     cluster.restore(&backup, [5]);
     cluster.restart([5]).unwrap();
     cluster.await_members(5, |now| {
         now.voters().any(|it| it.id == 5 && it.folder.is_some())
     });
+}
+
+#[test]
+fn two_restores_of_one_backup_that_each_leave_out_a_node_stay_apart() {
+    let mut cluster = Cluster::start_settled(5);
+    let backup = cluster.back_up("backup");
+    cluster.kill(1..=5).unwrap();
+    cluster.restore(&backup, [1, 2, 3, 5]);
+    cluster.restart([1, 2, 3, 5]).unwrap();
+    cluster.clerk().put("k", "first restore").unwrap();
+    cluster.await_members(3, |now| !now.is_founding());
+    cluster.kill([1, 2, 3, 5]).unwrap();
+    cluster.restore(&backup, [1, 2, 4, 5]);
+    cluster.restart([3, 4]).unwrap();
+    for id in [3, 4] {
+        cluster.node(id).line("two restores of one backup");
+    }
+    cluster.restart([1, 2, 5]).unwrap();
+    assert_eq!(cluster.clerk().get("k").unwrap(), None);
+    assert_eq!(cluster.folder_of(3, 1), None);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
 use raftkv::raft::NodeId;
 use raftkv::storage::{Identity, Options, RealDisk, Storage};
+use raftkv::wire::replica::gauge;
 
 use super::cluster::{Cluster, text};
 
@@ -104,6 +105,35 @@ fn verify_finds_a_diverged_leader_which_is_rebuilt_only_once_a_majority_agrees()
     assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "right");
     cluster.kill([2]).unwrap();
     verify(&cluster, 3, "incomplete");
+}
+
+#[test]
+fn a_diverged_leader_and_a_copy_of_its_snapshot_do_not_outvote_the_correct_replica() {
+    let mut cluster = Cluster::start_settled(3);
+    let correct = cluster.folder_of(1, 3);
+    cluster.kill([2]).unwrap();
+    corrupt(&mut cluster, 3);
+    make_leader(&cluster, 3);
+    cluster.restart([2]).unwrap();
+    let clerk = cluster.clerk();
+    let gauge_of = |id, name| {
+        let status = clerk.status_of(&cluster.address(id).to_string());
+        status.ok()?.gauge(name)
+    };
+    cluster.await_that("node 2 installs the snapshot", || {
+        gauge_of(2, gauge::VERIFY_COPIED) == Some(1)
+    });
+    // A quarantined replica would not live to make the second comparison.
+    for round in 1..=2 {
+        clerk.checkpoint().unwrap();
+        cluster.await_that("the correct replica goes on comparing", || {
+            gauge_of(1, gauge::VERIFY_MISMATCHES) == Some(round)
+                && gauge_of(1, gauge::VERIFY_DIFFERING) == Some(2)
+        });
+    }
+    assert_eq!(cluster.folder_of(1, 3), correct);
+    make_leader(&cluster, 1);
+    assert_eq!(clerk.get("k").unwrap().unwrap(), "right");
 }
 
 #[test]

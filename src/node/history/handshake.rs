@@ -30,13 +30,11 @@ impl<S: StateMachine> Hub<S> {
             let Caller::Peer(peer) = &hello.caller else {
                 return (judged, None);
             };
-            if matches!(judged, Judged::Peer { .. })
-                && let Some(reason) = history.objection(peer, greeter.witnessed(peer.from), raft)
-            {
-                judged = Judged::Answered(Welcome::Refused(reason));
-            }
             if matches!(judged, Judged::Peer { .. }) {
-                history.note_accepted(peer);
+                history.note_lineage(peer);
+                if let Some(reason) = history.objection(peer, greeter.witnessed(peer.from), raft) {
+                    judged = Judged::Answered(Welcome::Refused(reason));
+                }
             }
             let claims = hello.cluster == self.config.cluster && history.is_claimed(peer, raft);
             (
@@ -75,7 +73,7 @@ impl<S: StateMachine> Hub<S> {
 }
 
 impl History {
-    fn note_accepted(&self, peer: &PeerHello) {
+    fn note_lineage(&self, peer: &PeerHello) {
         if peer.lineage != 0 && Founding::unpack(peer.founding).origin == self.checksum() {
             self.origin_lineage.store(peer.lineage, Ordering::SeqCst);
         }
@@ -83,8 +81,8 @@ impl History {
 
     /// The lineage by which a leader decides whether to add this node. A restored founder that
     /// starts late has no lineage, but its untouched state is where the cluster's history begins.
-    fn lineage_to_join(&self, raft: &Raft) -> u64 {
-        let is_untouched = self.origin.is_some_and(|it| it.index == raft.last().index);
+    pub fn lineage_to_join(&self, raft: &Raft) -> u64 {
+        let is_untouched = self.origin.is_some() && raft.configuration().index == 0;
         match self.lineage(raft) {
             0 if is_untouched => self.origin_lineage.load(Ordering::SeqCst),
             lineage => lineage,
@@ -125,17 +123,27 @@ impl History {
             ));
         }
         // Two restores of one backup have the same origin, and different histories.
+        let is_same_backup = ours != 0 && ours == theirs.origin;
+        if is_same_backup && seated.or(witnessed).is_none() && may_be_another_restore(peer, raft) {
+            return Some(format!(
+                "nodes {id} and {from} did not meet while their cluster was founded, so they may \
+                 belong to two restores of one backup. A founder that started late joins by \
+                 itself. If a node stays outside, start it on an empty data directory"
+            ));
+        }
         let is_replaced = seated
             .or(witnessed)
             .is_some_and(|known| known != peer.folder);
-        (they_found && theirs.origin != 0 && is_replaced).then(|| {
-            format!(
-                "node {from} was restored again, while node {id} still belongs to an earlier \
+        ((they_found && theirs.origin != 0 || is_same_backup && peer.admitted) && is_replaced).then(
+            || {
+                format!(
+                    "node {from} was restored again, while node {id} still belongs to an earlier \
                  restore of that backup. To restore a cluster, stop all of its nodes and restore \
                  the same backup on each. To bring one node back into a running cluster, start it \
                  on an empty data directory"
-            )
-        })
+                )
+            },
+        )
     }
 
     /// Whether the peer expects another data directory here, while this node has founded a cluster
@@ -149,6 +157,26 @@ impl History {
             && raft.is_admitted()
             && !is_deliberate
     }
+}
+
+/// Whether a peer with the same origin, which this node has never met, may have another history.
+///
+/// With five or more founders, each of two restores can leave out one node, and those two look like
+/// late founders to each other. A restored cluster logs its members before any command, so two
+/// nodes without a logged configuration have the same state. Once one of them has it, a late
+/// founder comes in by a membership change, which checks that its state is untouched.
+fn may_be_another_restore(peer: &PeerHello, raft: &Raft) -> bool {
+    let logged = raft.configuration();
+    // The peer knows this directory from its log, or has accepted it by these rules.
+    if peer.to_folder.is_some() {
+        return false;
+    }
+    if logged.index == 0 {
+        return Founding::unpack(peer.founding).founders == 0;
+    }
+    // The welcome tells a node that is not admitted to join, if a configuration is committed.
+    let will_join = !peer.admitted && raft.committed_configuration().index > 0;
+    !will_join && peer.lineage != logged.configuration.lineage()
 }
 
 /// The data directory that the newest configuration has for a node.

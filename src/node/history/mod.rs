@@ -108,6 +108,8 @@ impl<S: StateMachine> Hub<S> {
     /// The command with which `machine` has yet to start a new history.
     pub(super) fn pending_fork(&self, machine: &S) -> Option<Bytes> {
         let origin = self.files.history.origin?;
+        // Called after each batch, so the clock is read only if a fork is due.
+        machine.fork(origin.index, 0)?;
         machine.fork(origin.index, self.files.snapshots.now_ms())
     }
 

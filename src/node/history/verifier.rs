@@ -5,8 +5,11 @@
 //! polls the status of the other members. Each replica judges only itself: if a majority of the
 //! voters agrees on another digest, it quarantines its data directory and stops. Without such a
 //! majority nobody can tell which state is right, so the mismatch is only reported.
+//!
+//! A replica that has installed a snapshot has the leader's state, right or wrong. Its digest does
+//! not count towards that majority until all members have had equal digests, or it restarts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -53,6 +56,8 @@ struct Results {
     differing: u64,
     /// At how many checkpoints since the start a member had another digest.
     mismatches: u64,
+    /// The log index of the last installed snapshot, until an equal comparison confirms it.
+    copied: Option<Index>,
 }
 
 impl<S: StateMachine> Verification<S> {
@@ -69,13 +74,17 @@ impl<S: StateMachine> Verification<S> {
         self.wake();
     }
 
+    pub fn note_installed(&self, snapshot: Index) {
+        self.results.lock().copied = Some(snapshot);
+    }
+
     pub fn wake(&self) {
         if let Some(nudger) = &*self.nudger.lock() {
             nudger.nudge();
         }
     }
 
-    pub fn gauges(&self) -> [(&'static str, u64); 5] {
+    pub fn gauges(&self) -> [(&'static str, u64); 6] {
         let results = *self.results.lock();
         [
             (gauge::VERIFY_INDEX, results.index),
@@ -83,6 +92,7 @@ impl<S: StateMachine> Verification<S> {
             (gauge::VERIFY_MS, results.hash_ms),
             (gauge::VERIFY_DIFFERING, results.differing),
             (gauge::VERIFY_MISMATCHES, results.mismatches),
+            (gauge::VERIFY_COPIED, results.copied.is_some().into()),
         ]
     }
 }
@@ -94,6 +104,8 @@ pub struct Verifier {
     index: Index,
     /// The digests of the last checkpoint, this node's included; empty once the comparison is over.
     digests: BTreeMap<NodeId, u64>,
+    /// The members among those whose state is an unconfirmed copy.
+    copies: BTreeSet<NodeId>,
     /// The node's uptime at which the comparison ends.
     deadline: Duration,
 }
@@ -130,8 +142,15 @@ impl Verifier {
                 Some(found) if found.index == expected => self.record(hub, member.id, found.digest),
                 _ => is_complete = false,
             }
+            if status.is_some_and(|it| it.gauge(gauge::VERIFY_COPIED) == Some(1)) {
+                self.copies.insert(member.id);
+            }
         }
         self.judge(hub, &members)?;
+        let mut results = hub.verification.results.lock();
+        if is_complete && results.differing == 0 {
+            results.copied.take_if(|snapshot| *snapshot < self.index);
+        }
         if is_complete || hub.uptime() > self.deadline {
             self.digests.clear();
         }
@@ -143,6 +162,7 @@ impl Verifier {
             return;
         };
         self.digests.clear();
+        self.copies.clear();
         self.index = index;
         let began = hub.uptime();
         let pace = || {
@@ -165,7 +185,7 @@ impl Verifier {
             digest,
             hash_ms: (hub.uptime() - began).as_millis() as u64,
             differing: 0,
-            mismatches: results.mismatches,
+            ..*results
         };
     }
 
@@ -191,7 +211,9 @@ impl Verifier {
         members: &Configuration,
     ) -> Result<(), NodeError> {
         let Results { index, digest, .. } = *hub.verification.results.lock();
-        let Some(agreed) = agreed(&self.digests, members).filter(|it| *it != digest) else {
+        let mut independent = self.digests.clone();
+        independent.retain(|id, _| !self.copies.contains(id));
+        let Some(agreed) = agreed(&independent, members).filter(|it| *it != digest) else {
             return Ok(());
         };
         hub.exchange(|replica| {

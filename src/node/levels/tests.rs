@@ -163,6 +163,19 @@ fn a_member_that_is_silent_may_be_an_older_one() {
 }
 
 #[test]
+fn a_failed_founder_does_not_keep_a_restored_cluster_from_the_level_of_its_fork() {
+    let mut leader = Leader::new(3);
+    leader.0.levels.has_older_founders = false;
+    leader.0.awaits_fork = true;
+    leader.commit();
+    for _ in 0..100 {
+        leader.hears(&[(2, 3), (4, 3)]);
+        leader.0.tick();
+    }
+    assert_eq!(leader.raises(), [(2, 3)]);
+}
+
+#[test]
 fn who_asks_too_early_is_told_which_nodes_are_waited_for_or_asks_again() {
     let mut leader = Leader::new(2);
     leader.hears(&[(2, 1), (3, 1), (4, 2)]);

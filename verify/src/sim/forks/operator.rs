@@ -9,6 +9,7 @@ use raftkv::node::steps;
 use raftkv::raft::{Configuration, Index, MemberRole, NodeId, Payload, Raft, RoleName};
 use raftkv::storage::{QuarantineCause, SimDisk, Survivor, restore_in};
 use raftkv::wire::client::Answer;
+use raftkv::wire::replica::gauge;
 
 use super::ledger::{Cut, EQUAL_REPLICAS};
 use super::machine::Tracked;
@@ -155,9 +156,13 @@ impl Site {
                 self.count("restore");
                 return Ok(());
             }
-            self.make_mistake(&missed, backup, self.servers[nodes[0]].cut)?;
+            self.make_mistake(&missed, backup)?;
             self.carry_on()?;
-            if nodes.len() == 4 && self.random.chance(0.5) {
+            // A node left from an earlier restore of this backup may tell a founder that the
+            // cluster exists. Then three remain, which form none.
+            let has_leftover =
+                self.servers[missed[0]].cut.index == self.servers[nodes[0]].cut.index;
+            if nodes.len() == 4 && !has_leftover && self.random.chance(0.5) {
                 self.count("restore on four of five");
                 self.join_empty(missed[0]);
                 return Ok(());
@@ -177,7 +182,7 @@ impl Site {
         backup
     }
 
-    fn make_mistake(&mut self, nodes: &[usize], backup: usize, cut: Cut) -> Result<(), Failure> {
+    fn make_mistake(&mut self, nodes: &[usize], backup: usize) -> Result<(), Failure> {
         let (mistake, name) = *self.random.pick(&[
             (Mistake::WrongBackup, "restore beside another backup"),
             (Mistake::Empty, "restore beside empty nodes"),
@@ -186,12 +191,7 @@ impl Site {
         ]);
         self.count(name);
         for &n in nodes {
-            // The product cannot tell a late founder from one of a second restore of the same
-            // backup. This operator never leaves such a node behind; see docs/testing.md.
-            let old = &self.servers[n];
-            let is_ambiguous = old.has_open_seat && old.cut.index == cut.index;
             match mistake {
-                Mistake::LeftRunning | Mistake::LeftDown if is_ambiguous => self.wipe(n),
                 Mistake::WrongBackup => self.restore_node(n, (backup + 1) % self.backups.len())?,
                 Mistake::Empty => self.wipe(n),
                 Mistake::LeftRunning => self.enable(n),
@@ -305,6 +305,10 @@ impl Site {
     /// a restart could undo the damage, and a snapshot transfer could spread it.
     fn diverge(&mut self) -> Result<(), Failure> {
         self.converge()?;
+        self.wait_for("a copied state is confirmed", |site| {
+            let mut hubs = site.servers.iter().filter_map(Server::hub);
+            hubs.all(|hub| hub.status().gauge(gauge::VERIFY_COPIED) == Some(0))
+        })?;
         let n = self.any_node();
         self.count("diverged replica");
         let hub = &self.process(n).parts.hub;

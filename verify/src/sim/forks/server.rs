@@ -64,8 +64,6 @@ pub(super) struct Server {
     /// What the node has to find out about its data directory.
     pub defect: Option<QuarantineCause>,
     pub is_quarantined: bool,
-    /// Whether the node votes while its log lacks the data directory of some founder.
-    pub has_open_seat: bool,
 }
 
 pub(super) struct Process {
@@ -89,7 +87,6 @@ impl Server {
             is_disabled: false,
             defect: None,
             is_quarantined: false,
-            has_open_seat: false,
         }
     }
 
@@ -309,10 +306,6 @@ impl Site {
         let process = self.process(n);
         let (hub, outside) = (process.parts.hub.clone(), process.outside.clone());
         let position = position(&hub);
-        self.servers[n].has_open_seat = hub.with_raft(|raft| {
-            let mut members = raft.configuration().configuration.contacts();
-            raft.is_admitted() && members.any(|member| member.folder.is_none())
-        });
         for envelope in outside.take_messages() {
             let Envelope { from, to, term, .. } = envelope;
             let other = to as usize - 1;
