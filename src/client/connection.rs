@@ -351,15 +351,7 @@ fn request(
     until: Instant,
 ) -> Result<Vec<u8>, String> {
     let left = until.saturating_duration_since(Instant::now());
-    // The server is given 90 % of the time that is left. So a slow server still has time to answer
-    // that it does not know the outcome, before this client gives up.
-    let timeout_ms = (left * 9 / 10).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
-    let request = Request {
-        id,
-        timeout_ms,
-        known,
-        ask: ask.clone(),
-    };
+    let request = Request::new(id, ask.clone(), known, left);
     let payload = match speaks {
         Version::Present => codec::to_bytes(&request),
         Version::V3 => v3::request(&request),

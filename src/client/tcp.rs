@@ -15,8 +15,7 @@ use super::transport::{Answered, CallError, Stop, Transport};
 use crate::raft::Index;
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask};
-use crate::wire::frame;
-use crate::wire::handshake::{Caller, Hello, Login, MAGIC, MAX_HELLO, Welcome};
+use crate::wire::handshake::{Caller, HandshakeError, Login, MAX_HELLO, Welcome, client_hello};
 use crate::wire::spoken::Version;
 use crate::wire::v3;
 
@@ -193,17 +192,13 @@ impl Tcp {
     /// Connects to the server and exchanges greetings with it: in the version of this client or, if
     /// the server knows only the one before, in that one. After an error, no request has been sent.
     fn dial(&self, server: &str, until: Instant, stop: &Stop) -> Result<Connection, Failure> {
-        let present = self.greet(server, Version::Present, until, stop);
-        let refused = match present? {
-            Ok(connection) => return Ok(connection),
-            Err(Failure { why, .. }) if v3::is_refusal(&why) => {
-                self.greet(server, Version::V3, until, stop)?
-            }
-            Err(why) => Err(why),
-        };
-        refused.map_err(|failure| match failure.is_denied {
-            true => failure,
-            false => Failure::other(format!("the server refuses: {}", failure.why)),
+        let mut result = self.greet(server, Version::Present, until, stop)?;
+        if matches!(&result, Err(HandshakeError::Refused(why)) if v3::is_refusal(why)) {
+            result = self.greet(server, Version::V3, until, stop)?;
+        }
+        result.map_err(|error| Failure {
+            why: error.to_string(),
+            is_denied: matches!(error, HandshakeError::Denied(_)),
         })
     }
 
@@ -215,27 +210,14 @@ impl Tcp {
         speaks: Version,
         until: Instant,
         stop: &Stop,
-    ) -> Result<Result<Connection, Failure>, Failure> {
+    ) -> Result<Result<Connection, HandshakeError>, Failure> {
         let socket = open(server, until).map_err(|error| said(&error))?;
         let session = self.tls.as_ref().map(|tls| tls.call(server));
         let stream = Stream::new(socket, session.transpose()?.flatten());
-        let mut hello = MAGIC.to_vec();
-        let cluster = self.cluster.lock().clone();
-        // In both versions the hello of a client has these three fields.
-        frame::put(
-            &Hello {
-                version: speaks.number(),
-                cluster,
-                caller: match speaks {
-                    Version::Present => self.caller.clone(),
-                    Version::V3 => Caller::Client,
-                },
-            },
-            &mut hello,
-        );
+        let hello = client_hello(speaks, &self.cluster.lock(), &self.caller);
         stream.say(&hello).map_err(|error| said(&error))?;
         let mut frames = Frames::new();
-        let welcome = loop {
+        let welcome: Welcome = loop {
             let no_server = |why| format!("this is no server of this version: {why}");
             if let Some(welcome) = frames.next(MAX_HELLO).map_err(no_server)? {
                 break welcome;
@@ -246,34 +228,8 @@ impl Tcp {
             }
             frames.read(&stream, left.min(SLICE))?;
         };
-        match welcome {
-            Welcome::Accepted { cluster, .. } => self.settle_on(cluster)?,
-            Welcome::Refused(why) => return Ok(Err(Failure::other(why))),
-            Welcome::Denied(why) => {
-                return Ok(Err(Failure {
-                    why,
-                    is_denied: true,
-                }));
-            }
-            Welcome::Peer(_) => {
-                return Err(Failure::other("the server takes this client for a node"));
-            }
-        }
-        Ok(Ok(Connection::new(stream, frames, speaks)))
-    }
-
-    /// Refuses a server of another cluster than the first server's. If the client's list named
-    /// servers of two clusters, each cluster would get a part of the writes.
-    fn settle_on(&self, theirs: String) -> Result<(), String> {
-        let mut ours = self.cluster.lock();
-        if ours.is_empty() {
-            *ours = theirs;
-        } else if *ours != theirs {
-            return Err(format!(
-                "the server belongs to cluster {theirs:?}, not to {ours:?}"
-            ));
-        }
-        Ok(())
+        let accepted = welcome.validate(&mut self.cluster.lock());
+        Ok(accepted.map(|()| Connection::new(stream, frames, speaks)))
     }
 }
 

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::command::Reply;
 use super::history::{Event, History, Now};
 use super::rights;
-use super::scan::end_of_prefix;
 use super::stamp::Revision;
 use super::store::Details;
 use super::value::ValueRef;
 use crate::machine::{self, Names};
+use crate::users::prefix_end;
 use crate::users::{By, Users};
 use crate::wire::codec::{self, DecodeError};
 
@@ -123,7 +123,7 @@ impl Watch {
     /// Watches all keys that begin with the prefix, from `revision` on.
     pub fn prefix(prefix: impl Into<Bytes>, revision: Revision) -> Self {
         let start = prefix.into();
-        let end = end_of_prefix(&start);
+        let end = prefix_end(&start);
         Self::range(start, end, revision)
     }
 

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::users::prefix_end;
+
 /// The request for one page of a range of keys: which keys to read, and how many at the most.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
@@ -95,7 +97,7 @@ impl Scan {
     /// ```
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
-        let end = end_of_prefix(&start);
+        let end = prefix_end(&start);
         Self::range(start, end)
     }
 
@@ -141,14 +143,4 @@ impl Scan {
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
     }
-}
-
-/// The lowest key above all keys that begin with the prefix: the prefix up to and including its
-/// last byte that is not 0xff, with that byte increased by one. `None` if all bytes are 0xff: no
-/// key is above all those.
-pub(super) fn end_of_prefix(prefix: &[u8]) -> Option<Bytes> {
-    let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end.into())
 }

@@ -17,6 +17,7 @@
 mod by;
 mod change;
 mod password;
+mod range;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,6 +28,8 @@ use serde::{Deserialize, Serialize};
 pub use by::{By, Who};
 pub use change::{Change, MAX_GRANTS, MAX_NAME, MAX_PREFIX, MAX_USERS};
 pub use password::{MAX_PASSWORD, hash, is_password};
+pub use range::Range;
+pub(crate) use range::prefix_end;
 
 /// The id of a user: the index of the log entry that made the user. So a user who is removed and
 /// added again is another one, and old connections do not count as his.
@@ -79,15 +82,6 @@ pub struct User {
 /// All users of a cluster, ascending by their ids. A copy is made in O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Users(Arc<Vec<User>>);
-
-/// Names from `start` on, and before `end` if there is one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Range<'a> {
-    /// The first name.
-    pub start: &'a [u8],
-    /// The first name after the range.
-    pub end: Option<&'a [u8]>,
-}
 
 impl Users {
     /// The users of a state that was written to a snapshot.
@@ -216,48 +210,6 @@ impl User {
     pub fn is_admin(&self) -> bool {
         self.grants.iter().any(|grant| grant.right == Right::Admin)
     }
-}
-
-impl<'a> Range<'a> {
-    /// All names.
-    pub const ALL: Range<'static> = Range {
-        start: b"",
-        end: None,
-    };
-
-    /// From `start` on, and before `end` if there is one.
-    pub fn new(start: &'a [u8], end: Option<&'a [u8]>) -> Self {
-        Self { start, end }
-    }
-
-    /// One name.
-    pub fn one(name: &'a [u8]) -> Self {
-        // An end at the start stands for the name itself: the range of no names needs no right.
-        Self::new(name, Some(name))
-    }
-
-    fn is_one(&self) -> bool {
-        self.end == Some(self.start)
-    }
-
-    /// Whether all names of the range begin with the prefix.
-    fn is_within(&self, prefix: &[u8]) -> bool {
-        self.start.starts_with(prefix)
-            && match self.end {
-                None => prefix.is_empty(),
-                // What lies between two names that begin with the prefix begins with it, too. The
-                // end itself is outside: it may be the first name after all that begin with it.
-                Some(end) => end.starts_with(prefix) || is_after(end, prefix),
-            }
-    }
-}
-
-/// Whether `end` is the first name after all that begin with the prefix.
-fn is_after(end: &[u8], prefix: &[u8]) -> bool {
-    let kept = prefix.iter().rposition(|byte| *byte != u8::MAX);
-    kept.is_some_and(|last| {
-        end.len() == last + 1 && end[..last] == prefix[..last] && end[last] == prefix[last] + 1
-    })
 }
 
 /// The beginning of a name, for a sentence.

@@ -1,5 +1,7 @@
 //! The messages that clients and servers send to each other.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +21,20 @@ pub struct Request {
     pub known: Index,
     /// What the client asks the server to do.
     pub ask: Ask,
+}
+
+impl Request {
+    /// Creates a request for a client that waits `timeout`. The server gets 90% of it, so that a
+    /// slow server can still report an unknown outcome before the client gives up.
+    pub(crate) fn new(id: u64, ask: Ask, known: Index, timeout: Duration) -> Self {
+        let timeout_ms = (timeout * 9 / 10).as_millis().clamp(1, u32::MAX.into()) as u32;
+        Self {
+            id,
+            timeout_ms,
+            known,
+            ask,
+        }
+    }
 }
 
 /// What a client can ask a server to do.

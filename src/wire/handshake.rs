@@ -8,7 +8,7 @@
 //! | from the caller | |
 //! | --- | --- |
 //! | 8 bytes | [`MAGIC`]: `72 61 66 74 6b 76 00 0a` |
-//! | a [`frame`](super::frame) of at most [`MAX_HELLO`] bytes | [`Hello`]: version, cluster, caller (0 a client; 1 a peer; 2 a probe; 3 a user; 4 a node as a client) |
+//! | a [`frame`] of at most [`MAX_HELLO`] bytes | [`Hello`]: version, cluster, caller (0 a client; 1 a peer; 2 a probe; 3 a user; 4 a node as a client) |
 //! | frames | a client: [`Request`](super::client::Request)s; a peer: [`Envelope`](crate::raft::Envelope)s |
 //!
 //! | from the server | |
@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, DecodeError};
 use super::spoken::Version;
-use super::v3;
+use super::{frame, v3};
 use crate::raft::{FolderId, Index, NodeId};
 
 /// The first bytes of every connection. Text protocols never start with them, because they contain
@@ -240,9 +240,73 @@ impl Hello {
     }
 }
 
+/// Encodes the first bytes that a caller sends: [`MAGIC`] and a framed [`Hello`].
+pub(crate) fn client_hello(version: Version, cluster: &str, caller: &Caller) -> Vec<u8> {
+    let hello = Hello {
+        version: version.number(),
+        cluster: cluster.to_string(),
+        caller: match version {
+            Version::Present => caller.clone(),
+            // Version 3 has no logins. Its client hello has the same three fields.
+            Version::V3 => Caller::Client,
+        },
+    };
+    let mut bytes = MAGIC.to_vec();
+    frame::put(&hello, &mut bytes);
+    bytes
+}
+
+/// Why a client cannot use a connection after the server's [`Welcome`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HandshakeError {
+    #[error("the server refuses: {0}")]
+    Refused(String),
+    /// Authentication failed.
+    #[error("{0}")]
+    Denied(String),
+    #[error("the server belongs to cluster {theirs:?}, not to {ours:?}")]
+    WrongCluster { ours: String, theirs: String },
+    #[error("the server answered a client with a peer handshake")]
+    PeerWelcome,
+}
+
+impl Welcome {
+    /// Completes a client's handshake. An empty `cluster` is set to the server's, so that a list
+    /// with servers of two clusters cannot split the client's writes between them.
+    pub(crate) fn validate(self, cluster: &mut String) -> Result<(), HandshakeError> {
+        let theirs = match self {
+            Self::Accepted { cluster, .. } => cluster,
+            Self::Refused(why) => return Err(HandshakeError::Refused(why)),
+            Self::Denied(why) => return Err(HandshakeError::Denied(why)),
+            Self::Peer(_) => return Err(HandshakeError::PeerWelcome),
+        };
+        if cluster.is_empty() {
+            *cluster = theirs;
+        } else if *cluster != theirs {
+            let ours = cluster.clone();
+            return Err(HandshakeError::WrongCluster { ours, theirs });
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_stays_with_the_first_cluster_that_accepts_it() {
+        let accepted = |name: &str| Welcome::Accepted {
+            cluster: name.into(),
+            id: 1,
+        };
+        let mut cluster = String::new();
+        let denied = Welcome::Denied("no".into()).validate(&mut cluster);
+        assert_eq!(denied, Err(HandshakeError::Denied("no".into())));
+        assert_eq!(accepted("blue").validate(&mut cluster), Ok(()));
+        assert!(accepted("green").validate(&mut cluster).is_err());
+        assert_eq!(accepted("blue").validate(&mut cluster), Ok(()));
+    }
 
     #[test]
     fn a_hello_of_another_version_is_told_from_garbage_even_if_the_rest_reads_differently() {

@@ -17,7 +17,8 @@ use super::Told;
 use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
-use crate::wire::handshake::{Caller, Hello, MAGIC, MAX_HELLO, VERSION, Welcome};
+use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_hello};
+use crate::wire::spoken::Version;
 use crate::wire::{codec, frame};
 
 /// How long a connection may take until the server's greeting has come.
@@ -76,13 +77,7 @@ impl Link {
         (registry, token): (&Registry, Token),
         now: Duration,
     ) -> Result<Self, String> {
-        let mut greeting = MAGIC.to_vec();
-        let hello = Hello {
-            version: VERSION,
-            cluster: cluster.to_string(),
-            caller: caller.clone(),
-        };
-        frame::put(&hello, &mut greeting);
+        let mut greeting = client_hello(Version::Present, cluster, caller);
         let connect = || {
             let mut stream = TcpStream::connect(address)?;
             stream.set_nodelay(true)?;
@@ -157,25 +152,12 @@ impl Link {
         }
         self.last_id += 1;
         let id = self.last_id;
-        // The server is given 90 % of the time. So a slow server still has time to answer that it
-        // does not know the outcome, before this client gives up.
-        let timeout_ms = (timeout * 9 / 10)
-            .as_millis()
-            .clamp(1, u128::from(u32::MAX)) as u32;
         let out = match self.greeted {
             true => self.queue(),
             false => &mut self.held,
         };
         let was_empty = out.is_empty();
-        frame::put(
-            &Request {
-                id,
-                timeout_ms,
-                known,
-                ask,
-            },
-            out,
-        );
+        frame::put(&Request::new(id, ask, known, timeout), out);
         let (sent, until) = (now, now + timeout);
         self.waiting.insert(id, Waiting { tag, sent, until });
         Ok(self.greeted && was_empty)
@@ -324,10 +306,9 @@ impl Link {
         ours: &mut String,
         told: &mut Vec<Told>,
     ) -> Result<(), String> {
-        match welcome {
-            Welcome::Refused(why) => return Err(format!("the server refuses: {why}")),
-            // It answers all requests that waited for the greeting.
-            Welcome::Denied(why) => {
+        if let Err(error) = welcome.validate(ours) {
+            // A failed login is the answer to every request that was held back.
+            if let HandshakeError::Denied(why) = &error {
                 let (server, at) = (self.server, self.heard);
                 told.extend(self.waiting.drain().map(|(_, waiting)| Told {
                     tag: waiting.tag,
@@ -335,22 +316,8 @@ impl Link {
                     at,
                     result: Ok(Answer::Denied(why.clone()).into()),
                 }));
-                return Err(why);
             }
-            // All servers must be of one cluster. If the client's list named servers of two
-            // clusters, each cluster would get a part of the writes.
-            Welcome::Accepted {
-                cluster: theirs, ..
-            } if ours.is_empty() => *ours = theirs,
-            Welcome::Accepted {
-                cluster: theirs, ..
-            } if *ours != theirs => {
-                return Err(format!(
-                    "the server belongs to cluster {theirs:?}, not to {ours:?}"
-                ));
-            }
-            Welcome::Accepted { .. } => {}
-            Welcome::Peer(_) => return Err("the server takes this client for a node".into()),
+            return Err(error.to_string());
         }
         self.greeted = true;
         let mut held = std::mem::take(&mut self.held);

@@ -1,0 +1,79 @@
+//! Key ranges and prefixes, shared by authorization and by scans.
+
+use bytes::Bytes;
+
+/// Names from `start` on, and before `end` if there is one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range<'a> {
+    /// The first name.
+    pub start: &'a [u8],
+    /// The first name after the range.
+    pub end: Option<&'a [u8]>,
+}
+
+impl<'a> Range<'a> {
+    /// All names.
+    pub const ALL: Range<'static> = Range {
+        start: b"",
+        end: None,
+    };
+
+    /// From `start` on, and before `end` if there is one.
+    pub fn new(start: &'a [u8], end: Option<&'a [u8]>) -> Self {
+        Self { start, end }
+    }
+
+    /// One name.
+    pub fn one(name: &'a [u8]) -> Self {
+        // An end at the start stands for the name itself: the range of no names needs no right.
+        Self::new(name, Some(name))
+    }
+
+    pub(super) fn is_one(&self) -> bool {
+        self.end == Some(self.start)
+    }
+
+    /// Whether all names of the range begin with the prefix.
+    pub(super) fn is_within(&self, prefix: &[u8]) -> bool {
+        self.start.starts_with(prefix)
+            && match self.end {
+                None => prefix.is_empty(),
+                // What lies between two names that begin with the prefix begins with it, too. The
+                // end itself is outside: it may be the first name after all that begin with it.
+                Some(end) => end.starts_with(prefix) || prefix_end(prefix).as_deref() == Some(end),
+            }
+    }
+}
+
+/// The lowest key above all keys that start with `prefix`. There is none if the prefix is empty
+/// or consists of 0xff bytes only.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|&byte| byte != 0xff)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_range_of_a_prefix_holds_exactly_the_keys_that_start_with_it() {
+        // Every key of up to three of these bytes.
+        let mut keys = vec![Vec::new()];
+        for parent in 0..1 + 5 + 25 {
+            let children = [0, 1, 2, 0xfe, 0xff].map(|byte| [&keys[parent][..], &[byte]].concat());
+            keys.extend(children);
+        }
+        for prefix in &keys {
+            let end = prefix_end(prefix);
+            let end = end.as_deref();
+            for key in keys.iter().filter(|key| *key >= prefix).map(Vec::as_slice) {
+                assert_eq!(end.is_none_or(|end| key < end), key.starts_with(prefix));
+                let is_granted = Range::new(prefix, Some(key)).is_within(prefix);
+                assert_eq!(is_granted, end.is_none_or(|end| key <= end));
+            }
+        }
+    }
+}
