@@ -119,12 +119,12 @@ fn links_in_markdown_lead_somewhere() {
     report(&findings);
 }
 
-/// `scripts/redis_clients.sh` runs them.
+/// The README links to them in docs/redis.md, and `scripts/redis_clients.sh` runs them.
 #[test]
 fn the_readme_shows_the_examples_for_clients_of_redis_as_they_are() {
     let root = Tree::load().root;
     let read = |path: &str| std::fs::read_to_string(root.join(path)).expect("it can be read");
-    let readme = read("README.md");
+    let page = read("docs/redis.md");
     for (language, file) in [
         ("python", "visits.py"),
         ("js", "visits.mjs"),
@@ -132,8 +132,15 @@ fn the_readme_shows_the_examples_for_clients_of_redis_as_they_are() {
     ] {
         let text = read(&format!("examples/redis/{file}"));
         let block = format!("\n```{language}\n{text}```\n");
-        assert!(readme.contains(&block), "README.md shows {file} otherwise");
+        assert!(page.contains(&block), "docs/redis.md differs from {file}");
     }
+}
+
+#[test]
+fn the_readme_links_to_every_page() {
+    let mut findings = Vec::new();
+    markdown::index(&Tree::load().files, &mut findings);
+    report(&findings);
 }
 
 #[test]

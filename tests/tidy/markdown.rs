@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::source::{Finding, Tree};
+use crate::source::{File, Finding, Tree};
 
 /// Every relative link leads somewhere.
 pub fn links(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -29,6 +29,18 @@ pub fn links(tree: &Tree, findings: &mut Vec<Finding>) {
                 let rule = format!("the link to `{target}` is dead; {path} has no such heading");
                 findings.push(file.finding(line, rule));
             }
+        }
+    }
+}
+
+/// The README links to every page in `docs/`.
+pub fn index(files: &[File], findings: &mut Vec<Finding>) {
+    let readme = files.iter().find(|file| file.path == "README.md");
+    let linked = targets(readme.map_or("", |file| &file.text));
+    for page in files.iter().filter(|file| file.path.starts_with("docs/")) {
+        if page.is_markdown() && !linked.iter().any(|(_, target)| *target == page.path) {
+            let rule = "add this page to the index in README.md".to_string();
+            findings.push(page.finding(1, rule));
         }
     }
 }
@@ -111,7 +123,17 @@ fn anchor(title: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::source::File;
+
+    #[test]
+    fn a_page_missing_from_the_readme_is_found() {
+        let files = ["README.md", "docs/a.md", "docs/b.md"];
+        let files = files.map(|path| File::new(path, "[a](docs/a.md)"));
+        let mut findings = Vec::new();
+        index(&files[..2], &mut findings);
+        assert!(findings.is_empty());
+        index(&files, &mut findings);
+        assert_eq!(findings.len(), 1);
+    }
 
     #[test]
     fn links_are_found_outside_of_code_and_only_relative_ones() {

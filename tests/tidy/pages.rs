@@ -1,11 +1,16 @@
-//! The pages that say which test shows what name tests that are there.
+//! Checks that the tests and paths named in the testing pages exist.
 
 use std::path::Path;
 
 use crate::source::{File, Finding, Tree};
 
 /// Where every name in `code` is looked up.
-const PAGES: [&str; 2] = ["docs/failures.md", "docs/testing.md"];
+const PAGES: [&str; 4] = [
+    "docs/failures.md",
+    "docs/simulator.md",
+    "docs/soak.md",
+    "docs/testing.md",
+];
 
 /// The page whose tables name a test in their last column, in whatever form.
 const NAMES_TESTS: &str = "docs/failures.md";
