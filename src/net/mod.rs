@@ -44,28 +44,13 @@
 //! What is missing: a bound on the memory of all connections together, because each connection is
 //! bounded separately.
 
-mod accept;
-mod address;
-mod announced;
-mod client_side;
-mod connection;
-mod dialer;
-mod directory;
+mod client;
+mod conn;
 mod event_loop;
-mod guest;
-mod input;
-mod loop_signals;
-mod opening;
-mod options;
-mod outlet;
-mod overview;
-mod peer_side;
-mod peers;
-mod protocol;
-mod reply;
+mod peer;
+mod stats;
 #[cfg(test)]
 mod tests;
-mod visit;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -80,15 +65,15 @@ use crate::users::Who;
 use crate::wire::client::Request;
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 
-pub use announced::Announced;
+pub use client::handler::{Guest, Heard, Hold, Home, Host, Line, MakeHost};
+pub use client::reply::{Asked, Kind, Replies, ReplyTo};
+pub use client::test_connection::Visit;
+pub use conn::read_buffer::Input;
 use event_loop::EventLoop;
-pub use guest::{Guest, Heard, Hold, Home, Host, Line, MakeHost};
-pub use input::Input;
-pub use loop_signals::Stopper;
-pub use overview::{Buckets, Look, Overview, Sizes, Spans, Times, Totals};
-pub use peers::Peers;
-pub use reply::{Asked, Kind, Replies, ReplyTo};
-pub use visit::Visit;
+pub use event_loop::signals::Stopper;
+pub use peer::advertised::Announced;
+pub use peer::sender::Peers;
+pub use stats::{Buckets, Look, Overview, Sizes, Spans, Times, Totals};
 
 /// The functions that the event loop calls, always on its own thread. None of them may block,
 /// because nothing is received meanwhile.

@@ -21,14 +21,14 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::cluster_time::ClusterTime;
 use super::config::Config;
+use super::configuration::update::Told;
 use super::event::{ConfigurationEvent, Event, Fault, Reason};
 use super::log::{Log, NotHandedOut};
 use super::message::{Envelope, Message, Receiver, Sender};
-use super::news::Told;
 use super::outbox::Outbox;
 use super::output::DecidedReads;
-use super::snapshot_sending::StoredSnapshot;
-use super::snapshots::{PartRequest, Snapshots};
+use super::snapshot::sender::StoredSnapshot;
+use super::snapshot::{PartRequest, Snapshots};
 use super::types::{
     Entry, EntryId, HardState, Index, MemberId, NodeId, Payload, RoleName, Term, Write, WriteId,
 };

@@ -1,67 +1,52 @@
 #![doc = include_str!("README.md")]
 
-mod candidate;
-mod catch_up;
-mod change;
 mod cluster_time;
 mod common;
 mod config;
 pub mod configuration;
-mod configurations;
-mod configuring;
-mod counting;
+mod error;
 mod event;
-mod follower;
-mod following;
 mod leader;
 mod log;
 mod log_reading;
 mod member;
 pub mod membership;
 mod message;
-mod news;
 mod outbox;
 mod output;
 mod own_disk;
-mod packed;
-mod progress;
-mod reads;
-mod refusal;
 mod removed;
-mod replication;
 mod role;
-mod snapshot_sending;
-mod snapshots;
+mod snapshot;
 mod standing;
-mod transferring;
+mod status;
 mod types;
-mod view;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use change::{Change, Changed};
 pub use config::Config;
+pub use configuration::change::{Change, Changed};
+pub use configuration::update::{Contact, MemberProgress, News};
 pub use configuration::{Configuration, LoggedConfiguration, Member, MemberRole, VoteResult};
+pub use error::{ChangeError, ProposeError, ReadError};
 pub use event::{ConfigurationEvent, Event, Fault, Reason};
 pub use membership::Membership;
 pub use message::{Conflict, Envelope, Message};
-pub use news::{Contact, MemberProgress, News};
 pub use output::{DecidedReads, Left, Output, Room};
-pub use refusal::{ChangeError, ProposeError, ReadError};
 pub use removed::Removed;
-pub use snapshot_sending::StoredSnapshot;
-pub use snapshots::{Part, PartRequest};
+pub use snapshot::sender::StoredSnapshot;
+pub use snapshot::{Part, PartRequest};
 pub use types::{
     Entry, EntryId, FolderId, HardState, Index, MemberId, NodeId, Payload, ReadId, RoleName,
     SnapshotMeta, Term, Write, WriteId,
 };
 
 use common::Common;
-use follower::Follower;
 use message::Sender;
 use role::Role;
+use role::follower::Follower;
 
 /// A message of a term beyond this is dropped, so that `term + 1` cannot overflow. No cluster lives
 /// to see so many elections.

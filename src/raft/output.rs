@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 
 use super::Raft;
+use super::configuration::update::News;
 use super::event::{ConfigurationEvent, Event, Fault};
 use super::message::Envelope;
-use super::news::News;
 use super::removed::Removed;
 use super::role::Role;
-use super::snapshots::{Part, PartRequest};
+use super::snapshot::{Part, PartRequest};
 use super::types::{Entry, Index, ReadId, SnapshotMeta, Write};
 
 /// What the caller can carry out now. Other work stays in the core, and [`Left`] says which kinds

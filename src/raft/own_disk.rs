@@ -2,7 +2,7 @@
 
 use super::Raft;
 use super::configuration::Member;
-use super::progress::Progress;
+use super::leader::progress::Progress;
 use super::role::Role;
 use super::types::{Index, NodeId};
 

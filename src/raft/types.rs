@@ -102,7 +102,7 @@ pub enum Payload {
     /// A new leader's first entry, which lets it commit what its predecessors left (paper 5.4.2).
     Empty,
     /// A command of the state machine, opaque to consensus.
-    Command(#[serde(with = "super::packed")] Bytes),
+    Command(#[serde(with = "super::log::arena")] Bytes),
     /// The members from this entry on (thesis 4.1). The state machine does not see it.
     Configuration(Box<Configuration>),
 }

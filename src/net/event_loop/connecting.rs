@@ -9,15 +9,15 @@ use mio::net::TcpStream;
 use mio::{Interest, Token};
 
 use super::EventLoop;
+use super::accept::Take;
+use super::socket_options;
 use crate::net::Limits;
-use crate::net::accept::Take;
-use crate::net::connection::Connection;
-use crate::net::directory::DialerId;
-use crate::net::opening::Opening;
-use crate::net::options;
-use crate::net::outlet::{Bounds, Outlet, WhenFull};
-use crate::net::peer_side::Dialled;
-use crate::net::protocol::Close;
+use crate::net::conn::Connection;
+use crate::net::conn::handshake::Opening;
+use crate::net::conn::protocol::Close;
+use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::peer::directory::DialerId;
+use crate::net::peer::protocol::Dialled;
 use crate::wire::spoken::Version;
 
 /// How many operators may be connected at a time, if they have a port of their own.
@@ -104,7 +104,7 @@ impl EventLoop {
         address: SocketAddr,
         is_admin: bool,
     ) -> io::Result<()> {
-        options::set_accepted(&socket)?;
+        socket_options::set_accepted(&socket)?;
         let (token, socket) = self.register(socket)?;
         let outlet = Arc::new(Outlet::new(client_bounds(&self.local.limits)));
         outlet.open(socket.clone(), Version::default(), None, &[]);
@@ -139,7 +139,7 @@ impl EventLoop {
     pub(super) fn dial(&mut self, id: DialerId, address: SocketAddr) {
         let now = Instant::now();
         let socket = TcpStream::connect(address).and_then(|socket| {
-            options::set_dialled(&socket, self.local.limits.peer_stall)?;
+            socket_options::set_dialled(&socket, self.local.limits.peer_stall)?;
             self.register(socket)
         });
         let Some(dialer) = self.dialers.get_mut(&id) else {

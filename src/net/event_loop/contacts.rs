@@ -13,10 +13,10 @@ use mio::Token;
 
 use super::{EventLoop, PEER_KEEPS};
 use crate::net::Service;
-use crate::net::dialer::Dialer;
-use crate::net::directory::{DialerId, MAX_STRANGERS, Target, caller};
-use crate::net::outlet::{Bounds, Outlet, WhenFull};
-use crate::net::protocol::Close;
+use crate::net::conn::protocol::Close;
+use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::peer::dialer::Dialer;
+use crate::net::peer::directory::{DialerId, MAX_STRANGERS, Target, caller};
 use crate::raft::{Contact, MemberId, NodeId};
 use crate::wire::handshake::{Caller, Hello, Welcome};
 

@@ -1,6 +1,6 @@
 use super::peers::peer_hello;
 use super::*;
-use crate::net::outlet::{Bounds, Outlet, WhenFull};
+use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
 use crate::wire::spoken::{Spoken, Version};
 
 /// How long to wait for something that must not happen.

@@ -2,7 +2,7 @@
 
 use super::peers::{deliver, node_with, peer_hello};
 use super::*;
-use crate::net::directory::MAX_STRANGERS;
+use crate::net::peer::directory::MAX_STRANGERS;
 use crate::raft::{Contact, FolderId};
 use crate::wire::members::MemberList;
 

@@ -7,12 +7,12 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
-use crate::net::input::Input;
-use crate::net::loop_signals::LoopSignals;
-use crate::net::opening::Opening;
-use crate::net::outlet::{Bounds, Outlet, WhenFull};
-use crate::net::peer_side::Dialled;
-use crate::net::protocol::{Close, Local, Next, Protocol, Stage, Turn};
+use crate::net::conn::handshake::Opening;
+use crate::net::conn::protocol::{Close, Local, Next, Protocol, Stage, Turn};
+use crate::net::conn::read_buffer::Input;
+use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::event_loop::signals::LoopSignals;
+use crate::net::peer::protocol::Dialled;
 use crate::wire::spoken::Version;
 
 /// A service that accepts everybody and keeps all messages.

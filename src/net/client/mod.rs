@@ -1,0 +1,6 @@
+//! Client connections: the native protocol, plug-in protocols (Redis, HTTP) and responses.
+
+pub(crate) mod handler;
+pub(crate) mod protocol;
+pub(crate) mod reply;
+pub(crate) mod test_connection;

@@ -1,0 +1,95 @@
+//! Bytes that have arrived on a connection and are not decoded yet.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+
+use super::protocol::Close;
+use crate::wire::codec::{self, DecodeError};
+use crate::wire::frame;
+
+/// How much memory a connection's input buffer keeps when it becomes empty, in bytes.
+const KEEP: usize = 4 << 10;
+
+/// The received bytes of one connection that are not decoded yet. They are never more than the
+/// largest frame and the bytes of one read, because all complete frames are taken out before more
+/// bytes are read.
+#[derive(Default)]
+pub struct Input {
+    buffer: Vec<u8>,
+    /// How many bytes at the start of `buffer` have been consumed.
+    used: usize,
+}
+
+impl Input {
+    /// The bytes that were not consumed yet.
+    pub fn bytes(&self) -> &[u8] {
+        &self.buffer[self.used..]
+    }
+
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
+        self.end().extend_from_slice(bytes);
+    }
+
+    /// The buffer, to append to it.
+    pub(crate) fn end(&mut self) -> &mut Vec<u8> {
+        if self.used > 0 {
+            self.buffer.drain(..self.used);
+            self.used = 0;
+        }
+        &mut self.buffer
+    }
+
+    pub(crate) fn consume(&mut self, len: usize) {
+        self.used += len;
+        debug_assert!(self.used <= self.buffer.len(), "consumed what is not there");
+        if self.used == self.buffer.len() {
+            self.clear();
+        }
+    }
+
+    /// Takes this many bytes out, at most all that there are. If they are most of the input, they
+    /// are not copied.
+    pub fn take(&mut self, len: usize) -> Bytes {
+        let rest = &self.bytes()[len..];
+        if rest.len() > len {
+            let taken = Bytes::copy_from_slice(&self.bytes()[..len]);
+            self.consume(len);
+            return taken;
+        }
+        let rest = rest.to_vec();
+        let start = std::mem::take(&mut self.used);
+        let taken = Bytes::from(std::mem::replace(&mut self.buffer, rest));
+        taken.slice(start..start + len)
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.used = 0;
+        self.buffer.clear();
+        if self.buffer.capacity() > KEEP {
+            self.buffer = Vec::new();
+        }
+    }
+
+    /// Takes the next frame out of the input, if the frame is complete, and decodes it. An error
+    /// calls the message `what`.
+    pub(crate) fn next<T: DeserializeOwned>(
+        &mut self,
+        what: &'static str,
+    ) -> Result<Option<T>, Close> {
+        self.next_by(what, |payload| codec::decode(payload))
+    }
+
+    /// As [`next`](Self::next), for a frame that `decode` decodes.
+    pub(crate) fn next_by<T>(
+        &mut self,
+        what: &'static str,
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, Close> {
+        let Some((payload, len)) = frame::split(self.bytes(), frame::MAX_PAYLOAD)? else {
+            return Ok(None);
+        };
+        let value = decode(payload).map_err(|error| Close::Decode { what, error })?;
+        self.consume(len);
+        Ok(Some(value))
+    }
+}

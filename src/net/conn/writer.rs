@@ -1,0 +1,347 @@
+//! The sending half of a connection: a buffer and the socket, to which any thread may write.
+
+use std::io::{ErrorKind, Write};
+use std::net::Shutdown;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use mio::net::TcpStream;
+use parking_lot::Mutex;
+
+use crate::tls::{Credentials, Session};
+use crate::wire::spoken::{Spoken, Version};
+
+/// Messages are gathered so that many share one write to the socket. But as soon as this many bytes
+/// are gathered, they are written, so that the receiver can begin to work on them, and the buffer
+/// does not grow without need.
+const EAGER: usize = 256 << 10;
+
+/// How many bytes an outlet may buffer, and what happens to messages beyond that.
+#[derive(Clone, Debug)]
+pub(crate) struct Bounds {
+    /// How many bytes may wait to be sent. If that many wait, no further message is added.
+    pub(crate) queue: usize,
+    /// What happens to a message that comes when the queue is full.
+    pub(crate) when_full: WhenFull,
+    /// How much memory the buffer keeps when it becomes empty, in bytes.
+    pub(crate) keep: usize,
+}
+
+/// What happens to a message that comes when the queue of an outlet is full.
+#[derive(Clone, Debug)]
+pub(crate) enum WhenFull {
+    /// The message is dropped, as if the network had lost it. This is for peers, because consensus
+    /// repeats what matters. If the socket has taken no bytes for this long, the connection is
+    /// broken off.
+    Drop(Duration),
+    /// The connection is broken off. This is for clients, who would wait in vain for a dropped
+    /// answer.
+    BreakOff,
+}
+
+/// A bounded buffer in front of a socket. The outlet is closed while it has no socket: before it is
+/// opened, and after it was closed or broken off. A closed outlet drops every message.
+pub(crate) struct Outlet {
+    bounds: Bounds,
+    state: Mutex<State>,
+    /// How many bytes wait to be sent. Threads can read this number without the lock.
+    queued: AtomicUsize,
+    is_cut: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    socket: Option<Arc<TcpStream>>,
+    /// What the other side speaks.
+    version: Version,
+    /// With TLS: what encrypts the messages. They wait there until they are moved to `buffer`.
+    session: Option<Box<Session>>,
+    buffer: Vec<u8>,
+    /// How many bytes at the start of `buffer` have been written to the socket.
+    sent: usize,
+    /// Since when the kernel has had no room for more bytes; `None` if it may have room. As long as
+    /// this is set, a write would be a wasted system call. The event loop clears it when the kernel
+    /// reports room.
+    blocked: Option<Instant>,
+    /// Whether no message may be added any more. When the waiting bytes are sent, the sending half
+    /// of the socket is closed.
+    finishing: bool,
+    /// Why this node broke the connection off, if it did.
+    broken: Option<String>,
+}
+
+impl Outlet {
+    pub(crate) fn new(bounds: Bounds) -> Self {
+        Self {
+            bounds,
+            state: Mutex::default(),
+            queued: AtomicUsize::new(0),
+            is_cut: AtomicBool::new(false),
+        }
+    }
+
+    /// Connects the outlet to `socket`, whose other side speaks this version, with TLS or without,
+    /// and sends the bytes of `prelude` first.
+    pub(crate) fn open(
+        &self,
+        socket: Arc<TcpStream>,
+        version: Version,
+        session: Option<Session>,
+        prelude: &[u8],
+    ) {
+        self.with(|state, bounds| {
+            *state = State {
+                socket: Some(socket),
+                version,
+                session: session.map(Box::new),
+                ..State::default()
+            };
+            state.queue().extend_from_slice(prelude);
+            state.write(bounds);
+        });
+    }
+
+    /// The other side has begun to speak TLS, before anything was sent to it.
+    pub(crate) fn encrypt(&self, session: Session) {
+        self.state.lock().session = Some(Box::new(session));
+    }
+
+    /// Decrypts received bytes into `plain`, and sends what the session has to say to them. Returns
+    /// whether the other side says that it sends nothing more.
+    pub(crate) fn decrypt(&self, received: &[u8], plain: &mut Vec<u8>) -> Result<bool, String> {
+        self.with(|state, bounds| {
+            let session = state.session.as_mut();
+            // Without a session this node has broken the connection off.
+            let opened = session.map_or(Ok(true), |session| session.open(received, plain));
+            state.write_unless_blocked(bounds);
+            opened
+        })
+    }
+
+    /// Whether the connection speaks TLS, and the two sides do not know each other yet.
+    pub(crate) fn is_shaking_hands(&self) -> bool {
+        let state = self.state.lock();
+        state
+            .session
+            .as_ref()
+            .is_some_and(|session| session.is_opening())
+    }
+
+    /// Whether the other side has shown the certificate of the node at this address.
+    pub(crate) fn check_node(&self, tls: &Credentials, address: &str) -> Result<(), String> {
+        match &self.state.lock().session {
+            Some(session) => tls.check_server(session, address),
+            None => Err("it does not speak TLS".into()),
+        }
+    }
+
+    /// Whether the other side has shown a certificate for the user of this name.
+    pub(crate) fn check_user(&self, tls: Option<&Credentials>, name: &str) -> Result<(), String> {
+        match (tls, &self.state.lock().session) {
+            (Some(tls), Some(session)) => tls.check_user(session, name),
+            _ => Err(format!(
+                "user \"{name}\" gives no password, and shows no certificate"
+            )),
+        }
+    }
+
+    /// The other side has said in its hello which version it speaks.
+    pub(crate) fn speak(&self, version: Version) {
+        self.state.lock().version = version;
+    }
+
+    /// Drops the socket and the waiting bytes. Returns why this node broke the connection off, if
+    /// it did.
+    pub(crate) fn close(&self) -> Option<String> {
+        self.with(|state, _| std::mem::take(state).broken)
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.state.lock().socket.is_some()
+    }
+
+    /// How many bytes wait in the buffer because the kernel has not taken them yet.
+    pub(crate) fn queued(&self) -> usize {
+        self.queued.load(Ordering::SeqCst)
+    }
+
+    /// Appends one message to the buffer. Writes to the socket only if at least [`EAGER`] bytes
+    /// wait.
+    pub(crate) fn queue<T: Spoken>(&self, value: &T) {
+        self.queue_in(|version, buffer| value.put(version, buffer));
+    }
+
+    /// As [`queue`](Self::queue), for bytes that `fill` appends to the buffer.
+    pub(crate) fn queue_bytes(&self, fill: impl FnOnce(&mut Vec<u8>)) {
+        self.queue_in(|_, buffer| fill(buffer));
+    }
+
+    fn queue_in(&self, fill: impl FnOnce(Version, &mut Vec<u8>)) {
+        self.with(|state, bounds| {
+            state.push(fill, bounds);
+            if state.waiting() >= EAGER {
+                state.write_unless_blocked(bounds);
+            }
+        });
+    }
+
+    /// Appends all these messages to the buffer, and writes the buffer to the socket as far as the
+    /// kernel has room.
+    pub(crate) fn send<'a, T: Spoken + 'a>(&self, values: impl IntoIterator<Item = &'a T>) {
+        self.with(|state, bounds| {
+            for value in values {
+                state.push(|version, buffer| value.put(version, buffer), bounds);
+            }
+            state.write_unless_blocked(bounds);
+        });
+    }
+
+    /// Writes the waiting bytes to the socket, as far as the kernel has room.
+    pub(crate) fn flush(&self) {
+        self.with(|state, bounds| state.write_unless_blocked(bounds));
+    }
+
+    /// Writes the waiting bytes after the kernel has reported room. Only the event loop calls this.
+    pub(crate) fn room(&self) {
+        self.with(|state, bounds| {
+            state.blocked = None;
+            state.write(bounds);
+        });
+    }
+
+    /// Refuses further messages, and closes the sending half of the connection when all waiting
+    /// bytes are sent.
+    pub(crate) fn finish(&self) {
+        self.with(|state, bounds| {
+            state.finishing = true;
+            state.write_unless_blocked(bounds);
+        });
+    }
+
+    /// Breaks the connection off, and says why.
+    pub(crate) fn cut(&self, why: &str) {
+        self.is_cut.store(true, Ordering::SeqCst);
+        self.with(|state, _| state.break_off(why.to_string()));
+    }
+
+    /// Whether this node has [cut](Self::cut) the connection. A failed write does not count: a
+    /// client may send its commands and leave without reading the answers.
+    pub(crate) fn is_cut(&self) -> bool {
+        self.is_cut.load(Ordering::SeqCst)
+    }
+
+    fn with<R>(&self, change: impl FnOnce(&mut State, &Bounds) -> R) -> R {
+        let mut state = self.state.lock();
+        let result = change(&mut state, &self.bounds);
+        self.queued.store(state.waiting(), Ordering::SeqCst);
+        result
+    }
+}
+
+impl State {
+    fn waiting(&self) -> usize {
+        let encrypted = self.buffer.len() - self.sent;
+        encrypted + self.session.as_ref().map_or(0, |session| session.waiting())
+    }
+
+    /// Where messages are added.
+    fn queue(&mut self) -> &mut Vec<u8> {
+        match &mut self.session {
+            Some(session) => session.plain(),
+            None => &mut self.buffer,
+        }
+    }
+
+    /// Encrypts the next messages once the last ones are sent. Returns whether there is something
+    /// to write now.
+    fn seal(&mut self) -> bool {
+        let Some(session) = &mut self.session else {
+            return false;
+        };
+        self.buffer.clear();
+        self.sent = 0;
+        session.seal(&mut self.buffer, self.finishing);
+        !self.buffer.is_empty()
+    }
+
+    fn push(&mut self, fill: impl FnOnce(Version, &mut Vec<u8>), bounds: &Bounds) {
+        if self.socket.is_none() || self.finishing {
+            return;
+        }
+        let waiting = self.waiting();
+        if waiting >= bounds.queue {
+            match bounds.when_full {
+                WhenFull::Drop(patience) => self.check_progress(patience),
+                WhenFull::BreakOff => {
+                    self.break_off(format!("it does not read: {waiting} bytes wait for it"));
+                }
+            }
+            return;
+        }
+        // Sent bytes are removed once they are the larger part of the buffer. So on average each
+        // byte is moved at most once.
+        if self.sent > waiting {
+            self.buffer.drain(..self.sent);
+            self.sent = 0;
+        }
+        fill(self.version, self.queue());
+    }
+
+    fn check_progress(&mut self, patience: Duration) {
+        let waiting = self.waiting();
+        if let Some(since) = self.blocked
+            && since.elapsed() >= patience
+        {
+            self.break_off(format!(
+                "it took none of the {waiting} bytes that wait for it in {patience:?}"
+            ));
+        }
+    }
+
+    fn write_unless_blocked(&mut self, bounds: &Bounds) {
+        if self.blocked.is_none() {
+            self.write(bounds);
+        }
+    }
+
+    fn write(&mut self, bounds: &Bounds) {
+        let Some(socket) = self.socket.clone() else {
+            return;
+        };
+        while self.sent < self.buffer.len() || self.seal() {
+            match (&*socket).write(&self.buffer[self.sent..]) {
+                Ok(0) => return self.break_off("the socket takes no more bytes".into()),
+                Ok(taken) => self.sent += taken,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.blocked = Some(Instant::now());
+                    return;
+                }
+                Err(error) => return self.break_off(error.to_string()),
+            }
+        }
+        self.sent = 0;
+        self.buffer.clear();
+        if self.buffer.capacity() > bounds.keep {
+            self.buffer = Vec::new();
+        }
+        if self.finishing {
+            // If `shutdown` fails, the socket is closed already.
+            let _ = socket.shutdown(Shutdown::Write);
+        }
+    }
+
+    /// Ends the connection, from any thread. The event loop, which owns the connection, notices
+    /// that the socket was shut down, and cleans up.
+    fn break_off(&mut self, why: String) {
+        if let Some(socket) = self.socket.take() {
+            // If `shutdown` fails, the other side has closed the connection already.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+        *self = State {
+            broken: Some(why),
+            ..State::default()
+        };
+    }
+}

@@ -1,0 +1,8 @@
+//! Peer connections: which nodes to dial and when, and how Raft messages are sent and received.
+
+pub(crate) mod address;
+pub(crate) mod advertised;
+pub(crate) mod dialer;
+pub(crate) mod directory;
+pub(crate) mod protocol;
+pub(crate) mod sender;

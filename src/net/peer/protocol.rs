@@ -1,0 +1,162 @@
+//! The two ends of a connection between nodes: the end of the node that was dialled, and the end of
+//! the node that dialled.
+
+use crate::net::conn::protocol::{Close, Next, Protocol, Stage, Turn};
+use crate::net::conn::read_buffer::Input;
+use crate::raft::{Envelope, FolderId, NodeId};
+use crate::wire::handshake::{MAX_HELLO, PeerHello, PeerWelcome, Standing, Welcome};
+use crate::wire::spoken::Version;
+use crate::wire::{codec, frame, v3};
+
+/// A peer that has called this node, and was let in.
+pub(crate) struct Called {
+    /// What it said of itself.
+    pub(crate) hello: PeerHello,
+    pub(crate) speaks: Version,
+    /// What it was told that it is here.
+    pub(crate) standing: Standing,
+}
+
+impl Called {
+    /// Whether the peer has to hear of it that it is this now. It has to if it has become a
+    /// stranger, and again when that is committed: it acts on nothing less.
+    pub(crate) fn is_news(&self, standing: &Standing) -> bool {
+        let strangeness = |standing: &Standing| match standing {
+            Standing::Witness | Standing::Member => 0,
+            Standing::Stranger { configuration, .. } => 1 + u8::from(*configuration > 0),
+        };
+        strangeness(standing) > strangeness(&self.standing)
+    }
+}
+
+impl Called {
+    fn next(&self, input: &mut Input) -> Result<Option<Envelope>, Close> {
+        let what = "peer's message";
+        match self.speaks {
+            Version::Present => input.next(what),
+            Version::V3 => input.next_by(what, |payload| {
+                v3::read_envelope(payload, self.hello.folder)
+            }),
+        }
+    }
+}
+
+/// A connection between nodes, at the node that was dialled: it receives messages and sends none.
+pub(crate) struct PeerSide {
+    called: Called,
+}
+
+impl PeerSide {
+    pub(crate) fn new(called: Called) -> Self {
+        Self { called }
+    }
+}
+
+impl Protocol for PeerSide {
+    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
+        let hello = &self.called.hello;
+        while turn.messages_left > 0 {
+            let Some(envelope) = self.called.next(input)? else {
+                return Ok(Next::Read);
+            };
+            let (from, to, peer) = (envelope.from, envelope.to, hello.from);
+            if from != peer || envelope.from_folder != hello.folder || to != turn.local.id {
+                return Err(Close::Misrouted { peer, from, to });
+            }
+            // The peer may learn the folder of this node, or forget it, while the connection is
+            // open. But it must not mean another folder.
+            let own = turn.local.folder;
+            if envelope.to_folder.is_some_and(|folder| folder != own) {
+                return Err(Close::WrongFolder(peer));
+            }
+            turn.count_message();
+            turn.service.peer(envelope);
+        }
+        Ok(Next::Yield)
+    }
+
+    fn stage(&self) -> Stage {
+        Stage::Peer
+    }
+
+    fn caller(&self) -> Option<&Called> {
+        Some(&self.called)
+    }
+}
+
+/// A connection between nodes, at the node that dialled: it receives one welcome and nothing else.
+pub(crate) struct Dialled {
+    peer: NodeId,
+    /// The folder that the configuration has for the peer, if it has one.
+    folder: Option<FolderId>,
+    /// Where the peer was dialled.
+    address: String,
+    /// The version that this node has spoken.
+    speaks: Version,
+    welcomed: bool,
+}
+
+impl Dialled {
+    pub(crate) fn new(
+        (peer, folder): (NodeId, Option<FolderId>),
+        address: String,
+        speaks: Version,
+    ) -> Self {
+        Self {
+            peer,
+            folder,
+            address,
+            speaks,
+            welcomed: false,
+        }
+    }
+
+    /// Whether the node that has answered is the one that was dialled.
+    fn check(&self, welcome: Welcome, cluster: &str) -> Result<PeerWelcome, Close> {
+        let welcome = match welcome {
+            Welcome::Peer(welcome) => welcome,
+            Welcome::Refused(why) | Welcome::Denied(why) => return Err(Close::Refused(why)),
+            Welcome::Accepted { cluster, id } if self.speaks == Version::V3 => {
+                v3::welcomed(cluster, id)
+            }
+            Welcome::Accepted { .. } => return Err(Close::NotAsPeer),
+        };
+        let id = welcome.id;
+        if id != self.peer || welcome.cluster != cluster {
+            let cluster = welcome.cluster;
+            return Err(Close::Stranger { id, cluster });
+        }
+        match self.folder {
+            Some(folder) if folder != welcome.folder => Err(Close::OtherFolder(id)),
+            _ => Ok(welcome),
+        }
+    }
+}
+
+impl Protocol for Dialled {
+    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
+        if !self.welcomed {
+            let Some((payload, len)) = frame::split(input.bytes(), MAX_HELLO)? else {
+                return Ok(Next::Read);
+            };
+            let what = "welcome";
+            let decoded = codec::decode(payload).map_err(|error| Close::Decode { what, error })?;
+            let welcome = self.check(decoded, &turn.local.cluster)?;
+            self.welcomed = true;
+            turn.service.welcomed(&welcome, &self.address);
+            input.consume(len);
+        }
+        match input.bytes().len() {
+            0 => Ok(Next::Read),
+            surplus => Err(Close::Unexpected(surplus)),
+        }
+    }
+
+    fn stage(&self) -> Stage {
+        if self.welcomed {
+            Stage::Peer
+        } else {
+            Stage::Opening
+        }
+    }
+}
