@@ -22,6 +22,8 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use super::cluster_time::ClusterTime;
 use super::config::Config;
 use super::configuration::update::Told;
+use super::configuration::{Configuration, LoggedConfiguration, Member};
+use super::entry::{Entry, Payload, Write};
 use super::event::{ConfigurationEvent, Event, Fault, Reason};
 use super::log::{Log, NotHandedOut};
 use super::message::{Envelope, Message, Receiver, Sender};
@@ -29,9 +31,7 @@ use super::outbox::Outbox;
 use super::output::DecidedReads;
 use super::snapshot::sender::StoredSnapshot;
 use super::snapshot::{PartRequest, Snapshots};
-use super::types::{
-    Entry, EntryId, HardState, Index, MemberId, NodeId, Payload, RoleName, Term, Write, WriteId,
-};
+use super::types::{EntryId, HardState, Index, MemberId, NodeId, RoleName, Term, WriteId};
 
 #[derive(Debug)]
 pub(super) struct Common {
@@ -304,7 +304,7 @@ impl Common {
 
     /// A number for the lineage of a new cluster.
     pub fn lineage(&mut self) -> u64 {
-        crate::raft::Configuration::lineage_founded(self.rng.next_u64())
+        Configuration::lineage_founded(self.rng.next_u64())
     }
 
     /// A short wait in ticks, from `1..=heartbeat_ticks`, so that of the nodes that learn at the
@@ -322,5 +322,117 @@ impl Common {
             leader,
             reason,
         });
+    }
+
+    /// What counts of this node: its id, and its folder.
+    pub fn me(&self) -> MemberId {
+        MemberId {
+            id: self.config.id,
+            folder: self.config.folder,
+        }
+    }
+
+    /// The configuration in force: the last one in the log, committed or not (thesis 4.1).
+    pub fn configuration(&self) -> &Configuration {
+        &self.log.configurations().newest().configuration
+    }
+
+    /// All other members, learners included: those that a leader sends its log to.
+    pub fn others(&self) -> Vec<Member> {
+        let contacts = self.configuration().contacts();
+        let others = contacts.filter(|member| member.id != self.id());
+        others.cloned().collect()
+    }
+
+    /// All other voters: those that a candidate asks.
+    pub fn other_voters(&self) -> Vec<Member> {
+        let mut voters = self.others();
+        voters.retain(|member| self.configuration().counts(member));
+        voters
+    }
+
+    /// Whether an answer of this node may count for who asks: because the folder that the asker's
+    /// configuration has for this node is this one, or because the folder is
+    /// [admitted](Config::admitted), so that no other folder of this node ever counts for those
+    /// who know no folder of it.
+    ///
+    /// The asker's configuration decides, and not this node's, which may be older (thesis 4.1): a
+    /// voter that has not heard yet that it is one must vote, or nobody might be elected. And who
+    /// asks for another folder must get no answer, however much this node believes in itself.
+    pub fn may_answer(&self, sender: Sender) -> bool {
+        sender.names_us || self.config.admitted
+    }
+
+    /// Whether what a node says in answer to a request may be looked at: because this node's
+    /// configuration, or the one before it, has the node with this folder or with none. Nobody else
+    /// is ever asked. A stranger's answer is dropped together with its term, or a node that was
+    /// removed and went on by itself could depose the leader.
+    pub fn is_asked(&self, who: MemberId) -> bool {
+        let configurations = self.log.configurations();
+        let both = [Some(configurations.newest()), configurations.former()];
+        let mut contacts =
+            (both.into_iter().flatten()).filter_map(|it| it.configuration.contact(who.id));
+        contacts.any(|member| member.folder.is_none_or(|folder| folder == who.folder))
+    }
+
+    /// Whether this node may stand for election: with this folder it is a voter of the
+    /// configuration in force. Or of the one before, as long as the newest is not known to be
+    /// committed: if that is only on nodes which it removes, one of them has to lead to commit it,
+    /// without counting itself (thesis 4.2.2).
+    ///
+    /// While the cluster is being founded nobody's folder is known, so the folder has to be
+    /// admitted: then no other one of this node counts.
+    pub fn may_campaign(&self) -> bool {
+        let votes = |logged: &LoggedConfiguration| {
+            let configuration = &logged.configuration;
+            let is_known = self.config.admitted || !configuration.is_founding();
+            is_known && configuration.is_voter(self.me())
+        };
+        let configurations = self.log.configurations();
+        let newest = configurations.newest();
+        let is_committed = newest.index <= self.log.committed();
+        votes(newest) || !is_committed && configurations.former().is_some_and(votes)
+    }
+
+    /// A message came that is meant for another folder of this node. Each sender is reported once,
+    /// and not more senders than any cluster has.
+    pub fn wrong_folder(&mut self, from: NodeId) {
+        const MOST: usize = 64;
+        if self.wrong_folders.len() < MOST && self.wrong_folders.insert(from) {
+            let event = ConfigurationEvent::WrongFolder { from };
+            self.configuration_events.push(event);
+        }
+    }
+
+    /// Whether a committed configuration has had this node with this folder as a member, and a
+    /// later one has not.
+    pub fn is_removed(&self) -> bool {
+        self.told.was_member && !self.is_member(self.committed_configuration())
+    }
+
+    /// Whether this node with this folder is a member.
+    ///
+    /// Only founders are without a folder, in their list and in the seats that the first leader
+    /// left empty. Both mean the folder that is admitted: an empty seat waits for it. A founder
+    /// that lost its folder has that list too, and catches up with configurations that have its
+    /// former folder. It was no member before.
+    pub fn is_member(&self, logged: &LoggedConfiguration) -> bool {
+        let configuration = &logged.configuration;
+        let both = configuration
+            .members()
+            .iter()
+            .chain(configuration.outgoing());
+        both.into_iter().any(|member| match member.folder {
+            Some(_) => configuration.seats(member, self.me()),
+            None => member.id == self.id() && self.config.admitted,
+        })
+    }
+
+    /// The newest committed configuration.
+    pub fn committed_configuration(&self) -> &LoggedConfiguration {
+        let configurations = self.log.configurations();
+        let committed = configurations.at(self.log.committed());
+        // The first one is not above what has been executed, which is committed.
+        committed.expect("one is committed")
     }
 }

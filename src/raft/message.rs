@@ -4,7 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::configuration::Member;
-use super::types::{Entry, EntryId, FolderId, Index, MemberId, NodeId, SnapshotMeta, Term};
+use super::entry::{Entry, SnapshotMeta};
+use super::types::{EntryId, FolderId, Index, MemberId, NodeId, Term};
 
 /// A message on its way from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +186,14 @@ impl Message {
             | Message::Snapshot { .. }
             | Message::TimeoutNow => false,
         }
+    }
+
+    /// Whether the message establishes its sender as the leader of its term.
+    pub(super) fn is_from_leader(&self) -> bool {
+        matches!(
+            self,
+            Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. }
+        )
     }
 }
 

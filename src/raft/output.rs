@@ -3,14 +3,13 @@
 
 use std::collections::VecDeque;
 
-use super::Raft;
 use super::configuration::update::News;
+use super::entry::{Entry, SnapshotMeta, Write};
 use super::event::{ConfigurationEvent, Event, Fault};
+use super::log::Removed;
 use super::message::Envelope;
-use super::removed::Removed;
-use super::role::Role;
 use super::snapshot::{Part, PartRequest};
-use super::types::{Entry, Index, ReadId, SnapshotMeta, Write};
+use super::types::{Index, ReadId};
 
 /// What the caller can carry out now. Other work stays in the core, and [`Left`] says which kinds
 /// there are.
@@ -134,69 +133,4 @@ pub struct Left {
     pub install: bool,
     /// There are committed entries to execute.
     pub entries: bool,
-}
-
-impl Raft {
-    /// Hands out the work that has come up since the last call, as far as the caller has `room` for
-    /// it. To be called after each input, before the lock that guards this value is released: then
-    /// there is never work of which no thread knows.
-    pub fn output(&mut self, room: Room) -> Output {
-        if room.messages
-            && let Role::Leader(leader) = &mut self.role
-        {
-            leader.broadcast(&mut self.common);
-        }
-        let news = self.take_news();
-        let common = &mut self.common;
-        let events = std::mem::take(&mut common.events);
-        let configuration_events = std::mem::take(&mut common.configuration_events);
-        if let fault @ Some(_) = common.fault {
-            return Output {
-                fault,
-                events,
-                configuration_events,
-                ..Output::default()
-            };
-        }
-        let mut output = Output {
-            events,
-            news,
-            configuration_events,
-            reads: std::mem::take(&mut common.reads_decided),
-            wants_snapshot: common.snapshots.take_wanted(),
-            removed: common.log.take_removed(),
-            ..Output::default()
-        };
-        if room.messages {
-            output.messages = common.take_messages();
-        }
-        if room.write {
-            output.write = common.take_write();
-        }
-        // While the term is not durable, nothing of the term is stored or executed: neither a file
-        // nor a state may name a term that the node has forgotten after a crash.
-        let is_durable = common.hard_state_durable();
-        if room.parts {
-            output.to_send = common.snapshots.take_request();
-            if is_durable {
-                output.to_store = common.snapshots.take_received();
-            }
-        }
-        // The snapshot was durable before the core heard of it, so it waits for nothing.
-        if room.install {
-            output.install = common.snapshots.to_install.take();
-        }
-        // Entries follow the snapshot: without its state they cannot be executed.
-        let waits = common.snapshots.to_install.is_some();
-        if is_durable && !waits && room.entry_bytes > 0 {
-            output.entries = common.log.take_committed(room.entry_bytes);
-        }
-        output.left = Left {
-            write: common.has_write(),
-            parts: common.snapshots.has_request() || is_durable && common.snapshots.has_received(),
-            install: waits,
-            entries: is_durable && common.log.has_committed(),
-        };
-        output
-    }
 }

@@ -1,10 +1,13 @@
 //! Read access to the state of the core, and the invariants that the core asserts.
 
+use super::configuration::LoggedConfiguration;
+use super::configuration::update::{Contact, MemberProgress};
+use super::entry::Entry;
+use super::event::Fault;
+use super::node::Raft;
 use super::role::Role;
-use super::{
-    Entry, EntryId, Fault, HardState, Index, LoggedConfiguration, MemberId, NodeId, Raft, RoleName,
-    StoredSnapshot, Term,
-};
+use super::snapshot::sender::StoredSnapshot;
+use super::types::{EntryId, HardState, Index, MemberId, NodeId, RoleName, Term};
 
 impl Raft {
     /// Proof that the cluster's promises are broken. Once there is one, the node must stop.
@@ -146,27 +149,94 @@ impl Raft {
         sendings.collect()
     }
 
-    /// Asserts what must hold between any two inputs.
-    pub(super) fn check(&self) {
-        let common = &self.common;
-        common.log.check();
-        assert!(
-            common.log.last().term <= common.term(),
-            "the log is ahead of the term"
-        );
+    /// The newest committed configuration.
+    pub fn committed_configuration(&self) -> &LoggedConfiguration {
+        self.common.committed_configuration()
+    }
+
+    /// Whether this node with this folder was a member since it started, and is none any more. It
+    /// never stands for election again.
+    pub fn is_removed(&self) -> bool {
+        self.common.is_removed()
+    }
+
+    /// Whom this node speaks to: the other members, and at a leader those that are told that they
+    /// have left.
+    pub fn contacts(&self) -> Vec<Contact> {
+        let others = self.common.others();
+        let mut contacts: Vec<Contact> = others.iter().map(Contact::from).collect();
         if let Role::Leader(leader) = &self.role {
-            assert_eq!(common.vote(), Some(common.me()), "a leader without a vote");
-            let last = common.log.last().index;
-            assert!(leader.first() <= last, "a leader without its first entry");
-            let configuration = common.configuration();
-            for (id, progress) in leader.progress() {
-                let contact = configuration.contact(id);
-                let is_contact = contact.is_some_and(|member| member.folder == progress.folder);
-                let is_known = is_contact || progress.departing.is_some();
-                assert!(is_known, "node {id} is followed and no member");
-                let in_order = progress.matched() < progress.next() && progress.next() <= last + 1;
-                assert!(in_order, "node {id} is followed past the log");
-            }
+            contacts.extend(leader.departing());
         }
+        contacts
+    }
+
+    /// How far each other member is; nobody at a node that does not lead.
+    pub fn member_progress(&self) -> Vec<MemberProgress> {
+        let Role::Leader(leader) = &self.role else {
+            return Vec::new();
+        };
+        let tick_ms = self.common.config.tick_ms;
+        let progress = leader.progress();
+        let reports = progress.map(|(id, progress)| MemberProgress {
+            id,
+            folder: progress.folder,
+            matched: progress.matched(),
+            silent_ms: u64::from(progress.silent_ticks) * tick_ms,
+            round: progress
+                .catch_up
+                .as_ref()
+                .and_then(|catch_up| catch_up.round()),
+            level: progress.level,
+            is_departing: progress.departing.is_some(),
+        });
+        reports.collect()
+    }
+
+    /// Whether the member has not answered for an election timeout.
+    pub fn is_silent(&self, member: &MemberProgress) -> bool {
+        let config = &self.common.config;
+        member.silent_ms >= u64::from(config.election_ticks) * config.tick_ms
+    }
+
+    /// Up to this index, inclusive, the log is known to be on this node's disk.
+    pub fn durable_index(&self) -> Index {
+        self.common.log.durable()
+    }
+
+    /// The length of a tick, in milliseconds.
+    pub fn tick_ms(&self) -> u64 {
+        self.common.config.tick_ms
+    }
+
+    /// The shortest election timeout, in ticks.
+    pub fn election_ticks(&self) -> u32 {
+        self.common.config.election_ticks
+    }
+
+    /// The voter that can take over from this leader without this leader's disk, and whose own disk
+    /// is known to work. If there are several: not `but`, and of the others one that did not fail
+    /// to take over, and then the one that has most of the log. `None` if there is none, or this
+    /// node does not lead.
+    ///
+    /// What a leader knows of the disks of others is what they have acknowledged.
+    /// - *Something is not on this node's own disk.* Then a majority of the voters, in a joint
+    ///   configuration one of either half, must be heard and able to write without this node, for
+    ///   it has to elect the next leader without a vote of this node, which could not write it
+    ///   down. Of 3 voters these are both others, of 4 all three, of 5 three of four, of 7 four of
+    ///   six. Where there is no majority without this node, as with 2 voters, nobody can take over.
+    ///   A voter writes if it has acknowledged an entry that is not on this node's disk. One that
+    ///   needs a snapshot has nothing to write: this node cannot read the snapshot for it. It
+    ///   counts as able, or a cluster whose majority needs it would commit nothing for as long as
+    ///   the disk hangs.
+    /// - *The own disk has all of the log.* Then this node can write down its term and vote, for
+    ///   that takes no space, and a voter is enough that has all of the log, too.
+    ///
+    /// To name a wrong one is safe in any case: it has to win an election like any candidate.
+    pub fn successor_by_disk(&self, but: Option<NodeId>) -> Option<NodeId> {
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        leader.successor_by_disk(&self.common, but)
     }
 }

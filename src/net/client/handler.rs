@@ -13,13 +13,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::reply::{Client, Replies, Waiting};
-use crate::net::Service;
-use crate::net::conn::handshake::Refused;
-use crate::net::conn::protocol::{Close, Next, Protocol, Stage, Turn};
 use crate::net::conn::read_buffer::Input;
+use crate::net::service::Service;
 use crate::net::stats::Look;
 use crate::tls::Credentials;
-use crate::users::{Users, Who};
+use crate::users::Users;
 
 /// Receives the guests of a node.
 pub trait Host: Send {
@@ -128,20 +126,12 @@ pub enum Heard {
 /// The way to the client of a guest. A clone is the same way.
 #[derive(Clone)]
 pub struct Line {
-    client: Arc<Client>,
-    address: SocketAddr,
-    is_encrypted: bool,
+    pub(super) client: Arc<Client>,
+    pub(super) address: SocketAddr,
+    pub(super) is_encrypted: bool,
 }
 
 impl Line {
-    pub(crate) fn new(turn: &Turn<'_>) -> Self {
-        Self {
-            client: Arc::new(Client::new(turn.outlet, Who::Nobody, turn.local, 1)),
-            address: turn.address,
-            is_encrypted: turn.is_encrypted,
-        }
-    }
-
     /// Where the client is.
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -183,72 +173,3 @@ impl Line {
 
 /// Keeps the event loop from reading more from a client, as long as it lives.
 pub struct Hold(#[expect(dead_code, reason = "it counts until it is dropped")] Waiting);
-
-/// The protocol of a connection that has a guest.
-pub(crate) struct GuestSide {
-    client: Arc<Client>,
-    guest: Box<dyn Guest>,
-}
-
-impl GuestSide {
-    /// For a client that has just connected.
-    pub(crate) fn new(host: &dyn Host, turn: &Turn<'_>) -> Self {
-        let line = Line::new(turn);
-        Self {
-            client: line.client.clone(),
-            guest: host.receive(line),
-        }
-    }
-}
-
-impl Protocol for GuestSide {
-    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
-        while turn.messages_left > 0 {
-            // Most clients send nothing before they have their answer. A client that has sent
-            // nothing is not throttled, because the thread that answers would wake the loop for
-            // nothing.
-            if input.bytes().is_empty() && !self.guest.is_behind() {
-                return Ok(Next::Read);
-            }
-            if self.client.must_wait() {
-                return Ok(Next::Suspend);
-            }
-            // The rest of a pipeline must not run after its client was disconnected, or behind a
-            // command that got no answer. Such a command cuts the line before it drops its hold, so
-            // this check has to come after the one above.
-            if turn.outlet.is_cut() {
-                return Err(Close::Ended);
-            }
-            match self.guest.hear(input, turn.service) {
-                Heard::Incomplete => return Ok(Next::Read),
-                Heard::Message => turn.count_message(),
-                Heard::Farewell(why) => {
-                    if let Some(why) = why {
-                        log::warn!("closes the connection from {}: {why}", turn.address);
-                    }
-                    input.clear();
-                    turn.outlet.finish();
-                    return Ok(Next::Become(Box::new(Refused)));
-                }
-            }
-        }
-        Ok(Next::Yield)
-    }
-
-    fn stage(&self) -> Stage {
-        // A connection that is being opened has a deadline.
-        match self.guest.must_hurry() {
-            true => Stage::Opening,
-            false => Stage::Client,
-        }
-    }
-
-    fn answers_to_the_end(&self) -> bool {
-        true
-    }
-
-    fn is_owed(&self) -> bool {
-        // If an answer is under way, the thread that has it wakes the loop.
-        self.client.must_wait()
-    }
-}

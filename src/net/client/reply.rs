@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use crate::net::conn::protocol::Local;
 use crate::net::conn::writer::Outlet;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Announced;
@@ -38,7 +37,14 @@ pub(crate) struct Client {
 
 impl Client {
     /// A client that may have so many requests without an answer.
-    pub(crate) fn new(outlet: &Arc<Outlet>, who: Who, local: &Local, max_in_flight: usize) -> Self {
+    pub(crate) fn new(
+        outlet: &Arc<Outlet>,
+        who: Who,
+        max_in_flight: usize,
+        max_queued: usize,
+        signals: &Arc<LoopSignals>,
+        announced: &Arc<Announced>,
+    ) -> Self {
         Self {
             outlet: outlet.clone(),
             who,
@@ -46,10 +52,10 @@ impl Client {
             in_flight: AtomicUsize::new(0),
             throttled: AtomicBool::new(false),
             max_in_flight,
-            max_queued: local.limits.client_queue_bytes,
-            signals: local.signals.clone(),
+            max_queued,
+            signals: signals.clone(),
             told: AtomicU64::new(0),
-            announced: local.announced.clone(),
+            announced: announced.clone(),
         }
     }
 

@@ -9,14 +9,16 @@ use std::sync::Arc;
 use mio::net::TcpStream;
 use mio::{Poll, Token, Waker};
 
-use super::handler::{GuestSide, Host};
+use super::handler::Host;
+use super::protocol::GuestSide;
+use crate::net::config::Limits;
 use crate::net::conn::protocol::{Local, Next, Protocol, Turn};
 use crate::net::conn::read_buffer::Input;
 use crate::net::conn::writer::Outlet;
 use crate::net::event_loop::client_bounds;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Announced;
-use crate::net::{Limits, Service};
+use crate::net::service::Service;
 use crate::raft::FolderId;
 use crate::wire::spoken::Version;
 

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::protocol::{Close, Next, Protocol, Stage, Turn};
+use super::protocol::{Called, Next, Protocol, Refused, Stage, Turn};
 use super::read_buffer::Input;
-use crate::net::Denial;
-use crate::net::client::handler::{GuestSide, Host};
-use crate::net::client::protocol::ClientSide;
+use crate::net::client::handler::Host;
+use crate::net::client::protocol::{ClientSide, GuestSide};
+use crate::net::error::Close;
 use crate::net::peer::directory::MAX_STRANGERS;
-use crate::net::peer::protocol::{Called, PeerSide};
+use crate::net::peer::protocol::PeerSide;
+use crate::net::service::Denial;
 use crate::tls::{self, Credentials};
 use crate::users::{LOG_IN, Who};
 use crate::wire::frame;
@@ -310,25 +311,4 @@ fn refuse(who: &str, refusal: Welcome, turn: &mut Turn<'_>) -> Box<dyn Protocol>
     turn.outlet.send([&refusal]);
     turn.outlet.finish();
     Box::new(Refused)
-}
-
-/// Discards what a refused client or peer, or a probe that was answered, still sends, until it
-/// closes or its deadline passes. If this node closed the socket at once, with bytes unread, the
-/// operating system would reset the connection, and the other side might never read the answer.
-pub(crate) struct Refused;
-
-impl Protocol for Refused {
-    fn on_bytes(&mut self, input: &mut Input, _: &mut Turn<'_>) -> Result<Next, Close> {
-        input.clear();
-        Ok(Next::Read)
-    }
-
-    fn stage(&self) -> Stage {
-        Stage::Refused
-    }
-
-    /// A guest that says farewell may have long answers waiting. The deadline bounds the wait.
-    fn answers_to_the_end(&self) -> bool {
-        true
-    }
 }

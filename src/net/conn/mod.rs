@@ -14,9 +14,9 @@ use std::time::Instant;
 use mio::event::Event;
 use mio::net::TcpStream;
 
+use super::error::Close;
 use super::peer::directory::DialerId;
-use super::peer::protocol::Called;
-use protocol::{Close, Next, Protocol, Stage, Turn};
+use protocol::{Called, Next, Protocol, Stage, Turn};
 use read_buffer::Input;
 use writer::Outlet;
 

@@ -1,23 +1,23 @@
 //! The protocols of a connection: each decodes received bytes into messages in its own way.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::read_buffer::Input;
 use super::writer::Outlet;
 use crate::net::client::handler::Host;
+use crate::net::client::reply::Client;
+use crate::net::config::Limits;
+use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Announced;
 use crate::net::peer::directory::Directory;
-use crate::net::peer::protocol::Called;
-use crate::net::{Limits, Service};
+use crate::net::service::Service;
 use crate::raft::{FolderId, NodeId};
-use crate::tls::{Credentials, HUNG_UP};
-use crate::wire::codec::DecodeError;
-use crate::wire::frame::FrameError;
-use crate::wire::handshake::HelloError;
+use crate::tls::Credentials;
+use crate::users::Who;
+use crate::wire::handshake::{PeerHello, Standing};
+use crate::wire::spoken::Version;
 
 /// Decodes the bytes that a connection receives. An accepted connection begins with
 /// [`Opening`](super::handshake::Opening), and changes to another protocol when the other side has
@@ -131,86 +131,66 @@ impl Turn<'_> {
         self.messages_left = self.messages_left.saturating_sub(1);
         self.delivered = true;
     }
+
+    /// Creates the connection's client state, with a limit on requests in flight.
+    pub(crate) fn new_client(&self, who: Who, max_in_flight: usize) -> Arc<Client> {
+        let Local {
+            limits,
+            signals,
+            announced,
+            ..
+        } = self.local;
+        let max_queued = limits.client_queue_bytes;
+        let client = Client::new(
+            self.outlet,
+            who,
+            max_in_flight,
+            max_queued,
+            signals,
+            announced,
+        );
+        Arc::new(client)
+    }
 }
 
-/// Why a connection ends. The line in the diagnostic log names the other side and then this reason.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Close {
-    #[error("the other side closed the connection")]
-    Ended,
-    #[error("it ended in the middle of a message, after {0} bytes of it")]
-    CutShort(usize),
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    #[error("it does not speak this protocol: its first bytes are \"{0}\"")]
-    Magic(String),
-    #[error("it did not complete the handshake within {0:?}")]
-    HandshakeTimeout(Duration),
-    #[error("too many connections are open, and it had not said yet who it is")]
-    Crowded,
-    #[error("no connection was established within {0:?}")]
-    ConnectTimeout(Duration),
-    #[error("{0}")]
-    Tls(String),
-    #[error("{HUNG_UP}")]
-    NoTls,
-    #[error(
-        "it speaks TLS, and this node has neither a certificate nor the cluster's secret: see \
-         --tls-cert and --cluster-secret-file"
-    )]
-    OnlyTls,
-    #[error(transparent)]
-    Frame(#[from] FrameError),
-    #[error("a {what} is malformed: {error}")]
-    Decode {
-        what: &'static str,
-        error: DecodeError,
-    },
-    #[error("it sent no hello: {0}")]
-    Hello(HelloError),
-    #[error(
-        "node {peer} sent a message from node {from} to node {to}, not one of its own to this node"
-    )]
-    Misrouted {
-        peer: NodeId,
-        from: NodeId,
-        to: NodeId,
-    },
-    #[error("node {0} sent a message to a folder that this node does not have")]
-    WrongFolder(NodeId),
-    #[error("it refuses this node: {0}")]
-    Refused(String),
-    #[error(
-        "node {id} of cluster {cluster:?} answers there: check the addresses of the cluster's nodes"
-    )]
-    Stranger { id: NodeId, cluster: String },
-    #[error(
-        "node {0} answers there with another data folder than the configuration has: it lost its \
-         folder, or another node took its place"
-    )]
-    OtherFolder(NodeId),
-    #[error("it welcomes this node as if it were a client")]
-    NotAsPeer,
-    #[error("the configuration does not name it any more, or names it with another address")]
-    NoContact,
-    #[error("what it is to this node has changed: it has to introduce itself again")]
-    Estranged,
-    #[error("it sent {0} bytes where none were expected")]
-    Unexpected(usize),
-    #[error("{0}")]
-    BrokenOff(String),
+/// A peer that has called this node, and was let in.
+pub(crate) struct Called {
+    /// What it said of itself.
+    pub(crate) hello: PeerHello,
+    pub(crate) speaks: Version,
+    /// What it was told that it is here.
+    pub(crate) standing: Standing,
 }
 
-impl Close {
-    /// Whether the other machine refused the connection because no process listens at the address.
-    pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Close::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+impl Called {
+    /// Whether the peer has to hear of it that it is this now. It has to if it has become a
+    /// stranger, and again when that is committed: it acts on nothing less.
+    pub(crate) fn is_news(&self, standing: &Standing) -> bool {
+        let strangeness = |standing: &Standing| match standing {
+            Standing::Witness | Standing::Member => 0,
+            Standing::Stranger { configuration, .. } => 1 + u8::from(*configuration > 0),
+        };
+        strangeness(standing) > strangeness(&self.standing)
+    }
+}
+
+/// Discards what a refused client or peer, or a probe that was answered, still sends, until it
+/// closes or its deadline passes. If this node closed the socket at once, with bytes unread, the
+/// operating system would reset the connection, and the other side might never read the answer.
+pub(crate) struct Refused;
+
+impl Protocol for Refused {
+    fn on_bytes(&mut self, input: &mut Input, _: &mut Turn<'_>) -> Result<Next, Close> {
+        input.clear();
+        Ok(Next::Read)
     }
 
-    /// Whether a connection may also end for this reason when nothing is wrong. For an accepted
-    /// connection, the diagnostic log has such an end only at the level `debug`.
-    pub(crate) fn is_ordinary(&self) -> bool {
-        use Close::{Ended, Estranged, Io, NoContact};
-        matches!(self, Ended | Io(_) | NoContact | Estranged)
+    fn stage(&self) -> Stage {
+        Stage::Refused
+    }
+
+    /// A guest that says farewell may have long answers waiting. The deadline bounds the wait.
+    fn answers_to_the_end(&self) -> bool {
+        true
     }
 }

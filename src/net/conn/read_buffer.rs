@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::protocol::Close;
+use crate::net::error::Close;
 use crate::wire::codec::{self, DecodeError};
 use crate::wire::frame;
 

@@ -8,14 +8,13 @@ use std::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Token};
 
-use super::EventLoop;
 use super::accept::Take;
-use super::socket_options;
-use crate::net::Limits;
+use super::{EventLoop, socket_options};
+use crate::net::config::Limits;
 use crate::net::conn::Connection;
 use crate::net::conn::handshake::Opening;
-use crate::net::conn::protocol::Close;
 use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::error::Close;
 use crate::net::peer::directory::DialerId;
 use crate::net::peer::protocol::Dialled;
 use crate::wire::spoken::Version;

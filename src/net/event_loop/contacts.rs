@@ -12,11 +12,11 @@ use std::sync::Arc;
 use mio::Token;
 
 use super::{EventLoop, PEER_KEEPS};
-use crate::net::Service;
-use crate::net::conn::protocol::Close;
 use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::error::Close;
 use crate::net::peer::dialer::Dialer;
 use crate::net::peer::directory::{DialerId, MAX_STRANGERS, Target, caller};
+use crate::net::service::Service;
 use crate::raft::{Contact, MemberId, NodeId};
 use crate::wire::handshake::{Caller, Hello, Welcome};
 

@@ -19,14 +19,16 @@ use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
 
 use super::client::handler::Host;
-use super::conn::protocol::{Close, Local, Stage, Turn};
+use super::config::Config;
+use super::conn::protocol::{Local, Stage, Turn};
 use super::conn::{Connection, Turned};
+use super::error::{Close, NetError};
 use super::peer::address::Address;
 use super::peer::advertised::Announced;
 use super::peer::dialer::Dialer;
 use super::peer::directory::DialerId;
 use super::peer::sender::Peers;
-use super::{Config, NetError, Service};
+use super::service::Service;
 use crate::raft::{Contact, NodeId};
 use accept::Acceptor;
 use signals::{LoopSignals, Stopper};

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::address::{Address, Lookup};
 use super::directory::DialerId;
-use crate::net::conn::protocol::{Close, Local};
+use crate::net::conn::protocol::Local;
 use crate::net::conn::writer::Outlet;
+use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::raft::{FolderId, NodeId};
 use crate::wire::handshake::{Caller, Hello, MAGIC, PeerHello, VERSION};

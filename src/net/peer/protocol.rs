@@ -1,45 +1,13 @@
 //! The two ends of a connection between nodes: the end of the node that was dialled, and the end of
 //! the node that dialled.
 
-use crate::net::conn::protocol::{Close, Next, Protocol, Stage, Turn};
+use crate::net::conn::protocol::{Called, Next, Protocol, Stage, Turn};
 use crate::net::conn::read_buffer::Input;
+use crate::net::error::Close;
 use crate::raft::{Envelope, FolderId, NodeId};
-use crate::wire::handshake::{MAX_HELLO, PeerHello, PeerWelcome, Standing, Welcome};
+use crate::wire::handshake::{MAX_HELLO, PeerWelcome, Welcome};
 use crate::wire::spoken::Version;
 use crate::wire::{codec, frame, v3};
-
-/// A peer that has called this node, and was let in.
-pub(crate) struct Called {
-    /// What it said of itself.
-    pub(crate) hello: PeerHello,
-    pub(crate) speaks: Version,
-    /// What it was told that it is here.
-    pub(crate) standing: Standing,
-}
-
-impl Called {
-    /// Whether the peer has to hear of it that it is this now. It has to if it has become a
-    /// stranger, and again when that is committed: it acts on nothing less.
-    pub(crate) fn is_news(&self, standing: &Standing) -> bool {
-        let strangeness = |standing: &Standing| match standing {
-            Standing::Witness | Standing::Member => 0,
-            Standing::Stranger { configuration, .. } => 1 + u8::from(*configuration > 0),
-        };
-        strangeness(standing) > strangeness(&self.standing)
-    }
-}
-
-impl Called {
-    fn next(&self, input: &mut Input) -> Result<Option<Envelope>, Close> {
-        let what = "peer's message";
-        match self.speaks {
-            Version::Present => input.next(what),
-            Version::V3 => input.next_by(what, |payload| {
-                v3::read_envelope(payload, self.hello.folder)
-            }),
-        }
-    }
-}
 
 /// A connection between nodes, at the node that was dialled: it receives messages and sends none.
 pub(crate) struct PeerSide {
@@ -50,13 +18,23 @@ impl PeerSide {
     pub(crate) fn new(called: Called) -> Self {
         Self { called }
     }
+
+    fn next(&self, input: &mut Input) -> Result<Option<Envelope>, Close> {
+        let what = "peer's message";
+        match self.called.speaks {
+            Version::Present => input.next(what),
+            Version::V3 => input.next_by(what, |payload| {
+                v3::read_envelope(payload, self.called.hello.folder)
+            }),
+        }
+    }
 }
 
 impl Protocol for PeerSide {
     fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
         let hello = &self.called.hello;
         while turn.messages_left > 0 {
-            let Some(envelope) = self.called.next(input)? else {
+            let Some(envelope) = self.next(input)? else {
                 return Ok(Next::Read);
             };
             let (from, to, peer) = (envelope.from, envelope.to, hello.from);

@@ -8,9 +8,10 @@ use proptest::sample::Index;
 
 use super::*;
 use crate::net::conn::handshake::Opening;
-use crate::net::conn::protocol::{Close, Local, Next, Protocol, Stage, Turn};
+use crate::net::conn::protocol::{Local, Next, Protocol, Stage, Turn};
 use crate::net::conn::read_buffer::Input;
 use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::protocol::Dialled;
 use crate::wire::spoken::Version;

@@ -23,9 +23,11 @@ use crossbeam::channel::{self, Receiver, Sender};
 use serde::Serialize;
 
 use super::*;
-use crate::raft::Message;
-use crate::wire::client::{Answer, Ask, Response};
-use crate::wire::handshake::{Caller, MAGIC, PeerHello, Standing, VERSION};
+use crate::raft::{Envelope, Message, NodeId};
+use crate::wire::client::{Answer, Ask, Request, Response};
+use crate::wire::handshake::{
+    Caller, Hello, MAGIC, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
+};
 use crate::wire::{codec, frame};
 
 /// Longer than anything takes here: a test that waits this long has failed.

@@ -17,7 +17,8 @@
 use std::collections::VecDeque;
 
 use super::{Configuration, LoggedConfiguration};
-use crate::raft::types::{Entry, Index, Payload, SnapshotMeta};
+use crate::raft::entry::{Entry, Payload, SnapshotMeta};
+use crate::raft::types::Index;
 
 #[derive(Debug)]
 pub(crate) struct Configurations {

@@ -16,8 +16,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use super::member::{Member, MemberRole};
-use super::types::{Index, MemberId, NodeId};
+use super::types::{FolderId, Index, MemberId, NodeId};
 
 /// The most voters that a change of members may lead to. A cluster may be founded with more.
 pub const MAX_VOTERS: usize = 9;
@@ -25,6 +24,47 @@ pub const MAX_VOTERS: usize = 9;
 /// The most that a configuration may [weigh](Configuration::weight), so that the header of a
 /// snapshot, which names it, fits into one block.
 pub const MAX_CONFIGURATION_WEIGHT: usize = 1900;
+
+/// What a member weighs besides its address: its id, folder, role and the lengths in between.
+const MEMBER_WEIGHT: usize = 40;
+
+/// What a member is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum MemberRole {
+    /// Counts in elections and for commits.
+    Voter,
+    /// Receives the log and counts for nothing.
+    Learner,
+    /// Receives the log, counts for nothing, and is to become a voter once it has caught up. It
+    /// stands in the log that it is to, so that every leader goes on with it.
+    Joining,
+}
+
+/// One member of a configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The node.
+    pub id: NodeId,
+    /// The folder that counts under this id. `None` in the configuration that a cluster is founded
+    /// with: each folder of the node that was admitted. `None` in a logged configuration is an
+    /// *empty seat*: a voter that never says yes, whatever folder answers under its id.
+    pub folder: Option<FolderId>,
+    /// Where the others and clients reach it, `host:port`.
+    pub address: String,
+    /// What it is for.
+    pub role: MemberRole,
+}
+
+impl Member {
+    /// Whether it is to vote, now or once it has caught up.
+    pub fn is_to_vote(&self) -> bool {
+        self.role != MemberRole::Learner
+    }
+
+    fn weight(&self) -> usize {
+        MEMBER_WEIGHT + self.address.len()
+    }
+}
 
 /// The members of a cluster: stable, or joint during a change of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

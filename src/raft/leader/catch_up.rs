@@ -33,7 +33,7 @@ pub(crate) struct CatchUp {
 
 /// What a look at a member has shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum RoundResult {
     /// Nothing.
     None,
     /// A round begins, after one that took too long.
@@ -77,21 +77,21 @@ impl CatchUp {
     }
 
     /// Looks at how far the member is: it has the log up to `matched`, the leader up to `last`.
-    pub fn look(&mut self, matched: Index, last: Index, election_ticks: u32) -> News {
+    pub fn look(&mut self, matched: Index, last: Index, election_ticks: u32) -> RoundResult {
         if self.pause > 0 || matched < self.target {
-            return News::None;
+            return RoundResult::None;
         }
         self.ready = self.ticks <= election_ticks;
         (self.target, self.ticks) = (last, 0);
         if self.ready {
-            return News::None;
+            return RoundResult::None;
         }
         if self.round == ROUNDS {
             self.pause = PAUSE * election_ticks;
-            return News::TooSlow;
+            return RoundResult::TooSlow;
         }
         self.round += 1;
-        News::Round(self.round)
+        RoundResult::Round(self.round)
     }
 }
 
@@ -109,11 +109,11 @@ mod tests {
     fn who_has_what_there_was_within_an_election_timeout_is_ready() {
         let mut member = CatchUp::new(100);
         wait(&mut member, 500, 200);
-        assert_eq!(member.look(99, 200, ELECTION), News::None);
-        assert_eq!(member.look(100, 200, ELECTION), News::Round(2));
+        assert_eq!(member.look(99, 200, ELECTION), RoundResult::None);
+        assert_eq!(member.look(100, 200, ELECTION), RoundResult::Round(2));
         assert!(!member.is_ready());
         wait(&mut member, ELECTION, 205);
-        assert_eq!(member.look(200, 205, ELECTION), News::None);
+        assert_eq!(member.look(200, 205, ELECTION), RoundResult::None);
         assert!(member.is_ready());
     }
 
@@ -131,19 +131,19 @@ mod tests {
         let mut member = CatchUp::new(1);
         for round in 2..=ROUNDS {
             wait(&mut member, ELECTION + 1, 1);
-            assert_eq!(member.look(1, 1, ELECTION), News::Round(round));
+            assert_eq!(member.look(1, 1, ELECTION), RoundResult::Round(round));
         }
         wait(&mut member, ELECTION + 1, 1);
-        assert_eq!(member.look(1, 1, ELECTION), News::TooSlow);
+        assert_eq!(member.look(1, 1, ELECTION), RoundResult::TooSlow);
         assert_eq!(member.round(), None);
         wait(&mut member, PAUSE * ELECTION - 1, 1);
-        assert_eq!(member.look(1, 1, ELECTION), News::None);
+        assert_eq!(member.look(1, 1, ELECTION), RoundResult::None);
         assert!(!member.is_ready());
         wait(&mut member, 1, 7);
         assert_eq!(member.round(), Some(1));
-        assert_eq!(member.look(1, 7, ELECTION), News::None);
+        assert_eq!(member.look(1, 7, ELECTION), RoundResult::None);
         assert!(!member.is_ready());
-        assert_eq!(member.look(7, 7, ELECTION), News::None);
+        assert_eq!(member.look(7, 7, ELECTION), RoundResult::None);
         assert!(member.is_ready());
     }
 }

@@ -13,52 +13,14 @@
 
 use super::Leader;
 use super::progress::Progress;
-use crate::raft::Raft;
 use crate::raft::common::Common;
 use crate::raft::configuration::change::{Change, Changed};
 use crate::raft::configuration::{Configuration, Member};
+use crate::raft::entry::Payload;
 use crate::raft::error::ChangeError;
 use crate::raft::event::{ConfigurationEvent, Reason};
-use crate::raft::role::Role;
-use crate::raft::types::{Index, NodeId, Payload};
-
-impl Raft {
-    /// Changes the members. When this returns, the change is in the leader's log only; whether it
-    /// is done shows in [`committed_configuration`](Self::committed_configuration). It may be
-    /// repeated: a change that is made already is not made again.
-    ///
-    /// With `force` it is made even if the voters after it do not answer.
-    ///
-    /// # Errors
-    /// [`ChangeError`]; then nothing was appended.
-    pub fn change(&mut self, change: &Change, force: bool) -> Result<Changed, ChangeError> {
-        let Role::Leader(leader) = &mut self.role else {
-            return Err(ChangeError::NotLeader);
-        };
-        let changed = leader.change(&mut self.common, change, force);
-        self.check();
-        changed
-    }
-
-    /// Makes a leader log the first configuration without waiting for absent founders.
-    pub(crate) fn stop_awaiting_founders(&mut self) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.settles_now = true;
-        }
-    }
-
-    /// Whether [`change`](Self::change) would be made now. For who has to find out something else
-    /// first that takes time.
-    ///
-    /// # Errors
-    /// [`ChangeError`] if it would not.
-    pub fn may_change(&self, change: &Change, force: bool) -> Result<(), ChangeError> {
-        match &self.role {
-            Role::Leader(leader) => leader.judge(&self.common, change, force).map(drop),
-            _ => Err(ChangeError::NotLeader),
-        }
-    }
-}
+use crate::raft::role::transition::Transition;
+use crate::raft::types::{Index, NodeId};
 
 /// What a leader is to do for a change.
 enum Judged {
@@ -71,7 +33,7 @@ enum Judged {
 }
 
 impl Leader {
-    fn change(
+    pub fn change(
         &mut self,
         common: &mut Common,
         change: &Change,
@@ -95,6 +57,16 @@ impl Leader {
                 Err(ChangeError::HandingOver { to })
             }
         }
+    }
+
+    /// Checks a change without making it.
+    pub fn may_change(
+        &self,
+        common: &Common,
+        change: &Change,
+        force: bool,
+    ) -> Result<(), ChangeError> {
+        self.judge(common, change, force).map(drop)
     }
 
     fn judge(&self, common: &Common, change: &Change, force: bool) -> Result<Judged, ChangeError> {
@@ -198,7 +170,7 @@ impl Leader {
     /// Goes on with what the configuration in force asks for. At most one entry is appended, so
     /// that whatever calls this comes to an end. Returns the follower that this node becomes if it
     /// has no vote any more.
-    pub(crate) fn mind_configuration(&mut self, common: &mut Common) -> Option<Role> {
+    pub(crate) fn mind_configuration(&mut self, common: &mut Common) -> Option<Transition> {
         let newest = common.log.configurations().newest();
         // Nothing follows a configuration that may still be replaced, and nothing follows any
         // before this leader knows what its predecessors have committed.
@@ -238,7 +210,7 @@ impl Leader {
     /// A committed configuration has taken this leader's vote (thesis 4.2.2). It hands over, so
     /// that nobody has to wait for an election timeout, and becomes a follower after one at the
     /// latest.
-    fn leave_office(&mut self, common: &mut Common) -> Option<Role> {
+    fn leave_office(&mut self, common: &mut Common) -> Option<Transition> {
         if self.transfer.is_some() {
             return None;
         }
@@ -248,7 +220,6 @@ impl Leader {
             common.configuration_events.push(event);
             return None;
         }
-        self.abandon_reads(common);
-        Some(Role::follower(common, Reason::VoteTaken))
+        Some(Transition::StepDown(Reason::VoteTaken))
     }
 }

@@ -26,43 +26,55 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::common::Common;
+use super::entry::Payload;
+use super::error::{ProposeError, ReadError};
 use super::event::{Fault, Reason};
 use super::log::arena;
 use super::message::{Message, Sender};
-use super::role::{Change, Role};
-use super::types::{EntryId, Index, NodeId, Payload, ReadId, RoleName};
-use super::{ProposeError, ReadError};
+use super::role::transition::Transition;
+use super::types::{EntryId, Index, NodeId, ReadId, RoleName};
 use progress::Progress;
 use read_index::Reads;
-use transfer::Transfer;
 
 #[derive(Debug)]
 pub(crate) struct Leader {
     /// What is known of each other member, learners included, and of those that have left and are
     /// told so. Only other nodes are in the map: for this node itself a count takes the log's
     /// `durable`.
-    pub(crate) progress: BTreeMap<NodeId, Progress>,
+    progress: BTreeMap<NodeId, Progress>,
     /// The index of the empty entry that opened this term; `first <= last`. Entries from here on
     /// are of this term, those before are of earlier ones. Once it is committed, so is all before.
-    pub(crate) first: Index,
+    first: Index,
     /// Ticks since the last heartbeats; less than `heartbeat_ticks` between two inputs.
     heartbeat_elapsed: u32,
     /// How far the log was committed at the last heartbeats.
-    pub(crate) told: Index,
+    told: Index,
     /// Ticks since the last quorum check; less than `election_ticks` between two inputs.
     quorum_elapsed: u32,
     /// The reads that wait for a quorum to confirm that this node still leads.
-    pub(crate) reads: Reads,
+    reads: Reads,
     /// The transfer of leadership that is under way. While there is one, commands are refused.
-    pub(crate) transfer: Option<Transfer>,
+    transfer: Option<Transfer>,
     /// The weight of all uncommitted entries of this term, in bytes. Entries of earlier terms do
     /// not count: this leader did not accept them.
-    pub(crate) uncommitted_bytes: usize,
+    uncommitted_bytes: usize,
     /// Whether a committed configuration has taken this leader's vote, and it has begun to hand
     /// over.
-    pub(crate) is_leaving: bool,
+    is_leaving: bool,
     /// Whether somebody asked for a change of members while the founders are not in the log yet.
     pub(crate) settles_now: bool,
+}
+
+/// A transfer of leadership that is under way (thesis 3.10).
+#[derive(Debug)]
+struct Transfer {
+    /// The voter that is to lead next; never this node.
+    to: NodeId,
+    /// Ticks since the transfer began; less than `election_ticks` between two inputs.
+    elapsed: u32,
+    /// Whether the target has been told to campaign. It is told once: if the message is lost, the
+    /// transfer is given up in time, and may be asked for again.
+    told: bool,
 }
 
 impl Leader {
@@ -91,7 +103,7 @@ impl Leader {
     }
 
     /// One tick has passed. Returns the follower that this node becomes if no quorum answers it.
-    pub fn tick(&mut self, common: &mut Common) -> Change {
+    pub fn tick(&mut self, common: &mut Common) -> Option<Transition> {
         self.members_tick(common);
         self.quorum_elapsed += 1;
         if self.quorum_elapsed >= common.config.election_ticks {
@@ -99,8 +111,7 @@ impl Leader {
             // A leader that is cut off from a quorum can commit nothing, while the others may have
             // elected another one. It steps down, so that its clients look elsewhere (thesis 6.2).
             if !self.quorum_is_active(common) {
-                self.abandon_reads(common);
-                return Some(Role::follower(common, Reason::QuorumSilent));
+                return Some(Transition::StepDown(Reason::QuorumSilent));
             }
         }
         self.transfer_tick(common);
@@ -183,7 +194,12 @@ impl Leader {
 
     /// Handles a message of the present term. No message of this term ends leadership: only a
     /// higher term does, or [`tick`](Self::tick) when no quorum answers.
-    pub fn step(&mut self, common: &mut Common, from: Sender, message: Message) -> Change {
+    pub fn step(
+        &mut self,
+        common: &mut Common,
+        from: Sender,
+        message: Message,
+    ) -> Option<Transition> {
         // Only an answer to this leader shows that the follower hears it. A message of another kind
         // may have been sent before this node led, or by a node that is not admitted yet.
         let answers = matches!(

@@ -7,6 +7,7 @@
 //! its disk. `next` is a guess, and a wrong one costs a round trip: it may go back, but never to
 //! `matched` or below.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -315,6 +316,12 @@ impl Progress {
                 false
             }
         }
+    }
+
+    /// How well it is suited to lead next, of those that answer; the highest is the best. First
+    /// whether it took over when it was told to, then how much of the log it has.
+    pub(crate) fn as_successor(&self) -> (Reverse<u32>, Index) {
+        (Reverse(self.failed_transfers), self.matched())
     }
 }
 

@@ -10,9 +10,10 @@
 use super::Leader;
 use super::progress::Progress;
 use crate::raft::common::Common;
+use crate::raft::entry::Entry;
 use crate::raft::message::{Conflict, Message, Receiver};
 use crate::raft::snapshot::sender::StoredSnapshot;
-use crate::raft::types::{Entry, EntryId, Index, NodeId};
+use crate::raft::types::{EntryId, Index, NodeId};
 
 impl Leader {
     /// Asks each follower that owes an acknowledgement, and has sent none since the last heartbeat,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Leader;
-use super::catch_up::{self, CatchUp};
+use super::catch_up::{CatchUp, RoundResult};
 use super::progress::{Departing, Progress};
 use crate::raft::common::Common;
 use crate::raft::configuration::change::Change;
@@ -152,13 +152,13 @@ impl Leader {
             };
             let id = *id;
             match catch_up.look(matched, last, election_ticks) {
-                catch_up::News::None => {}
-                catch_up::News::Round(round) => {
+                RoundResult::None => {}
+                RoundResult::Round(round) => {
                     let behind = last - matched;
                     let event = ConfigurationEvent::Round { id, round, behind };
                     common.configuration_events.push(event);
                 }
-                catch_up::News::TooSlow => {
+                RoundResult::TooSlow => {
                     let event = ConfigurationEvent::TooSlow { id };
                     common.configuration_events.push(event);
                 }

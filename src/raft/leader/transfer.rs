@@ -4,26 +4,13 @@
 //! writes, but it does not stand for election. The leader cannot see that. So where it chooses
 //! itself whom it hands over to, those come first to which that has failed least often.
 
-use std::cmp::Reverse;
-
-use super::Leader;
 use super::progress::Progress;
 use super::replication::receiver;
+use super::{Leader, Transfer};
 use crate::raft::common::Common;
+use crate::raft::configuration::Member;
 use crate::raft::message::Message;
 use crate::raft::types::{Index, NodeId};
-
-/// A transfer of leadership that is under way (thesis 3.10).
-#[derive(Debug)]
-pub(crate) struct Transfer {
-    /// The voter that is to lead next; never this node.
-    to: NodeId,
-    /// Ticks since the transfer began; less than `election_ticks` between two inputs.
-    elapsed: u32,
-    /// Whether the target has been told to campaign. It is told once: if the message is lost, the
-    /// transfer is given up in time, and may be asked for again.
-    told: bool,
-}
 
 impl Leader {
     /// Transfers leadership to a voter: `to`, or the one that is furthest along, where one that has
@@ -80,12 +67,41 @@ impl Leader {
             }
         }
     }
-}
 
-impl Progress {
-    /// How well it is suited to lead next, of those that answer; the highest is the best. First
-    /// whether it took over when it was told to, then how much of the log it has.
-    pub(crate) fn as_successor(&self) -> (Reverse<u32>, Index) {
-        (Reverse(self.failed_transfers), self.matched())
+    /// Implements [`Raft::successor_by_disk`](crate::raft::Raft::successor_by_disk).
+    pub fn successor_by_disk(&self, common: &Common, but: Option<NodeId>) -> Option<NodeId> {
+        let log = &common.log;
+        let election_ticks = common.config.election_ticks;
+        let least = match log.durable() == log.last().index {
+            true => log.durable(),
+            false => {
+                let missing = log.durable() + 1;
+                let writes = |p: &Progress| {
+                    let is_able = p.matched() >= missing || p.lacks_snapshot(log.base().index);
+                    Index::from(is_able && p.silent_ticks < election_ticks)
+                };
+                let configuration = common.configuration();
+                let others = |member: &Member| self.reached(common, member, 0, writes) == 1;
+                let majority_writes = configuration.has_quorum(others);
+                majority_writes.then(|| log.committed().max(missing))?
+            }
+        };
+        let heard = |p: &Progress| {
+            if p.silent_ticks < election_ticks {
+                p.matched()
+            } else {
+                0
+            }
+        };
+        let matched = |member: &Member| self.reached(common, member, 0, heard);
+        let voters = common.configuration().voters();
+        let others = voters.filter(|voter| voter.id != common.id());
+        let able = others.filter(|voter| matched(voter) >= least);
+        let rank = |voter: &&Member| {
+            let progress = self.progress.get(&voter.id);
+            (Some(voter.id) != but, progress.map(Progress::as_successor))
+        };
+        let best = able.max_by_key(rank);
+        best.map(|voter| voter.id)
     }
 }

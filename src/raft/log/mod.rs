@@ -17,21 +17,22 @@ use std::collections::VecDeque;
 
 use super::configuration::Configuration;
 use super::configuration::history::Configurations;
-use super::removed::Removed;
-use super::types::{Entry, EntryId, Index, SnapshotMeta, Term, WriteId};
+use super::entry::{Entry, SnapshotMeta};
+use super::message::Conflict;
+use super::types::{EntryId, Index, Term, WriteId};
 
 #[derive(Debug)]
 pub(crate) struct Log {
     /// The last entry that was dropped from the front of the log, because a snapshot covers it or
     /// because every member has it on disk. The log begins at the entry after it.
-    pub(crate) base: EntryId,
+    base: EntryId,
     /// The cluster time of the entry `base`, in milliseconds.
     base_time_ms: u64,
     /// Who belongs to the cluster from which entry on.
     configurations: Configurations,
     /// The entry after which the next write begins the log on disk anew; set by a snapshot.
     restart: Option<EntryId>,
-    pub(crate) entries: VecDeque<Entry>,
+    entries: VecDeque<Entry>,
     /// Entries that were dropped from `entries`, for the caller to free.
     removed: Removed,
     /// Up to this index the entries, as they are now, have been handed to the disk.
@@ -313,8 +314,73 @@ impl Log {
         assert!(disk.is_sorted(), "durability out of order: {disk:?}");
         self.configurations.check(self.applying, last);
     }
+
+    /// The entries from `from` on, as many as weigh no more than `max_bytes` together, but at least
+    /// one if there is any. None after `to`.
+    pub fn slice(&self, from: Index, to: Index, max_bytes: usize) -> Vec<Entry> {
+        let start = (from.saturating_sub(self.base.index + 1) as usize).min(self.entries.len());
+        let mut weight = 0;
+        let wanted = self.entries.range(start..).take_while(|entry| {
+            let first = weight == 0;
+            weight += entry.weight();
+            entry.id.index <= to && (first || weight <= max_bytes)
+        });
+        // The entries are counted first, so that the list is allocated once and does not grow.
+        let end = start + wanted.count();
+        self.entries.range(start..end).cloned().collect()
+    }
+
+    /// Where this log departs from the leader's, which has an entry `prev` that this log lacks.
+    pub fn conflict_at(&self, prev: EntryId) -> Conflict {
+        // Up to `prev` the leader's log has no term above `prev`'s: entries of higher terms differ.
+        let possible = self.last_index_up_to_term(prev.term).min(prev.index);
+        match self.get(prev.index).filter(|_| possible == prev.index) {
+            None => Conflict {
+                term: None,
+                first_index: possible + 1,
+            },
+            Some(entry) => {
+                let term = entry.id.term;
+                let first = self.entries.partition_point(|entry| entry.id.term < term);
+                Conflict {
+                    term: Some(term),
+                    first_index: self.base.index + 1 + first as Index,
+                }
+            }
+        }
+    }
+
+    /// The last index of an entry with this term or a lower one; the base's index if there is none.
+    pub fn last_index_up_to_term(&self, term: Term) -> Index {
+        let count = self.entries.partition_point(|entry| entry.id.term <= term);
+        self.base.index + count as Index
+    }
 }
 
 /// The entry is in memory only: the next write will contain it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NotHandedOut;
+
+/// Entries that the log no longer holds.
+///
+/// The core hands them out instead of freeing them. There may be very many: the whole log, when a
+/// snapshot takes its place. To free them takes long, and a caller that shares the core under a
+/// lock frees them after it has released the lock.
+#[derive(Debug, Default)]
+#[must_use = "to be dropped after the lock is released"]
+pub struct Removed(Vec<VecDeque<Entry>>);
+
+impl Removed {
+    /// Adds entries in one piece: to move them one by one would take nearly as long as to free
+    /// them.
+    fn add(&mut self, entries: VecDeque<Entry>) {
+        if !entries.is_empty() {
+            self.0.push(entries);
+        }
+    }
+
+    /// The entries, in the order in which they were removed.
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.0.iter().flatten()
+    }
+}

@@ -7,12 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use super::follower::Follower;
-use super::{Change, Role};
+use super::transition::Transition;
 use crate::raft::common::Common;
 use crate::raft::configuration::VoteResult;
 use crate::raft::event::Reason;
-use crate::raft::leader::Leader;
 use crate::raft::message::{Message, Sender};
 use crate::raft::types::{MemberId, Term};
 
@@ -81,31 +79,19 @@ impl PreCandidate {
     }
 
     /// After a timeout the node asks again: the questions or the answers may have been lost.
-    pub fn tick(&mut self, common: &mut Common) -> Change {
+    pub fn tick(&mut self) -> Option<Transition> {
         let expired = self.poll.tick();
-        expired.then(|| Role::ask_for_pre_votes(common, Reason::VotesMissing))
-    }
-
-    pub fn step(&self, common: &mut Common, from: Sender, message: Message) -> Change {
-        match message {
-            Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. } => {
-                Some(follow(common, from, message))
-            }
-            // What is left are answers to what this node asked in an earlier role of this term.
-            // They are dropped, because their senders do not wait. A late `TimeoutNow` of this term
-            // is dropped too: a node that asks for pre-votes is on its way to an election already.
-            _ => None,
-        }
+        expired.then_some(Transition::PreVote(Reason::VotesMissing))
     }
 
     /// A voter, which may be in any term, has answered the question about `next_term`.
     pub fn answered(
         &mut self,
-        common: &mut Common,
+        common: &Common,
         from: MemberId,
         next_term: Term,
         granted: bool,
-    ) -> Change {
+    ) -> Option<Transition> {
         // An answer about another term answers a question of a round that is over. It must not
         // count: the voter has not been asked about the log that this node has now.
         if next_term != common.term() + 1 {
@@ -116,19 +102,16 @@ impl PreCandidate {
     }
 
     /// Decides the round by the answers so far: won, lost or still open.
-    pub fn count(&self, common: &mut Common) -> Change {
+    pub fn count(&self, common: &Common) -> Option<Transition> {
         match self.poll.result(common) {
             VoteResult::Pending => None,
-            VoteResult::Won => {
-                let candidate = Candidate {
-                    leader_is_absent: self.leader_is_absent,
-                    ..Candidate::campaign(common, false)
-                };
-                Some(Role::campaign(common, candidate, Reason::PreVoteWon))
-            }
+            VoteResult::Won => Some(Transition::Campaign {
+                reason: Reason::PreVoteWon,
+                leader_is_absent: self.leader_is_absent,
+            }),
             // The round is lost. The node waits for a leader, or for its next timeout: to ask again
             // at once would bring the same answers.
-            VoteResult::Lost => Some(Role::follower(common, Reason::VotesLost)),
+            VoteResult::Lost => Some(Transition::StepDown(Reason::VotesLost)),
         }
     }
 }
@@ -145,7 +128,7 @@ impl Candidate {
     /// Enters the next term, votes for itself and asks all voters for their vote. Its own vote
     /// counts, like every other, from the moment at which it is durable; the requests leave then as
     /// well, because no message of a term leaves before the term is durable.
-    pub fn campaign(common: &mut Common, transfer: bool) -> Self {
+    pub fn campaign(common: &mut Common, transfer: bool, leader_is_absent: bool) -> Self {
         common.enter_term(common.term() + 1);
         common.vote_for(common.me());
         let question = Message::Vote {
@@ -157,11 +140,11 @@ impl Candidate {
         }
         Self {
             poll: Poll::new(common),
-            leader_is_absent: false,
+            leader_is_absent,
         }
     }
 
-    pub fn tick(&mut self, common: &mut Common) -> Change {
+    pub fn tick(&mut self, common: &Common) -> Option<Transition> {
         // The requests leave once this node's own vote is on disk. If the time before that counted,
         // a disk slower than the timeout would let no election ever be won.
         if !common.hard_state_durable() {
@@ -170,18 +153,19 @@ impl Candidate {
         // Votes were split or messages lost. The node asks for pre-votes first, and not for votes
         // in yet another term: in the meantime there may be a leader that the others hear.
         let expired = self.poll.tick();
-        expired.then(|| Role::ask_for_pre_votes(common, Reason::VotesMissing))
+        expired.then_some(Transition::PreVote(Reason::VotesMissing))
     }
 
-    pub fn step(&mut self, common: &mut Common, from: Sender, message: Message) -> Change {
+    pub fn step(
+        &mut self,
+        common: &mut Common,
+        from: Sender,
+        message: Message,
+    ) -> Option<Transition> {
         match message {
             // The reply is of this very term, so it answers this election: a node campaigns once in
             // a term.
             Message::VoteReply { granted } => self.answered(common, from.member, granted),
-            // A leader of this term exists: its sender won the election (paper 5.2).
-            Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. } => {
-                Some(follow(common, from, message))
-            }
             // Nothing else of this term is meant for a candidate: it entered the term by itself,
             // and has asked for nothing but votes in it.
             _ => None,
@@ -189,7 +173,7 @@ impl Candidate {
     }
 
     /// The disk has done a write: this node's own vote may have become durable.
-    pub fn disk_returned(&mut self, common: &mut Common) -> Change {
+    pub fn disk_returned(&mut self, common: &mut Common) -> Option<Transition> {
         if !common.hard_state_durable() {
             return None;
         }
@@ -197,15 +181,20 @@ impl Candidate {
         self.answered(common, me, true)
     }
 
-    fn answered(&mut self, common: &mut Common, from: MemberId, granted: bool) -> Change {
+    fn answered(
+        &mut self,
+        common: &mut Common,
+        from: MemberId,
+        granted: bool,
+    ) -> Option<Transition> {
         self.poll.answers.insert(from, granted);
         match self.poll.result(common) {
             VoteResult::Pending => {
                 self.hurry_if_split(common);
                 None
             }
-            VoteResult::Won => Some(Role::Leader(Leader::elected(common))),
-            VoteResult::Lost => Some(Role::follower(common, Reason::VotesLost)),
+            VoteResult::Won => Some(Transition::Lead),
+            VoteResult::Lost => Some(Transition::StepDown(Reason::VotesLost)),
         }
     }
 
@@ -222,12 +211,4 @@ impl Candidate {
             poll.timeout = poll.timeout.min(soon);
         }
     }
-}
-
-/// Becomes a follower of the leader of the present term, from which `message` came. The follower
-/// handles the message as any other, and so notes who leads.
-fn follow(common: &mut Common, from: Sender, message: Message) -> Role {
-    let mut follower = Follower::new(common, None);
-    let change = follower.step(common, from, message);
-    change.unwrap_or(Role::Follower(follower))
 }

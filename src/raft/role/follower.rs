@@ -9,13 +9,13 @@
 //! So each message may be dropped, and it is enough that a message which is handled does no harm,
 //! in any order and any number of times.
 
-use super::candidate::Candidate;
-use super::{Change, Role};
+use super::transition::Transition;
 use crate::raft::common::Common;
+use crate::raft::entry::{Entry, Payload};
 use crate::raft::event::{Fault, Reason};
 use crate::raft::message::{Message, Sender};
-use crate::raft::snapshot::{self, Part};
-use crate::raft::types::{Entry, EntryId, Index, NodeId, Payload, RoleName};
+use crate::raft::snapshot::Part;
+use crate::raft::types::{EntryId, Index, NodeId, RoleName};
 
 /// The leader of the present term, as a follower knows it.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +64,7 @@ impl Follower {
     }
 
     /// One tick has passed. Returns the role that stands for election, if the timeout is over.
-    pub fn tick(&mut self, common: &mut Common) -> Change {
+    pub fn tick(&mut self, common: &Common) -> Option<Transition> {
         self.elapsed = self.timeout.min(self.elapsed + 1);
         // A learner, or a node whose folder does not count, must not lead: it waits on. It still
         // knows how long, for the leader is as silent for it as for others that ask for its vote.
@@ -75,7 +75,7 @@ impl Follower {
             Some(leader) if leader.is_absent => Reason::LeaderAbsent,
             _ => Reason::NoLeaderHeard,
         };
-        Some(Role::ask_for_pre_votes(common, reason))
+        Some(Transition::PreVote(reason))
     }
 
     /// This node has voted for another one, which gets a whole timeout to win the election.
@@ -105,14 +105,15 @@ impl Follower {
     }
 
     /// Handles a message of the present term.
-    pub fn step(&mut self, common: &mut Common, from: Sender, message: Message) -> Change {
+    pub fn step(
+        &mut self,
+        common: &mut Common,
+        from: Sender,
+        message: Message,
+    ) -> Option<Transition> {
         // Only the leader of the term sends these three, so each shows that it lives. If two nodes
         // claim to lead the term, no message of either may be trusted.
-        let is_from_leader = matches!(
-            message,
-            Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. }
-        );
-        if is_from_leader && !self.hear(common, from) {
+        if message.is_from_leader() && !self.hear(common, from) {
             return None;
         }
         match message {
@@ -145,14 +146,16 @@ impl Follower {
                     offset,
                     data,
                 };
-                snapshot::take_part(common, from, part);
+                take_part(common, from, part);
             }
             // The leader wants this node to lead. No pre-vote: the others hear the leader, and
             // would refuse (thesis 3.10). A late or repeated order only brings about an election,
             // which is always safe; from another node than the leader it is not taken.
             Message::TimeoutNow if common.may_campaign() && self.may_lead(from) => {
-                let candidate = Candidate::campaign(common, true);
-                return Some(Role::campaign(common, candidate, Reason::AskedToLead));
+                return Some(Transition::Campaign {
+                    reason: Reason::AskedToLead,
+                    leader_is_absent: false,
+                });
             }
             // Answers to what this node asked in an earlier role of the same term. To drop them is
             // safe: their senders do not wait, and this node counts nothing any more. `TimeoutNow`
@@ -341,4 +344,20 @@ fn heartbeat(common: &mut Common, from: Sender, commit: Index, matched_by_all: I
     common.log.set_matched_by_all(matched_by_all);
     let level = common.config.level;
     common.answer(from, Message::HeartbeatReply { round, level });
+}
+
+/// Handles a part of a snapshot from the present term's leader (paper figure 13).
+fn take_part(common: &mut Common, from: Sender, part: Part) {
+    if !part.is_possible(common.term()) {
+        // The bytes are from a faulty node, which gets no answer.
+        return;
+    }
+    let index = part.meta.last.index;
+    if index <= common.log.committed() {
+        // What the snapshot covers is committed here, so the logs are equal up to there, and the
+        // leader is told so: it then sends entries again.
+        common.acknowledge(from, index);
+        return;
+    }
+    common.snapshots.receive(part);
 }

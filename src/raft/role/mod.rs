@@ -17,6 +17,7 @@
 
 pub(crate) mod candidate;
 pub(crate) mod follower;
+pub(crate) mod transition;
 
 use super::common::Common;
 use super::event::Reason;
@@ -25,6 +26,7 @@ use super::message::{Message, Sender};
 use super::types::{EntryId, NodeId, RoleName, Term};
 use candidate::{Candidate, PreCandidate};
 use follower::Follower;
+use transition::Transition;
 
 #[derive(Debug)]
 pub(crate) enum Role {
@@ -35,9 +37,6 @@ pub(crate) enum Role {
     Candidate(Candidate),
     Leader(Leader),
 }
-
-/// The role that a node changes to because of an input; `None` if it keeps its role.
-pub(crate) type Change = Option<Role>;
 
 impl Role {
     pub fn name(&self) -> RoleName {
@@ -74,18 +73,18 @@ impl Role {
 
     /// One tick of time has passed.
     pub fn tick(&mut self, common: &mut Common) {
-        let change = match self {
+        let next = match self {
             Role::Follower(follower) => follower.tick(common),
-            Role::PreCandidate(candidate) => candidate.tick(common),
+            Role::PreCandidate(candidate) => candidate.tick(),
             Role::Candidate(candidate) => candidate.tick(common),
             Role::Leader(leader) => leader.tick(common),
         };
-        self.become_next(change);
+        self.transition(common, next);
     }
 
     /// The disk has done a write.
     pub fn disk_returned(&mut self, common: &mut Common) {
-        let change = match self {
+        let next = match self {
             Role::Follower(follower) => {
                 follower.disk_returned();
                 None
@@ -99,34 +98,33 @@ impl Role {
                 leader.mind_configuration(common)
             }
         };
-        self.become_next(change);
+        self.transition(common, next);
     }
 
-    fn become_next(&mut self, change: Change) {
-        if let Some(next) = change {
-            *self = next;
+    /// Changes role, if an input calls for it.
+    fn transition(&mut self, common: &mut Common, transition: Option<Transition>) {
+        match transition {
+            None => {}
+            Some(Transition::PreVote(reason)) => {
+                let candidate = PreCandidate::ask(common, reason == Reason::LeaderAbsent);
+                common.report(RoleName::PreCandidate, None, reason);
+                // A sole voter wins its pre-vote immediately.
+                let next = candidate.count(common);
+                *self = Role::PreCandidate(candidate);
+                self.transition(common, next);
+            }
+            // Not even a sole voter wins the election before its own vote is durable.
+            Some(Transition::Campaign {
+                reason,
+                leader_is_absent,
+            }) => {
+                let transfer = reason == Reason::AskedToLead;
+                *self = Role::Candidate(Candidate::campaign(common, transfer, leader_is_absent));
+                common.report(RoleName::Candidate, None, reason);
+            }
+            Some(Transition::Lead) => *self = Role::Leader(Leader::elected(common)),
+            Some(Transition::StepDown(reason)) => self.step_down(common, reason),
         }
-    }
-
-    /// Begins a round of pre-votes. The only voter of its cluster wins it at once.
-    pub fn ask_for_pre_votes(common: &mut Common, reason: Reason) -> Role {
-        let candidate = PreCandidate::ask(common, reason == Reason::LeaderAbsent);
-        common.report(RoleName::PreCandidate, None, reason);
-        let change = candidate.count(common);
-        change.unwrap_or(Role::PreCandidate(candidate))
-    }
-
-    /// Begins an election. Not even the only voter wins it before its own vote is on disk.
-    pub fn campaign(common: &mut Common, candidate: Candidate, reason: Reason) -> Role {
-        common.report(RoleName::Candidate, None, reason);
-        Role::Candidate(candidate)
-    }
-
-    /// A follower that knows no leader in the present term.
-    pub fn follower(common: &mut Common, reason: Reason) -> Role {
-        let follower = Follower::new(common, None);
-        common.report(RoleName::Follower, None, reason);
-        Role::Follower(follower)
     }
 
     /// Handles a message, judging its term first (paper 5.1).
@@ -150,8 +148,8 @@ impl Role {
             // tells that this node's term has passed, and the comparison below takes it over.
             Message::PreVoteReply { next_term, granted } if granted || term <= common.term() => {
                 if let Role::PreCandidate(candidate) = self {
-                    let change = candidate.answered(common, from.member, next_term, granted);
-                    self.become_next(change);
+                    let next = candidate.answered(common, from.member, next_term, granted);
+                    self.transition(common, next);
                 }
                 // In any other role the round of pre-votes is over: won, lost or given up.
                 return;
@@ -177,18 +175,28 @@ impl Role {
                 },
             );
         }
-        // From here on the message is of the present term.
-        let change = match (&mut *self, message) {
+        self.step(common, from, message);
+    }
+
+    /// Handles a message of the current term.
+    fn step(&mut self, common: &mut Common, from: Sender, message: Message) {
+        // Another node has won this term: follow it (paper 5.2).
+        if matches!(self, Role::PreCandidate(_) | Role::Candidate(_)) && message.is_from_leader() {
+            *self = Role::Follower(Follower::new(common, None));
+        }
+        let next = match (&mut *self, message) {
             (_, Message::Vote { last, .. }) => {
                 self.vote(common, from, last);
                 None
             }
             (Role::Follower(follower), message) => follower.step(common, from, message),
-            (Role::PreCandidate(candidate), message) => candidate.step(common, from, message),
+            // Responses to an earlier role, whose senders wait for nothing, or a late `TimeoutNow`,
+            // which a node that is already starting an election can ignore.
+            (Role::PreCandidate(_), _) => None,
             (Role::Candidate(candidate), message) => candidate.step(common, from, message),
             (Role::Leader(leader), message) => leader.step(common, from, message),
         };
-        self.become_next(change);
+        self.transition(common, next);
     }
 
     /// Whether an answer comes from a node that this one may have asked.
@@ -211,7 +219,8 @@ impl Role {
         if let Role::Leader(leader) = self {
             leader.abandon_reads(common);
         }
-        *self = Role::follower(common, reason);
+        *self = Role::Follower(Follower::new(common, None));
+        common.report(RoleName::Follower, None, reason);
     }
 
     /// Says whether this node would vote for `from` in `next_term` (thesis 9.6). The answer

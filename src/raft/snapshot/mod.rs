@@ -15,12 +15,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::common::Common;
-use super::message::{Envelope, Message, Sender};
-use super::role::Role;
-use super::types::{EntryId, FolderId, Index, NodeId, SnapshotMeta, Term};
-use super::{MAX_INDEX, Raft};
+use super::entry::SnapshotMeta;
+use super::message::{Envelope, Message};
+use super::types::{EntryId, FolderId, Index, NodeId, Term};
 use sender::StoredSnapshot;
+
+/// A snapshot whose last index lies beyond this is dropped, so that `index + 1` cannot overflow.
+/// Entries need no such bound: the index of each is the one before plus one.
+const MAX_INDEX: Index = Index::MAX / 2;
 
 /// How many received parts may wait to be stored. Further ones are dropped, so that a leader that
 /// sends faster than the disk writes holds no memory here; they are sent again.
@@ -83,16 +85,6 @@ pub struct Part {
     pub data: Bytes,
 }
 
-impl Part {
-    fn place(&self) -> Place {
-        Place {
-            last: self.meta.last,
-            bytes: self.bytes,
-            offset: self.offset,
-        }
-    }
-}
-
 /// What tells a received part from other parts.
 #[derive(Debug, PartialEq, Eq)]
 struct Place {
@@ -105,6 +97,14 @@ struct Place {
 }
 
 impl Part {
+    fn place(&self) -> Place {
+        Place {
+            last: self.meta.last,
+            bytes: self.bytes,
+            offset: self.offset,
+        }
+    }
+
     /// Whether a leader of this term can have sent it.
     pub(crate) fn is_possible(&self, present: Term) -> bool {
         // Its log has no entry of a later term. The bound on the index keeps `index + 1` from
@@ -239,106 +239,7 @@ impl Snapshots {
     }
 
     /// The caller has reported on the oldest part that was handed out to be stored.
-    fn reported(&mut self) {
+    pub fn reported(&mut self) {
         self.being_stored.pop_front();
-    }
-}
-
-/// The inputs by which the caller reports what became of snapshots and of their parts.
-/// Handles a part of a snapshot from the present term's leader (paper figure 13).
-pub(crate) fn take_part(common: &mut Common, from: Sender, part: Part) {
-    if !part.is_possible(common.term()) {
-        // The bytes are from a faulty node, which gets no answer.
-        return;
-    }
-    let index = part.meta.last.index;
-    if index <= common.log.committed() {
-        // What the snapshot covers is committed here, so the logs are equal up to there, and the
-        // leader is told so: it then sends entries again.
-        common.acknowledge(from, index);
-        return;
-    }
-    common.snapshots.receive(part);
-}
-
-impl Raft {
-    /// A snapshot of this node's own state has become durable: the log drops the entries that it
-    /// covers, and hands them out to be freed.
-    pub fn snapshot_taken(&mut self, snapshot: StoredSnapshot) {
-        let last = snapshot.meta.last.index;
-        self.common.snapshots.stored(snapshot);
-        let up_to = match &self.role {
-            // A follower that is being sent an older snapshot needs the entries after that one.
-            Role::Leader(leader) => last.min(leader.may_compact_to()),
-            _ => last,
-        };
-        let trailing = self.common.config.trailing_bytes;
-        self.common.log.compact(up_to, trailing);
-        self.check();
-    }
-
-    /// A part that was requested for `to` cannot be read: this snapshot is gone, or is damaged and
-    /// must not be used.
-    pub fn snapshot_gone(&mut self, to: NodeId, gone: &StoredSnapshot) {
-        self.common.snapshots.forget(gone);
-        if let Role::Leader(leader) = &mut self.role {
-            leader.snapshot_gone(to, gone);
-        }
-    }
-
-    /// The file of this snapshot was found damaged, and is out of use. If it was the newest one,
-    /// the core knows of none until the next one is taken.
-    pub fn snapshot_lost(&mut self, lost: &StoredSnapshot) {
-        self.common.snapshots.forget(lost);
-    }
-
-    /// The file of the snapshot up to `last` has been stored up to the offset `received`,
-    /// exclusive. The leader is told. A node that does not follow a leader any more tells nobody:
-    /// the next leader starts from the beginning.
-    pub fn part_stored(&mut self, last: EntryId, received: u64) {
-        self.common.snapshots.reported();
-        if let Role::Follower(follower) = &self.role
-            && let Some(leader) = follower.leader()
-        {
-            let reply = Message::SnapshotReply { last, received };
-            self.common.answer(leader, reply);
-        }
-    }
-
-    /// A snapshot from the leader is whole, verified and durable. Returns whether it takes the
-    /// place of this node's state: it does not if this node has committed as much meanwhile, or is
-    /// no follower any more.
-    ///
-    /// A snapshot stands for committed entries, whichever leader sent it, so it may be installed in
-    /// a later term than the one in which it came.
-    pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
-        self.common.snapshots.reported();
-        let meta = snapshot.meta.clone();
-        // Only a follower installs a snapshot: a leader's log only grows, and a candidate has asked
-        // for votes for the log that it has. To drop the snapshot is safe: a leader sends one again
-        // if this node still needs it.
-        let Role::Follower(follower) = &self.role else {
-            return false;
-        };
-        let leader = follower.leader();
-        self.common.snapshots.stored(snapshot);
-        let index = meta.last.index;
-        let news = index > self.common.log.committed();
-        // A node that has committed as much has executed as much, or will: a snapshot would take
-        // its state machine back.
-        if news {
-            let fits = self.common.fits(meta.last);
-            self.common.log.install(&meta, fits);
-            let last_ms = self.common.log.last_time_ms();
-            self.common.time.follow_entry(last_ms);
-            self.common.snapshots.to_install = Some(meta);
-        }
-        // The acknowledgement is true in either case: the log up to `index` is covered by a durable
-        // snapshot, or committed.
-        if let Some(leader) = leader {
-            self.common.acknowledge(leader, index);
-        }
-        self.check();
-        news
     }
 }

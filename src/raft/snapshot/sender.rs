@@ -22,7 +22,8 @@
 
 use std::ops::Range;
 
-use crate::raft::types::{EntryId, SnapshotMeta};
+use crate::raft::entry::SnapshotMeta;
+use crate::raft::types::EntryId;
 
 /// The most heartbeats that pass before a silent follower is sent a part again.
 const MAX_PATIENCE: u32 = 64;

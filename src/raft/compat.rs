@@ -1,12 +1,18 @@
-//! The names that [`configuration`](super::configuration) had before 0.2.0. `docs/upgrading.md`
-//! lists the methods whose signatures differ.
+//! Names from earlier releases. `docs/upgrading.md` lists the methods whose signatures differ.
 
 use std::collections::BTreeSet;
 
-pub use super::configuration::{Configuration as Membership, VoteResult};
-use super::{Member, MemberRole, NodeId, Raft, StoredSnapshot};
+use super::configuration::{Configuration, Member, MemberRole};
+use super::node::Raft;
+use super::snapshot::sender::StoredSnapshot;
+use super::types::NodeId;
 
-impl Membership {
+/// The name of [`configuration`](super::configuration) before 0.2.0.
+pub mod membership {
+    pub use crate::raft::{Configuration as Membership, VoteResult};
+}
+
+impl Configuration {
     /// A configuration between two sets of voters, in which both majorities must agree. As in
     /// [`of_voters`](Self::of_voters), its members have ids only.
     pub fn joint(
@@ -44,11 +50,13 @@ impl Membership {
 
 impl Raft {
     /// The [configuration](Self::configuration) in force, without its log index.
-    pub fn membership(&self) -> &Membership {
+    #[doc(hidden)]
+    pub fn membership(&self) -> &Configuration {
         &self.configuration().configuration
     }
 
     /// The earlier name of [`snapshots_sending`](Self::snapshots_sending).
+    #[doc(hidden)]
     pub fn transfers(&self) -> Vec<(NodeId, u64, StoredSnapshot)> {
         self.snapshots_sending()
     }
