@@ -8,14 +8,12 @@ use std::time::Duration;
 use crate::raft::{FolderId, NodeId};
 use crate::tls::Credentials;
 
-/// The settings of an event loop: who its node is, whom it dials, and its limits.
+/// The settings of an event loop.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where to listen. With port 0 the operating system chooses the port: see [`Net::local_addr`].
+    /// Where to listen. With port 0 the operating system chooses the port: see `Net::local_addr`.
     pub listen: SocketAddr,
-    /// Where to listen for operators. With it, hosts that are
-    /// [for operators](Host::is_for_operators) serve here and nowhere else, and nobody else is
-    /// served here. Without it, all are served at `listen`.
+    /// A separate port, exclusively for admin protocols. Without it, `listen` serves everything.
     pub admin: Option<SocketAddr>,
     /// The id of this node in its cluster.
     pub id: NodeId,
@@ -23,27 +21,22 @@ pub struct Config {
     pub cluster: String,
     /// The identity of this node's state machine, which its peers must share.
     pub machine: String,
-    /// The random number of this node's data folder, by which peers recognise the folder.
+    /// The id of this node's data directory.
     pub folder: FolderId,
-    /// Where other nodes reach this one, as `host:port`: it tells them when it dials them.
+    /// The `host:port` advertised to peers.
     pub address: String,
-    /// The digest of the ids with which the node founds its cluster; 0 if it founds none.
+    /// The digest of the founders' ids; 0 unless bootstrapping.
     pub founding: u64,
-    /// Whether the node may have peers of version 0.1.0, for as long as it founds its cluster: its
-    /// folder is one that this version can open.
+    /// Whether peers may run 0.1.0 during bootstrap: that release can open this data directory.
     pub has_older_peers: bool,
-    /// The ids of the other nodes and their addresses, as `host:port`. This node itself may be
-    /// among them and is left out. Host names are looked up on a separate thread when the node is
-    /// dialled, and again after failures. These are the contacts until others are
-    /// [set](Peers::set).
+    /// The initial contacts, as id and `host:port`; this node is skipped. Host names are resolved
+    /// in the background, and again after failures.
     pub peers: Vec<(NodeId, String)>,
-    /// Where this node dials nodes that it reaches at other addresses than those that they give.
-    /// What is in `peers`, or is [set](Peers::set), has these addresses already.
+    /// Overrides for peers' advertised addresses. Contact lists must already include them.
     pub reach: BTreeMap<NodeId, String>,
-    /// What the node shows of itself, and whom it believes, if it speaks TLS.
+    /// This node's certificate and trusted CAs, if TLS is enabled.
     pub tls: Option<Arc<Credentials>>,
-    /// Bounds on the connections, the memory and the time that clients and peers can take from this
-    /// node.
+    /// Resource limits.
     pub limits: Limits,
 }
 
@@ -52,25 +45,19 @@ pub struct Config {
 pub struct Limits {
     /// How many clients may be connected at a time. A further client is refused with a reason.
     pub max_clients: usize,
-    /// How many connections are accepted beyond that: those of peers, and those on which the other
-    /// side has not said yet whether it is a client or a peer. So clients cannot keep peers out.
-    /// Beyond both numbers the oldest one of those that have not said it makes way.
+    /// Extra slots for peers and handshakes, so that clients cannot lock peers out. When all are
+    /// taken, the oldest unidentified connection is evicted.
     pub beside_clients: usize,
-    /// How many requests of one client may be without an answer. At that number the client is
-    /// throttled: nothing more is read from it.
+    /// The number of requests in flight at which a client is throttled.
     pub max_in_flight: usize,
-    /// How many bytes may wait to be sent to one client. At that number the client is throttled:
-    /// nothing more is read from it. Answers to earlier requests may still exceed the number; at
-    /// eight times as many bytes the connection is closed.
+    /// The unsent bytes at which a client is throttled. At eight times this, it is disconnected.
     pub client_queue_bytes: usize,
     /// How many bytes may wait to be sent to one peer. Further messages to the peer are dropped.
     pub peer_queue_bytes: usize,
-    /// If bytes wait for a peer, and the peer takes none of them for this long, the connection to
-    /// the peer is closed.
+    /// How long a peer may accept no pending output before it is disconnected.
     pub peer_stall: Duration,
-    /// How long a caller may take, from the first byte on, until its hello has been accepted or
-    /// refused. A caller that says nothing stays until others need its place: some clients connect
-    /// long before they have something to say.
+    /// The handshake timeout, from the first byte. A silent connection stays until its slot is
+    /// needed, because some clients connect long before they send.
     pub handshake: Duration,
     /// How long a connection to a peer may take to be established.
     pub connect: Duration,
@@ -94,16 +81,15 @@ impl Default for Limits {
     }
 }
 
-/// How many files and sockets a node may need at a time besides the connections that it accepts:
-/// the log, snapshots that are written, sent and received, calls to other nodes, operators.
-const FILES_OF_ITS_OWN: usize = 256;
+/// File descriptors reserved for the log, snapshots, outgoing connections and the admin port.
+const RESERVED_FILES: usize = 256;
 
 impl Limits {
-    /// The limits for a process that may have so many files open. Connections must not take all of
-    /// them: a node that cannot open the next file of its log has to stop.
+    /// Limits that fit a file descriptor limit. A node that cannot open a log segment must stop, so
+    /// connections may not take them all.
     pub fn within(open_files: usize) -> Self {
         let limits = Self::default();
-        let accepted = open_files - FILES_OF_ITS_OWN.min(open_files / 2);
+        let accepted = open_files - RESERVED_FILES.min(open_files / 2);
         let beside_clients = limits.beside_clients.min(accepted / 2);
         Self {
             max_clients: limits.max_clients.min(accepted - beside_clients),

@@ -10,7 +10,7 @@ use crate::wire::codec::DecodeError;
 use crate::wire::frame::FrameError;
 use crate::wire::handshake::HelloError;
 
-/// Why the event loop cannot start or go on.
+/// Why the event loop cannot start or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     /// Another program uses the port.
@@ -22,8 +22,7 @@ pub enum NetError {
         /// The address on which the node was to listen.
         address: SocketAddr,
     },
-    /// The operating system does not let the node listen on the address, although the port is not
-    /// taken.
+    /// Binding failed for another reason.
     #[error("cannot listen on {address}: {source}. The address must be one of this machine's own")]
     Bind {
         /// The address on which the node was to listen.
@@ -52,7 +51,7 @@ pub enum NetError {
     Events(#[from] io::Error),
 }
 
-/// Why a connection ends. The line in the diagnostic log names the other side and then this reason.
+/// Why a connection is closed. Logged after the remote address.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Close {
     #[error("the other side closed the connection")]
@@ -65,7 +64,7 @@ pub(crate) enum Close {
     Magic(String),
     #[error("it did not complete the handshake within {0:?}")]
     HandshakeTimeout(Duration),
-    #[error("too many connections are open, and it had not said yet who it is")]
+    #[error("too many connections are open, and it had not completed the handshake")]
     Crowded,
     #[error("no connection was established within {0:?}")]
     ConnectTimeout(Duration),
@@ -95,7 +94,7 @@ pub(crate) enum Close {
         from: NodeId,
         to: NodeId,
     },
-    #[error("node {0} sent a message to a folder that this node does not have")]
+    #[error("node {0} sent a message to a data directory that this node does not have")]
     WrongFolder(NodeId),
     #[error("it refuses this node: {0}")]
     Refused(String),
@@ -104,20 +103,20 @@ pub(crate) enum Close {
     )]
     Stranger { id: NodeId, cluster: String },
     #[error(
-        "node {0} answers there with another data folder than the configuration has: it lost its \
-         folder, or another node took its place"
+        "node {0} has a different data directory than in the configuration: it lost its data or \
+         was replaced"
     )]
     OtherFolder(NodeId),
     #[error("it welcomes this node as if it were a client")]
     NotAsPeer,
-    #[error("the configuration does not name it any more, or names it with another address")]
+    #[error("it was removed from the configuration, or its address changed")]
     NoContact,
-    #[error("what it is to this node has changed: it has to introduce itself again")]
-    Estranged,
+    #[error("its membership changed: it must reconnect")]
+    MembershipChanged,
     #[error("it sent {0} bytes where none were expected")]
     Unexpected(usize),
     #[error("{0}")]
-    BrokenOff(String),
+    Aborted(String),
 }
 
 impl Close {
@@ -126,10 +125,9 @@ impl Close {
         matches!(self, Close::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    /// Whether a connection may also end for this reason when nothing is wrong. For an accepted
-    /// connection, the diagnostic log has such an end only at the level `debug`.
+    /// Whether this is a normal close, logged only at `debug` level for accepted connections.
     pub(crate) fn is_ordinary(&self) -> bool {
-        use Close::{Ended, Estranged, Io, NoContact};
-        matches!(self, Ended | Io(_) | NoContact | Estranged)
+        use Close::{Ended, Io, MembershipChanged, NoContact};
+        matches!(self, Ended | Io(_) | NoContact | MembershipChanged)
     }
 }

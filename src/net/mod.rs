@@ -1,48 +1,32 @@
-//! The node's sockets: one event loop on one port, for peers and clients alike.
+//! Networking: one event loop on one port, for peers and clients alike.
 //!
-//! The event loop knows nothing of consensus. On its own thread it reads bytes, decodes messages
-//! and passes them to a [`Service`]. Outgoing messages do not pass through the loop, because waking
-//! a thread on another core costs more than a system call. Instead, the thread that has something
-//! to send ([`ReplyTo`], [`Peers`]) locks the connection's outlet, encodes the message at the end
-//! of the outlet's buffer, and writes to the non-blocking socket itself. Bytes that the kernel does
-//! not take stay in the buffer, and the loop sends them when the kernel reports room.
+//! The loop (`event_loop/`) reads from connections (`conn/`) of peers (`peer/`) and clients
+//! (`client/`), and passes decoded messages to a [`Service`]. Output bypasses the loop, because
+//! waking a thread costs more than a system call: [`ReplyTo`] and [`Peers`] write directly to the
+//! non-blocking socket. The loop flushes what is left when the socket becomes writable.
 //!
 //! ```text
-//!   accepted socket ─▶ Opening ─▶ ClientSide ─▶ Service::request ─▶ ReplyTo ─┐
-//!                         │                                                  ▼
-//!                         └─────▶ PeerSide ──▶ Service::peer              Outlet ─▶ socket
-//!                                                                            ▲
-//!   dialled socket ◀── Dialer: one per contact or stranger          Peers ───┘
+//!   accepted ─▶ Handshake ─▶ ClientProtocol ─▶ Service::request ─▶ ReplyTo ─┐
+//!                   │                                                       ▼
+//!                   └──────▶ InboundPeer ────▶ Service::peer              Writer ─▶ socket
+//!                                                                           ▲
+//!   dialled ◀── Dialer, one per peer                               Peers ───┘
 //! ```
 //!
-//! - Between two nodes there are two connections, and each node sends on the one that it dialled.
-//!   Whom it dials can change at any time (`event_loop/contacts.rs`): the contacts that the node
-//!   sets, and strangers that call, so that they get answers. A
-//!   message to a node that is not connected, or for which too many bytes wait, is dropped. That is
-//!   safe, because consensus repeats what matters.
-//! - Every socket is registered once, edge-triggered, for reading and writing. The kernel reports
-//!   bytes only when they arrive, and the loop reads a limited number of them before it goes on to
-//!   the next connection. So the loop keeps a list of the connections that may have more to read.
-//! - A client at one of its bounds ([`Limits`]) is throttled: the loop reads nothing from it, so
-//!   TCP blocks the client's sends. The thread whose answer brings the client well below its bounds
-//!   wakes the loop.
-//! - The loop sleeps without a timeout while there is no deadline. There are deadlines only while a
-//!   connection is being opened, while a peer waits to be dialled, and after the operating system
-//!   failed to accept a connection.
-//! - A `Protocol` (`protocol.rs`) interprets the bytes of a connection. Clients whose first bytes
-//!   are not the node's own magic speak another protocol: a [`Host`] receives them (`guest.rs`).
-//! - Invalid bytes end the connection that they came on, with one line in the diagnostic log, and
-//!   have no other effect.
+//! - Two nodes share two connections, and each sends on the one that it dialled. Messages to a
+//!   disconnected or backlogged peer are dropped; Raft retransmits.
+//! - Sockets are edge-triggered and reads per turn are bounded, so the loop keeps a list of
+//!   runnable connections.
+//! - A client at one of its [`Limits`] is not read from, so TCP applies backpressure.
+//! - An idle loop never wakes. Only handshakes, reconnects and accept failures set timers.
+//! - A connection that does not start with the native magic goes to a [`ProtocolServer`].
+//! - Invalid input closes its connection, logs one line and has no other effect.
+//! - [TLS](crate::tls) is detected on the same port and carries any protocol. A peer must present a
+//!   certificate for the address that it advertises.
+//! - The optional [admin port](Config::admin) has its own connection limit, so that a saturated
+//!   node can still be monitored.
 //!
-//! - With certificates the node speaks [TLS](crate::tls), on the same port. A connection that
-//!   begins with a greeting in TLS gets a session in its outlet, and all protocols run inside. Who
-//!   calls as a peer must show a certificate for the address that it gives (`opening.rs`).
-//!
-//! A second port may serve operators alone ([`Config::admin`]). It has places of its own, so that
-//! a node can be watched whose clients have taken all of theirs.
-//!
-//! What is missing: a bound on the memory of all connections together, because each connection is
-//! bounded separately.
+//! Memory is bounded per connection, but not across all connections.
 
 mod client;
 mod config;
@@ -59,18 +43,31 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub use client::handler::{Guest, Heard, Hold, Home, Host, Line, MakeHost};
-pub use client::reply::{Asked, Kind, Replies, ReplyTo};
-pub use client::test_connection::Visit;
+pub use client::handler::{
+    ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, ReadOutcome, ReadPause,
+    ServerFactory,
+};
+pub use client::reply::{Kind, Replies, ReplyTo, RequestInfo};
+pub use client::test_connection::TestConnection;
 pub use config::{Config, Limits};
-pub use conn::read_buffer::Input;
+pub use conn::read_buffer::ReadBuffer;
 pub use error::NetError;
 use event_loop::EventLoop;
 pub use event_loop::signals::Stopper;
-pub use peer::advertised::Announced;
+pub use peer::advertised::Advertised;
 pub use peer::sender::Peers;
-pub use service::{Denial, Patience, Service, TellWho};
-pub use stats::{Buckets, Look, Overview, Sizes, Spans, Times, Totals};
+pub use service::{ConfirmTimeout, LoginCallback, LoginError, Service};
+pub use stats::{Buckets, Overview, OverviewFn, Sizes, Spans, Times, Totals};
+
+// Names from earlier releases.
+#[doc(hidden)]
+pub use {
+    Advertised as Announced, ConfirmTimeout as Patience, ConnectionHandle as Line,
+    ConnectionHandler as Guest, LoginCallback as TellWho, LoginError as Denial,
+    NodeContext as Home, OverviewFn as Look, ProtocolServer as Host, ReadBuffer as Input,
+    ReadOutcome as Heard, ReadPause as Hold, RequestInfo as Asked, ServerFactory as MakeHost,
+    TestConnection as Visit,
+};
 
 /// An event loop whose port is bound, ready to [`run`](Net::run).
 pub struct Net {
@@ -94,7 +91,7 @@ impl Net {
         self.event_loop.local_addr()
     }
 
-    /// The address at which this node accepts operators, if that is one of its own.
+    /// The admin listen address, if configured.
     pub fn admin_addr(&self) -> Option<SocketAddr> {
         self.event_loop.admin_addr()
     }
@@ -104,8 +101,8 @@ impl Net {
         self.event_loop.peers()
     }
 
-    /// What this node says of itself and of its cluster, for any thread to change.
-    pub fn announced(&self) -> Arc<Announced> {
+    /// The advertised state, which any thread may update.
+    pub fn announced(&self) -> Arc<Advertised> {
         self.event_loop.announced()
     }
 
@@ -114,10 +111,9 @@ impl Net {
         self.event_loop.stopper()
     }
 
-    /// Has clients that speak another protocol received by this host, if no earlier one knows it.
-    /// Without one that does, their connections are closed.
-    pub fn receive_guests(&mut self, host: Box<dyn Host>) {
-        self.event_loop.add_host(host);
+    /// Registers a plug-in protocol. Servers are tried in registration order.
+    pub fn receive_guests(&mut self, server: Box<dyn ProtocolServer>) {
+        self.event_loop.add_server(server);
     }
 
     /// A function that tells, from any thread, how many clients are connected.
@@ -126,8 +122,7 @@ impl Net {
         move || signals.clients.load(Ordering::Relaxed)
     }
 
-    /// A function that wakes the event loop, from any thread. The loop then asks the service again
-    /// about connections on which the service could not decide.
+    /// A function that wakes the loop from any thread, so that it retries undecided handshakes.
     pub fn waker(&self) -> impl Fn() + Send + Sync + 'static {
         let signals = self.event_loop.stopper().signals;
         move || signals.wake()

@@ -9,33 +9,29 @@ use crate::users::Who;
 use crate::wire::client::Request;
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 
-/// The functions that the event loop calls, always on its own thread. None of them may block,
-/// because nothing is received meanwhile.
+/// The event loop's callbacks. They run on its thread and must not block.
 pub trait Service: Send {
-    /// Decides whether whoever opens a connection is welcome: a client gets [`Welcome::Accepted`],
-    /// a peer or a probe [`Welcome::Peer`]. Its protocol version is this node's, or the loop would
-    /// have refused it. The service judges the cluster, the ids, the folders and the identity of
-    /// the state machine. `None` means that the service cannot decide yet. The loop asks again each
-    /// time the loop is [woken](Net::waker), until [`Limits::handshake`] has passed and the
-    /// connection is closed.
+    /// Decides a handshake whose protocol version is supported, by checking the cluster, node ids,
+    /// data directories and state machine. Clients get [`Welcome::Accepted`]; peers and probes get
+    /// [`Welcome::Peer`]. After `None`, the loop retries on each wake-up until the handshake times
+    /// out.
     ///
-    /// After the contacts have changed ([`Peers::set`]), the loop asks again about the peers that
-    /// are connected. Those that have become strangers have to call anew.
+    /// Also called for connected peers when the contacts change. Removed members must reconnect.
     fn hello(&mut self, hello: &Hello, from: SocketAddr) -> Option<Welcome>;
 
-    /// Finds out whether a client is the user that it says it is, and tells on any thread. A login
-    /// without a password has shown a certificate for the user's name. By default there are no
-    /// users. The result may be [provisional](Who::is_provisional).
-    fn log_in(&mut self, login: Login, from: SocketAddr, tell: TellWho) {
+    /// Authenticates a client and calls `tell` from any thread, possibly with a
+    /// [provisional](Who::is_provisional) identity. A login without a password has already
+    /// presented the user's certificate. By default there are no users.
+    fn log_in(&mut self, login: Login, from: SocketAddr, tell: LoginCallback) {
         let _ = (login, from);
-        tell(Err(Denial::Wrong("there are no users here".into())));
+        tell(Err(LoginError::Wrong("there are no users here".into())));
     }
 
-    /// Confirms that the node's users are current, and tells on any thread who the client is by
-    /// them. A provisional login becomes its user, or [`Denial::Wrong`] if its credential was
-    /// replaced; any other `who` stays as it is. A stale node tells [`Denial::NotNow`].
-    fn confirm(&mut self, who: Who, patience: Patience, tell: TellWho) {
-        let _ = patience;
+    /// Checks `who` against up-to-date users and calls `tell` from any thread. A provisional login
+    /// becomes its user, or [`LoginError::Wrong`] if its credential was replaced; other identities
+    /// are unchanged. A stale node reports [`LoginError::NotNow`].
+    fn confirm(&mut self, who: Who, timeout: ConfirmTimeout, tell: LoginCallback) {
+        let _ = timeout;
         tell(Ok(who));
     }
 
@@ -44,12 +40,10 @@ pub trait Service: Send {
         false
     }
 
-    /// Reports that a peer has welcomed this node, on the connection that this node dialled, and
-    /// what the peer said of itself and of this node. `address` is where it was dialled.
+    /// Reports a successful handshake with the peer that this node dialled at `address`.
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str);
 
-    /// Reports that no process listens at a peer's address, as the peer's operating system says.
-    /// Most likely the peer's process has ended.
+    /// Reports that a peer refused a TCP connection, so its process has probably exited.
     fn absent(&mut self, peer: NodeId);
 
     /// Delivers a message from a peer. The loop has checked that the message comes from the node
@@ -59,16 +53,14 @@ pub trait Service: Send {
     /// Delivers a request of a client; its answer goes to `reply`.
     fn request(&mut self, request: Request, reply: ReplyTo);
 
-    /// Called when all messages of one wake-up of the event loop have been delivered. Here the
-    /// service can do work that is cheaper for many messages at once, such as sending gathered
-    /// [`Replies`].
+    /// Called after each round of deliveries, for batched work such as flushing responses.
     fn flush(&mut self);
 }
 
 /// How long a node tries to [confirm](Service::confirm) that its state is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Patience {
+pub enum ConfirmTimeout {
     /// Less than a second, and only while it hears a leader.
     Brief,
     /// This long, but only while it hears a leader.
@@ -78,13 +70,13 @@ pub enum Patience {
 }
 
 /// Takes the result of a login.
-pub type TellWho = Box<dyn FnOnce(Result<Who, Denial>) + Send>;
+pub type LoginCallback = Box<dyn FnOnce(Result<Who, LoginError>) + Send>;
 
-/// Why a login has failed, in a sentence.
+/// Why a login failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Denial {
-    /// There is no such user, or the proof is wrong.
+pub enum LoginError {
+    /// The user is unknown or the credential is wrong.
     Wrong(String),
-    /// This node cannot tell at present. Another one may.
+    /// This node cannot decide now; another may.
     NotNow(String),
 }

@@ -1,4 +1,4 @@
-//! What a node tells its [hosts](super::Host) about itself, so that they can show it to operators.
+//! The status and metrics that a node exposes to plug-in protocols.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,31 +7,31 @@ use crate::raft::Index;
 use crate::wire::client::Status;
 use crate::wire::members::MembersReport;
 
-/// Looks at the node, from any thread. Takes locks of the node for some microseconds.
-pub type Look = Arc<dyn Fn() -> Overview + Send + Sync>;
+/// Collects an [`Overview`] from any thread, holding the node's locks for microseconds.
+pub type OverviewFn = Arc<dyn Fn() -> Overview + Send + Sync>;
 
-/// What a node knows of itself, of the other members, and of its work so far.
+/// A node's status and metrics.
 pub struct Overview {
-    /// What every client can ask for.
+    /// The status available to all clients.
     pub status: Status,
-    /// How far the other members are, if this node leads.
+    /// The members' replication progress, if this node is the leader.
     pub members: MembersReport,
-    /// The log is on the node's own disk up to here.
+    /// The last index synced to the local disk.
     pub durable: Index,
-    /// What the node has counted since it started.
+    /// Counters since startup.
     pub totals: Totals,
     /// How many clients are connected, whatever protocol they speak.
     pub clients: usize,
-    /// How many writes and how many reads wait for their end.
+    /// The numbers of pending writes and reads.
     pub waiting: (usize, usize),
 }
 
-/// What a node has counted since it started. Nothing here ever decreases.
+/// Monotonic counters since startup.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
-    /// How often the node has heard of another leader than the one before.
+    /// Leader changes seen.
     pub leader_changes: u64,
-    /// How often the node has asked for votes.
+    /// Elections started.
     pub elections: u64,
     /// How many snapshots the node has taken, and how many it has received.
     pub snapshots: [(&'static str, u64); 2],
@@ -43,17 +43,17 @@ pub struct Totals {
     pub batches: Sizes,
     /// How long the executed requests took, by their kind.
     pub executed: Vec<(&'static str, Times)>,
-    /// How many requests ended otherwise: their kind, their outcome, their number.
+    /// Requests that were not executed: kind, outcome and count.
     pub ended: Vec<(&'static str, &'static str, u64)>,
 }
 
 /// How many bounds a histogram has. Each is twice the one before.
 const BOUNDS: usize = 18;
 
-/// How many values lay between which bounds, in constant memory; `FIRST` is the lowest bound.
+/// A fixed-size exponential histogram whose lowest bound is `FIRST`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Buckets<const FIRST: u64> {
-    /// The last place is for what lies above all bounds.
+    /// The last bucket counts values above all bounds.
     counts: [u64; BOUNDS + 1],
     sum: u64,
 }
@@ -68,9 +68,9 @@ pub type Sizes = Buckets<1>;
 pub type Spans = Buckets<10>;
 
 impl<const FIRST: u64> Buckets<FIRST> {
-    /// Notes one value.
+    /// Records a value.
     pub fn note(&mut self, value: u64) {
-        // A value that equals a bound belongs below it. So many bounds are lower than the value:
+        // Upper bounds are inclusive: count those below the value.
         let lower = u64::BITS - (value.saturating_sub(1) / FIRST).leading_zeros();
         self.counts[(lower as usize).min(BOUNDS)] += 1;
         self.sum = self.sum.saturating_add(value);
@@ -98,7 +98,7 @@ impl<const FIRST: u64> Buckets<FIRST> {
 }
 
 impl Times {
-    /// Notes that something took so long.
+    /// Records a duration.
     pub fn note_time(&mut self, took: Duration) {
         self.note(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
     }

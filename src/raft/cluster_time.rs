@@ -1,39 +1,34 @@
-//! Cluster time: for how long leaders have led, in milliseconds. A leader writes it into each
-//! entry, so the state machine knows the time from the log alone.
+//! Cluster time: the total time for which leaders have led, in milliseconds. The leader stamps it
+//! on each entry, so the state machine gets its clock from the log.
 //!
-//! **It never runs ahead of real time.** Between two entries of one log lies less than a
-//! millisecond more of cluster time than of real time, whichever leaders made the entries, and
-//! whatever was lost, delayed or repeated. So what is to last for a while does not end early.
+//! **It never runs ahead of real time**, so no TTL expires early. Between any two entries of a log,
+//! it advances by less than real time plus one millisecond, despite failovers and message faults.
 //!
-//! Behind that stands one rule: *for each entry of a node's log, the node's cluster time is at most
-//! the time of the entry plus the real time that has passed since a leader made the entry.*
-//! - The time grows only while the node leads, by what the node's own clock has counted.
-//! - If a follower takes over an entry, it takes over the time of the entry, even if that is lower
-//!   than its own. The rule holds for the new entry. It holds for those before the entry, too: they
-//!   were in the log of the leader that made the entry, and that leader kept the rule.
-//! - A heartbeat carries the time of the leader. The follower takes it over only if the heartbeat
-//!   also says that the follower's whole log is committed. Then the leader has all of these
-//!   entries, and keeps the rule for them. A heartbeat that comes late only tells less.
-//! - If entries are dropped, there are fewer for which the rule has to hold.
+//! Invariant: *for each entry in a node's log, the node's cluster time is at most the entry's
+//! timestamp plus the real time since the entry was created.*
+//! - The time advances only on the leader, by its monotonic clock.
+//! - A follower that appends an entry adopts its timestamp, even a lower one. All earlier entries
+//!   were in the log of the leader that created it, which maintained the invariant for them.
+//! - A follower adopts a heartbeat's time only if the heartbeat commits its whole log. The leader
+//!   then has all those entries too. A delayed heartbeat just carries a lower time.
+//! - Dropping entries cannot break the invariant.
 //!
-//! Cluster time does run behind. With each change of leader it loses what has passed since the last
-//! heartbeat that the new leader has heard: an interval between heartbeats, and the time without a
-//! leader. In that time nobody could renew anything, so it is right not to count it. For the same
-//! reason a pause of the whole process counts for no more than an election timeout.
+//! Cluster time does fall behind. A failover loses up to one heartbeat interval plus the leaderless
+//! period, during which no client could renew a lease anyway. For the same reason, a process pause
+//! counts as at most one election timeout.
 
 use std::time::Duration;
 
 #[derive(Debug)]
 pub(super) struct ClusterTime {
-    /// The cluster time from which this node goes on if it leads. It is never lower than that of
-    /// the log's last entry.
+    /// Where this node resumes if elected. Never below the last entry's timestamp.
     time: Duration,
-    /// What the node's own clock showed last.
+    /// The last reading of the local clock.
     clock: Duration,
 }
 
 impl ClusterTime {
-    /// The time of a node that starts with a log whose last entry has this time.
+    /// Resumes from the timestamp of the log's last entry.
     pub fn new(last_entry_ms: u64) -> Self {
         Self {
             time: Duration::from_millis(last_entry_ms),
@@ -45,8 +40,7 @@ impl ClusterTime {
         u64::try_from(self.time.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// The node's own clock shows `now`. Of the time since it was read last, cluster time grows by
-    /// `most` at the most, and only if the node has led meanwhile.
+    /// Records a clock reading. On a leader, advances by the elapsed time, capped at `most`.
     pub fn clock_shows(&mut self, now: Duration, has_led: bool, most: Duration) {
         let passed = now.saturating_sub(self.clock);
         self.clock += passed;
@@ -55,12 +49,12 @@ impl ClusterTime {
         }
     }
 
-    /// The log ends with another entry of a leader now, which has this time.
+    /// Adopts the timestamp of the log's new last entry.
     pub fn follow_entry(&mut self, entry_ms: u64) {
         self.time = Duration::from_millis(entry_ms);
     }
 
-    /// A leader that has all entries of this node's log had this time at some moment.
+    /// Adopts the time of a leader that has this node's entire log.
     pub fn heard(&mut self, leader_ms: u64) {
         self.time = self.time.max(Duration::from_millis(leader_ms));
     }

@@ -1,17 +1,15 @@
-//! What a node has in every role: its durable state, its log, its outboxes.
+//! State shared by all roles: term, vote, log and outbox.
 //!
-//! Who this node answers, and whom it asks, is in `standing.rs`. Three rules are kept here for all
-//! roles:
-//! - The term only grows, and there is one vote in a term ([`Common::enter_term`],
+//! Three rules are enforced here:
+//! - The term never decreases, and a node votes once per term ([`Common::enter_term`],
 //!   [`Common::vote_for`]).
-//! - The term, vote or entries that a message speaks of are on disk before the message leaves
-//!   ([`Common::answer`], [`Common::acknowledge`]; paper figure 2, persistent state).
-//! - A node answers only requests that are meant for its very folder, unless the folder is admitted
-//!   ([`Common::answer_after`]).
+//! - A message is sent only after the term, vote or entries that it vouches for are durable
+//!   ([`Common::respond`], [`Common::acknowledge`]; paper figure 2, persistent state).
+//! - Unless its data directory is admitted, a node responds only to requests addressed to that
+//!   directory ([`Common::may_respond`]).
 //!
-//! Term, vote and entries that gathered while the disk was busy go into one write and share a sync.
-//! Writes are numbered from 1, and `done_write < next_write`. A message waits for the number of the
-//! write that it depends on.
+//! Changes that accumulate while the disk is busy share one write and one fsync. Writes are
+//! numbered from 1, with `done_write < next_write`, and a message waits for the write it needs.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,55 +19,51 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::cluster_time::ClusterTime;
 use super::config::Config;
-use super::configuration::update::Told;
+use super::configuration::update::Reported;
 use super::configuration::{Configuration, LoggedConfiguration, Member};
 use super::entry::{Entry, Payload, Write};
 use super::event::{ConfigurationEvent, Event, Fault, Reason};
-use super::log::{Log, NotHandedOut};
+use super::log::{Log, NotIssued};
 use super::message::{Envelope, Message, Receiver, Sender};
 use super::outbox::Outbox;
 use super::output::DecidedReads;
 use super::snapshot::sender::StoredSnapshot;
-use super::snapshot::{PartRequest, Snapshots};
+use super::snapshot::{ChunkRequest, Snapshots};
 use super::types::{EntryId, HardState, Index, MemberId, NodeId, RoleName, Term, WriteId};
 
 #[derive(Debug)]
 pub(super) struct Common {
     pub config: Config,
-    /// The present term, and the vote in it. No entry of the log is of a later term.
+    /// `currentTerm` and `votedFor`. No log entry has a higher term.
     hard_state: HardState,
-    /// The write that makes the present `hard_state` durable: `hard_state_write <= next_write`. It
-    /// is `next_write` while the state has not been handed to the disk, and 0 for the state that
-    /// was found on disk at the start.
+    /// The write that persists `hard_state`: `next_write` if not issued yet, 0 if loaded at start.
     hard_state_write: WriteId,
     /// The id of the next write to be handed out.
     next_write: WriteId,
     /// All writes up to this one are durable, inclusive; 0 before the first.
     done_write: WriteId,
     pub log: Log,
-    /// The time with which this node stamps its next entry if it leads.
+    /// The clock for entry timestamps.
     pub time: ClusterTime,
-    /// Messages that may leave, and messages that wait until a write is durable.
     outbox: Outbox,
-    /// Draws election timeouts. Seeded, so that a run can be repeated.
+    /// Randomizes election timeouts. Seeded, so that runs are reproducible.
     rng: ChaCha8Rng,
     /// Changes of role, term or leader since the last output, for the operator's log.
     pub events: Vec<Event>,
     pub configuration_events: Vec<ConfigurationEvent>,
-    /// What of the members has been told already.
-    pub told: Told,
-    /// Who has sent messages for another folder of this node.
+    /// The membership state last reported in an output.
+    pub reported: Reported,
+    /// Nodes that have addressed another data directory of this node.
     pub(super) wrong_folders: BTreeSet<NodeId>,
-    /// Reads that were confirmed or given up since the last output.
+    /// Reads confirmed or failed since the last output.
     pub reads_decided: DecidedReads,
     pub snapshots: Snapshots,
-    /// The first proof that the cluster's promises are broken. It is never cleared: the caller
-    /// stops the node.
+    /// The first safety violation detected. Never cleared: the caller stops the node.
     pub fault: Option<Fault>,
 }
 
 impl Common {
-    /// The state of a node as it was found on its disk: all of it is durable.
+    /// Starts from recovered state, all of which is durable.
     pub fn new(
         config: Config,
         hard_state: HardState,
@@ -94,7 +88,7 @@ impl Common {
             outbox: Outbox::default(),
             events: Vec::new(),
             configuration_events: Vec::new(),
-            told: Told::nothing(),
+            reported: Reported::nothing(),
             wrong_folders: BTreeSet::new(),
             reads_decided: DecidedReads::default(),
             snapshots: Snapshots::new(snapshot),
@@ -124,8 +118,7 @@ impl Common {
         self.set_hard_state(HardState { term, vote: None });
     }
 
-    /// Votes in the present term. To vote for the same candidate again changes nothing, so that a
-    /// repeated question costs no write.
+    /// Votes in the current term. Idempotent, so a duplicate request costs no write.
     pub fn vote_for(&mut self, candidate: MemberId) {
         let earlier = self.hard_state.vote;
         assert!(
@@ -140,61 +133,51 @@ impl Common {
         }
     }
 
-    /// Changes term and vote. The change goes into the next write; a write that is already under
-    /// way does not contain it.
+    /// Sets the term and vote, and schedules them for the next write.
     fn set_hard_state(&mut self, hard_state: HardState) {
         self.hard_state = hard_state;
         self.hard_state_write = self.next_write;
     }
 
-    /// Whether the present term and vote are on disk.
+    /// Whether the current term and vote are on disk.
     pub fn hard_state_durable(&self) -> bool {
         self.hard_state_write <= self.done_write
     }
 
-    /// Sends a request as soon as the term that it carries is durable; that is at once unless an
-    /// election is going on.
-    ///
-    /// Only candidates and leaders make requests: [`may_campaign`](Self::may_campaign) says who may
-    /// become one.
-    pub fn ask(&mut self, to: Receiver, message: Message) {
+    /// Sends a request once its term is durable: immediately, except during an election.
+    pub fn send_request(&mut self, to: Receiver, message: Message) {
         self.send_after(self.hard_state_write, to, message);
     }
 
-    /// Sends an answer as soon as the term that it carries, and a vote that it may speak of, are
-    /// durable.
-    pub fn answer(&mut self, sender: Sender, message: Message) {
-        self.answer_after(self.hard_state_write, sender, message);
+    /// Sends a response once the current term and vote are durable.
+    pub fn respond(&mut self, sender: Sender, message: Message) {
+        self.respond_after(self.hard_state_write, sender, message);
     }
 
-    /// Acknowledges the log up to `matched`, inclusive, once it is on disk, and the term with it:
-    /// the leader counts this acknowledgement when it commits, so the entries must survive a crash.
+    /// Acknowledges the log through `matched` once it and the term are durable. The leader commits
+    /// on this acknowledgement, so the entries must survive a crash.
     pub fn acknowledge(&mut self, leader: Sender, matched: Index) {
         let log_write = match self.log.write_covering(matched) {
             Ok(None) => 0,
             Ok(Some(id)) => id,
-            Err(NotHandedOut) => self.next_write,
+            Err(NotIssued) => self.next_write,
         };
         let write = log_write.max(self.hard_state_write);
-        self.answer_after(write, leader, Message::Accepted { matched });
+        self.respond_after(write, leader, Message::Accepted { matched });
     }
 
-    /// Every answer passes here.
+    /// Sends a response once `write` is durable, if this node [may respond](Self::may_respond).
     ///
-    /// A node that [may not answer](Self::may_answer) sends nothing that a majority could count: no
-    /// vote, no acknowledgement, no answer to a heartbeat. It sends no other answer either, because
-    /// the leader takes every answer for a sign of life and stays in office. The messages are
-    /// dropped here and not when they would leave, so that none waits in the outbox and leaves
-    /// after the admission. Every request is repeated, so it is answered after the admission. The
-    /// one exception, [`Message::Outdated`], counts nowhere: it only tells a sender that its term
-    /// has passed, and does no harm whatever this node has forgotten.
-    fn answer_after(&mut self, write: WriteId, sender: Sender, message: Message) {
-        if self.may_answer(sender) || message == Message::Outdated {
+    /// Otherwise even rejections are dropped, because check-quorum counts every response. They are
+    /// dropped before the outbox, so that none escapes after admission; the sender retries anyway.
+    /// [`Message::Outdated`] is exempt: it counts toward no quorum.
+    fn respond_after(&mut self, write: WriteId, sender: Sender, message: Message) {
+        if self.may_respond(sender) || message == Message::Outdated {
             self.send_after(write, sender.into(), message);
         }
     }
 
-    /// Every message of this node passes here, but for the parts of snapshots that a leader sends.
+    /// Sends a message once `write` is durable. Only snapshot chunks bypass this function.
     fn send_after(&mut self, write: WriteId, to: Receiver, message: Message) {
         let envelope = self.envelope(to, message);
         if write <= self.done_write {
@@ -215,28 +198,26 @@ impl Common {
         }
     }
 
-    /// Asks the caller to read a part of a snapshot and to send it. The term that the part will
-    /// carry is durable: a leader's always is.
-    pub fn request_part(&mut self, to: Receiver, snapshot: StoredSnapshot, part: Range<u64>) {
-        self.snapshots.request(PartRequest {
+    /// Asks the caller to read and send a snapshot chunk. A leader's term is always durable.
+    pub fn request_chunk(&mut self, to: Receiver, snapshot: StoredSnapshot, chunk: Range<u64>) {
+        self.snapshots.request(ChunkRequest {
             from: self.id(),
             from_folder: self.config.folder,
             to: to.id,
             to_folder: to.folder,
             term: self.term(),
             snapshot,
-            offset: part.start,
-            length: part.end - part.start,
+            offset: chunk.start,
+            length: chunk.end - chunk.start,
         });
     }
 
-    /// The messages that may leave now.
+    /// The messages that are ready to send.
     pub fn take_messages(&mut self) -> Vec<Envelope> {
         self.outbox.take()
     }
 
-    /// The term, vote and entries that have not been handed to the disk yet, as one write. Several
-    /// writes may be under way; the disk does them in order.
+    /// Batches the unwritten term, vote and entries. Several writes may be in flight, in order.
     pub fn take_write(&mut self) -> Option<Write> {
         if !self.has_write() {
             return None;
@@ -247,7 +228,7 @@ impl Common {
             id,
             hard_state: (self.hard_state_write == id).then_some(self.hard_state),
             restart: self.log.take_restart(),
-            entries: self.log.hand_out(id),
+            entries: self.log.issue(id),
         })
     }
 
@@ -256,18 +237,18 @@ impl Common {
         self.hard_state_write == self.next_write || self.log.has_unwritten()
     }
 
-    /// The disk has done all writes up to `id`, inclusive: messages that waited for them may leave.
+    /// Marks all writes through `id` durable and releases the messages that waited for them.
     pub fn durable(&mut self, id: WriteId) {
         assert!(
             self.done_write < id && id < self.next_write,
-            "write {id} was not under way"
+            "write {id} was not in flight"
         );
         self.done_write = id;
         self.log.written(id);
         self.outbox.release(id, self.hard_state.term);
     }
 
-    /// Appends an entry of the present term with the present cluster time; only a leader does.
+    /// Appends an entry with the current term and cluster time. Leader only.
     pub fn append(&mut self, payload: Payload) -> EntryId {
         let id = EntryId {
             term: self.term(),
@@ -281,39 +262,35 @@ impl Common {
         id
     }
 
-    /// Drops from memory some of the entries that every member has on its disk, so that in the long
-    /// run the log in memory holds only what the slowest member lacks.
-    pub fn let_go_of_matched(&mut self) {
+    /// Evicts fully replicated entries, so that memory holds only what the slowest member lacks.
+    pub fn evict_replicated(&mut self) {
         if !self.config.keeps_matched {
-            self.log.let_go_of_matched();
+            self.log.evict_replicated();
         }
     }
 
-    /// Whether the log holds the very entry with which a snapshot ends, so that the entries after
-    /// it in the log continue the snapshot.
+    /// Whether the log contains a snapshot's last entry, so that its suffix continues the snapshot.
     pub fn fits(&self, last: EntryId) -> bool {
         self.log.term_at(last.index) == Some(last.term)
     }
 
-    /// An election timeout in ticks, drawn anew each time from `election_ticks..2 *
-    /// election_ticks`, so that nodes that split the votes once hardly do so again (paper 5.2).
+    /// A randomized election timeout in `election_ticks..2 * election_ticks` (paper 5.2).
     pub fn random_timeout(&mut self) -> u32 {
         let shortest = self.config.election_ticks;
         shortest + self.rng.next_u32() % shortest
     }
 
-    /// A number for the lineage of a new cluster.
+    /// Generates the lineage of a new cluster.
     pub fn lineage(&mut self) -> u64 {
         Configuration::lineage_founded(self.rng.next_u64())
     }
 
-    /// A short wait in ticks, from `1..=heartbeat_ticks`, so that of the nodes that learn at the
-    /// same moment that the leader's process has ended one asks for votes before the others.
+    /// A delay in `1..=heartbeat_ticks`, to stagger nodes that detect a dead leader together.
     pub fn short_timeout(&mut self) -> u32 {
         1 + self.rng.next_u32() % self.config.heartbeat_ticks
     }
 
-    /// Notes a change of role, term or leader for the operator's log; nothing is decided by it.
+    /// Records a change of role, term or leader, for logging only.
     pub fn report(&mut self, role: RoleName, leader: Option<NodeId>, reason: Reason) {
         let term = self.term();
         self.events.push(Event {
@@ -324,7 +301,7 @@ impl Common {
         });
     }
 
-    /// What counts of this node: its id, and its folder.
+    /// This node's id and data directory.
     pub fn me(&self) -> MemberId {
         MemberId {
             id: self.config.id,
@@ -332,42 +309,37 @@ impl Common {
         }
     }
 
-    /// The configuration in force: the last one in the log, committed or not (thesis 4.1).
+    /// The configuration in effect: the last one in the log, committed or not (thesis 4.1).
     pub fn configuration(&self) -> &Configuration {
         &self.log.configurations().newest().configuration
     }
 
-    /// All other members, learners included: those that a leader sends its log to.
+    /// All other members, including learners.
     pub fn others(&self) -> Vec<Member> {
         let contacts = self.configuration().contacts();
         let others = contacts.filter(|member| member.id != self.id());
         others.cloned().collect()
     }
 
-    /// All other voters: those that a candidate asks.
+    /// All other voters.
     pub fn other_voters(&self) -> Vec<Member> {
         let mut voters = self.others();
         voters.retain(|member| self.configuration().counts(member));
         voters
     }
 
-    /// Whether an answer of this node may count for who asks: because the folder that the asker's
-    /// configuration has for this node is this one, or because the folder is
-    /// [admitted](Config::admitted), so that no other folder of this node ever counts for those
-    /// who know no folder of it.
+    /// Whether this node's response may be counted: the sender addressed this data directory, or it
+    /// is [admitted](Config::admitted) and so the only one that counts for the bare node id.
     ///
-    /// The asker's configuration decides, and not this node's, which may be older (thesis 4.1): a
-    /// voter that has not heard yet that it is one must vote, or nobody might be elected. And who
-    /// asks for another folder must get no answer, however much this node believes in itself.
-    pub fn may_answer(&self, sender: Sender) -> bool {
-        sender.names_us || self.config.admitted
+    /// The sender's configuration decides, since ours may be outdated (thesis 4.1). A node that
+    /// does not know of its promotion must still vote, or no leader might be elected.
+    pub fn may_respond(&self, sender: Sender) -> bool {
+        sender.names_our_folder || self.config.admitted
     }
 
-    /// Whether what a node says in answer to a request may be looked at: because this node's
-    /// configuration, or the one before it, has the node with this folder or with none. Nobody else
-    /// is ever asked. A stranger's answer is dropped together with its term, or a node that was
-    /// removed and went on by itself could depose the leader.
-    pub fn is_asked(&self, who: MemberId) -> bool {
+    /// Whether `who` is in the current or previous configuration. Other nodes' responses are
+    /// dropped along with their terms, or a removed node could depose the leader.
+    pub fn accepts_response_from(&self, who: MemberId) -> bool {
         let configurations = self.log.configurations();
         let both = [Some(configurations.newest()), configurations.former()];
         let mut contacts =
@@ -375,13 +347,9 @@ impl Common {
         contacts.any(|member| member.folder.is_none_or(|folder| folder == who.folder))
     }
 
-    /// Whether this node may stand for election: with this folder it is a voter of the
-    /// configuration in force. Or of the one before, as long as the newest is not known to be
-    /// committed: if that is only on nodes which it removes, one of them has to lead to commit it,
-    /// without counting itself (thesis 4.2.2).
-    ///
-    /// While the cluster is being founded nobody's folder is known, so the folder has to be
-    /// admitted: then no other one of this node counts.
+    /// Whether this node is a voter of the latest configuration or, while that is uncommitted, of
+    /// the previous one. If only removed nodes have the latest, one of them must lead to commit it
+    /// (thesis 4.2.2). During bootstrap, the data directory must also be admitted.
     pub fn may_campaign(&self) -> bool {
         let votes = |logged: &LoggedConfiguration| {
             let configuration = &logged.configuration;
@@ -394,8 +362,7 @@ impl Common {
         votes(newest) || !is_committed && configurations.former().is_some_and(votes)
     }
 
-    /// A message came that is meant for another folder of this node. Each sender is reported once,
-    /// and not more senders than any cluster has.
+    /// Reports a message for another data directory, once per sender, for a bounded set of senders.
     pub fn wrong_folder(&mut self, from: NodeId) {
         const MOST: usize = 64;
         if self.wrong_folders.len() < MOST && self.wrong_folders.insert(from) {
@@ -404,18 +371,15 @@ impl Common {
         }
     }
 
-    /// Whether a committed configuration has had this node with this folder as a member, and a
-    /// later one has not.
+    /// Whether a committed configuration has removed this member.
     pub fn is_removed(&self) -> bool {
-        self.told.was_member && !self.is_member(self.committed_configuration())
+        self.reported.was_member && !self.is_member(self.committed_configuration())
     }
 
-    /// Whether this node with this folder is a member.
+    /// Whether this node, with this data directory, is a member.
     ///
-    /// Only founders are without a folder, in their list and in the seats that the first leader
-    /// left empty. Both mean the folder that is admitted: an empty seat waits for it. A founder
-    /// that lost its folder has that list too, and catches up with configurations that have its
-    /// former folder. It was no member before.
+    /// Only founders lack a directory, and that stands for the admitted one. A founder that lost
+    /// its directory has the same initial configuration, but was never a member under it.
     pub fn is_member(&self, logged: &LoggedConfiguration) -> bool {
         let configuration = &logged.configuration;
         let both = configuration
@@ -432,7 +396,7 @@ impl Common {
     pub fn committed_configuration(&self) -> &LoggedConfiguration {
         let configurations = self.log.configurations();
         let committed = configurations.at(self.log.committed());
-        // The first one is not above what has been executed, which is committed.
+        // The history starts at or before `applying`, which is committed.
         committed.expect("one is committed")
     }
 }

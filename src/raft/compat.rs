@@ -49,7 +49,7 @@ impl Configuration {
 }
 
 impl Raft {
-    /// The [configuration](Self::configuration) in force, without its log index.
+    /// The [configuration](Self::configuration) in effect, without its log index.
     #[doc(hidden)]
     pub fn membership(&self) -> &Configuration {
         &self.configuration().configuration

@@ -8,56 +8,46 @@ use super::types::{FolderId, MemberId, NodeId};
 pub struct Config {
     /// The id of this node; never 0.
     pub id: NodeId,
-    /// The number of this node's data folder.
+    /// The id of this node's data directory.
     pub folder: FolderId,
-    /// The members that the cluster is founded with; this node is one of them. They count until a
-    /// configuration is in the log. Empty at a node that joins a cluster which exists: it knows no
-    /// member yet.
+    /// The initial members, including this node; used until the log has a configuration. Empty on a
+    /// node that joins an existing cluster.
     pub founding: Configuration,
-    /// Whether this node's data folder is admitted from the start. If not, the node sends nothing
-    /// that a majority could count, neither votes nor acknowledgements, before
-    /// [`Raft::admit`](super::Raft::admit): a node whose data folder is new may have lost the votes
-    /// and entries of a former folder.
+    /// Whether the data directory is already admitted as a founder's. If not, the node responds
+    /// only to requests addressed to this directory until [`Raft::admit`](super::Raft::admit): it
+    /// may have lost votes and entries with an earlier one.
     pub admitted: bool,
-    /// The newest level whose commands this node's state machine can execute, from 1 on. The core
-    /// only tells it to leaders, and tells what it hears as a leader in
-    /// [`MemberProgress`](super::MemberProgress). A node of version 0.1.0, which cannot read
-    /// members in the log either, has the level 0.
+    /// The highest cluster version that the state machine supports, from 1. The core only reports
+    /// it to the leader's [`MemberProgress`](super::MemberProgress). Release 0.1.0 counts as 0.
     pub level: u32,
-    /// Whether the cluster may have been founded by nodes of version 0.1.0. If so, a founder that
-    /// does not answer may be one of them still, and no leader enters members into the log before
-    /// it has heard of all founders that they can read them, or somebody wants to change members.
+    /// Whether some founders may run 0.1.0, which cannot read configuration entries. If so, none is
+    /// logged until all founders confirm support, or a membership change is requested.
     pub has_older_founders: bool,
-    /// The shortest election timeout. Each timeout is drawn from this up to twice this (paper
-    /// 5.2); within the shortest one a node that heard from a leader refuses votes (thesis 4.2.3).
+    /// The minimum election timeout; timeouts are randomized up to twice this (paper 5.2). A node
+    /// refuses votes for this long after hearing from a leader (thesis 4.2.3).
     pub election_ticks: u32,
-    /// How many ticks lie between two heartbeats of the leader.
+    /// The heartbeat interval.
     pub heartbeat_ticks: u32,
-    /// How many milliseconds of cluster time one tick stands for.
+    /// The length of a tick, in milliseconds.
     pub tick_ms: u64,
-    /// Seeds the random election timeouts. Nodes must differ in it: with the same timeouts they
-    /// would split the votes again and again.
+    /// Seeds the election timeouts. Must differ between nodes, or split votes would repeat.
     pub seed: u64,
-    /// How many bytes of entries one message carries at the most; one entry is sent however large.
+    /// The maximum size of the entries in one append. A single larger entry is still sent.
     pub max_append_bytes: usize,
-    /// Once this many bytes of entries are on their way to one follower, unacknowledged, no further
-    /// message is sent to it. One message may exceed the bound.
+    /// The limit on unacknowledged entry bytes per follower. The last message may exceed it.
     pub max_inflight_bytes: usize,
-    /// How many messages with entries may be on their way to one follower, unacknowledged.
+    /// The limit on unacknowledged appends per follower.
     pub max_inflight_messages: usize,
-    /// How many bytes of entries the leader may hold uncommitted; beyond that, proposals are
-    /// refused.
+    /// The limit on the leader's uncommitted entry bytes; further proposals are refused.
     pub max_uncommitted_bytes: usize,
-    /// How many bytes of entries that a snapshot covers are kept in memory, for followers that lag
-    /// a little.
+    /// Bytes of entries to retain in memory after a snapshot, for slightly lagging followers.
     pub trailing_bytes: usize,
-    /// Whether the log in memory keeps the entries that every member has on its disk, until a
-    /// snapshot covers them. No member asks for such an entry again, so a node that serves clients
-    /// leaves this off and saves the memory; a test that compares logs turns it on.
+    /// Whether to keep fully replicated entries in memory until a snapshot covers them. No member
+    /// needs them again, so only tests that compare logs enable this.
     pub keeps_matched: bool,
-    /// How many bytes of a snapshot one message carries at the most.
+    /// The maximum size of a snapshot chunk.
     pub snapshot_part_bytes: u64,
-    /// How many bytes of a snapshot may be on their way to one follower, unacknowledged.
+    /// The limit on unacknowledged snapshot bytes per follower.
     pub snapshot_window_bytes: u64,
     /// How many reads may wait for their confirmation; further reads are refused.
     pub max_pending_reads: usize,
@@ -67,8 +57,7 @@ impl Config {
     /// The settings of a node with the usual timing and limits: a tick of 10 ms, heartbeats every
     /// 50 ms, elections after 250 to 500 ms of silence.
     ///
-    /// The folder is the one that `founding` names for the node; if it names none, the caller sets
-    /// the right one.
+    /// `folder` is taken from `founding`. If that has none for the node, the caller must set it.
     pub fn new(id: NodeId, founding: Configuration, seed: u64) -> Self {
         let folder = founding.contact(id).and_then(|member| member.folder);
         Self {
@@ -94,14 +83,13 @@ impl Config {
         }
     }
 
-    /// Says what is wrong with the settings, if anything is.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// A sentence that names the setting.
+    /// A message that names the setting.
     pub fn validate(&self) -> Result<(), String> {
         if !self.founding.is_empty() {
-            let wrong =
-                |sentence| format!("the list of the cluster's members is wrong: {sentence}");
+            let wrong = |problem| format!("invalid cluster member list: {problem}");
             self.founding.validate().map_err(wrong)?;
         }
         let rules = [
@@ -143,7 +131,7 @@ impl Config {
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             None => Ok(()),
-            Some((_, sentence)) => Err((*sentence).to_string()),
+            Some((_, problem)) => Err((*problem).to_string()),
         }
     }
 }

@@ -1,27 +1,27 @@
-//! Why a node refuses a command or a read.
+//! Why a proposal, read or membership change is refused.
 
 use super::configuration::{MAX_CONFIGURATION_WEIGHT, MAX_VOTERS};
 use super::types::{Index, NodeId};
 
-/// Why a command was not appended. It will not be executed.
+/// Why a command was not appended. It will not be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead.
-    #[error("this node does not lead")]
+    /// This node is not the leader.
+    #[error("this node is not the leader")]
     NotLeader,
     /// Too much is uncommitted, or leadership is being transferred.
-    #[error("too much is under way")]
+    #[error("too many proposals are in flight")]
     Busy,
 }
 
 /// Why a read was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This node does not lead.
-    #[error("this node does not lead")]
+    /// This node is not the leader.
+    #[error("this node is not the leader")]
     NotLeader,
     /// Too many reads wait to be confirmed.
-    #[error("too many reads are under way")]
+    #[error("too many reads are in flight")]
     Busy,
 }
 
@@ -32,20 +32,19 @@ fn names(ids: &[NodeId]) -> String {
     format!("{noun} {}", list.join(", "))
 }
 
-/// Why a change of members is not made. Nothing was changed.
+/// Why a membership change was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// This node does not lead.
-    #[error("this node does not lead")]
+    /// This node is not the leader.
+    #[error("this node is not the leader")]
     NotLeader,
-    /// The leader has not committed an entry of its term yet, leadership is being handed over, or
-    /// the folders of the founders are not in the log yet.
+    /// The leader has not committed in its term, is transferring leadership, or is bootstrapping.
     #[error("the leader cannot change members at this moment: try again")]
     Busy,
     /// This leader would lose its vote: another node takes over first, and makes the change.
-    #[error("leadership is handed to node {to}, which makes the change: try again")]
+    #[error("transferring leadership to node {to}, which makes the change: try again")]
     HandingOver {
-        /// Who takes over.
+        /// The transfer target.
         to: NodeId,
     },
     /// Another change is not done yet.
@@ -54,12 +53,12 @@ pub enum ChangeError {
          waits for"
     )]
     UnderWay {
-        /// The index of the configuration in force.
+        /// The index of the configuration in effect.
         index: Index,
         /// Whether it is a joint one.
         joint: bool,
     },
-    /// These members run version 0.1.0, which cannot read members in the log.
+    /// These members run 0.1.0, which cannot read configuration entries.
     #[error(
         "members cannot change before all nodes run this version: upgrade {}",
         names(.0)
@@ -67,8 +66,8 @@ pub enum ChangeError {
     OlderMembers(Vec<NodeId>),
     /// The id belongs to a member.
     #[error(
-        "node {id} is a member already, at {address}; to give it a new folder use \
-         `member replace {id}`"
+        "node {id} is a member already, at {address}; to replace its data directory use `member \
+         replace {id}`"
     )]
     AlreadyMember {
         /// The member.
@@ -76,10 +75,10 @@ pub enum ChangeError {
         /// Its address.
         address: String,
     },
-    /// The id belongs to nobody.
+    /// No member has this id.
     #[error("node {0} is no member")]
     NotMember(NodeId),
-    /// Nobody would be left who votes.
+    /// No voter would remain.
     #[error("node {0} is the only voter: add another one first")]
     LastVoter(NodeId),
     /// More voters than a cluster may have.
@@ -88,7 +87,7 @@ pub enum ChangeError {
     /// The configuration would not fit into the header of a snapshot.
     #[error("the addresses are too long: {weight} of {MAX_CONFIGURATION_WEIGHT} bytes")]
     TooLarge {
-        /// What the largest configuration on the way would weigh.
+        /// The size of the largest configuration that the change requires.
         weight: usize,
     },
     /// Two members would have one address.
@@ -96,40 +95,40 @@ pub enum ChangeError {
     AddressTaken {
         /// The address.
         address: String,
-        /// Whose it is.
+        /// The member that has it.
         by: NodeId,
     },
-    /// The folder at a member's new address is not the member's.
+    /// The data directory at a member's new address is not the member's.
     #[error(
-        "at {address} node {id} answers with another data folder: to let it take the place of its \
-         former one use `member replace {id}`"
+        "at {address} node {id} has a different data directory: to replace the old one use \
+         `member replace {id}`"
     )]
     OtherFolder {
         /// The member.
         id: NodeId,
-        /// Where it answers.
+        /// The new address.
         address: String,
     },
-    /// The folder that is to be replaced still answers.
+    /// The member to be replaced still responds.
     #[error(
-        "node {id} answers at {address} with its own folder (heard {heard_ms} ms ago), and \
-         another one asks for its place at {new_address}: stop one of the two. If one is stopped \
-         already, ask again in a second"
+        "node {id} is still running at {address} (heard {heard_ms} ms ago), and another node \
+         claims its id at {new_address}: stop one of the two. If one is stopped already, ask \
+         again in a second"
     )]
     StillAlive {
         /// The member.
         id: NodeId,
-        /// Where the folder that counts answers.
+        /// The existing member's address.
         address: String,
-        /// How long ago it has answered, in milliseconds of cluster time.
+        /// Milliseconds since its last response.
         heard_ms: u64,
-        /// Where the new one is.
+        /// The replacement's address.
         new_address: String,
     },
-    /// The voters after the change could decide nothing.
+    /// No majority of the new voters is reachable.
     #[error(
-        "of the {voters} voters that there would be only {live} answer: start the others, or \
-         repeat it with --force"
+        "only {live} of the {voters} resulting voters are reachable: start the others, or repeat \
+         it with --force"
     )]
     NoLiveMajority {
         /// How many voters there would be.

@@ -1,5 +1,4 @@
-//! Changes of role, term or leader, for the operator who reads a node's diagnostic log, and the
-//! faults that stop a node.
+//! Events for the operator's log, and the faults that stop a node.
 
 use std::fmt;
 
@@ -15,7 +14,7 @@ pub struct Event {
     pub term: Term,
     /// The leader after the change, as far as this node knows; this node itself if it leads.
     pub leader: Option<NodeId>,
-    /// What brought the change about.
+    /// The cause of the change.
     pub reason: Reason,
 }
 
@@ -24,7 +23,7 @@ pub struct Event {
 pub enum Reason {
     /// No leader was heard before the election timer ran out.
     NoLeaderHeard,
-    /// Nobody listens at the address of the leader.
+    /// The leader's address refused a connection.
     LeaderAbsent,
     /// A quorum would vote for this node, or it is the only voter.
     PreVoteWon,
@@ -39,13 +38,13 @@ pub enum Reason {
         /// The node that sent the message.
         from: NodeId,
     },
-    /// A message of the leader came.
+    /// A message from the leader arrived.
     LeaderHeard,
-    /// No quorum of voters has answered this leader for an election timeout (thesis 6.2).
+    /// No quorum of voters has responded this leader for an election timeout (thesis 6.2).
     QuorumSilent,
     /// The leader asked this node to take over (thesis 3.10).
     AskedToLead,
-    /// A committed change of members has taken this leader's vote (thesis 4.2.2).
+    /// A committed membership change has taken this leader's vote (thesis 4.2.2).
     VoteTaken,
 }
 
@@ -53,7 +52,7 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Reason::NoLeaderHeard => f.write_str("no leader heard for an election timeout"),
-            Reason::LeaderAbsent => f.write_str("nobody listens at the address of the leader"),
+            Reason::LeaderAbsent => f.write_str("the leader's address refuses connections"),
             Reason::PreVoteWon => f.write_str("a quorum would vote for this node"),
             Reason::VotesWon => f.write_str("a quorum voted for this node"),
             Reason::VotesLost => f.write_str("a quorum refused its vote"),
@@ -61,7 +60,7 @@ impl fmt::Display for Reason {
             Reason::HigherTerm { from } => write!(f, "node {from} is in a higher term"),
             Reason::LeaderHeard => f.write_str("the leader of the term was heard"),
             Reason::QuorumSilent => f.write_str("no quorum answered for an election timeout"),
-            Reason::VoteTaken => f.write_str("a change of members has taken this leader's vote"),
+            Reason::VoteTaken => f.write_str("a membership change removed this leader's vote"),
             Reason::AskedToLead => f.write_str("the leader asked this node to take over"),
         }
     }
@@ -78,21 +77,21 @@ impl fmt::Display for Event {
     }
 }
 
-/// What happened to the members of the cluster, as far as this node knows.
+/// A membership event observed by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigurationEvent {
-    /// A message came for another folder of this node. Reported once for each sender.
+    /// A message came for another data directory of this node. Reported once for each sender.
     WrongFolder {
         /// Who sent it.
         from: NodeId,
     },
-    /// Another configuration is in force: its entry has come into the log, or a snapshot.
+    /// A new configuration took effect, from an entry or a snapshot.
     InForce(LoggedConfiguration),
-    /// The configuration in force is an earlier one again: the entry of the later one was replaced.
+    /// Log truncation restored this earlier configuration.
     TakenBack(LoggedConfiguration),
     /// The configuration at this index is committed.
     Committed(Index),
-    /// A member that is to become a voter needs another round to catch up.
+    /// A joining member needs another catch-up round.
     Round {
         /// The member.
         id: NodeId,
@@ -101,16 +100,16 @@ pub enum ConfigurationEvent {
         /// How many entries it lacks.
         behind: u64,
     },
-    /// A member that is to become a voter does not catch up. It is tried again after a while.
+    /// A joining member is failing to catch up. The leader retries later.
     TooSlow {
         /// The member.
         id: NodeId,
     },
-    /// A committed configuration does not have this node with this folder any more.
+    /// A committed configuration no longer includes this node and data directory.
     Removed,
-    /// Leadership is handed over, because a change of members takes this leader's vote.
+    /// This leader is about to lose its vote and is transferring leadership.
     HandingOver {
-        /// Who is to take over.
+        /// The transfer target.
         to: NodeId,
     },
 }
@@ -120,8 +119,8 @@ impl fmt::Display for ConfigurationEvent {
         match self {
             ConfigurationEvent::WrongFolder { from } => write!(
                 f,
-                "node {from} speaks to this node as it was with another data folder: it is not \
-                 answered"
+                "node {from} addresses another data directory of this node: ignoring its \
+                 messages"
             ),
             ConfigurationEvent::InForce(LoggedConfiguration {
                 index,
@@ -132,7 +131,7 @@ impl fmt::Display for ConfigurationEvent {
                 configuration,
             }) => write!(
                 f,
-                "a change of members was taken back: those of entry {index} count again, \
+                "a membership change was rolled back to entry {index}: the members are \
                  {configuration}"
             ),
             ConfigurationEvent::Committed(index) => {
@@ -140,37 +139,31 @@ impl fmt::Display for ConfigurationEvent {
             }
             ConfigurationEvent::Round { id, round, behind } => write!(
                 f,
-                "node {id} catches up: round {round}, {behind} entries to come"
+                "node {id} is catching up: round {round}, {behind} entries behind"
             ),
-            ConfigurationEvent::TooSlow { id } => write!(
-                f,
-                "node {id} is too slow to become a voter at present; it is tried again after a \
-                 while"
-            ),
-            ConfigurationEvent::Removed => {
-                f.write_str("this node with this data folder is no member of the cluster any more")
+            ConfigurationEvent::TooSlow { id } => {
+                write!(f, "node {id} is too slow to become a voter; retrying later")
             }
+            ConfigurationEvent::Removed => f.write_str("this node was removed from the cluster"),
             ConfigurationEvent::HandingOver { to } => write!(
                 f,
-                "leadership is handed to node {to}, because this node is to lose its vote"
+                "transferring leadership to node {to}, because this node is losing its vote"
             ),
         }
     }
 }
 
-/// Proof that the cluster's promises are broken, by a disk or by a faulty node. The node must stop:
-/// to go on could make it worse.
+/// A safety violation, caused by a disk or a faulty node. The node must stop to limit the damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The leader holds this node's acknowledgement for entries that this node's log does not have.
+    /// This node's log lacks entries that it has acknowledged.
     #[error(
         "this node acknowledged the log up to {acknowledged} but holds it up to {last} only: its \
          disk lost writes that it had reported as synced. Check the disk, and do not let this \
-         data folder vote again"
+         data directory vote again"
     )]
     AcknowledgedEntriesLost {
-        /// The commit index that the leader has sent: never beyond what this node has acknowledged
-        /// to it.
+        /// The heartbeat's commit index, which never exceeds what this node acknowledged.
         acknowledged: Index,
         /// The last index of this node's log.
         last: Index,
@@ -178,11 +171,11 @@ pub enum Fault {
     /// The leader's log contradicts an entry that is committed here.
     #[error(
         "the leader, node {leader}, has another entry at index {index}, which is committed here: \
-         a node of this cluster has lost or changed its log. Compare the data folders before any \
-         node is started again"
+         a node of this cluster has lost or changed its log. Compare the data directories before \
+         any node is started again"
     )]
     CommittedEntryContradicted {
-        /// The node that leads the present term.
+        /// The node that leads the current term.
         leader: NodeId,
         /// The index of the committed entry.
         index: Index,
@@ -190,7 +183,7 @@ pub enum Fault {
     /// Two nodes lead the same term.
     #[error(
         "nodes {known} and {other} both lead term {term}: a node has voted twice, as it would if \
-         it lost its data folder and came back under the same id"
+         it lost its data directory and came back under the same id"
     )]
     TwoLeaders {
         /// The leader that this node knew.

@@ -1,4 +1,4 @@
-//! What the nodes of a cluster say to each other.
+//! The messages that Raft nodes exchange.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -7,19 +7,18 @@ use super::configuration::Member;
 use super::entry::{Entry, SnapshotMeta};
 use super::types::{EntryId, FolderId, Index, MemberId, NodeId, Term};
 
-/// A message on its way from one node to another.
+/// A message with its sender, recipient and term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The node that sent it.
     pub from: NodeId,
-    /// The sender's folder: what it says counts for this folder, and for no other one of the node.
+    /// The sender's data directory, for which votes and acknowledgements are counted.
     pub from_folder: FolderId,
     /// The node it is meant for.
     pub to: NodeId,
-    /// The folder of that node that it is meant for. `None` if the sender knows none: its
-    /// configuration has no folder for the node.
+    /// The recipient's data directory, if the sender's configuration has one.
     pub to_folder: Option<FolderId>,
-    /// The sender's current term. It was durable at the sender before the message left.
+    /// The sender's current term, which is durable before the message is sent.
     pub term: Term,
     /// The message itself.
     pub message: Message,
@@ -29,15 +28,15 @@ pub struct Envelope {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sender {
     pub member: MemberId,
-    /// Whether it addressed this very folder. If not, it knows no folder of this node.
-    pub names_us: bool,
+    /// Whether it addressed this node's data directory, rather than just the node id.
+    pub names_our_folder: bool,
 }
 
-/// Whom a request is for.
+/// The recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Receiver {
     pub id: NodeId,
-    /// The folder that the sender's configuration has for the node.
+    /// The data directory that the sender's configuration has for the node.
     pub folder: Option<FolderId>,
 }
 
@@ -51,7 +50,7 @@ impl From<&Member> for Receiver {
 }
 
 impl From<Sender> for Receiver {
-    /// The answer to a message is for the folder that sent it.
+    /// A response goes to the data directory that sent the request.
     fn from(sender: Sender) -> Self {
         Self {
             id: sender.member.id,
@@ -60,8 +59,7 @@ impl From<Sender> for Receiver {
     }
 }
 
-/// The messages of the protocol. Requests may be lost, repeated, delayed and reordered; every
-/// handler is written so that this does no harm.
+/// The protocol's messages. Any of them may be lost, duplicated, delayed or reordered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
     /// From a node whose election timer ran out, to all voters: would you vote for me in
@@ -72,105 +70,93 @@ pub enum Message {
         /// The id of the sender's last entry.
         last: EntryId,
     },
-    /// The answer to a [`Message::PreVote`].
+    /// The response to a [`Message::PreVote`].
     PreVoteReply {
-        /// The `next_term` of the question. An answer to an older question is ignored.
+        /// The request's `next_term`, which identifies stale responses.
         next_term: Term,
         /// Whether the vote would be given.
         granted: bool,
     },
-    /// From a candidate to all voters: vote for me in this envelope's term (paper 5.2).
+    /// RequestVote: a candidate asks each voter for its vote in the envelope's term (paper 5.2).
     Vote {
         /// The id of the candidate's last entry.
         last: EntryId,
-        /// Set when the leader itself asked for this election, so that having heard from it is no
-        /// reason to refuse (thesis 3.10 and 4.2.3).
+        /// Set in a leadership transfer: vote even if the leader is alive (thesis 3.10, 4.2.3).
         transfer: bool,
     },
-    /// The answer to a [`Message::Vote`] of the same term. Leaves only once the vote is durable.
+    /// The response to [`Message::Vote`], sent once the vote is durable.
     VoteReply {
         /// Whether the vote was given.
         granted: bool,
     },
-    /// From the leader to a follower: entries to append after `prev` (paper 5.3).
+    /// AppendEntries: the leader replicates the entries after `prev` (paper 5.3).
     Append {
         /// The id of the entry that precedes `entries`; [`EntryId::ZERO`] at the log's start.
         prev: EntryId,
-        /// Consecutive entries, possibly none: then the message only asks whether `prev` matches.
+        /// Consecutive entries. Empty in a probe, which only tests whether `prev` matches.
         entries: Vec<Entry>,
         /// The leader's commit index. May lie beyond the entries of this message.
         commit: Index,
     },
-    /// The answer to a [`Message::Append`] of the same term that matched. Leaves only once the
-    /// log up to `matched` is durable.
+    /// A successful [`Message::Append`], sent once the log through `matched` is durable.
     Accepted {
         /// The follower's log is equal to the leader's up to this index, inclusive.
         matched: Index,
     },
-    /// The answer to a [`Message::Append`] of the same term whose `prev` did not match.
+    /// The response to a [`Message::Append`] of the same term whose `prev` did not match.
     Rejected {
         /// The index of the `prev` that was refused: tells a fresh rejection from a stale one.
         prev: Index,
-        /// Where the follower's log could agree at the latest, so that the leader goes back by a
-        /// whole term at a time and not by one entry (paper 5.3, end).
+        /// A hint that lets the leader back up a whole term at a time (end of paper 5.3).
         conflict: Conflict,
     },
-    /// From the leader to every follower: at a fixed interval, whatever else was sent, and at once
-    /// when reads wait to be confirmed (thesis 6.4).
+    /// Sent by the leader at a fixed interval, and immediately to confirm reads (thesis 6.4).
     Heartbeat {
-        /// The leader's commit index, but no further than this follower has acknowledged its log.
+        /// The leader's commit index, capped at this follower's match index.
         commit: Index,
-        /// Every member has the log up to here on its disk, inclusive, so none will ask for it
-        /// again: the receiver may drop it from memory. It may be an old value; it only grows.
+        /// The last index durable on all members, which the follower may evict. May be stale.
         matched_by_all: Index,
-        /// The number of the round of confirmations that this heartbeat belongs to. It only grows
-        /// within a term.
+        /// The latest ReadIndex round. Never decreases within a term.
         round: u64,
-        /// The leader's cluster time, in milliseconds: the follower goes on from it if it leads
-        /// next.
+        /// The leader's cluster time, from which the follower resumes if elected.
         time_ms: u64,
     },
-    /// The answer to a [`Message::Heartbeat`] of the same term: does not wait for the disk.
+    /// The response to a [`Message::Heartbeat`] of the same term: does not wait for the disk.
     HeartbeatReply {
         /// The `round` of the heartbeat.
         round: u64,
-        /// The newest [level](super::Config::level) whose commands the sender can execute.
+        /// The highest [cluster version](super::Config::level) that the sender supports.
         level: u32,
     },
-    /// From the leader to a follower that needs entries which the leader no longer holds: a part of
-    /// a snapshot's file (paper section 7). Only a few parts are on their way at a time.
+    /// InstallSnapshot: one chunk, for a follower whose next entry was compacted (paper 7).
     Snapshot {
-        /// The snapshot's last entry, that entry's cluster time, and the members then.
+        /// The snapshot's last entry, timestamp and configuration.
         meta: SnapshotMeta,
         /// The size of the whole file, in bytes.
         bytes: u64,
-        /// Where in the file `data` belongs.
+        /// The offset of `data` in the file.
         offset: u64,
-        /// The part. It is never empty and never reaches beyond the end of the file: a follower
-        /// drops such a message without an answer.
+        /// The chunk. The follower ignores one that is empty or extends past the end of the file.
         data: Bytes,
     },
-    /// The answer to a [`Message::Snapshot`] of the same term while the snapshot is not complete.
-    /// Once it is installed, or if it brings nothing new, the answer is [`Message::Accepted`].
+    /// Reports progress on an incomplete [`Message::Snapshot`]. An installed or obsolete snapshot
+    /// is acknowledged with [`Message::Accepted`] instead.
     SnapshotReply {
-        /// The last entry of the snapshot, which tells it from others.
+        /// The snapshot's last entry, which identifies it.
         last: EntryId,
-        /// Up to here the follower has the file: the offset that it needs next. 0 if it has to
-        /// start over; never the size of the file.
+        /// The next offset needed; 0 to start over, and never the file's size.
         received: u64,
     },
-    /// From the leader to the follower that is to take over: campaign at once (thesis 3.10).
+    /// Tells the target of a leadership transfer to campaign immediately (thesis 3.10).
     TimeoutNow,
-    /// The answer to a request of an older term. It carries nothing but the envelope's term, from
-    /// which the sender learns that its own has passed; without it a node that is stuck at a
-    /// higher term could not rejoin under pre-vote and check-quorum.
+    /// The response to a request with a stale term; only the envelope's term matters. Without it, a
+    /// node stuck at a higher term could not rejoin under pre-vote and check-quorum.
     Outdated,
 }
 
 impl Message {
-    /// Whether it answers a request. Requests are taken from everybody, answers only from those who
-    /// may have been asked.
-    pub(super) fn is_answer(&self) -> bool {
+    /// Requests are accepted from any node, but responses only from known members.
+    pub(super) fn is_response(&self) -> bool {
         match self {
             Message::PreVoteReply { .. }
             | Message::VoteReply { .. }
@@ -197,7 +183,7 @@ impl Message {
     }
 }
 
-/// Where a follower's log departs from the leader's.
+/// Where a follower's log diverges from the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conflict {
     /// The term of the follower's entry at `prev`; `None` if the follower has no entry there that

@@ -21,7 +21,7 @@ mod types;
 
 pub use config::Config;
 pub use configuration::change::{Change, Changed};
-pub use configuration::update::{Contact, MemberProgress, News};
+pub use configuration::update::{Contact, MemberProgress, MembershipUpdate};
 pub use configuration::{Configuration, LoggedConfiguration, Member, MemberRole, VoteResult};
 pub use entry::{Entry, Payload, SnapshotMeta, Write};
 pub use error::{ChangeError, ProposeError, ReadError};
@@ -29,16 +29,19 @@ pub use event::{ConfigurationEvent, Event, Fault, Reason};
 pub use log::Removed;
 pub use message::{Conflict, Envelope, Message};
 pub use node::Raft;
-pub use output::{DecidedReads, Left, Output, Room};
+pub use output::{Capacity, DecidedReads, Output, PendingWork};
 pub use snapshot::sender::StoredSnapshot;
-pub use snapshot::{Part, PartRequest};
+pub use snapshot::{ChunkRequest, SnapshotChunk};
 pub use types::{
     EntryId, FolderId, HardState, Index, MemberId, NodeId, ReadId, RoleName, Term, WriteId,
 };
 
 // Names from earlier releases.
 #[doc(hidden)]
-pub use {Configuration as Membership, compat::membership};
+pub use {
+    Capacity as Room, ChunkRequest as PartRequest, Configuration as Membership,
+    MembershipUpdate as News, PendingWork as Left, SnapshotChunk as Part, compat::membership,
+};
 
 #[cfg(test)]
 mod tests;

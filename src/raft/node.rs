@@ -8,54 +8,50 @@ use bytes::Bytes;
 use super::common::Common;
 use super::config::Config;
 use super::configuration::change::{Change, Changed};
-use super::configuration::update::{News, Told};
+use super::configuration::update::{MembershipUpdate, Reported};
 use super::entry::Entry;
 use super::error::{ChangeError, ProposeError, ReadError};
 use super::event::ConfigurationEvent;
 use super::message::{Envelope, Message, Sender};
-use super::output::{Left, Output, Room};
+use super::output::{Capacity, Output, PendingWork};
 use super::role::Role;
 use super::role::follower::Follower;
 use super::snapshot::sender::StoredSnapshot;
 use super::types::{EntryId, HardState, Index, MemberId, NodeId, ReadId, Term, WriteId};
 
-/// A message of a term beyond this is dropped, so that `term + 1` cannot overflow. No cluster lives
-/// to see so many elections.
+/// Messages with a higher term are dropped, so that `term + 1` cannot overflow.
 const MAX_TERM: Term = Term::MAX / 2;
 
-/// The consensus core of one node. Inputs are method calls; [`output`](Self::output) hands out the
-/// work that they lead to.
+/// One Raft node. Inputs are method calls; [`output`](Self::output) returns the resulting work.
 ///
 /// ```
-/// use raftkv::raft::{Config, Configuration, HardState, Raft, RoleName, Room};
+/// use raftkv::raft::{Config, Configuration, HardState, Raft, RoleName, Capacity};
 ///
 /// // The only node of its cluster elects itself as soon as its vote is on disk.
 /// let config = Config::new(1, Configuration::of_voters([1]), 7);
 /// let mut raft = Raft::new(config, HardState::default(), Vec::new());
 /// while raft.role() != RoleName::Leader {
 ///     raft.tick();
-///     if let Some(write) = raft.output(Room::EVERYTHING).write {
+///     if let Some(write) = raft.output(Capacity::EVERYTHING).write {
 ///         raft.durable(write.id);
 ///     }
 /// }
 /// let id = raft.propose("command".into()).unwrap();
 /// assert_eq!(raft.commit(), 0, "not committed before it is on disk");
-/// let write = raft.output(Room::EVERYTHING).write.unwrap();
+/// let write = raft.output(Capacity::EVERYTHING).write.unwrap();
 /// raft.durable(write.id);
 /// assert_eq!(raft.commit(), id.index);
-/// let entries = raft.output(Room::EVERYTHING).entries;
+/// let entries = raft.output(Capacity::EVERYTHING).entries;
 /// assert_eq!(entries.last().map(|entry| entry.id), Some(id));
 /// ```
 #[derive(Debug)]
 pub struct Raft {
-    /// The state that the node has in every role.
     pub(super) common: Common,
-    /// The state that it has in its present role.
     pub(super) role: Role,
 }
 
 impl Raft {
-    /// A node as it comes up: a follower with what was found on its disk.
+    /// Starts a follower from its persisted state.
     ///
     /// # Panics
     /// If the settings are not [valid](Config::validate), or the entries are not a log.
@@ -63,8 +59,8 @@ impl Raft {
         Self::restore(config, hard_state, None, entries)
     }
 
-    /// A node as it comes up with a snapshot, from which the state machine has been restored, and
-    /// the entries that follow it.
+    /// Starts a follower from a snapshot and the entries after it. The caller restores the state
+    /// machine from the snapshot.
     ///
     /// # Panics
     /// If the settings are not [valid](Config::validate), or the entries do not follow the
@@ -75,8 +71,8 @@ impl Raft {
         snapshot: Option<StoredSnapshot>,
         entries: Vec<Entry>,
     ) -> Self {
-        if let Err(sentence) = config.validate() {
-            panic!("invalid settings: {sentence}");
+        if let Err(problem) = config.validate() {
+            panic!("invalid settings: {problem}");
         }
         let mut common = Common::new(config, hard_state, snapshot, entries);
         let follower = Follower::new(&mut common, None);
@@ -86,16 +82,14 @@ impl Raft {
         }
     }
 
-    /// From now on the node votes, stands for election and acknowledges; see [`Config::admitted`].
-    /// Entries that it took in before are acknowledged when the leader asks again, with its next
-    /// heartbeat at the latest.
+    /// Admits the data directory; see [`Config::admitted`]. Entries received earlier are
+    /// acknowledged when the leader next probes, within one heartbeat interval.
     pub fn admit(&mut self) {
         self.common.config.admitted = true;
     }
 
-    /// The node's own clock, which never goes back, shows `now`. What it shows first does not
-    /// matter. To be called before every other input, because leaders count cluster time by it
-    /// (`cluster_time.rs`): ticks only decide when something is overdue.
+    /// Reports the monotonic clock, whose origin is arbitrary. Call this before every other input:
+    /// cluster time follows the clock, while ticks only drive timeouts.
     pub fn clock_shows(&mut self, now: Duration) {
         let config = &self.common.config;
         let most = Duration::from_millis(config.tick_ms) * config.election_ticks;
@@ -103,15 +97,14 @@ impl Raft {
         self.common.time.clock_shows(now, has_led, most);
     }
 
-    /// One tick of time has passed.
+    /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.role.tick(&mut self.common);
         self.check();
-        self.common.let_go_of_matched();
+        self.common.evict_replicated();
     }
 
-    /// A message has arrived. Whatever it holds, it does not panic: what no correct node sends is
-    /// dropped, or recorded as a [`fault`](Self::fault).
+    /// Handles a message. Never panics: an invalid one is dropped or causes a [fault](Self::fault).
     pub fn step(&mut self, envelope: Envelope) {
         let Envelope {
             from,
@@ -121,13 +114,11 @@ impl Raft {
             term,
             message,
         } = envelope;
-        // A message for another node, or a message of an incredible term, which is damaged. To drop
-        // them is to lose a message, which every sender has to expect.
+        // Misrouted or corrupt. Dropping is safe: senders must tolerate message loss.
         if to != self.common.id() || from == to || term > MAX_TERM {
             return;
         }
-        // Meant for a folder that this node had once, or has on another machine. What that one was
-        // asked for this one must not answer: it knows nothing of its votes and entries.
+        // Addressed to another data directory of this node, whose votes and entries we do not have.
         if to_folder.is_some_and(|folder| folder != self.common.config.folder) {
             self.common.wrong_folder(from);
             return;
@@ -137,26 +128,25 @@ impl Raft {
                 id: from,
                 folder: from_folder,
             },
-            names_us: to_folder.is_some(),
+            names_our_folder: to_folder.is_some(),
         };
         self.role.receive(&mut self.common, sender, term, message);
         self.check();
     }
 
-    /// Nobody listens at a peer's address, so its process has most likely ended. If it led, this
-    /// node does not wait for the election timeout to find that out. If the report is wrong, the
-    /// others hear the leader, and refuse: nobody is disturbed (thesis 9.6).
+    /// Reports that a peer's address refuses connections. If that peer is the leader, the election
+    /// timeout is cut short. Pre-vote makes a false report harmless (thesis 9.6).
     pub fn absent(&mut self, peer: NodeId) {
         if let Role::Follower(follower) = &mut self.role {
             follower.absent(&mut self.common, peer);
         }
     }
 
-    /// Appends a command to the leader's log and returns the id of its entry. The command is
-    /// executed if and only if this very entry, of this index *and* term, is committed.
+    /// Appends a command to the leader's log. It is applied if and only if the returned entry, with
+    /// this index *and* term, is committed.
     ///
     /// # Errors
-    /// [`ProposeError`] if the command was refused; then it is never executed.
+    /// [`ProposeError`] if the command was refused; then it is never applied.
     pub fn propose(&mut self, command: Bytes) -> Result<EntryId, ProposeError> {
         match &mut self.role {
             Role::Leader(leader) => leader.propose(&mut self.common, command),
@@ -164,7 +154,7 @@ impl Raft {
         }
     }
 
-    /// Asks for a linearizable read. `id` comes back with [`Output::reads`].
+    /// Requests a linearizable read (ReadIndex). `id` is returned in [`Output::reads`].
     ///
     /// # Errors
     /// [`ReadError`] if the read was refused; then `id` does not come back.
@@ -175,9 +165,8 @@ impl Raft {
         }
     }
 
-    /// Transfers leadership to `to`, or to the voter that is furthest along (thesis 3.10). Returns
-    /// that voter, or `None` if this node does not lead or there is no such voter. The transfer is
-    /// given up if it has not happened within an election timeout.
+    /// Transfers leadership to `to`, or to the most up-to-date voter (thesis 3.10). Returns the
+    /// target; `None` if there is none or this is not the leader. Aborts after an election timeout.
     pub fn transfer(&mut self, to: Option<NodeId>) -> Option<NodeId> {
         match &mut self.role {
             Role::Leader(leader) => leader.transfer(&mut self.common, to),
@@ -188,27 +177,25 @@ impl Raft {
     /// All writes up to and including this one are on disk.
     ///
     /// # Panics
-    /// If no such write is under way.
+    /// If no such write is in flight.
     pub fn durable(&mut self, write: WriteId) {
         self.common.durable(write);
-        self.role.disk_returned(&mut self.common);
+        self.role.on_durable(&mut self.common);
         self.check();
     }
 
-    /// The state machine has executed all entries up to `index`.
+    /// The state machine has applied all entries up to `index`.
     ///
     /// # Panics
     /// If `index` goes back, or beyond what [`Output::entries`] gave out.
     pub fn applied(&mut self, index: Index) {
         self.common.log.applied_to(index);
-        self.common.let_go_of_matched();
+        self.common.evict_replicated();
     }
 
-    /// Changes the members. When this returns, the change is in the leader's log only; whether it
-    /// is done shows in [`committed_configuration`](Self::committed_configuration). It may be
-    /// repeated: a change that is made already is not made again.
-    ///
-    /// With `force` it is made even if the voters after it do not answer.
+    /// Proposes a membership change. Watch
+    /// [`committed_configuration`](Self::committed_configuration) for its completion. Retries are
+    /// idempotent. `force` skips the check that a majority of the new voters is reachable.
     ///
     /// # Errors
     /// [`ChangeError`]; then nothing was appended.
@@ -224,15 +211,14 @@ impl Raft {
     /// Makes a leader log the first configuration without waiting for absent founders.
     pub(crate) fn stop_awaiting_founders(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.settles_now = true;
+            leader.skip_absent_founders = true;
         }
     }
 
-    /// Whether [`change`](Self::change) would be made now. For who has to find out something else
-    /// first that takes time.
+    /// A dry run of [`change`](Self::change), for callers with slow checks of their own.
     ///
     /// # Errors
-    /// [`ChangeError`] if it would not.
+    /// [`ChangeError`] if the change would be refused.
     pub fn may_change(&self, change: &Change, force: bool) -> Result<(), ChangeError> {
         match &self.role {
             Role::Leader(leader) => leader.may_change(&self.common, change, force),
@@ -240,8 +226,7 @@ impl Raft {
         }
     }
 
-    /// A snapshot of this node's own state has become durable: the log drops the entries that it
-    /// covers, and hands them out to be freed.
+    /// Reports that a local snapshot is durable, and compacts the log.
     pub fn snapshot_taken(&mut self, snapshot: StoredSnapshot) {
         let last = snapshot.meta.last.index;
         self.common.snapshots.stored(snapshot);
@@ -255,8 +240,7 @@ impl Raft {
         self.check();
     }
 
-    /// A part that was requested for `to` cannot be read: this snapshot is gone, or is damaged and
-    /// must not be used.
+    /// Reports that a chunk for `to` cannot be read, because the snapshot is missing or corrupt.
     pub fn snapshot_gone(&mut self, to: NodeId, gone: &StoredSnapshot) {
         self.common.snapshots.forget(gone);
         if let Role::Leader(leader) = &mut self.role {
@@ -264,47 +248,41 @@ impl Raft {
         }
     }
 
-    /// The file of this snapshot was found damaged, and is out of use. If it was the newest one,
-    /// the core knows of none until the next one is taken.
+    /// Reports a corrupt snapshot. If it was the latest, the core has none until the next is taken.
     pub fn snapshot_lost(&mut self, lost: &StoredSnapshot) {
         self.common.snapshots.forget(lost);
     }
 
-    /// The file of the snapshot up to `last` has been stored up to the offset `received`,
-    /// exclusive. The leader is told. A node that does not follow a leader any more tells nobody:
-    /// the next leader starts from the beginning.
+    /// Reports that the first `received` bytes of the snapshot ending at `last` are stored, and
+    /// informs the leader, if any. A new leader starts from the beginning.
     pub fn part_stored(&mut self, last: EntryId, received: u64) {
         self.common.snapshots.reported();
         if let Role::Follower(follower) = &self.role
             && let Some(leader) = follower.leader()
         {
             let reply = Message::SnapshotReply { last, received };
-            self.common.answer(leader, reply);
+            self.common.respond(leader, reply);
         }
     }
 
-    /// A snapshot from the leader is whole, verified and durable. Returns whether it takes the
-    /// place of this node's state: it does not if this node has committed as much meanwhile, or is
-    /// no follower any more.
+    /// Reports that a received snapshot is complete, verified and durable. Returns false if it is
+    /// not installed, because this node has committed as much or is no longer a follower.
     ///
-    /// A snapshot stands for committed entries, whichever leader sent it, so it may be installed in
-    /// a later term than the one in which it came.
+    /// A snapshot holds only committed state, so it may be installed after the term has changed.
     pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
         self.common.snapshots.reported();
         let meta = snapshot.meta.clone();
-        // Only a follower installs a snapshot: a leader's log only grows, and a candidate has asked
-        // for votes for the log that it has. To drop the snapshot is safe: a leader sends one again
-        // if this node still needs it.
+        // A leader's log is append-only, and a candidate has requested votes for its current log.
+        // Dropping is safe: a leader resends the snapshot if it is still needed.
         let Role::Follower(follower) = &self.role else {
             return false;
         };
         let leader = follower.leader();
         self.common.snapshots.stored(snapshot);
         let index = meta.last.index;
-        let news = index > self.common.log.committed();
-        // A node that has committed as much has executed as much, or will: a snapshot would take
-        // its state machine back.
-        if news {
+        let is_newer = index > self.common.log.committed();
+        // An older snapshot would roll the state machine back.
+        if is_newer {
             let fits = self.common.fits(meta.last);
             self.common.log.install(&meta, fits);
             let last_ms = self.common.log.last_time_ms();
@@ -317,19 +295,18 @@ impl Raft {
             self.common.acknowledge(leader, index);
         }
         self.check();
-        news
+        is_newer
     }
 
-    /// Hands out the work that has come up since the last call, as far as the caller has `room` for
-    /// it. To be called after each input, before the lock that guards this value is released: then
-    /// there is never work of which no thread knows.
-    pub fn output(&mut self, room: Room) -> Output {
+    /// Returns the pending work that fits in `room`. Call it after each input, before releasing the
+    /// lock that guards the core, so that no work goes unnoticed.
+    pub fn output(&mut self, room: Capacity) -> Output {
         if room.messages
             && let Role::Leader(leader) = &mut self.role
         {
             leader.broadcast(&mut self.common);
         }
-        let news = self.take_news();
+        let news = self.take_membership_update();
         let common = &mut self.common;
         let events = std::mem::take(&mut common.events);
         let configuration_events = std::mem::take(&mut common.configuration_events);
@@ -356,8 +333,8 @@ impl Raft {
         if room.write {
             output.write = common.take_write();
         }
-        // While the term is not durable, nothing of the term is stored or executed: neither a file
-        // nor a state may name a term that the node has forgotten after a crash.
+        // Store and apply nothing until the term is durable: a snapshot must not contain a term
+        // that a crash could make the node forget.
         let is_durable = common.hard_state_durable();
         if room.parts {
             output.to_send = common.snapshots.take_request();
@@ -369,12 +346,12 @@ impl Raft {
         if room.install {
             output.install = common.snapshots.to_install.take();
         }
-        // Entries follow the snapshot: without its state they cannot be executed.
+        // Entries can be applied only after the snapshot that precedes them.
         let waits = common.snapshots.to_install.is_some();
         if is_durable && !waits && room.entry_bytes > 0 {
             output.entries = common.log.take_committed(room.entry_bytes);
         }
-        output.left = Left {
+        output.left = PendingWork {
             write: common.has_write(),
             parts: common.snapshots.has_request() || is_durable && common.snapshots.has_received(),
             install: waits,
@@ -384,22 +361,23 @@ impl Raft {
     }
 
     /// What has changed about the members since the last call.
-    fn take_news(&mut self) -> Option<News> {
+    fn take_membership_update(&mut self) -> Option<MembershipUpdate> {
         let common = &mut self.common;
         let configurations = common.log.configurations();
         let (version, newest) = (configurations.version(), configurations.newest().index);
         let committed = common.committed_configuration().index;
-        let told = &common.told;
-        let in_force = version != told.version;
-        let is_committed = committed != told.committed;
-        if !in_force && !is_committed && !told.contacts_changed {
+        let reported = &common.reported;
+        let in_force = version != reported.version;
+        let is_committed = committed != reported.committed;
+        if !in_force && !is_committed && !reported.contacts_changed {
             return None;
         }
         if in_force {
             let logged = configurations.newest().clone();
-            let event = match newest >= told.index {
-                true => ConfigurationEvent::InForce(logged),
-                false => ConfigurationEvent::TakenBack(logged),
+            let event = if newest >= reported.index {
+                ConfigurationEvent::InForce(logged)
+            } else {
+                ConfigurationEvent::TakenBack(logged)
             };
             common.configuration_events.push(event);
         }
@@ -408,8 +386,8 @@ impl Raft {
             common.configuration_events.push(event);
         }
         let is_member = common.is_member(common.committed_configuration());
-        let (was_member, was_removed) = (common.told.was_member, common.told.is_removed);
-        common.told = Told {
+        let (was_member, was_removed) = (common.reported.was_member, common.reported.is_removed);
+        common.reported = Reported {
             version,
             index: newest,
             committed,
@@ -417,11 +395,11 @@ impl Raft {
             is_removed: was_member && !is_member,
             contacts_changed: false,
         };
-        if common.told.is_removed && !was_removed {
+        if common.reported.is_removed && !was_removed {
             let event = ConfigurationEvent::Removed;
             common.configuration_events.push(event);
         }
-        Some(News {
+        Some(MembershipUpdate {
             contacts: self.contacts(),
             committed: self.common.committed_configuration().clone(),
         })
@@ -444,9 +422,9 @@ impl Raft {
                 let contact = configuration.contact(id);
                 let is_contact = contact.is_some_and(|member| member.folder == progress.folder);
                 let is_known = is_contact || progress.departing.is_some();
-                assert!(is_known, "node {id} is followed and no member");
+                assert!(is_known, "node {id} is tracked but not a member");
                 let in_order = progress.matched() < progress.next() && progress.next() <= last + 1;
-                assert!(in_order, "node {id} is followed past the log");
+                assert!(in_order, "node {id} has progress past the log");
             }
         }
     }

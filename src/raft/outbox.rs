@@ -1,8 +1,6 @@
-//! The two outboxes: messages that may leave now, and messages that must wait for the disk.
+//! Holds back messages until the state that they vouch for is durable (paper figure 2).
 //!
-//! No vote and no acknowledgement may leave before the state that it speaks of is durable (paper
-//! figure 2, persistent state). Threads take messages from the first outbox only, so no thread can
-//! send a message too early.
+//! Callers only see released messages, so they cannot send a vote or acknowledgement too early.
 
 use std::collections::VecDeque;
 
@@ -11,9 +9,9 @@ use super::types::{Term, WriteId};
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Messages that speak only of what is durable, in the order in which they were sent.
+    /// Messages ready to send, in order.
     now: Vec<Envelope>,
-    /// Messages that wait, each with the write that must be done before it leaves.
+    /// Held messages, each with the write that it waits for.
     later: VecDeque<(WriteId, Envelope)>,
 }
 
@@ -22,9 +20,8 @@ impl Outbox {
         self.now.push(envelope);
     }
 
-    /// Keeps the message until the write is durable. Of equal messages that wait for the same write
-    /// one is kept, and of acknowledgements and answers to heartbeats the furthest, so that a flood
-    /// of requests takes no memory.
+    /// Holds a message until `write` is durable. Duplicates and cumulative acknowledgements are
+    /// merged, so that a flood of requests cannot exhaust memory.
     pub fn send_after(&mut self, write: WriteId, envelope: Envelope) {
         let absorbed = self
             .later
@@ -35,9 +32,8 @@ impl Outbox {
         }
     }
 
-    /// All writes up to `done`, inclusive, are durable. Messages of a term that has passed are
-    /// dropped: they speak of a state that may be gone, such as entries that a later leader has
-    /// replaced. Dropping them is safe, because every receiver ignores a passed term.
+    /// Releases the messages that waited for writes through `done`. Those of past terms are
+    /// dropped: they may vouch for entries that were since overwritten, and would be ignored.
     pub fn release(&mut self, done: WriteId, term: Term) {
         let waiting = std::mem::take(&mut self.later);
         for (write, envelope) in waiting {

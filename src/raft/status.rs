@@ -1,4 +1,4 @@
-//! Read access to the state of the core, and the invariants that the core asserts.
+//! The read-only accessors of [`Raft`].
 
 use super::configuration::LoggedConfiguration;
 use super::configuration::update::{Contact, MemberProgress};
@@ -10,7 +10,7 @@ use super::snapshot::sender::StoredSnapshot;
 use super::types::{EntryId, HardState, Index, MemberId, NodeId, RoleName, Term};
 
 impl Raft {
-    /// Proof that the cluster's promises are broken. Once there is one, the node must stop.
+    /// The safety violation detected, if any. The node must then stop.
     pub fn fault(&self) -> Option<Fault> {
         self.common.fault
     }
@@ -20,38 +20,37 @@ impl Raft {
         self.common.id()
     }
 
-    /// What counts of this node: its id, and its folder.
+    /// This node's id and data directory.
     pub fn member(&self) -> MemberId {
         self.common.me()
     }
 
-    /// The newest level whose commands this node can execute; see
-    /// [`Config::level`](super::Config::level).
+    /// The highest [cluster version](super::Config::level) that this node supports.
     pub fn newest_level(&self) -> u32 {
         self.common.config.level
     }
 
-    /// Whether this node's folder is [admitted](super::Config::admitted).
+    /// Whether this node's data directory is [admitted](super::Config::admitted).
     pub fn is_admitted(&self) -> bool {
         self.common.config.admitted
     }
 
-    /// The present role.
+    /// The current role.
     pub fn role(&self) -> RoleName {
         self.role.name()
     }
 
-    /// The present term.
+    /// The current term.
     pub fn term(&self) -> Term {
         self.common.term()
     }
 
-    /// The present term and vote, which may not be on disk yet.
+    /// The current term and vote, which may not be on disk yet.
     pub fn hard_state(&self) -> HardState {
         self.common.hard_state()
     }
 
-    /// The leader of the present term, as far as this node knows.
+    /// The leader of the current term, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.role.leader(&self.common)
     }
@@ -62,9 +61,7 @@ impl Raft {
         self.role.hears_leader(&self.common)
     }
 
-    /// The index of the first entry of this leader's term, which it has appended itself; `None` at
-    /// a node that does not lead. Once this entry is executed, so is all that was ever committed
-    /// before this leader.
+    /// On a leader, the first index of its term. Once that is applied, so is every earlier commit.
     pub fn leads_since(&self) -> Option<Index> {
         match &self.role {
             Role::Leader(leader) => Some(leader.first()),
@@ -72,8 +69,7 @@ impl Raft {
         }
     }
 
-    /// The members that have answered this leader since its last quorum check, itself included;
-    /// none at a node that does not lead.
+    /// On a leader, the members that have responded since the last quorum check, including itself.
     pub fn active(&self) -> Vec<NodeId> {
         match &self.role {
             Role::Leader(leader) => leader.active(&self.common),
@@ -81,8 +77,7 @@ impl Raft {
         }
     }
 
-    /// The present cluster time at a leader, in milliseconds; elsewhere what is known of it. Never
-    /// lower than that of any entry in the log.
+    /// Cluster time in milliseconds, which may lag on followers. Never below any entry's timestamp.
     pub fn time_ms(&self) -> u64 {
         self.common.time.ms()
     }
@@ -92,7 +87,7 @@ impl Raft {
         self.common.log.committed()
     }
 
-    /// The highest index that the state machine has executed.
+    /// The highest index that the state machine has applied.
     pub fn applied_index(&self) -> Index {
         self.common.log.applied()
     }
@@ -124,14 +119,13 @@ impl Raft {
         self.common.snapshots.newest()
     }
 
-    /// The configuration in force: the last one in the log, committed or not.
+    /// The configuration in effect: the last one in the log, committed or not.
     pub fn configuration(&self) -> &LoggedConfiguration {
         self.common.log.configurations().newest()
     }
 
-    /// The configuration that is in force up to and including the entry at this index. `None` if it
-    /// is not known any more: the state machine has executed entries behind a later one, or is to
-    /// take over a snapshot.
+    /// The configuration as of entry `index`; `None` once a later one is applied or a snapshot
+    /// supersedes it.
     pub fn configuration_at(&self, index: Index) -> Option<&LoggedConfiguration> {
         self.common.log.configurations().at(index)
     }
@@ -154,14 +148,12 @@ impl Raft {
         self.common.committed_configuration()
     }
 
-    /// Whether this node with this folder was a member since it started, and is none any more. It
-    /// never stands for election again.
+    /// Whether this member was removed since it started. It never campaigns again.
     pub fn is_removed(&self) -> bool {
         self.common.is_removed()
     }
 
-    /// Whom this node speaks to: the other members, and at a leader those that are told that they
-    /// have left.
+    /// This node's peers: the other members and, on a leader, recently removed ones.
     pub fn contacts(&self) -> Vec<Contact> {
         let others = self.common.others();
         let mut contacts: Vec<Contact> = others.iter().map(Contact::from).collect();
@@ -171,7 +163,7 @@ impl Raft {
         contacts
     }
 
-    /// How far each other member is; nobody at a node that does not lead.
+    /// The progress of the other members; empty unless this node is the leader.
     pub fn member_progress(&self) -> Vec<MemberProgress> {
         let Role::Leader(leader) = &self.role else {
             return Vec::new();
@@ -193,7 +185,7 @@ impl Raft {
         reports.collect()
     }
 
-    /// Whether the member has not answered for an election timeout.
+    /// Whether the member has not responded for an election timeout.
     pub fn is_silent(&self, member: &MemberProgress) -> bool {
         let config = &self.common.config;
         member.silent_ms >= u64::from(config.election_ticks) * config.tick_ms
@@ -214,25 +206,17 @@ impl Raft {
         self.common.config.election_ticks
     }
 
-    /// The voter that can take over from this leader without this leader's disk, and whose own disk
-    /// is known to work. If there are several: not `but`, and of the others one that did not fail
-    /// to take over, and then the one that has most of the log. `None` if there is none, or this
-    /// node does not lead.
+    /// The voter that should replace this leader if its disk is full or stalled. Prefers any but
+    /// `but`, then fewest failed transfers, then the longest log. `None` if no voter is known to
+    /// have a working disk, or this node is not the leader.
+    /// - *If the local disk is behind*, this node cannot persist a vote. The others must form a
+    ///   live quorum that can write, which is impossible with two voters. A voter can write if it
+    ///   has acknowledged an entry that the local disk lacks. One that awaits a snapshot from that
+    ///   disk also counts, or the cluster could stall for as long as the disk does.
+    /// - *If the local disk has the whole log*, this node can still vote, which takes no space. Any
+    ///   voter with the whole log will do.
     ///
-    /// What a leader knows of the disks of others is what they have acknowledged.
-    /// - *Something is not on this node's own disk.* Then a majority of the voters, in a joint
-    ///   configuration one of either half, must be heard and able to write without this node, for
-    ///   it has to elect the next leader without a vote of this node, which could not write it
-    ///   down. Of 3 voters these are both others, of 4 all three, of 5 three of four, of 7 four of
-    ///   six. Where there is no majority without this node, as with 2 voters, nobody can take over.
-    ///   A voter writes if it has acknowledged an entry that is not on this node's disk. One that
-    ///   needs a snapshot has nothing to write: this node cannot read the snapshot for it. It
-    ///   counts as able, or a cluster whose majority needs it would commit nothing for as long as
-    ///   the disk hangs.
-    /// - *The own disk has all of the log.* Then this node can write down its term and vote, for
-    ///   that takes no space, and a voter is enough that has all of the log, too.
-    ///
-    /// To name a wrong one is safe in any case: it has to win an election like any candidate.
+    /// A bad choice is safe: the target must still win an election.
     pub fn successor_by_disk(&self, but: Option<NodeId>) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else {
             return None;

@@ -1,4 +1,4 @@
-//! The words of the paper as types: terms, indexes, entries, the durable term and vote.
+//! Identifiers, terms, indexes and the persistent term and vote.
 
 use std::fmt;
 
@@ -7,22 +7,21 @@ use serde::{Deserialize, Serialize};
 /// Names a node of the cluster. Zero is not a valid id.
 pub type NodeId = u64;
 
-/// The number of a data folder: random, and drawn when the folder is made.
+/// The random id that a data directory gets when it is created.
 pub type FolderId = u128;
 
-/// What counts in a majority: a node with the folder in which it remembers its votes and entries.
-/// The same node with another folder is another member.
+/// The identity that counts toward a quorum: a node and the data directory with its votes and log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberId {
     /// The node.
     pub id: NodeId,
-    /// Its folder.
+    /// Its data directory.
     pub folder: FolderId,
 }
 
 impl MemberId {
-    /// A node whose folder has the same number as itself; see
-    /// [`Configuration::of_voters`].
+    /// A member whose directory id equals its node id; see
+    /// [`Configuration::of_voters`](super::Configuration::of_voters).
     pub fn plain(id: NodeId) -> Self {
         Self {
             id,
@@ -58,7 +57,7 @@ pub struct EntryId {
 }
 
 impl EntryId {
-    /// The id that stands before the first entry.
+    /// The position before the first entry.
     pub const ZERO: Self = Self { term: 0, index: 0 };
 }
 
@@ -73,8 +72,7 @@ impl fmt::Display for EntryId {
 pub struct HardState {
     /// The latest term this node has seen.
     pub term: Term,
-    /// Whom this node voted for in that term. With its folder: to the same node with another one
-    /// the vote was not given, and is not repeated.
+    /// The vote in that term. It does not extend to the same node with another data directory.
     pub vote: Option<MemberId>,
 }
 
@@ -85,7 +83,7 @@ pub type WriteId = u64;
 /// Identifies a linearizable read; chosen by the caller and never used twice.
 pub type ReadId = u64;
 
-/// A node's role, as log lines, statuses and answers to clients name it.
+/// A node's role, as shown in logs and status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RoleName {
     /// Follows a leader, or waits for one.

@@ -1,89 +1,83 @@
-//! Clients that speak another protocol than the node's own, on the same port: *guests*.
+//! The interface for plug-in protocols, such as Redis and HTTP, that share the node's port.
 //!
-//! The event loop knows nothing of their protocol. A [`Host`], which the node is given, makes a
-//! [`Guest`] for each connection whose first bytes are not the magic. The guest decodes what its
-//! client sends, and asks the node by the same [`Service`] as every other client.
+//! If a connection does not start with the native magic, a [`ProtocolServer`] creates a
+//! [`ConnectionHandler`] for it. The handler decodes requests and submits them to the [`Service`].
 //!
-//! Many such protocols number neither requests nor answers: the first answer belongs to the first
-//! request. So a guest has one request under way at a time, for which it takes a [`Hold`]. Until
-//! the hold is dropped, the event loop reads nothing more from the client.
+//! Such protocols match responses to requests by order. So a handler keeps one request in flight,
+//! and holds a [`ReadPause`] until it completes.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::reply::{Client, Replies, Waiting};
-use crate::net::conn::read_buffer::Input;
+use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::service::Service;
-use crate::net::stats::Look;
+use crate::net::stats::OverviewFn;
 use crate::tls::Credentials;
 use crate::users::Users;
 
-/// Receives the guests of a node.
-pub trait Host: Send {
-    /// Whether a connection that begins with these bytes may speak the other protocol; `None` if
-    /// more bytes have to tell. If no host knows the protocol, the connection is closed.
+/// Serves one plug-in protocol.
+pub trait ProtocolServer: Send {
+    /// Whether these first bytes belong to the protocol; `None` if more are needed. A connection
+    /// that no server recognizes is closed.
     fn knows(&self, first: &[u8]) -> Option<bool>;
 
-    /// A client has connected that speaks another protocol. What `line` sends reaches the client.
-    fn receive(&self, line: Line) -> Box<dyn Guest>;
+    /// Creates the handler for a new connection.
+    fn receive(&self, line: ConnectionHandle) -> Box<dyn ConnectionHandler>;
 
-    /// Whether its clients are operators and their tools. If these have a port of their own, they
-    /// are served there only, and the clients of other hosts are not.
+    /// Whether the protocol belongs on the admin port, if one is configured.
     fn is_for_operators(&self) -> bool {
         false
     }
 
-    /// Called when all guests have heard what one wake-up of the event loop has brought. Here the
-    /// host can ask `node` for what several clients want together. Returns whether it has.
+    /// Called after each round of the event loop, to batch requests across clients. Returns whether
+    /// any were submitted.
     fn flush(&self, node: &mut dyn Service) -> bool {
         let _ = node;
         false
     }
 
-    /// A client has connected, and the node has as many clients as it may have. Returns what the
-    /// client is told before its connection ends.
+    /// The error to send when the client limit is reached.
     fn turn_away(&self) -> Vec<u8>;
 
-    /// A client has connected that is not received. Returns what it is told before its connection
-    /// ends: the reason, as the other protocol says it.
+    /// Encodes the reason for refusing a connection.
     fn refuse(&self, why: &str) -> Vec<u8> {
         format!("{why}\r\n").into()
     }
 }
 
-/// Makes the host of a node.
-pub type MakeHost = fn(Home) -> io::Result<Box<dyn Host>>;
+/// Creates a node's [`ProtocolServer`].
+pub type ServerFactory = fn(NodeContext) -> io::Result<Box<dyn ProtocolServer>>;
 
-/// The node that a host belongs to.
+/// What a [`ProtocolServer`] knows about its node.
 #[derive(Clone)]
-pub struct Home {
+pub struct NodeContext {
     /// The name of its cluster.
     pub cluster: String,
     /// Where clients and other nodes reach it, `host:port`.
     pub address: String,
     /// Where it listens.
     pub listens: SocketAddr,
-    /// Where it listens for operators, if that is a port of its own.
+    /// The admin listen address, if configured.
     pub admin: Option<SocketAddr>,
     /// Host names that it has besides those in the members' addresses.
     pub names: Vec<String>,
-    /// How nodes are called, if the cluster speaks TLS.
+    /// The credentials for connecting to other nodes, if TLS is enabled.
     pub tls: Option<Arc<Credentials>>,
-    /// The users, as this node knows them at present.
+    /// Returns this node's current view of the users.
     pub users: Arc<dyn Fn() -> Users + Send + Sync>,
-    /// Whether the node serves nobody who has not logged in, also while there are no users.
+    /// Whether clients must authenticate even while no users exist.
     pub requires_login: bool,
-    /// The address of the leader that this node follows. `None` if the node leads, or hears no
-    /// leader.
+    /// Returns the leader's address, if this node is following a live leader.
     pub leader_elsewhere: Arc<dyn Fn() -> Option<String> + Send + Sync>,
-    /// Shows what the node does.
-    pub look: Look,
-    /// Wakes the event loop, from any thread. The loop then [flushes](Host::flush) the host.
+    /// Returns the node's status and metrics.
+    pub look: OverviewFn,
+    /// Wakes the event loop from any thread, which then calls [`ProtocolServer::flush`].
     pub wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-impl Home {
+impl NodeContext {
     /// Whether clients that have not logged in are refused.
     pub fn turns_strangers_away(&self) -> bool {
         self.requires_login || !(self.users)().is_empty()
@@ -95,49 +89,45 @@ impl Home {
     }
 }
 
-/// What a client that speaks another protocol says, and what becomes of it. The event loop calls
-/// these functions on its own thread, so none of them may block.
-pub trait Guest: Send {
-    /// Takes complete messages from the front of `input`, and asks `node` for what they want. Takes
-    /// no more than can be under way at a time.
-    fn hear(&mut self, input: &mut Input, node: &mut dyn Service) -> Heard;
+/// Handles one connection of a plug-in protocol. Runs on the event loop and must not block.
+pub trait ConnectionHandler: Send {
+    /// Consumes as many complete requests as may be in flight, and submits them to `node`.
+    fn hear(&mut self, input: &mut ReadBuffer, node: &mut dyn Service) -> ReadOutcome;
 
-    /// Whether the guest has taken messages out of the input and not begun to carry them out.
+    /// Whether the handler has decoded requests that it has not started.
     fn is_behind(&self) -> bool;
 
-    /// Whether the client has begun a message and may take no longer for the rest than for a
-    /// handshake.
+    /// Whether the handshake timeout applies, as it does to a partly received request.
     fn must_hurry(&self) -> bool {
         false
     }
 }
 
-/// What a guest has made of the bytes that its client has sent.
-pub enum Heard {
+/// The result of [`ConnectionHandler::hear`].
+pub enum ReadOutcome {
     /// It needs more bytes.
     Incomplete,
-    /// It has begun to carry out a message.
+    /// It has started a request.
     Message,
-    /// The connection ends as soon as everything is sent that was said. If the client has sent
-    /// nonsense, a sentence for the diagnostic log.
+    /// Close once the output is flushed. Carries a protocol error to log, if any.
     Farewell(Option<String>),
 }
 
-/// The way to the client of a guest. A clone is the same way.
+/// A cloneable handle for writing to a plug-in connection.
 #[derive(Clone)]
-pub struct Line {
+pub struct ConnectionHandle {
     pub(super) client: Arc<Client>,
     pub(super) address: SocketAddr,
     pub(super) is_encrypted: bool,
 }
 
-impl Line {
-    /// Where the client is.
+impl ConnectionHandle {
+    /// The client's address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Whether the client speaks TLS.
+    /// Whether the client uses TLS.
     pub fn is_encrypted(&self) -> bool {
         self.is_encrypted
     }
@@ -145,31 +135,31 @@ impl Line {
     /// Sends the bytes that `fill` appends to the buffer, at once and from any thread. Never
     /// blocks. If the connection has closed, the bytes are dropped.
     pub fn say(&self, fill: impl FnOnce(&mut Vec<u8>)) {
-        self.client.outlet.queue_bytes(fill);
-        self.client.outlet.flush();
+        self.client.writer.queue_bytes(fill);
+        self.client.writer.flush();
     }
 
     /// As [`say`](Self::say), but the bytes are sent when `replies` is flushed.
     pub fn queue(&self, fill: impl FnOnce(&mut Vec<u8>), replies: &mut Replies) {
-        self.client.outlet.queue_bytes(fill);
+        self.client.writer.queue_bytes(fill);
         replies.touch(&self.client);
     }
 
-    /// The client waits for an answer: until the hold is dropped, nothing more is read from it.
-    pub fn hold(&self) -> Hold {
-        Hold(Waiting::new(&self.client))
+    /// Pauses reading until the returned guard is dropped.
+    pub fn hold(&self) -> ReadPause {
+        ReadPause(Waiting::new(&self.client))
     }
 
     /// How many bytes wait to be sent because the client does not read them.
     pub fn queued(&self) -> usize {
-        self.client.outlet.queued()
+        self.client.writer.queued()
     }
 
-    /// Breaks the connection off, from any thread.
+    /// Aborts the connection, from any thread.
     pub fn cut(&self, why: &str) {
-        self.client.outlet.cut(why);
+        self.client.writer.cut(why);
     }
 }
 
-/// Keeps the event loop from reading more from a client, as long as it lives.
-pub struct Hold(#[expect(dead_code, reason = "it counts until it is dropped")] Waiting);
+/// Pauses reading from a client until dropped.
+pub struct ReadPause(#[expect(dead_code, reason = "it counts until it is dropped")] Waiting);

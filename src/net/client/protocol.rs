@@ -1,25 +1,24 @@
-//! An accepted connection of a client, on which the node receives requests and sends responses.
+//! The [`Protocol`]s of client connections: the native one, and the adapter for plug-ins.
 
 use std::sync::Arc;
 
-use super::handler::{Guest, Heard, Host, Line};
+use super::handler::{ConnectionHandle, ConnectionHandler, ProtocolServer, ReadOutcome};
 use super::reply::{Client, ReplyTo};
 use crate::net::conn::protocol::{Next, Protocol, Refused, Stage, Turn};
-use crate::net::conn::read_buffer::Input;
+use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::users::Who;
 use crate::wire::client::Request;
 use crate::wire::spoken::Version;
 use crate::wire::v3;
 
-/// Passes a client's requests to the service. Stops while the client is throttled because too many
-/// of its requests or answers are under way.
-pub(crate) struct ClientSide {
+/// Passes native requests to the service, pausing while the client is throttled.
+pub(crate) struct ClientProtocol {
     client: Arc<Client>,
     speaks: Version,
 }
 
-impl ClientSide {
+impl ClientProtocol {
     pub(crate) fn new(turn: &Turn<'_>, who: Who, speaks: Version) -> Self {
         Self {
             client: turn.new_client(who, turn.local.limits.max_in_flight),
@@ -27,7 +26,7 @@ impl ClientSide {
         }
     }
 
-    fn next(&self, input: &mut Input) -> Result<Option<Request>, Close> {
+    fn next(&self, input: &mut ReadBuffer) -> Result<Option<Request>, Close> {
         match self.speaks {
             Version::Present => input.next("request"),
             Version::V3 => input.next_by("request", v3::read_request),
@@ -35,10 +34,10 @@ impl ClientSide {
     }
 }
 
-impl Protocol for ClientSide {
-    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
+impl Protocol for ClientProtocol {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
         while turn.messages_left > 0 {
-            if self.client.must_wait() {
+            if self.client.throttle() {
                 return Ok(Next::Suspend);
             }
             let Some(request) = self.next(input)? else {
@@ -57,54 +56,51 @@ impl Protocol for ClientSide {
     }
 }
 
-/// The protocol of a connection that has a guest.
-pub(crate) struct GuestSide {
+/// Adapts a [`ConnectionHandler`] to the event loop.
+pub(crate) struct PluginProtocol {
     client: Arc<Client>,
-    guest: Box<dyn Guest>,
+    handler: Box<dyn ConnectionHandler>,
 }
 
-impl GuestSide {
-    /// For a client that has just connected.
-    pub(crate) fn new(host: &dyn Host, turn: &Turn<'_>) -> Self {
-        let line = Line {
+impl PluginProtocol {
+    pub(crate) fn new(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Self {
+        let line = ConnectionHandle {
             client: turn.new_client(Who::Nobody, 1),
             address: turn.address,
             is_encrypted: turn.is_encrypted,
         };
         Self {
             client: line.client.clone(),
-            guest: host.receive(line),
+            handler: server.receive(line),
         }
     }
 }
 
-impl Protocol for GuestSide {
-    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
+impl Protocol for PluginProtocol {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
         while turn.messages_left > 0 {
-            // Most clients send nothing before they have their answer. A client that has sent
-            // nothing is not throttled, because the thread that answers would wake the loop for
-            // nothing.
-            if input.bytes().is_empty() && !self.guest.is_behind() {
+            // Do not throttle a client without pending input, which is the common case: the
+            // responding thread would wake the loop needlessly.
+            if input.bytes().is_empty() && !self.handler.is_behind() {
                 return Ok(Next::Read);
             }
-            if self.client.must_wait() {
+            if self.client.throttle() {
                 return Ok(Next::Suspend);
             }
-            // The rest of a pipeline must not run after its client was disconnected, or behind a
-            // command that got no answer. Such a command cuts the line before it drops its hold, so
-            // this check has to come after the one above.
-            if turn.outlet.is_cut() {
+            // Stop a pipeline after a disconnect or an unanswered command. Such a command aborts
+            // the connection before it drops its `ReadPause`, so this check must come second.
+            if turn.writer.is_cut() {
                 return Err(Close::Ended);
             }
-            match self.guest.hear(input, turn.service) {
-                Heard::Incomplete => return Ok(Next::Read),
-                Heard::Message => turn.count_message(),
-                Heard::Farewell(why) => {
+            match self.handler.hear(input, turn.service) {
+                ReadOutcome::Incomplete => return Ok(Next::Read),
+                ReadOutcome::Message => turn.count_message(),
+                ReadOutcome::Farewell(why) => {
                     if let Some(why) = why {
-                        log::warn!("closes the connection from {}: {why}", turn.address);
+                        log::warn!("closing the connection from {}: {why}", turn.address);
                     }
                     input.clear();
-                    turn.outlet.finish();
+                    turn.writer.finish();
                     return Ok(Next::Become(Box::new(Refused)));
                 }
             }
@@ -114,18 +110,19 @@ impl Protocol for GuestSide {
 
     fn stage(&self) -> Stage {
         // A connection that is being opened has a deadline.
-        match self.guest.must_hurry() {
-            true => Stage::Opening,
-            false => Stage::Client,
+        if self.handler.must_hurry() {
+            Stage::Handshake
+        } else {
+            Stage::Client
         }
     }
 
-    fn answers_to_the_end(&self) -> bool {
+    fn allows_half_close(&self) -> bool {
         true
     }
 
-    fn is_owed(&self) -> bool {
-        // If an answer is under way, the thread that has it wakes the loop.
-        self.client.must_wait()
+    fn owes_response(&self) -> bool {
+        // If a request is in flight, the responding thread wakes the loop.
+        self.client.throttle()
     }
 }

@@ -1,26 +1,23 @@
-//! Sends answers to clients, and bounds how many requests and bytes of answers each client has
-//! under way.
+//! Sends responses to clients and applies per-client backpressure.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use crate::net::conn::writer::Outlet;
+use crate::net::conn::writer::Writer;
 use crate::net::event_loop::signals::LoopSignals;
-use crate::net::peer::advertised::Announced;
+use crate::net::peer::advertised::Advertised;
 use crate::raft::Index;
 use crate::users::Who;
 use crate::wire::client::{Answer, Response};
 use crate::wire::members::MemberList;
 
-/// A client, as seen by the threads that answer its requests.
+/// A client's state, shared with the threads that respond to it.
 ///
-/// A client at one of its bounds is *throttled*: the event loop does not read from its connection.
-/// The thread whose answer brings the client down to half of each bound wakes the loop, which then
-/// reads again. If the loop were woken as soon as the client is below its bound, each answer to a
-/// busy client would wake it.
+/// At either limit the client is *throttled*: the loop stops reading from it. It resumes at half of
+/// both limits, so that a busy client does not cost a wake-up per response.
 pub(crate) struct Client {
-    pub(crate) outlet: Arc<Outlet>,
+    pub(crate) writer: Arc<Writer>,
     /// Who the client is.
     who: Who,
     /// Replaces a provisional `who`.
@@ -32,21 +29,20 @@ pub(crate) struct Client {
     signals: Arc<LoopSignals>,
     /// The index of the newest list of members that the client has, or was sent on this connection.
     told: AtomicU64,
-    announced: Arc<Announced>,
+    announced: Arc<Advertised>,
 }
 
 impl Client {
-    /// A client that may have so many requests without an answer.
     pub(crate) fn new(
-        outlet: &Arc<Outlet>,
+        writer: &Arc<Writer>,
         who: Who,
         max_in_flight: usize,
         max_queued: usize,
         signals: &Arc<LoopSignals>,
-        announced: &Arc<Announced>,
+        announced: &Arc<Advertised>,
     ) -> Self {
         Self {
-            outlet: outlet.clone(),
+            writer: writer.clone(),
             who,
             confirmed: OnceLock::new(),
             in_flight: AtomicUsize::new(0),
@@ -66,9 +62,7 @@ impl Client {
         }
     }
 
-    /// The announced list of members, if the client has not got it yet: one response has to carry
-    /// it. Every response asks, so without news this only compares two numbers. If several threads
-    /// ask at once, one of them gets the list.
+    /// The member list, if the client's is outdated. Exactly one concurrent caller gets it.
     fn news(&self) -> Option<Box<MemberList>> {
         let newest = self.announced.newest();
         if newest <= self.told.load(Ordering::Relaxed) {
@@ -90,24 +84,21 @@ impl Client {
 
     /// Decides whether to throttle the client. If so, returns true, and the thread whose answer
     /// brings the client down to half of its bounds wakes the event loop.
-    pub(crate) fn must_wait(&self) -> bool {
+    pub(crate) fn throttle(&self) -> bool {
         let over = self.in_flight.load(Ordering::SeqCst) >= self.max_in_flight
-            || self.outlet.queued() >= self.max_queued;
+            || self.writer.queued() >= self.max_queued;
         self.throttled.store(over, Ordering::SeqCst);
-        // A thread may have answered after the bounds were read and before `throttled` was set, and
-        // so not have woken the loop. Therefore read the bounds once more. All these accesses are
-        // sequentially consistent: either the answering thread sees `throttled` set, or this thread
-        // sees the effect of the answer.
+        // A response may have raced with setting `throttled`, so check again. With `SeqCst`, either
+        // the responder sees the flag or this thread sees the response.
         over && !(self.is_relieved() && self.throttled.swap(false, Ordering::SeqCst))
     }
 
     fn is_relieved(&self) -> bool {
         self.in_flight.load(Ordering::SeqCst) <= self.max_in_flight / 2
-            && self.outlet.queued() <= self.max_queued / 2
+            && self.writer.queued() <= self.max_queued / 2
     }
 
-    /// Called after each answer to the client. Wakes the event loop if the client is throttled and
-    /// has come down to half of its bounds.
+    /// Wakes the event loop if a throttled client is down to half of its limits.
     fn relieve(&self) {
         if self.throttled.load(Ordering::SeqCst)
             && self.is_relieved()
@@ -118,7 +109,7 @@ impl Client {
     }
 }
 
-/// A client that waits for an answer. As long as this value lives, the answer counts as under way.
+/// Counts one request as in flight until dropped.
 pub(crate) struct Waiting(Arc<Client>);
 
 impl Waiting {
@@ -139,22 +130,20 @@ impl Drop for Waiting {
     }
 }
 
-/// Takes the answer to one request, from any thread, and never blocks.
+/// Delivers the response to one request, from any thread, without blocking.
 ///
-/// If a client asked on its connection, the answer is sent there. If the connection has closed, the
-/// answer is dropped: the client sees the connection close and treats the request's outcome as
-/// unknown. If a `ReplyTo` is dropped without an answer, the client waits until the request's time
-/// is up.
+/// If the connection has closed, the response is dropped and the client treats the outcome as
+/// unknown. If a `ReplyTo` is dropped unused, the client times out.
 pub struct ReplyTo {
-    way: Way,
+    destination: Destination,
     who: Who,
-    asked: Option<Asked>,
+    asked: Option<RequestInfo>,
 }
 
-/// What a client has asked for, and when: by this requests are counted.
+/// A request's kind and arrival time, for metrics.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
-    /// What the client has asked for.
+pub struct RequestInfo {
+    /// Read or write.
     pub kind: Kind,
     /// When the request came.
     pub at: Instant,
@@ -169,114 +158,118 @@ pub enum Kind {
     Read,
 }
 
-/// Takes an answer within this process, on the thread that has it. It must not block.
+/// Receives an in-process response. Must not block.
 type Take = Box<dyn FnOnce(Answer, &mut Replies) + Send>;
 
-enum Way {
-    /// The answer becomes the response to the request with this id.
+enum Destination {
+    /// A connection, and the request's id on it.
     Response(Waiting, u64),
-    /// Somebody in this process has asked.
+    /// A caller in this process.
     Function(Take),
 }
 
 impl ReplyTo {
     pub(crate) fn new(client: &Arc<Client>, id: u64) -> Self {
         let who = *client.confirmed.get().unwrap_or(&client.who);
-        Self::by(Way::Response(Waiting::new(client), id), who)
+        Self::by(Destination::Response(Waiting::new(client), id), who)
     }
 
-    /// For a request that this node makes itself: the answer goes to `take`, which is called on any
-    /// thread and must not block.
+    /// For a request that this node makes itself: the response goes to `take`, which is called on
+    /// any thread and must not block.
     pub fn function(take: impl FnOnce(Answer, &mut Replies) + Send + 'static) -> Self {
-        Self::by(Way::Function(Box::new(take)), Who::Node)
+        Self::by(Destination::Function(Box::new(take)), Who::Node)
     }
 
-    fn by(way: Way, who: Who) -> Self {
+    fn by(destination: Destination, who: Who) -> Self {
         let asked = None;
-        Self { way, who, asked }
+        Self {
+            destination,
+            who,
+            asked,
+        }
     }
 
-    /// The same for a request that a node makes for somebody.
+    /// Attributes the request to `who`.
     pub fn made_for(self, who: Who) -> Self {
         Self { who, ..self }
     }
 
-    /// Who asks.
+    /// The requester's identity.
     pub fn who(&self) -> Who {
         self.who
     }
 
     /// The connection's provisional login is confirmed: later requests come from this user.
     pub(crate) fn confirm_as(&self, who: Who) {
-        if let Way::Response(waiting, _) = &self.way {
+        if let Destination::Response(waiting, _) = &self.destination {
             waiting.client().confirmed.get_or_init(|| who);
         }
     }
 
-    /// Sends the answer and closes the connection, so that the client logs in again.
+    /// Sends the response and closes the connection, so that the client logs in again.
     pub(crate) fn send_last(self, answer: Answer) {
-        let Way::Response(waiting, _) = &self.way else {
+        let Destination::Response(waiting, _) = &self.destination else {
             return self.send(answer);
         };
-        let outlet = waiting.client().outlet.clone();
+        let writer = waiting.client().writer.clone();
         self.send(answer);
-        outlet.cut("its login is no longer valid");
+        writer.cut("its login is no longer valid");
     }
 
-    /// The same for a request that is to be counted.
+    /// Tags the request for metrics.
     pub fn counted(self, kind: Kind, at: Instant) -> Self {
-        let asked = Some(Asked { kind, at });
+        let asked = Some(RequestInfo { kind, at });
         Self { asked, ..self }
     }
 
-    /// What was asked for, if the request is to be counted.
-    pub fn asked(&self) -> Option<Asked> {
+    /// The metrics tag, if any.
+    pub fn asked(&self) -> Option<RequestInfo> {
         self.asked
     }
 
     /// The client that has asked on its connection.
     #[cfg(test)]
     pub(crate) fn client(&self) -> &Arc<Client> {
-        match &self.way {
-            Way::Response(waiting, _) => waiting.client(),
-            Way::Function(_) => panic!("nobody has asked on a connection"),
+        match &self.destination {
+            Destination::Response(waiting, _) => waiting.client(),
+            Destination::Function(_) => panic!("nobody has asked on a connection"),
         }
     }
 
     /// Whether the connection has closed, so that no answer reaches the client.
     pub fn has_left(&self) -> bool {
-        match &self.way {
-            Way::Response(waiting, _) => !waiting.client().outlet.is_open(),
-            Way::Function(_) => false,
+        match &self.destination {
+            Destination::Response(waiting, _) => !waiting.client().writer.is_open(),
+            Destination::Function(_) => false,
         }
     }
 
-    /// Sends the answer to the client at once, on the calling thread.
+    /// Sends the response to the client at once, on the calling thread.
     pub fn send(self, answer: Answer) {
-        match self.way {
-            Way::Response(waiting, id) => {
+        match self.destination {
+            Destination::Response(waiting, id) => {
                 let client = waiting.client();
-                client.outlet.send([&client.response(id, answer)]);
+                client.writer.send([&client.response(id, answer)]);
             }
-            Way::Function(take) => take(answer, &mut Replies::new()),
+            Destination::Function(take) => take(answer, &mut Replies::new()),
         }
     }
 
-    /// Adds the answer to the connection's buffer without sending it. It is sent when `replies` is
-    /// flushed, or earlier if the buffer has become long.
+    /// Adds the response to the connection's buffer without sending it. It is sent when `replies`
+    /// is flushed, or earlier if the buffer has become long.
     pub fn queue(self, answer: Answer, replies: &mut Replies) {
-        match self.way {
-            Way::Response(waiting, id) => {
+        match self.destination {
+            Destination::Response(waiting, id) => {
                 let client = waiting.client();
-                client.outlet.queue(&client.response(id, answer));
+                client.writer.queue(&client.response(id, answer));
                 replies.touch(client);
             }
-            Way::Function(take) => take(answer, replies),
+            Destination::Function(take) => take(answer, replies),
         }
     }
 }
 
-/// The clients with answers that are queued and not sent yet. All queued answers to one client
+/// The clients with answers that are queued and not sent yet. All queued responses to one client
 /// share one write to its socket. Dropping this value sends them.
 #[derive(Default)]
 pub struct Replies {
@@ -284,12 +277,12 @@ pub struct Replies {
 }
 
 impl Replies {
-    /// Makes an empty collection of clients with queued answers.
+    /// An empty batch.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Notes that the client has queued answers.
+    /// Notes that the client has queued responses.
     pub(crate) fn touch(&mut self, client: &Arc<Client>) {
         // Answers to one client often follow each other, so comparing with the last client finds
         // most duplicates. Flushing a client twice costs little.
@@ -299,15 +292,15 @@ impl Replies {
         }
     }
 
-    /// Whether no client has queued answers.
+    /// Whether no client has queued responses.
     pub fn is_empty(&self) -> bool {
         self.touched.is_empty()
     }
 
-    /// Sends all queued answers, with one write to the socket of each client.
+    /// Sends all queued responses, with one write to the socket of each client.
     pub fn flush(&mut self) {
         for client in self.touched.drain(..) {
-            client.outlet.flush();
+            client.writer.flush();
             client.relieve();
         }
     }

@@ -1,4 +1,4 @@
-//! A guest and its client in one thread, without an event loop, for tests of a [`Host`].
+//! Drives a [`ProtocolServer`] in tests, on one thread and without an event loop.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,65 +9,63 @@ use std::sync::Arc;
 use mio::net::TcpStream;
 use mio::{Poll, Token, Waker};
 
-use super::handler::Host;
-use super::protocol::GuestSide;
+use super::handler::ProtocolServer;
+use super::protocol::PluginProtocol;
 use crate::net::config::Limits;
 use crate::net::conn::protocol::{Local, Next, Protocol, Turn};
-use crate::net::conn::read_buffer::Input;
-use crate::net::conn::writer::Outlet;
+use crate::net::conn::read_buffer::ReadBuffer;
+use crate::net::conn::writer::Writer;
 use crate::net::event_loop::client_bounds;
 use crate::net::event_loop::signals::LoopSignals;
-use crate::net::peer::advertised::Announced;
+use crate::net::peer::advertised::Advertised;
 use crate::net::service::Service;
 use crate::raft::FolderId;
 use crate::wire::spoken::Version;
 
-/// A client that is connected to a host. What the client sends is handed over in memory. What the
-/// host sends passes through a pair of sockets, because an outlet writes to a socket.
-pub struct Visit {
+/// A test client. Requests pass in memory; responses use a socket pair, which the writer needs.
+pub struct TestConnection {
     protocol: Box<dyn Protocol>,
     local: Local,
-    outlet: Arc<Outlet>,
-    input: Input,
+    writer: Arc<Writer>,
+    input: ReadBuffer,
     receives: UnixStream,
     is_open: bool,
 }
 
-impl Visit {
-    /// The host receives a new client.
+impl TestConnection {
+    /// Connects to the server.
     ///
     /// # Errors
     /// If the system refuses a file descriptor.
-    pub fn new(host: &dyn Host, service: &mut dyn Service) -> io::Result<Self> {
+    pub fn new(server: &dyn ProtocolServer, service: &mut dyn Service) -> io::Result<Self> {
         let (receives, sends) = UnixStream::pair()?;
         receives.set_nonblocking(true)?;
         sends.set_nonblocking(true)?;
         let local = local()?;
-        let outlet = Arc::new(Outlet::new(client_bounds(&local.limits)));
-        // An outlet only writes to its socket and shuts it down, and both are the same for any.
+        let writer = Arc::new(Writer::new(client_bounds(&local.limits)));
+        // The writer only writes and shuts down, which works on any stream socket.
         let sends = TcpStream::from_std(OwnedFd::from(sends).into());
-        outlet.open(Arc::new(sends), Version::default(), None, &[]);
-        let guest = GuestSide::new(host, &turn(service, &local, &outlet));
+        writer.open(Arc::new(sends), Version::default(), None, &[]);
+        let handler = PluginProtocol::new(server, &turn(service, &local, &writer));
         Ok(Self {
-            protocol: Box::new(guest),
+            protocol: Box::new(handler),
             local,
-            outlet,
-            input: Input::default(),
+            writer,
+            input: ReadBuffer::default(),
             receives,
             is_open: true,
         })
     }
 
-    /// The client sends these bytes. The guest [hears](Self::hear) them later.
+    /// Queues bytes for the next [`hear`](Self::hear).
     pub fn send(&mut self, bytes: &[u8]) {
         self.input.append(bytes);
     }
 
-    /// Has the guest take as many messages as it may at present. Returns whether it took any.
+    /// Runs the handler on the queued input. Returns whether it started any request.
     pub fn hear(&mut self, service: &mut dyn Service) -> bool {
-        let mut turn = turn(service, &self.local, &self.outlet);
-        // A guest whose connection has ended hears nothing more.
-        while self.outlet.is_open() {
+        let mut turn = turn(service, &self.local, &self.writer);
+        while self.writer.is_open() {
             match self.protocol.on_bytes(&mut self.input, &mut turn) {
                 Ok(Next::Become(next)) => self.protocol = next,
                 _ => break,
@@ -86,10 +84,10 @@ impl Visit {
             match self.receives.read_to_end(&mut received) {
                 Ok(_) => self.is_open = false,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    if self.outlet.queued() == 0 {
+                    if self.writer.queued() == 0 {
                         break;
                     }
-                    self.outlet.room();
+                    self.writer.room();
                 }
                 Err(error) => return Err(error),
             }
@@ -97,7 +95,7 @@ impl Visit {
         Ok(received)
     }
 
-    /// Whether the client can receive more. It finds out when it [receives](Self::receive) all.
+    /// False once [`receive`](Self::receive) has seen EOF.
     pub fn is_open(&self) -> bool {
         self.is_open
     }
@@ -114,8 +112,8 @@ fn local() -> io::Result<Local> {
         address: String::new(),
         has_older_peers: false,
         limits: Limits::default(),
-        announced: Arc::new(Announced::new(0)),
-        hosts: Vec::new(),
+        announced: Arc::new(Advertised::new(0)),
+        servers: Vec::new(),
         has_admin: false,
         directory: Arc::default(),
         signals: Arc::new(LoopSignals::new(waker)),
@@ -123,11 +121,11 @@ fn local() -> io::Result<Local> {
     })
 }
 
-fn turn<'a>(service: &'a mut dyn Service, local: &'a Local, outlet: &'a Arc<Outlet>) -> Turn<'a> {
+fn turn<'a>(service: &'a mut dyn Service, local: &'a Local, writer: &'a Arc<Writer>) -> Turn<'a> {
     Turn {
         service,
         local,
-        outlet,
+        writer,
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, 1)),
         is_admin: false,
         is_encrypted: false,

@@ -1,21 +1,17 @@
-//! The opening of an accepted connection: finds out whether the other side is a client or a peer,
-//! and whether it is welcome.
-//!
-//! A client whose first bytes are not the magic speaks another protocol: the first of the node's
-//! [hosts](crate::net::client::handler::Host) that knows it receives the client.
+//! The server side of the handshake: detects TLS and the protocol, then authenticates the caller.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::protocol::{Called, Next, Protocol, Refused, Stage, Turn};
-use super::read_buffer::Input;
-use crate::net::client::handler::Host;
-use crate::net::client::protocol::{ClientSide, GuestSide};
+use super::protocol::{AcceptedPeer, Next, Protocol, Refused, Stage, Turn};
+use super::read_buffer::ReadBuffer;
+use crate::net::client::handler::ProtocolServer;
+use crate::net::client::protocol::{ClientProtocol, PluginProtocol};
 use crate::net::error::Close;
-use crate::net::peer::directory::MAX_STRANGERS;
-use crate::net::peer::protocol::PeerSide;
-use crate::net::service::Denial;
+use crate::net::peer::directory::MAX_UNKNOWN_PEERS;
+use crate::net::peer::protocol::InboundPeer;
+use crate::net::service::LoginError;
 use crate::tls::{self, Credentials};
 use crate::users::{LOG_IN, Who};
 use crate::wire::frame;
@@ -24,51 +20,50 @@ use crate::wire::handshake::{
 };
 use crate::wire::spoken::Version;
 
-/// If a connection speaks another protocol, how many of its first bytes the line in the diagnostic
-/// log shows.
+/// How many leading bytes of an unknown protocol are logged.
 const SHOWN: usize = 32;
 
-/// The answer to a caller without TLS, if the node accepts TLS only.
+/// The response to a caller without TLS, if the node accepts TLS only.
 const ENCRYPTED_ONLY: &str = "this node takes encrypted connections only: use TLS (https://, \
-                              rediss://), and name the authority of its certificate (--tls-ca)";
+                              rediss://), and pass the CA certificate (--tls-ca)";
 
-/// The answers to callers at the wrong one of two ports.
+/// The responses to callers at the wrong one of two ports.
 const OPERATORS_ONLY: &str = "this port serves HTTP only (--admin-listen): clients and other nodes \
                               use the node's own address";
 const NO_OPERATORS: &str = "this node serves HTTP at an address of its own: see its --admin-listen";
 
-/// The answer to another node without TLS, if the node lets only those in that prove who they are.
-const NODES_ENCRYPTED: &str = "only nodes that prove that they belong to the cluster are let in: \
-                               start them with its certificates, or with its --cluster-secret-file";
+/// The refusal of a peer without TLS, if peers must authenticate.
+const NODES_ENCRYPTED: &str = "peers must authenticate: start them with the cluster's \
+                               certificates, or with its --cluster-secret-file";
 
 /// The protocol of a connection that has just been accepted: waits for the magic and the hello.
 #[derive(Default)]
-pub(crate) struct Opening {
+pub(crate) struct Handshake {
     magic_seen: bool,
     /// The hello, kept while the service cannot decide yet whether the client or peer is welcome.
     hello: Option<Hello>,
     /// The login of a client, once it has begun.
-    login: Option<Arc<Mutex<Option<Proved>>>>,
+    login: Option<Arc<Mutex<Option<LoginResult>>>>,
 }
 
-/// Who a client has proved to be, or why it has not.
-type Proved = Result<Who, Denial>;
+/// The result of authentication.
+type LoginResult = Result<Who, LoginError>;
 
-impl Protocol for Opening {
-    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
+impl Protocol for Handshake {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
         if !self.magic_seen {
             let bytes = input.bytes();
             if bytes.first() == Some(&tls::FIRST_BYTE) && !turn.is_encrypted {
                 let credentials = turn.local.tls.as_ref().ok_or(Close::OnlyTls)?;
-                turn.outlet
+                turn.writer
                     .encrypt(credentials.answer().map_err(Close::Tls)?);
                 return Ok(Next::Decrypt);
             }
             let len = bytes.len().min(MAGIC.len());
             if bytes[..len] != MAGIC[..len] {
-                for host in &turn.local.hosts {
-                    match host.knows(bytes) {
-                        Some(true) => return Ok(Next::Become(receive(&**host, turn))),
+                for server in &turn.local.servers {
+                    match server.knows(bytes) {
+                        Some(true) => return Ok(Next::Become(receive(&**server, turn))),
                         Some(false) => {}
                         None => return Ok(Next::Read),
                     }
@@ -94,7 +89,7 @@ impl Protocol for Opening {
             }
         };
         match hello {
-            Ok(hello) => match self.judge(&hello, turn) {
+            Ok(hello) => match self.decide(&hello, turn) {
                 Some(protocol) => Ok(Next::Become(protocol)),
                 None => {
                     self.hello = Some(hello);
@@ -110,13 +105,13 @@ impl Protocol for Opening {
     }
 
     fn stage(&self) -> Stage {
-        Stage::Opening
+        Stage::Handshake
     }
 }
 
-/// Why the clients of a host are not served on a connection, if they are not.
-fn is_wrong(host: &dyn Host, turn: &Turn<'_>) -> Option<&'static str> {
-    let is_operator = host.is_for_operators();
+/// Why this plug-in protocol is not allowed on the connection, if it is not.
+fn plugin_refusal(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Option<&'static str> {
+    let is_operator = server.is_for_operators();
     match (turn.is_admin, turn.local.has_admin) {
         _ if must_encrypt(true, turn) => Some(ENCRYPTED_ONLY),
         (true, _) if !is_operator => Some(OPERATORS_ONLY),
@@ -125,14 +120,13 @@ fn is_wrong(host: &dyn Host, turn: &Turn<'_>) -> Option<&'static str> {
     }
 }
 
-/// Receives a client that speaks another protocol, if it speaks TLS as it must, at the right port,
-/// and there is room for one more.
-fn receive(host: &dyn Host, turn: &Turn<'_>) -> Box<dyn Protocol> {
-    let told = if let Some(why) = is_wrong(host, turn) {
+/// Hands the connection to a plug-in, after checking TLS, the port and the client limit.
+fn receive(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Box<dyn Protocol> {
+    let told = if let Some(why) = plugin_refusal(server, turn) {
         log::warn!("refused a client at {}: {why}", turn.address);
-        host.refuse(why)
+        server.refuse(why)
     } else if turn.room_for_client {
-        return Box::new(GuestSide::new(host, turn));
+        return Box::new(PluginProtocol::new(server, turn));
     } else {
         let limit = turn.local.limits.max_clients;
         log::warn!(
@@ -140,17 +134,17 @@ fn receive(host: &dyn Host, turn: &Turn<'_>) -> Box<dyn Protocol> {
              limit",
             turn.address
         );
-        host.turn_away()
+        server.turn_away()
     };
-    turn.outlet
+    turn.writer
         .queue_bytes(|buffer| buffer.extend_from_slice(&told));
-    turn.outlet.finish();
+    turn.writer.finish();
     Box::new(Refused)
 }
 
-impl Opening {
-    /// Decides how a connection goes on after its hello; `None` if that cannot be decided yet.
-    fn judge(&mut self, hello: &Hello, turn: &mut Turn<'_>) -> Option<Box<dyn Protocol>> {
+impl Handshake {
+    /// Chooses the protocol that follows the hello; `None` while the decision is pending.
+    fn decide(&mut self, hello: &Hello, turn: &mut Turn<'_>) -> Option<Box<dyn Protocol>> {
         let who = match &hello.caller {
             Caller::Client => "a client".to_string(),
             Caller::User(login) => format!("user \"{}\"", login.user.escape_debug()),
@@ -163,7 +157,7 @@ impl Opening {
             let why = format!("{limit} clients are connected already, which is this node's limit");
             return Some(refuse(&who, Welcome::Refused(why), turn));
         }
-        turn.outlet.speak(hello.speaks());
+        turn.writer.set_version(hello.speaks());
         if turn.is_admin {
             return Some(refuse(&who, Welcome::Refused(OPERATORS_ONLY.into()), turn));
         }
@@ -172,15 +166,16 @@ impl Opening {
         }
         let known = match self.identify(&hello.caller, turn)? {
             Ok(known) => known,
-            Err(Denial::Wrong(why)) => return Some(refuse(&who, Welcome::Denied(why), turn)),
-            Err(Denial::NotNow(why)) => return Some(refuse(&who, Welcome::Refused(why), turn)),
+            Err(LoginError::Wrong(why)) => return Some(refuse(&who, Welcome::Denied(why), turn)),
+            Err(LoginError::NotNow(why)) => return Some(refuse(&who, Welcome::Refused(why), turn)),
         };
         if known == Who::Nobody && hello.caller.is_client() && turn.service.turns_strangers_away() {
             return Some(refuse(&who, Welcome::Denied(LOG_IN.into()), turn));
         }
         let mut welcome = turn.service.hello(hello, turn.address)?;
         if let (Caller::Peer(peer), Welcome::Peer(_)) = (&hello.caller, &welcome)
-            && let Some(why) = cannot_answer(peer, turn).or_else(|| cannot_tell(hello, &welcome))
+            && let Some(why) =
+                refuse_unroutable(peer, turn).or_else(|| refuse_legacy(hello, &welcome))
         {
             welcome = Welcome::Refused(why);
         }
@@ -189,30 +184,29 @@ impl Opening {
                 refuse(&who, welcome, turn)
             }
             (welcome @ Welcome::Accepted { .. }, _) => {
-                turn.outlet.send([&welcome]);
-                Box::new(ClientSide::new(turn, known, hello.speaks()))
+                turn.writer.send([&welcome]);
+                Box::new(ClientProtocol::new(turn, known, hello.speaks()))
             }
             (Welcome::Peer(welcome), Caller::Peer(peer)) => {
-                let called = Called {
+                let called = AcceptedPeer {
                     hello: peer.clone(),
                     speaks: hello.speaks(),
                     standing: welcome.standing.clone(),
                 };
-                turn.outlet.send([&Welcome::Peer(welcome)]);
-                Box::new(PeerSide::new(called))
+                turn.writer.send([&Welcome::Peer(welcome)]);
+                Box::new(InboundPeer::new(called))
             }
             (welcome @ Welcome::Peer(_), _) => {
-                turn.outlet.send([&welcome]);
-                turn.outlet.finish();
+                turn.writer.send([&welcome]);
+                turn.writer.finish();
                 Box::new(Refused)
             }
         };
         Some(protocol)
     }
 
-    /// Who the caller is; `None` as long as that is being found out. Then the event loop is woken
-    /// when it is known.
-    fn identify(&mut self, caller: &Caller, turn: &mut Turn<'_>) -> Option<Proved> {
+    /// Authenticates the caller. Returns `None` while that is pending; the result wakes the loop.
+    fn identify(&mut self, caller: &Caller, turn: &mut Turn<'_>) -> Option<LoginResult> {
         let login = match caller {
             Caller::User(login) => login,
             // Its certificate was checked, as that of a peer.
@@ -226,10 +220,10 @@ impl Opening {
         }
         if login.password.is_empty()
             && let Err(why) = turn
-                .outlet
+                .writer
                 .check_user(turn.local.tls.as_deref(), &login.user)
         {
-            return Some(Err(Denial::Wrong(why)));
+            return Some(Err(LoginError::Wrong(why)));
         }
         let begun = Arc::new(Mutex::new(None));
         let (proved, signals) = (begun.clone(), turn.local.signals.clone());
@@ -244,62 +238,59 @@ impl Opening {
     }
 }
 
-/// Whether the connection is one without TLS, and this node takes none from a client, or else from
-/// a node.
+/// Whether the connection is plaintext although this kind of caller requires TLS.
 fn must_encrypt(is_client: bool, turn: &Turn<'_>) -> bool {
     let tls = turn.local.tls.as_ref();
     !turn.is_encrypted && tls.is_some_and(|tls| !tls.takes_plain(is_client))
 }
 
-/// Whether the other side speaks TLS, if it must, and a node has shown that it is one: its
-/// certificate names the host at which it says that it is reached.
+/// Checks that TLS is used where required, and that a node's certificate matches its address.
 fn check_tls(hello: &Hello, turn: &Turn<'_>) -> Result<(), String> {
     let is_client = matches!(hello.caller, Caller::Client | Caller::User(_));
     if must_encrypt(is_client, turn) {
-        return Err(match is_client {
-            true => ENCRYPTED_ONLY.into(),
-            false => NODES_ENCRYPTED.into(),
+        return Err(if is_client {
+            ENCRYPTED_ONLY.into()
+        } else {
+            NODES_ENCRYPTED.into()
         });
     }
     let has_secret = |tls: &Credentials| tls.settings().is_none();
     let tls = turn.local.tls.as_ref();
     let node = match &hello.caller {
         Caller::Peer(PeerHello { address, .. }) | Caller::Node { address } => Some(&**address),
-        // A probe names no address. The certificates that follow from a secret name none, either.
+        // Neither probes nor certificates derived from the cluster secret carry an address.
         Caller::Probe { .. } if tls.is_some_and(|tls| has_secret(tls)) => Some(""),
         Caller::Client | Caller::User(_) | Caller::Probe { .. } => None,
     };
     match (tls, node) {
         (Some(tls), Some(address)) if turn.is_encrypted => {
-            let checked = turn.outlet.check_node(tls, address);
+            let checked = turn.writer.check_node(tls, address);
             checked.map_err(|why| format!("a node must show a certificate of its own: {why}"))
         }
         _ => Ok(()),
     }
 }
 
-/// Why this node could not send anything to a peer, if it could not: the peer is no contact, and is
-/// one too many.
-fn cannot_answer(peer: &PeerHello, turn: &Turn<'_>) -> Option<String> {
+/// Refuses an unknown peer if there is no room for a route back to it.
+fn refuse_unroutable(peer: &PeerHello, turn: &Turn<'_>) -> Option<String> {
     let local = turn.local;
     let is_full = !local.directory.has_room_for(peer, local.announced.newest());
     is_full.then(|| {
         format!(
-            "{MAX_STRANGERS} nodes that node {} does not know are connected to it already, which \
-             is the limit: stop those that are no members",
+            "{MAX_UNKNOWN_PEERS} nodes that node {} does not know are connected to it already, \
+             which is the limit: stop those that are not members",
             local.id
         )
     })
 }
 
-/// Why a peer of version 0.1.0 is not let in, if it is not. It takes each welcome for the word that
-/// its folder is written down, so it gets one only if that is so.
-fn cannot_tell(hello: &Hello, welcome: &Welcome) -> Option<String> {
+/// Refuses a 0.1.0 peer unless its data directory is recorded here, as it assumes from any welcome.
+fn refuse_legacy(hello: &Hello, welcome: &Welcome) -> Option<String> {
     let is_witness = matches!(welcome, Welcome::Peer(told) if told.standing == Standing::Witness);
     (hello.speaks() == Version::V3 && !is_witness).then(|| {
-        "this node knows the caller with another data folder, or not at all. A node that lost its \
-         folder has forgotten its votes and what it acknowledged: upgrade all nodes, and it is let \
-         in again"
+        "this node knows the caller with another data directory, or not at all. A node that lost \
+         its directory has forgotten its votes and what it acknowledged: upgrade all nodes, and \
+         it is let in again"
             .to_string()
     })
 }
@@ -308,7 +299,7 @@ fn refuse(who: &str, refusal: Welcome, turn: &mut Turn<'_>) -> Box<dyn Protocol>
     if let Welcome::Refused(why) | Welcome::Denied(why) = &refusal {
         log::warn!("refused {who} at {}: {why}", turn.address);
     }
-    turn.outlet.send([&refusal]);
-    turn.outlet.finish();
+    turn.writer.send([&refusal]);
+    turn.writer.finish();
     Box::new(Refused)
 }

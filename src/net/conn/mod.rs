@@ -1,5 +1,7 @@
-//! One connection of the event loop. When the loop gives it a *turn*, it reads from its socket and
-//! delivers messages, up to a limit, and then the loop goes on to the next connection.
+//! One TCP connection. In each *turn* it reads and delivers a bounded amount, for fairness.
+//!
+//! Bytes go from the socket into [`read_buffer`], where a [`protocol`] decodes them, starting with
+//! the [`handshake`]. Any thread sends through [`writer`].
 
 pub(crate) mod handshake;
 pub(crate) mod protocol;
@@ -16,9 +18,9 @@ use mio::net::TcpStream;
 
 use super::error::Close;
 use super::peer::directory::DialerId;
-use protocol::{Called, Next, Protocol, Stage, Turn};
-use read_buffer::Input;
-use writer::Outlet;
+use protocol::{AcceptedPeer, Next, Protocol, Stage, Turn};
+use read_buffer::ReadBuffer;
+use writer::Writer;
 
 /// How many bytes are read from one connection before the event loop goes on to the next one.
 const READ_PER_TURN: usize = 256 << 10;
@@ -26,48 +28,42 @@ const READ_PER_TURN: usize = 256 << 10;
 /// A connection that was accepted, or that this node dialled.
 pub(crate) struct Connection {
     pub(crate) address: SocketAddr,
-    pub(crate) outlet: Arc<Outlet>,
+    pub(crate) writer: Arc<Writer>,
     /// The dialer that opened the connection; `None` if the connection was accepted.
     pub(crate) dialled: Option<DialerId>,
     /// Whether this node dialled the connection and does not know yet whether it is established.
     pub(crate) connecting: bool,
     /// Whether the event loop's list of runnable connections contains this one already.
     pub(crate) runnable: bool,
-    /// When the event loop closes the connection because it is not open yet. `None` once a client
-    /// or peer has been accepted on it, or once a connection that this node dialled is established.
+    /// The connect or handshake deadline. `None` once the connection is established or accepted.
     pub(crate) deadline: Option<Instant>,
     /// Whether the connection was accepted, and the other side has sent nothing so far.
     pub(crate) is_silent: bool,
-    /// How far the connection had come at the end of its last turn. The event loop counts clients
-    /// by this: what a protocol says of itself may change between two turns.
+    /// The stage after the last turn. Clients are counted by this, because the protocol's own stage
+    /// may change between turns.
     pub(crate) stage: Stage,
-    /// Whether it was accepted at the port for operators.
+    /// Whether it was accepted at the admin port.
     pub(crate) is_admin: bool,
-    /// Whether the connection speaks TLS.
+    /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
-    /// Whether anything has come in TLS, besides its greeting.
-    has_spoken: bool,
+    /// Whether any application data has arrived over TLS.
+    has_data: bool,
     socket: Arc<TcpStream>,
-    input: Input,
+    input: ReadBuffer,
     protocol: Box<dyn Protocol>,
-    /// Whether the kernel has reported an error on the socket, or that the other side has closed it
-    /// for sending.
+    /// Whether the kernel has reported an error or EOF.
     ended: bool,
     suspended: bool,
 }
 
-/// How a connection's turn ended. The event loop decides by it when the connection gets its next
-/// turn.
+/// How a turn ended, which decides when the next one comes.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Turned {
-    /// The connection has read all bytes that had arrived. Its next turn comes when the kernel
-    /// reports more bytes.
+pub(crate) enum TurnOutcome {
+    /// The socket is drained: wait for readiness.
     Idle,
-    /// More bytes have arrived than one turn may read or deliver, so the connection gets another
-    /// turn in the next round of the event loop.
+    /// The turn's budget ran out: continue in the next round.
     More,
-    /// The client is throttled, or the service has not judged the hello yet. Nothing more is read
-    /// until another thread wakes the event loop.
+    /// The client is throttled or its handshake is pending: wait until the loop is woken.
     Suspended,
 }
 
@@ -75,59 +71,54 @@ impl Connection {
     pub(crate) fn new(
         socket: Arc<TcpStream>,
         address: SocketAddr,
-        outlet: Arc<Outlet>,
+        writer: Arc<Writer>,
         protocol: Box<dyn Protocol>,
     ) -> Self {
         Self {
             stage: protocol.stage(),
             address,
-            outlet,
+            writer,
             dialled: None,
             connecting: false,
             runnable: false,
             deadline: None,
             is_silent: false,
-            has_spoken: false,
+            has_data: false,
             is_admin: false,
             is_encrypted: false,
             socket,
-            input: Input::default(),
+            input: ReadBuffer::default(),
             protocol,
             ended: false,
             suspended: false,
         }
     }
 
-    /// Looks how far the connection has come. Returns the stage before, and the present one.
+    /// Refreshes the stage. Returns the old and the new one.
     pub(crate) fn advance(&mut self) -> (Stage, Stage) {
         let before = std::mem::replace(&mut self.stage, self.protocol.stage());
         (before, self.stage)
     }
 
-    /// The peer that opened the connection, if it was let in.
-    pub(crate) fn caller(&self) -> Option<&Called> {
+    /// The accepted peer that opened this connection, if any.
+    pub(crate) fn caller(&self) -> Option<&AcceptedPeer> {
         self.protocol.caller()
     }
 
-    /// Handles an event that the kernel reports about the socket: notes that the connection has
-    /// ended, and sends waiting bytes if the kernel has room. Received bytes are read later, in
-    /// [`turn`](Self::turn).
+    /// Handles a readiness event: notes EOF and flushes. Reading happens in [`turn`](Self::turn).
     pub(crate) fn on_event(&mut self, event: &Event) -> Result<(), Close> {
         self.ended |= event.is_read_closed() || event.is_error();
-        if self.suspended && self.ended && !self.protocol.answers_to_the_end() {
-            // The connection is suspended and the other side has closed it, so nobody waits for
-            // answers. Requests that have not been read need not be executed, because no client was
-            // told that they would be.
+        if self.suspended && self.ended && !self.protocol.allows_half_close() {
+            // The client is gone. Its unread requests were never acknowledged, so drop them.
             return Err(Close::Ended);
         }
         if event.is_writable() && !self.connecting {
-            self.outlet.room();
+            self.writer.room();
         }
         Ok(())
     }
 
-    /// Whether the other side of an accepted connection has sent nothing so far, and the event does
-    /// not say that it has. Its turn would be wasted, and turns of strangers are counted.
+    /// Whether the connection is still silent. A turn would then waste the handshake budget.
     pub(crate) fn awaits_first_bytes(&mut self, event: &Event) -> bool {
         self.is_silent &= !event.is_readable() && !self.ended;
         self.is_silent
@@ -154,7 +145,7 @@ impl Connection {
         &mut self,
         scratch: &mut [u8],
         turn: &mut Turn<'_>,
-    ) -> Result<Turned, Close> {
+    ) -> Result<TurnOutcome, Close> {
         self.suspended = false;
         let mut share = READ_PER_TURN;
         let mut drained = false;
@@ -170,80 +161,77 @@ impl Connection {
                     self.receive(&greeting)?;
                     continue;
                 }
-                Next::Yield => return Ok(Turned::More),
-                // The other side has closed its end, so nobody waits for answers. Close the
-                // connection instead of suspending it.
-                Next::Suspend if self.ended && !self.protocol.answers_to_the_end() => {
+                Next::Yield => return Ok(TurnOutcome::More),
+                // The client is gone, so close rather than suspend.
+                Next::Suspend if self.ended && !self.protocol.allows_half_close() => {
                     return Err(Close::Ended);
                 }
                 Next::Suspend => {
                     self.suspended = true;
-                    return Ok(Turned::Suspended);
+                    return Ok(TurnOutcome::Suspended);
                 }
-                Next::Read if drained => return Ok(Turned::Idle),
-                Next::Read if share == 0 => return Ok(Turned::More),
+                Next::Read if drained => return Ok(TurnOutcome::Idle),
+                Next::Read if share == 0 => return Ok(TurnOutcome::More),
                 Next::Read => {}
             }
             let room = scratch.len().min(share);
             match (&*self.socket).read(&mut scratch[..room]) {
-                Ok(0) if self.is_owed() => {
+                Ok(0) if self.owes_response() => {
                     self.ended = true;
                     self.suspended = true;
-                    return Ok(Turned::Suspended);
+                    return Ok(TurnOutcome::Suspended);
                 }
                 Ok(0) => return Err(self.hung_up()),
                 Ok(len) => {
                     self.receive(&scratch[..len])?;
                     share -= len;
-                    // Fewer bytes than asked for mean that the socket is empty, and the kernel will
-                    // report bytes that come later. But once the kernel has reported the end, it
-                    // reports nothing more. Then the loop must read on until `read` returns the
-                    // end.
+                    // A short read drains the socket. After EOF is reported no further event comes,
+                    // so keep reading until `read` returns 0.
                     drained = len < room && !self.ended;
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Turned::Idle),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Ok(TurnOutcome::Idle);
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(Close::Io(error)),
             }
         }
     }
 
-    /// Whether the other side, which has closed its end, still gets answers. Another thread may be
-    /// about to send them, and would wake nobody when it has: so what waits is sent here. If the
-    /// kernel does not take all of it, it reports when there is room.
-    fn is_owed(&self) -> bool {
-        let is_owed = || self.protocol.is_owed() || self.outlet.queued() > 0;
-        self.protocol.answers_to_the_end() && is_owed() && {
-            self.outlet.flush();
-            is_owed()
+    /// Whether a half-closed connection still awaits responses. Flushes here, because another
+    /// thread that did so would not wake the loop. A partial write causes a writable event.
+    fn owes_response(&self) -> bool {
+        let owes_response = || self.protocol.owes_response() || self.writer.queued() > 0;
+        self.protocol.allows_half_close() && owes_response() && {
+            self.writer.flush();
+            owes_response()
         }
     }
 
-    /// Whether all that has come so far is the greeting of TLS.
-    pub(crate) fn has_only_shaken_hands(&self) -> bool {
-        self.is_encrypted && !self.has_spoken && !self.outlet.is_shaking_hands()
+    /// Whether the TLS handshake is complete and nothing else has arrived.
+    pub(crate) fn is_idle_after_tls(&self) -> bool {
+        self.is_encrypted && !self.has_data && !self.writer.is_handshaking()
     }
 
     /// Why the connection ends, if the other side has closed it.
     fn hung_up(&self) -> Close {
         match self.input.bytes().len() {
-            _ if self.outlet.is_shaking_hands() => Close::NoTls,
+            _ if self.writer.is_handshaking() => Close::NoTls,
             0 => Close::Ended,
             left => Close::CutShort(left),
         }
     }
 
-    /// Adds received bytes to the input, or what they mean if they are encrypted.
+    /// Appends received bytes to the read buffer, decrypting them if necessary.
     fn receive(&mut self, received: &[u8]) -> Result<(), Close> {
         if !self.is_encrypted {
             self.input.append(received);
             return Ok(());
         }
-        let opened = self.outlet.decrypt(received, self.input.end());
-        self.has_spoken |= !self.input.bytes().is_empty();
+        let opened = self.writer.decrypt(received, self.input.end());
+        self.has_data |= !self.input.bytes().is_empty();
         if opened.map_err(Close::Tls)? {
-            // From now on the socket reads as if the other side had closed it. If `shutdown` fails,
-            // it has.
+            // Treat TLS `close_notify` as EOF. If `shutdown` fails, the socket is already closed.
             self.ended = true;
             let _ = self.socket.shutdown(Shutdown::Read);
         }

@@ -1,16 +1,16 @@
-//! The protocols of a connection: each decodes received bytes into messages in its own way.
+//! [`Protocol`], which decodes a connection's input, and the context that it runs in.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::read_buffer::Input;
-use super::writer::Outlet;
-use crate::net::client::handler::Host;
+use super::read_buffer::ReadBuffer;
+use super::writer::Writer;
+use crate::net::client::handler::ProtocolServer;
 use crate::net::client::reply::Client;
 use crate::net::config::Limits;
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
-use crate::net::peer::advertised::Announced;
+use crate::net::peer::advertised::Advertised;
 use crate::net::peer::directory::Directory;
 use crate::net::service::Service;
 use crate::raft::{FolderId, NodeId};
@@ -19,30 +19,27 @@ use crate::users::Who;
 use crate::wire::handshake::{PeerHello, Standing};
 use crate::wire::spoken::Version;
 
-/// Decodes the bytes that a connection receives. An accepted connection begins with
-/// [`Opening`](super::handshake::Opening), and changes to another protocol when the other side has
-/// said whether it is a client or a peer.
+/// Decodes a connection's input. An accepted connection starts with
+/// [`Handshake`](super::handshake::Handshake), then switches to a client or peer protocol.
 pub(crate) trait Protocol: Send {
-    /// Takes complete messages out of the input and delivers them to the service, at most as many
-    /// as `turn` still allows.
-    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close>;
+    /// Delivers complete messages to the service, within the budget of `turn`.
+    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close>;
 
-    /// How far the connection has come since it was opened.
+    /// The connection's current stage.
     fn stage(&self) -> Stage;
 
-    /// The peer that opened the connection, if it was let in.
-    fn caller(&self) -> Option<&Called> {
+    /// The accepted peer that opened this connection, if any.
+    fn caller(&self) -> Option<&AcceptedPeer> {
         None
     }
 
-    /// Whether the other side may send all that it has to say, close its end, and then read the
-    /// answers. If so, the connection goes on until it has them.
-    fn answers_to_the_end(&self) -> bool {
+    /// Whether responses are still delivered after the other side half-closes the connection.
+    fn allows_half_close(&self) -> bool {
         false
     }
 
-    /// Whether the other side, which sends nothing more, waits for an answer that is not made yet.
-    fn is_owed(&self) -> bool {
+    /// Whether a half-closed connection awaits a response that is not ready yet.
+    fn owes_response(&self) -> bool {
         false
     }
 }
@@ -51,71 +48,60 @@ pub(crate) trait Protocol: Send {
 pub(crate) enum Next {
     /// The connection reads more bytes, because the input contains no complete message.
     Read,
-    /// There may be more messages in the input than one connection may deliver at a time. The
-    /// connection goes on after the event loop has served the other connections.
+    /// The turn's budget ran out: continue after the other connections.
     Yield,
-    /// The connection reads nothing until another thread wakes the event loop. Either the client is
-    /// throttled, or the service cannot decide yet whether the other side is welcome.
+    /// Stop reading until the loop is woken: the client is throttled or its handshake is pending.
     Suspend,
-    /// The input is encrypted, and so is all that comes: the outlet has a session by now. The
-    /// protocol goes on with what the input means.
+    /// TLS has started: decrypt the buffered input and all that follows.
     Decrypt,
-    /// The connection goes on with another protocol, which gets the rest of the input.
+    /// Switch to another protocol, which gets the remaining input.
     Become(Box<dyn Protocol>),
 }
 
-/// How far a connection has come. This decides whether it has a deadline, and whether it counts
-/// against the limit on clients.
+/// A connection's stage, which decides whether it has a deadline and counts as a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The other side of an accepted connection has not said yet whether it is a client or a peer;
-    /// or, on a connection that this node dialled, the peer has not welcomed this node yet.
-    Opening,
-    /// This node has refused the other side, and discards what the other side still sends until it
-    /// closes.
+    /// The handshake is incomplete.
+    Handshake,
+    /// Input is discarded until the other side closes.
     Refused,
     /// The other side is a client, and was accepted.
     Client,
-    /// The other side is a peer: this node has accepted the peer, or the peer has welcomed this
-    /// node.
+    /// A peer handshake has succeeded, in either direction.
     Peer,
 }
 
-/// The values that all connections of a node share: the node's identity, its limits and the signals
-/// of its event loop.
+/// The node state that all connections share.
 pub(crate) struct Local {
     pub(crate) id: NodeId,
     pub(crate) cluster: String,
     pub(crate) machine: String,
     pub(crate) folder: FolderId,
-    /// Where other nodes reach this one, as this node tells them.
+    /// The address advertised to peers.
     pub(crate) address: String,
-    /// Whether this node may have peers of version 0.1.0, for as long as its cluster is founded.
+    /// Whether peers may run 0.1.0 during bootstrap.
     pub(crate) has_older_peers: bool,
     pub(crate) limits: Limits,
-    pub(crate) announced: Arc<Announced>,
-    /// The hosts for clients that speak other protocols. The first host that knows the protocol of
-    /// a client receives the client.
-    pub(crate) hosts: Vec<Box<dyn Host>>,
-    /// Whether operators have a port of their own.
+    pub(crate) announced: Arc<Advertised>,
+    /// The plug-in protocols, in the order in which they are tried.
+    pub(crate) servers: Vec<Box<dyn ProtocolServer>>,
+    /// Whether there is a separate admin port.
     pub(crate) has_admin: bool,
     pub(crate) directory: Arc<Directory>,
     pub(crate) signals: Arc<LoopSignals>,
-    /// What this node shows of itself with TLS; `None` if it does not speak TLS.
+    /// `None` if TLS is disabled.
     pub(crate) tls: Option<Arc<Credentials>>,
 }
 
-/// The means that a protocol has while the event loop serves its connection: the service to deliver
-/// messages to, and the number of messages that it may still deliver before the next connection's
-/// turn.
+/// The context and message budget of one connection's turn.
 pub(crate) struct Turn<'a> {
     pub(crate) service: &'a mut dyn Service,
     pub(crate) local: &'a Local,
-    pub(crate) outlet: &'a Arc<Outlet>,
+    pub(crate) writer: &'a Arc<Writer>,
     pub(crate) address: SocketAddr,
-    /// Whether the connection came to the port for operators.
+    /// Whether the connection came to the admin port.
     pub(crate) is_admin: bool,
-    /// Whether the connection speaks TLS.
+    /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
     /// Whether the limit on clients leaves room for one more.
     pub(crate) room_for_client: bool,
@@ -142,7 +128,7 @@ impl Turn<'_> {
         } = self.local;
         let max_queued = limits.client_queue_bytes;
         let client = Client::new(
-            self.outlet,
+            self.writer,
             who,
             max_in_flight,
             max_queued,
@@ -153,34 +139,32 @@ impl Turn<'_> {
     }
 }
 
-/// A peer that has called this node, and was let in.
-pub(crate) struct Called {
-    /// What it said of itself.
+/// The handshake of an accepted inbound peer.
+pub(crate) struct AcceptedPeer {
     pub(crate) hello: PeerHello,
     pub(crate) speaks: Version,
-    /// What it was told that it is here.
+    /// The membership status reported to the peer.
     pub(crate) standing: Standing,
 }
 
-impl Called {
-    /// Whether the peer has to hear of it that it is this now. It has to if it has become a
-    /// stranger, and again when that is committed: it acts on nothing less.
-    pub(crate) fn is_news(&self, standing: &Standing) -> bool {
-        let strangeness = |standing: &Standing| match standing {
+impl AcceptedPeer {
+    /// Whether the peer must reconnect to learn its status: on its removal, and again when that
+    /// commits, since it acts only on a committed removal.
+    pub(crate) fn must_reconnect(&self, standing: &Standing) -> bool {
+        let rank = |standing: &Standing| match standing {
             Standing::Witness | Standing::Member => 0,
             Standing::Stranger { configuration, .. } => 1 + u8::from(*configuration > 0),
         };
-        strangeness(standing) > strangeness(&self.standing)
+        rank(standing) > rank(&self.standing)
     }
 }
 
-/// Discards what a refused client or peer, or a probe that was answered, still sends, until it
-/// closes or its deadline passes. If this node closed the socket at once, with bytes unread, the
-/// operating system would reset the connection, and the other side might never read the answer.
+/// Discards input after a final response, until EOF or the deadline. Closing with unread input
+/// would reset the connection, and the response could be lost.
 pub(crate) struct Refused;
 
 impl Protocol for Refused {
-    fn on_bytes(&mut self, input: &mut Input, _: &mut Turn<'_>) -> Result<Next, Close> {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, _: &mut Turn<'_>) -> Result<Next, Close> {
         input.clear();
         Ok(Next::Read)
     }
@@ -189,8 +173,8 @@ impl Protocol for Refused {
         Stage::Refused
     }
 
-    /// A guest that says farewell may have long answers waiting. The deadline bounds the wait.
-    fn answers_to_the_end(&self) -> bool {
+    /// A closing plug-in may still have long responses queued. The deadline bounds the wait.
+    fn allows_half_close(&self) -> bool {
         true
     }
 }

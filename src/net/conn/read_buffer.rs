@@ -10,17 +10,16 @@ use crate::wire::frame;
 /// How much memory a connection's input buffer keeps when it becomes empty, in bytes.
 const KEEP: usize = 4 << 10;
 
-/// The received bytes of one connection that are not decoded yet. They are never more than the
-/// largest frame and the bytes of one read, because all complete frames are taken out before more
-/// bytes are read.
+/// Received bytes that are not decoded yet. Holds at most one frame plus one read, because complete
+/// frames are consumed before reading again.
 #[derive(Default)]
-pub struct Input {
+pub struct ReadBuffer {
     buffer: Vec<u8>,
     /// How many bytes at the start of `buffer` have been consumed.
     used: usize,
 }
 
-impl Input {
+impl ReadBuffer {
     /// The bytes that were not consumed yet.
     pub fn bytes(&self) -> &[u8] {
         &self.buffer[self.used..]
@@ -47,8 +46,7 @@ impl Input {
         }
     }
 
-    /// Takes this many bytes out, at most all that there are. If they are most of the input, they
-    /// are not copied.
+    /// Removes `len` bytes, which must be available. Avoids a copy if they are most of the input.
     pub fn take(&mut self, len: usize) -> Bytes {
         let rest = &self.bytes()[len..];
         if rest.len() > len {
@@ -70,8 +68,7 @@ impl Input {
         }
     }
 
-    /// Takes the next frame out of the input, if the frame is complete, and decodes it. An error
-    /// calls the message `what`.
+    /// Decodes the next frame, if complete. `what` names the message in errors.
     pub(crate) fn next<T: DeserializeOwned>(
         &mut self,
         what: &'static str,

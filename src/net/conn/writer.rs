@@ -12,12 +12,10 @@ use parking_lot::Mutex;
 use crate::tls::{Credentials, Session};
 use crate::wire::spoken::{Spoken, Version};
 
-/// Messages are gathered so that many share one write to the socket. But as soon as this many bytes
-/// are gathered, they are written, so that the receiver can begin to work on them, and the buffer
-/// does not grow without need.
+/// Batched output is flushed at this size, to keep the receiver busy and the buffer small.
 const EAGER: usize = 256 << 10;
 
-/// How many bytes an outlet may buffer, and what happens to messages beyond that.
+/// How many bytes a writer may buffer, and what happens to messages beyond that.
 #[derive(Clone, Debug)]
 pub(crate) struct Bounds {
     /// How many bytes may wait to be sent. If that many wait, no further message is added.
@@ -28,21 +26,17 @@ pub(crate) struct Bounds {
     pub(crate) keep: usize,
 }
 
-/// What happens to a message that comes when the queue of an outlet is full.
+/// What happens to a message that comes when the queue of a writer is full.
 #[derive(Clone, Debug)]
 pub(crate) enum WhenFull {
-    /// The message is dropped, as if the network had lost it. This is for peers, because consensus
-    /// repeats what matters. If the socket has taken no bytes for this long, the connection is
-    /// broken off.
+    /// Drop the message, since Raft retransmits. Abort if the socket stalls for this long.
     Drop(Duration),
-    /// The connection is broken off. This is for clients, who would wait in vain for a dropped
-    /// answer.
-    BreakOff,
+    /// Abort the connection: a client would wait in vain for a dropped response.
+    Abort,
 }
 
-/// A bounded buffer in front of a socket. The outlet is closed while it has no socket: before it is
-/// opened, and after it was closed or broken off. A closed outlet drops every message.
-pub(crate) struct Outlet {
+/// A bounded write buffer for a socket. While it has no socket, it drops every message.
+pub(crate) struct Writer {
     bounds: Bounds,
     state: Mutex<State>,
     /// How many bytes wait to be sent. Threads can read this number without the lock.
@@ -53,25 +47,22 @@ pub(crate) struct Outlet {
 #[derive(Default)]
 struct State {
     socket: Option<Arc<TcpStream>>,
-    /// What the other side speaks.
+    /// The negotiated protocol version.
     version: Version,
-    /// With TLS: what encrypts the messages. They wait there until they are moved to `buffer`.
+    /// The TLS session, which holds plaintext until it is encrypted into `buffer`.
     session: Option<Box<Session>>,
     buffer: Vec<u8>,
     /// How many bytes at the start of `buffer` have been written to the socket.
     sent: usize,
-    /// Since when the kernel has had no room for more bytes; `None` if it may have room. As long as
-    /// this is set, a write would be a wasted system call. The event loop clears it when the kernel
-    /// reports room.
+    /// When a write last returned `WouldBlock`. No write is attempted until the socket is writable.
     blocked: Option<Instant>,
-    /// Whether no message may be added any more. When the waiting bytes are sent, the sending half
-    /// of the socket is closed.
+    /// Whether to refuse new messages and shut down writing once the buffer is flushed.
     finishing: bool,
-    /// Why this node broke the connection off, if it did.
+    /// Why this node aborted the connection, if it did.
     broken: Option<String>,
 }
 
-impl Outlet {
+impl Writer {
     pub(crate) fn new(bounds: Bounds) -> Self {
         Self {
             bounds,
@@ -81,8 +72,7 @@ impl Outlet {
         }
     }
 
-    /// Connects the outlet to `socket`, whose other side speaks this version, with TLS or without,
-    /// and sends the bytes of `prelude` first.
+    /// Attaches a socket and sends `prelude`.
     pub(crate) fn open(
         &self,
         socket: Arc<TcpStream>,
@@ -102,25 +92,24 @@ impl Outlet {
         });
     }
 
-    /// The other side has begun to speak TLS, before anything was sent to it.
+    /// Starts TLS. Nothing may have been sent yet.
     pub(crate) fn encrypt(&self, session: Session) {
         self.state.lock().session = Some(Box::new(session));
     }
 
-    /// Decrypts received bytes into `plain`, and sends what the session has to say to them. Returns
-    /// whether the other side says that it sends nothing more.
+    /// Decrypts into `plain` and sends any TLS replies. Returns whether `close_notify` arrived.
     pub(crate) fn decrypt(&self, received: &[u8], plain: &mut Vec<u8>) -> Result<bool, String> {
         self.with(|state, bounds| {
             let session = state.session.as_mut();
-            // Without a session this node has broken the connection off.
+            // Without a session, the connection has been aborted.
             let opened = session.map_or(Ok(true), |session| session.open(received, plain));
             state.write_unless_blocked(bounds);
             opened
         })
     }
 
-    /// Whether the connection speaks TLS, and the two sides do not know each other yet.
-    pub(crate) fn is_shaking_hands(&self) -> bool {
+    /// Whether a TLS handshake is in progress.
+    pub(crate) fn is_handshaking(&self) -> bool {
         let state = self.state.lock();
         state
             .session
@@ -146,13 +135,12 @@ impl Outlet {
         }
     }
 
-    /// The other side has said in its hello which version it speaks.
-    pub(crate) fn speak(&self, version: Version) {
+    /// Sets the protocol version from the hello.
+    pub(crate) fn set_version(&self, version: Version) {
         self.state.lock().version = version;
     }
 
-    /// Drops the socket and the waiting bytes. Returns why this node broke the connection off, if
-    /// it did.
+    /// Drops the socket and unsent bytes. Returns the reason if the connection was aborted.
     pub(crate) fn close(&self) -> Option<String> {
         self.with(|state, _| std::mem::take(state).broken)
     }
@@ -166,8 +154,7 @@ impl Outlet {
         self.queued.load(Ordering::SeqCst)
     }
 
-    /// Appends one message to the buffer. Writes to the socket only if at least [`EAGER`] bytes
-    /// wait.
+    /// Buffers a message, flushing only at [`EAGER`] bytes.
     pub(crate) fn queue<T: Spoken>(&self, value: &T) {
         self.queue_in(|version, buffer| value.put(version, buffer));
     }
@@ -186,8 +173,7 @@ impl Outlet {
         });
     }
 
-    /// Appends all these messages to the buffer, and writes the buffer to the socket as far as the
-    /// kernel has room.
+    /// Buffers the messages and flushes.
     pub(crate) fn send<'a, T: Spoken + 'a>(&self, values: impl IntoIterator<Item = &'a T>) {
         self.with(|state, bounds| {
             for value in values {
@@ -219,10 +205,10 @@ impl Outlet {
         });
     }
 
-    /// Breaks the connection off, and says why.
+    /// Aborts the connection, recording why.
     pub(crate) fn cut(&self, why: &str) {
         self.is_cut.store(true, Ordering::SeqCst);
-        self.with(|state, _| state.break_off(why.to_string()));
+        self.with(|state, _| state.abort(why.to_string()));
     }
 
     /// Whether this node has [cut](Self::cut) the connection. A failed write does not count: a
@@ -272,9 +258,9 @@ impl State {
         let waiting = self.waiting();
         if waiting >= bounds.queue {
             match bounds.when_full {
-                WhenFull::Drop(patience) => self.check_progress(patience),
-                WhenFull::BreakOff => {
-                    self.break_off(format!("it does not read: {waiting} bytes wait for it"));
+                WhenFull::Drop(timeout) => self.check_progress(timeout),
+                WhenFull::Abort => {
+                    self.abort(format!("it is not reading: {waiting} bytes are queued"));
                 }
             }
             return;
@@ -288,13 +274,13 @@ impl State {
         fill(self.version, self.queue());
     }
 
-    fn check_progress(&mut self, patience: Duration) {
+    fn check_progress(&mut self, timeout: Duration) {
         let waiting = self.waiting();
         if let Some(since) = self.blocked
-            && since.elapsed() >= patience
+            && since.elapsed() >= timeout
         {
-            self.break_off(format!(
-                "it took none of the {waiting} bytes that wait for it in {patience:?}"
+            self.abort(format!(
+                "it took none of the {waiting} bytes that wait for it in {timeout:?}"
             ));
         }
     }
@@ -311,14 +297,14 @@ impl State {
         };
         while self.sent < self.buffer.len() || self.seal() {
             match (&*socket).write(&self.buffer[self.sent..]) {
-                Ok(0) => return self.break_off("the socket takes no more bytes".into()),
+                Ok(0) => return self.abort("the socket takes no more bytes".into()),
                 Ok(taken) => self.sent += taken,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.blocked = Some(Instant::now());
                     return;
                 }
-                Err(error) => return self.break_off(error.to_string()),
+                Err(error) => return self.abort(error.to_string()),
             }
         }
         self.sent = 0;
@@ -334,7 +320,7 @@ impl State {
 
     /// Ends the connection, from any thread. The event loop, which owns the connection, notices
     /// that the socket was shut down, and cleans up.
-    fn break_off(&mut self, why: String) {
+    fn abort(&mut self, why: String) {
         if let Some(socket) = self.socket.take() {
             // If `shutdown` fails, the other side has closed the connection already.
             let _ = socket.shutdown(Shutdown::Both);

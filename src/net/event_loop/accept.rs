@@ -1,4 +1,4 @@
-//! Accepts the connections that wait in the queue of the listening port.
+//! Accepts connections from the listen backlog.
 
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
@@ -12,33 +12,28 @@ use crate::wire::handshake::Welcome;
 /// How many connections are accepted before the event loop serves the open connections again.
 const PER_TURN: usize = 64;
 
-/// How long to pause after the operating system failed to accept a connection, usually because no
-/// file descriptor is free. Without a pause the event loop would try again at once, over and over,
-/// and use up a processor.
+/// The pause after `accept` fails, usually for lack of file descriptors, to avoid a busy loop.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What becomes of the connections that wait.
+/// What to do with pending connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Take {
-    /// So many are accepted; the others wait on.
+    /// Accept this many, and leave the rest in the backlog.
     AtMost(usize),
-    /// They are refused and closed: there is no room, and none to come soon.
+    /// Refuse them: no slot is free or can be freed.
     Refuse,
 }
 
 /// The node's listening socket: accepts connections, with a pause after a failure.
 pub(crate) struct Acceptor {
     listener: TcpListener,
-    /// Whether connections may be waiting to be accepted. The kernel reports a new connection only
-    /// once, so a connection that was left waiting is not reported again.
+    /// Whether the backlog may be non-empty. Readiness is edge-triggered, so it is remembered here.
     pub(crate) ready: bool,
     /// When the pause after a failure to accept a connection ends; `None` if there is no pause.
     paused_until: Option<Instant>,
-    /// Whether the last attempt to accept a connection failed. Of several failures in a row, only
-    /// the first gets a line in the diagnostic log.
+    /// Whether the last `accept` failed. Only the first of consecutive failures is logged.
     failing: bool,
-    /// Whether the last connection was refused because too many are open. Of several refusals in a
-    /// row, only the first gets a line in the diagnostic log.
+    /// Whether the last connection was refused. Only the first of consecutive refusals is logged.
     full: bool,
 }
 
@@ -58,14 +53,12 @@ impl Acceptor {
         self.paused_until
     }
 
-    /// Whether [`accept`](Self::accept) should be called now, without waiting for an event from the
-    /// kernel.
+    /// Whether to call [`accept`](Self::accept) without waiting for an event.
     pub(crate) fn is_runnable(&self) -> bool {
         self.ready && self.paused_until.is_none()
     }
 
-    /// Accepts waiting connections, at most `PER_TURN`. Further ones stay in the kernel's queue
-    /// until the next round of the event loop.
+    /// Accepts at most `PER_TURN` pending connections.
     pub(crate) fn accept(&mut self, now: Instant, take: Take) -> Vec<(TcpStream, SocketAddr)> {
         if self.paused_until.is_some_and(|until| until <= now) {
             self.paused_until = None;
@@ -83,7 +76,7 @@ impl Acceptor {
                 Ok(caller) => {
                     self.failing = false;
                     if take == Take::Refuse {
-                        self.send_away(caller);
+                        self.refuse(caller);
                     } else {
                         self.full = false;
                         callers.push(caller);
@@ -98,8 +91,7 @@ impl Acceptor {
     fn failed(&mut self, error: &std::io::Error, now: Instant) {
         match error.kind() {
             ErrorKind::WouldBlock => self.ready = false,
-            // Only this one connection failed, usually because the other side gave up. More
-            // connections may be waiting.
+            // Only this connection failed; more may be pending.
             ErrorKind::Interrupted | ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset => {}
             _ => {
                 if !self.failing {
@@ -114,11 +106,11 @@ impl Acceptor {
         }
     }
 
-    fn send_away(&mut self, (mut socket, address): (TcpStream, SocketAddr)) {
+    fn refuse(&mut self, (mut socket, address): (TcpStream, SocketAddr)) {
         if !self.full {
             log::warn!(
                 "refused the connection from {address}: there are too many connections. Further \
-                 ones are refused without a line in this log until one closes"
+                 refusals are not logged until one closes"
             );
         }
         self.full = true;

@@ -12,31 +12,28 @@ use super::accept::Take;
 use super::{EventLoop, socket_options};
 use crate::net::config::Limits;
 use crate::net::conn::Connection;
-use crate::net::conn::handshake::Opening;
-use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::conn::handshake::Handshake;
+use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::peer::directory::DialerId;
-use crate::net::peer::protocol::Dialled;
+use crate::net::peer::protocol::OutboundPeer;
 use crate::wire::spoken::Version;
 
-/// How many operators may be connected at a time, if they have a port of their own.
-const ROOM_FOR_OPERATORS: usize = 64;
-/// How many connections make way for others in one round of the event loop. For a moment both are
-/// open, and the process has only so many files.
-const MAKE_WAY_PER_ROUND: usize = 8;
-/// How much memory a client's empty outgoing buffer keeps, in bytes. This is little, because
-/// clients are many.
+/// The connection limit of the admin port.
+const MAX_ADMIN_CONNECTIONS: usize = 64;
+/// The limit on evictions per round. Each briefly needs an extra file descriptor.
+const EVICTIONS_PER_ROUND: usize = 8;
+/// The capacity that a client's empty write buffer retains. Small, because clients are many.
 const CLIENT_KEEPS: usize = 16 << 10;
 
 impl EventLoop {
     pub(super) fn accept(&mut self) {
         let limits = &self.local.limits;
         self.accept_at(false, limits.max_clients + limits.beside_clients);
-        self.accept_at(true, ROOM_FOR_OPERATORS);
+        self.accept_at(true, MAX_ADMIN_CONNECTIONS);
     }
 
-    /// Accepts connections at the port for operators, or at the other one, which may have `limit`
-    /// of them.
+    /// Accepts connections on the admin or the main port, which holds up to `limit`.
     fn accept_at(&mut self, is_admin: bool, limit: usize) {
         let acceptor = match (is_admin, &mut self.admin) {
             (false, _) => &mut self.acceptor,
@@ -51,17 +48,17 @@ impl EventLoop {
         let accepted = self.connections.values();
         let mut accepted = accepted.filter(|c| c.dialled.is_none() && c.is_admin == is_admin);
         let mut room = limit.saturating_sub(accepted.clone().count());
-        // Those who say nothing make way for others: they could keep all clients and peers out.
+        // Evict unidentified connections, so that they cannot lock out clients and peers.
         let take = match room {
             0 if accepted.any(|c| c.is_silent || c.deadline.is_some()) => {
-                Take::AtMost(MAKE_WAY_PER_ROUND)
+                Take::AtMost(EVICTIONS_PER_ROUND)
             }
             0 => Take::Refuse,
             room => Take::AtMost(room),
         };
         for (socket, address) in acceptor.accept(now, take) {
             match room {
-                0 => self.make_way(is_admin),
+                0 => self.evict_oldest(is_admin),
                 _ => room -= 1,
             }
             if let Err(error) = self.add_caller(socket, address, is_admin) {
@@ -70,8 +67,7 @@ impl EventLoop {
         }
     }
 
-    /// Ends the deadline of a caller that has only shaken hands in TLS. Clients may connect long
-    /// before they have something to say, with TLS as without it.
+    /// Clears the deadline after a bare TLS handshake: clients may connect long before they send.
     pub(super) fn wait_in_silence(&mut self, token: Token) {
         if let Some(connection) = self.connections.get_mut(&token)
             && let Some(deadline) = connection.deadline.take()
@@ -82,8 +78,8 @@ impl EventLoop {
         }
     }
 
-    /// Closes the oldest accepted connection on which nobody is known yet.
-    fn make_way(&mut self, is_admin: bool) {
+    /// Closes the oldest accepted connection that is still unidentified.
+    fn evict_oldest(&mut self, is_admin: bool) {
         let is_caller = |token: &Token| {
             let connection = self.connections.get(token);
             connection.is_some_and(|c| c.dialled.is_none() && c.is_admin == is_admin)
@@ -105,10 +101,10 @@ impl EventLoop {
     ) -> io::Result<()> {
         socket_options::set_accepted(&socket)?;
         let (token, socket) = self.register(socket)?;
-        let outlet = Arc::new(Outlet::new(client_bounds(&self.local.limits)));
-        outlet.open(socket.clone(), Version::default(), None, &[]);
-        let opening = Box::new(Opening::default());
-        let mut connection = Connection::new(socket, address, outlet, opening);
+        let writer = Arc::new(Writer::new(client_bounds(&self.local.limits)));
+        writer.open(socket.clone(), Version::default(), None, &[]);
+        let opening = Box::new(Handshake::default());
+        let mut connection = Connection::new(socket, address, writer, opening);
         connection.is_silent = true;
         connection.is_admin = is_admin;
         self.silent.insert(token);
@@ -150,8 +146,8 @@ impl EventLoop {
         };
         let who = (dialer.peer(), dialer.folder);
         let speaks = dialer.choose_version(&self.local);
-        let protocol = Box::new(Dialled::new(who, dialer.text.clone(), speaks));
-        let mut connection = Connection::new(socket, address, dialer.outlet.clone(), protocol);
+        let protocol = Box::new(OutboundPeer::new(who, dialer.text.clone(), speaks));
+        let mut connection = Connection::new(socket, address, dialer.writer.clone(), protocol);
         let deadline = now + self.local.limits.connect;
         connection.dialled = Some(id);
         connection.connecting = true;
@@ -160,10 +156,8 @@ impl EventLoop {
         self.connections.insert(token, connection);
     }
 
-    /// Opens the outlet to a peer once the connection is established, and ends the connection's
-    /// deadline. A frozen peer's kernel still accepts connections, but the peer's welcome comes
-    /// only when its process goes on. Closing the connection and dialling again would not bring the
-    /// welcome earlier.
+    /// Sends the hello once TCP connects, and clears the deadline. A frozen peer's kernel still
+    /// accepts connections, and redialling would not make it respond sooner.
     pub(super) fn establish(&mut self, token: Token) -> Result<(), Close> {
         let Some(connection) = self.connections.get_mut(&token) else {
             return Ok(());
@@ -180,7 +174,7 @@ impl EventLoop {
             let session = session.transpose().map_err(Close::Tls)?.flatten();
             connection.is_encrypted = session.is_some();
             let prelude = dialer.prelude(&self.local);
-            dialer.outlet.open(socket, dialer.speaks, session, &prelude);
+            dialer.writer.open(socket, dialer.speaks, session, &prelude);
         }
         Ok(())
     }
@@ -189,7 +183,7 @@ impl EventLoop {
 pub(in crate::net) fn client_bounds(limits: &Limits) -> Bounds {
     Bounds {
         queue: limits.client_queue_bytes.saturating_mul(8),
-        when_full: WhenFull::BreakOff,
+        when_full: WhenFull::Abort,
         keep: CLIENT_KEEPS,
     }
 }

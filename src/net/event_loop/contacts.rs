@@ -1,9 +1,8 @@
-//! Whom the event loop dials: the contacts that the node has set, and strangers that call.
+//! Decides which peers to dial: the configured contacts, and unknown peers that connect.
 //!
-//! A stranger is a node that sends messages to this one and is none of its contacts: a leader of
-//! whose configuration this node has not heard yet, a member that was moved meanwhile, or any
-//! member at a node that is to join. It is dialled at the address that it gave, so that it can be
-//! answered, for as long as its own connection lasts.
+//! An unknown peer may be a leader from a newer configuration, a member that has moved, or any
+//! member if this node is joining. To respond, this node dials its advertised address for as long
+//! as the inbound connection lasts.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -12,17 +11,17 @@ use std::sync::Arc;
 use mio::Token;
 
 use super::{EventLoop, PEER_KEEPS};
-use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::peer::dialer::Dialer;
-use crate::net::peer::directory::{DialerId, MAX_STRANGERS, Target, caller};
+use crate::net::peer::directory::{DialerId, MAX_UNKNOWN_PEERS, Target, caller};
 use crate::net::service::Service;
 use crate::raft::{Contact, MemberId, NodeId};
 use crate::wire::handshake::{Caller, Hello, Welcome};
 
 impl EventLoop {
     /// Dials these contacts from now on. The connections to contacts that stay are left alone.
-    pub(super) fn follow(&mut self, contacts: Vec<Contact>) {
+    pub(super) fn set_contacts(&mut self, contacts: Vec<Contact>) {
         let others = contacts.into_iter().filter(|c| c.id != self.local.id);
         let mut added: BTreeMap<NodeId, Contact> = others.map(|c| (c.id, c)).collect();
         let directory = self.local.directory.clone();
@@ -51,26 +50,25 @@ impl EventLoop {
             }
             gone
         });
-        for (id, address, is_sound) in dialled {
-            warn_unless(is_sound, id, &address);
+        for (id, address, is_valid) in dialled {
+            warn_unless(is_valid, id, &address);
         }
-        self.dial_no_more(gone);
-        self.mind_strangers();
+        self.stop_dialling(gone);
+        self.sync_unknown_peers();
     }
 
-    /// Dials the nodes that call this one and are no contacts, and no others besides the contacts.
-    /// Called whenever a peer has come or gone, or the contacts have changed.
-    pub(super) fn mind_strangers(&mut self) {
-        let (mut wanted, surplus) = self.calling_strangers();
+    /// Syncs the routes to unknown peers, after a peer connects or leaves or the contacts change.
+    pub(super) fn sync_unknown_peers(&mut self) {
+        let (mut wanted, surplus) = self.connected_unknown_peers();
         let directory = self.local.directory.clone();
         let mut called = Vec::new();
         let gone = directory.change(|lists| {
             let mut gone = Vec::new();
-            for (who, target) in mem::take(&mut lists.strangers) {
+            for (who, target) in mem::take(&mut lists.unknown_peers) {
                 match wanted.get(&who) {
                     Some(address) if *address == target.address => {
                         wanted.remove(&who);
-                        lists.strangers.insert(who, target);
+                        lists.unknown_peers.insert(who, target);
                     }
                     _ => gone.push(target),
                 }
@@ -83,25 +81,24 @@ impl EventLoop {
                 };
                 let target = self.target(contact, true);
                 called.push((who, target.address.clone(), target.dialer.is_some()));
-                lists.strangers.insert(who, target);
+                lists.unknown_peers.insert(who, target);
             }
             gone
         });
-        // Senders wait for the lists, and whoever reads the log may be slow.
-        for (who, address, is_sound) in called {
-            log::info!("{who} calls from {address} and is no member there: it gets answers");
-            warn_unless(is_sound, who.id, &address);
+        // Log outside the lock: senders wait for it, and logging may block.
+        for (who, address, is_valid) in called {
+            log::info!("{who} at {address} is not a known member: connecting back to respond");
+            warn_unless(is_valid, who.id, &address);
         }
-        self.dial_no_more(gone);
+        self.stop_dialling(gone);
         for token in surplus {
             self.close(token, &Close::NoContact);
         }
     }
 
-    /// The strangers that have a connection to this node, with the addresses that they gave last;
-    /// and the connections of those that are too many. That can only be if they were contacts when
-    /// they called.
-    fn calling_strangers(&self) -> (BTreeMap<MemberId, String>, Vec<Token>) {
+    /// The connected unknown peers with their latest addresses, and the connections over the limit.
+    /// Those can only be former contacts.
+    fn connected_unknown_peers(&self) -> (BTreeMap<MemberId, String>, Vec<Token>) {
         let directory = &self.local.directory;
         let newest = self.local.announced.newest();
         directory.change(|lists| {
@@ -110,16 +107,15 @@ impl EventLoop {
             let mut callers: Vec<_> = callers
                 .filter(|(_, hello)| !lists.is_contact(hello, newest))
                 .collect();
-            // Those that are answered already come first, and of one node the connection that it
-            // opened last comes last.
+            // Existing routes have priority, and a node's newest connection sets its address.
             callers.sort_by_key(|(token, hello)| {
-                (!lists.strangers.contains_key(&caller(hello)), *token)
+                (!lists.unknown_peers.contains_key(&caller(hello)), *token)
             });
             let (mut wanted, mut surplus) = (BTreeMap::new(), Vec::new());
             for (token, hello) in callers {
                 let who = caller(hello);
-                if wanted.len() < MAX_STRANGERS || wanted.contains_key(&who) {
-                    wanted.insert(who, lists.way_to(hello));
+                if wanted.len() < MAX_UNKNOWN_PEERS || wanted.contains_key(&who) {
+                    wanted.insert(who, lists.dial_address(hello));
                 } else {
                     surplus.push(token);
                 }
@@ -128,14 +124,13 @@ impl EventLoop {
         })
     }
 
-    /// Asks the service again what the peers are that have a connection to this node, after the
-    /// members may have changed. Closes the connections of those that have become strangers or are
-    /// not welcome any more: they call again, and then learn so.
-    pub(super) fn judge_again(&mut self, service: &mut dyn Service) {
-        if !mem::take(&mut self.judges_again) {
+    /// Rechecks inbound peers after a membership change. Removed or refused peers are disconnected,
+    /// and learn why from their next handshake.
+    pub(super) fn recheck_peers(&mut self, service: &mut dyn Service) {
+        if !mem::take(&mut self.contacts_changed) {
             return;
         }
-        let mut estranged = Vec::new();
+        let mut outdated = Vec::new();
         for (&token, connection) in &self.connections {
             let Some(called) = connection.caller() else {
                 continue;
@@ -146,41 +141,41 @@ impl EventLoop {
                 caller: Caller::Peer(called.hello.clone()),
             };
             let stays = match service.hello(&hello, connection.address) {
-                Some(Welcome::Peer(welcome)) => !called.is_news(&welcome.standing),
+                Some(Welcome::Peer(welcome)) => !called.must_reconnect(&welcome.standing),
                 Some(Welcome::Refused(_) | Welcome::Denied(_)) => false,
                 Some(Welcome::Accepted { .. }) | None => true,
             };
             if !stays {
-                estranged.push(token);
+                outdated.push(token);
             }
         }
-        for token in estranged {
-            self.close(token, &Close::Estranged);
+        for token in outdated {
+            self.close(token, &Close::MembershipChanged);
         }
     }
 
-    /// Makes an outlet and a dialer for a node. A node whose address cannot be dialled gets no
+    /// Makes a writer and a dialer for a node. A node whose address cannot be dialled gets no
     /// dialer, and messages to it are dropped.
-    fn target(&mut self, contact: Contact, is_stranger: bool) -> Target {
+    fn target(&mut self, contact: Contact, is_unknown: bool) -> Target {
         let Contact {
             id,
             folder,
             address,
         } = contact;
-        let outlet = peer_outlet(&self.local.limits);
+        let writer = peer_writer(&self.local.limits);
         let number = self.next_dialer;
         self.next_dialer += 1;
-        let dialer = Dialer::new(number, (id, folder), &address, outlet.clone());
-        let is_sound = dialer.is_some();
+        let dialer = Dialer::new(number, (id, folder), &address, writer.clone());
+        let is_valid = dialer.is_some();
         if let Some(mut dialer) = dialer {
-            dialer.is_stranger = is_stranger;
+            dialer.is_unknown = is_unknown;
             self.dialers.insert(number, dialer);
         }
         Target {
             folder,
             address,
-            dialer: is_sound.then_some(number),
-            outlet,
+            dialer: is_valid.then_some(number),
+            writer,
         }
     }
 
@@ -189,7 +184,7 @@ impl EventLoop {
     }
 
     /// Drops the dialers of nodes that are not sent to any more, and closes their connections.
-    fn dial_no_more(&mut self, gone: Vec<Target>) {
+    fn stop_dialling(&mut self, gone: Vec<Target>) {
         let gone: Vec<DialerId> = gone.iter().filter_map(|target| target.dialer).collect();
         for dialer in &gone {
             self.dialers.remove(dialer);
@@ -204,16 +199,16 @@ impl EventLoop {
     }
 }
 
-fn warn_unless(is_sound: bool, id: NodeId, address: &str) {
-    if !is_sound {
+fn warn_unless(is_valid: bool, id: NodeId, address: &str) {
+    if !is_valid {
         log::warn!(
             "cannot send to node {id}: its address, \"{address}\", is not of the form HOST:PORT"
         );
     }
 }
 
-fn peer_outlet(limits: &crate::net::Limits) -> Arc<Outlet> {
-    Arc::new(Outlet::new(Bounds {
+fn peer_writer(limits: &crate::net::Limits) -> Arc<Writer> {
+    Arc::new(Writer::new(Bounds {
         queue: limits.peer_queue_bytes,
         when_full: WhenFull::Drop(limits.peer_stall),
         keep: PEER_KEEPS,

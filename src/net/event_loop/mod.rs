@@ -1,5 +1,7 @@
-//! The event loop: waits for events on sockets, and lets one connection after the other read its
-//! socket and deliver its messages. What one connection does before the next one is its *turn*.
+//! The event loop: polls the sockets and gives each ready connection a *turn*.
+//!
+//! [`accept`] and [`connecting`] open connections, [`contacts`] decides which peers to dial, and
+//! other threads reach the loop through [`signals`].
 
 pub(crate) mod accept;
 mod connecting;
@@ -18,13 +20,13 @@ use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
 
-use super::client::handler::Host;
+use super::client::handler::ProtocolServer;
 use super::config::Config;
 use super::conn::protocol::{Local, Stage, Turn};
-use super::conn::{Connection, Turned};
+use super::conn::{Connection, TurnOutcome};
 use super::error::{Close, NetError};
 use super::peer::address::Address;
-use super::peer::advertised::Announced;
+use super::peer::advertised::Advertised;
 use super::peer::dialer::Dialer;
 use super::peer::directory::DialerId;
 use super::peer::sender::Peers;
@@ -38,24 +40,19 @@ pub(super) use connecting::client_bounds;
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 const ADMIN_LISTENER: Token = Token(2);
-/// The number of the first connection. Later connections count up from here, and no number is used
-/// twice. So a late event for a closed connection is never taken for an event of another
-/// connection.
+/// The first connection token. Tokens are never reused, so a late event cannot be misattributed.
 const FIRST_CONNECTION: usize = 3;
 
 /// How many events the event loop takes from the kernel at a time.
 const EVENTS: usize = 1024;
-/// How many messages one connection may deliver before the event loop goes on to the next
-/// connection.
+/// How many messages one connection may deliver per turn.
 const MESSAGES_PER_TURN: usize = 512;
-/// If the node speaks TLS: how many connections on which nobody is known yet get a turn in one
-/// round of the event loop. Such a turn may compute a signature and verify others, which takes some
-/// tenths of a millisecond. So those who are served wait for a few handshakes at the most.
+/// With TLS, the limit on handshake turns per round. Each may spend some tenths of a millisecond on
+/// cryptography, which delays established connections.
 const HANDSHAKES_PER_ROUND: usize = 4;
 /// The size in bytes of the buffer that all connections read into.
 const SCRATCH: usize = 64 << 10;
-/// How much memory a peer's empty outgoing buffer keeps, in bytes. This is a lot, because peers are
-/// few and get large messages.
+/// The capacity that a peer's empty write buffer retains. Peers are few and their messages large.
 const PEER_KEEPS: usize = 1 << 20;
 
 pub(super) struct EventLoop {
@@ -63,27 +60,22 @@ pub(super) struct EventLoop {
     local: Local,
     address: SocketAddr,
     acceptor: Acceptor,
-    /// Where operators are accepted, if that is a port of its own.
+    /// The admin listener, if configured.
     admin: Option<(SocketAddr, Acceptor)>,
     connections: HashMap<Token, Connection>,
     dialers: BTreeMap<DialerId, Dialer>,
     next_dialer: DialerId,
-    /// Whether the contacts have changed since the service was last asked about peers that are
-    /// connected.
-    judges_again: bool,
-    /// The deadlines of connections that are being opened. Each equals the connection's own
-    /// `deadline`.
+    /// Whether the contacts changed since the connected peers were last checked.
+    contacts_changed: bool,
+    /// An ordered index of each connection's `deadline`.
     deadlines: BTreeSet<(Instant, Token)>,
     /// The accepted connections on which nothing has come yet, the oldest first.
     silent: BTreeSet<Token>,
-    /// The connections that may have bytes to read or messages to deliver. Each gets a turn in this
-    /// round of the event loop, or in the next one.
+    /// The connections that are due a turn.
     runnable: Vec<Token>,
-    /// The connections from which nothing is read until another thread wakes the event loop,
-    /// because the client is throttled or its hello has not been judged.
+    /// Connections that are throttled or await a handshake decision, until the loop is woken.
     suspended: BTreeSet<Token>,
-    /// The peers whose machines have reported, in this round of the event loop, that no process
-    /// listens at the peer's address.
+    /// The peers that refused a connection in this round.
     absent: Vec<NodeId>,
     clients: usize,
     next_token: usize,
@@ -114,8 +106,8 @@ impl EventLoop {
                 address: config.address,
                 has_older_peers: config.has_older_peers,
                 limits: config.limits,
-                announced: Arc::new(Announced::new(config.founding)),
-                hosts: Vec::new(),
+                announced: Arc::new(Advertised::new(config.founding)),
+                servers: Vec::new(),
                 has_admin: admin.is_some(),
                 directory: Arc::default(),
                 signals: Arc::new(signals),
@@ -129,7 +121,7 @@ impl EventLoop {
             connections: HashMap::new(),
             dialers: BTreeMap::new(),
             next_dialer: 0,
-            judges_again: false,
+            contacts_changed: false,
             deadlines: BTreeSet::new(),
             silent: BTreeSet::new(),
             runnable: Vec::new(),
@@ -141,7 +133,7 @@ impl EventLoop {
         };
         let directory = &event_loop.local.directory;
         directory.change(|lists| lists.reach = config.reach);
-        event_loop.follow(contacts);
+        event_loop.set_contacts(contacts);
         Ok(event_loop)
     }
 
@@ -158,8 +150,8 @@ impl EventLoop {
         admin.chain([&self.acceptor])
     }
 
-    pub(super) fn add_host(&mut self, host: Box<dyn Host>) {
-        self.local.hosts.push(host);
+    pub(super) fn add_server(&mut self, server: Box<dyn ProtocolServer>) {
+        self.local.servers.push(server);
     }
 
     pub(super) fn peers(&self) -> Peers {
@@ -169,7 +161,7 @@ impl EventLoop {
         }
     }
 
-    pub(super) fn announced(&self) -> Arc<Announced> {
+    pub(super) fn announced(&self) -> Arc<Advertised> {
         self.local.announced.clone()
     }
 
@@ -181,33 +173,34 @@ impl EventLoop {
 
     pub(super) fn run(mut self, service: &mut dyn Service) -> Result<(), NetError> {
         let mut events = Events::with_capacity(EVENTS);
-        let carried = self.carry(&mut events, service);
-        let result = carried.and_then(|()| self.linger(&mut events));
+        let served = self.serve(&mut events, service);
+        let result = served.and_then(|()| self.linger(&mut events));
         // Dropping the connections would not close their sockets, because other threads share the
         // outlets, which share the sockets.
         for connection in self.connections.values() {
-            connection.outlet.finish();
-            connection.outlet.close();
+            connection.writer.finish();
+            connection.writer.close();
         }
         result
     }
 
-    fn carry(&mut self, events: &mut Events, service: &mut dyn Service) -> Result<(), NetError> {
+    fn serve(&mut self, events: &mut Events, service: &mut dyn Service) -> Result<(), NetError> {
         while !self.local.signals.stopping() {
             self.dial_due();
             self.wait(events)?;
             for event in events.iter() {
                 self.on_event(event);
             }
-            self.judge_again(service);
-            self.close_overdue();
+            self.recheck_peers(service);
             self.accept();
             let delivered = self.give_turns(service);
+            // After the turns, so that a stall of this thread times out no hello that has arrived.
+            self.close_overdue();
             let absent = std::mem::take(&mut self.absent);
             absent.iter().for_each(|peer| service.absent(*peer));
             let mut has_asked = false;
-            for host in &self.local.hosts {
-                has_asked |= host.flush(service);
+            for server in &self.local.servers {
+                has_asked |= server.flush(service);
             }
             if delivered || has_asked || !absent.is_empty() {
                 service.flush();
@@ -216,8 +209,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Sleeps until the kernel reports an event or the next deadline passes. Without any deadline
-    /// there is no timeout. If a connection is runnable, the loop does not sleep.
+    /// Waits for an event or the next deadline. Does not block if a connection is runnable.
     fn wait(&mut self, events: &mut Events) -> Result<(), NetError> {
         let accepts = self.acceptors().any(Acceptor::is_runnable);
         let timeout = if self.runnable.is_empty() && !accepts {
@@ -249,8 +241,8 @@ impl EventLoop {
                     self.make_runnable(token);
                 }
                 if let Some(contacts) = self.local.signals.take_contacts() {
-                    self.follow(contacts);
-                    self.judges_again = true;
+                    self.set_contacts(contacts);
+                    self.contacts_changed = true;
                 }
                 for (id, found) in self.local.signals.take_resolved() {
                     let dialer = self.dialers.get_mut(&id);
@@ -303,7 +295,7 @@ impl EventLoop {
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;
             };
-            if self.local.tls.is_some() && connection.stage == Stage::Opening {
+            if self.local.tls.is_some() && connection.stage == Stage::Handshake {
                 if handshakes == 0 {
                     self.runnable.push(token);
                     continue;
@@ -311,11 +303,11 @@ impl EventLoop {
                 handshakes -= 1;
             }
             connection.runnable = false;
-            let outlet = connection.outlet.clone();
+            let writer = connection.writer.clone();
             let mut turn = Turn {
                 service: &mut *service,
                 local: &self.local,
-                outlet: &outlet,
+                writer: &writer,
                 address: connection.address,
                 is_encrypted: connection.is_encrypted,
                 is_admin: connection.is_admin,
@@ -326,16 +318,16 @@ impl EventLoop {
             };
             let turned = connection.turn(&mut self.scratch, &mut turn);
             delivered |= turn.delivered;
-            let has_only_shaken_hands = connection.has_only_shaken_hands();
+            let is_idle_after_tls = connection.is_idle_after_tls();
             let (before, after) = connection.advance();
             if after != before {
                 self.advanced(token, before, after);
             }
             match turned {
-                Ok(Turned::Idle) if has_only_shaken_hands => self.wait_in_silence(token),
-                Ok(Turned::Idle) => {}
-                Ok(Turned::More) => self.make_runnable(token),
-                Ok(Turned::Suspended) => {
+                Ok(TurnOutcome::Idle) if is_idle_after_tls => self.wait_in_silence(token),
+                Ok(TurnOutcome::Idle) => {}
+                Ok(TurnOutcome::More) => self.make_runnable(token),
+                Ok(TurnOutcome::Suspended) => {
                     self.suspended.insert(token);
                 }
                 Err(why) => self.close(token, &why),
@@ -344,14 +336,12 @@ impl EventLoop {
         delivered
     }
 
-    /// Handles a connection that has come from the stage `before` to another one. Once the other
-    /// side is accepted as a client or peer, the connection has no deadline any more. A client
-    /// counts against the limit on clients.
+    /// Updates the deadline and the client count after a stage change.
     fn advanced(&mut self, token: Token, before: Stage, stage: Stage) {
         let Some(connection) = self.connections.get_mut(&token) else {
             return;
         };
-        // Operators at a port of their own have places of their own.
+        // The admin port has a separate connection limit.
         let places = usize::from(!connection.is_admin);
         if before == Stage::Client {
             self.clients -= places;
@@ -359,7 +349,7 @@ impl EventLoop {
         }
         let has_called = connection.caller().is_some();
         match stage {
-            Stage::Opening | Stage::Refused => return,
+            Stage::Handshake | Stage::Refused => return,
             Stage::Client => self.clients += places,
             Stage::Peer => {
                 let dialled = connection.dialled;
@@ -372,12 +362,11 @@ impl EventLoop {
             self.deadlines.remove(&(deadline, token));
         }
         if has_called {
-            self.mind_strangers();
+            self.sync_unknown_peers();
         }
     }
 
-    /// A client that has begun to speak gets a while to say who it is. One to which the node says
-    /// no more gets a while to read what was said, and to close the connection.
+    /// Starts the timeout for a handshake, or for a refused client to read the reason and close.
     fn give_deadline(&mut self, token: Token) {
         let deadline = Instant::now() + self.local.limits.handshake;
         if let Some(connection) = self.connections.get_mut(&token) {
@@ -413,17 +402,16 @@ impl EventLoop {
         if let Some(deadline) = connection.deadline {
             self.deadlines.remove(&(deadline, token));
         }
-        // If this node broke the connection off, log its reason for that. The error on the socket
-        // is only the consequence.
-        let broken = connection.outlet.close().map(Close::BrokenOff);
+        // If this node aborted the connection, log why, not the resulting socket error.
+        let broken = connection.writer.close().map(Close::Aborted);
         let why = broken.as_ref().unwrap_or(why);
         if connection.stage == Stage::Client && !connection.is_admin {
             self.clients -= 1;
         }
         let dialled = connection.dialled;
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {
-            // A stranger is not awaited, and a contact may have the same id.
-            if connection.connecting && why.is_refusal() && !dialer.is_stranger {
+            // Do not report unknown peers as absent: a contact may have the same id.
+            if connection.connecting && why.is_refusal() && !dialer.is_unknown {
                 self.absent.push(dialer.peer());
             }
             dialer.lost(why, now);
@@ -435,20 +423,19 @@ impl EventLoop {
             log::warn!("closed the connection from {}: {why}", connection.address);
         }
         if connection.caller().is_some() {
-            self.mind_strangers();
+            self.sync_unknown_peers();
         }
         // Dropping the last handle of the socket closes it and removes it from the poll.
     }
 
-    /// Goes on sending waiting bytes after a stop, for at most
-    /// [`Limits::linger`](super::Limits::linger). Nothing is read or accepted any more.
+    /// Flushes output after a stop, for at most [`Limits::linger`](super::Limits::linger).
     fn linger(&mut self, events: &mut Events) -> Result<(), NetError> {
         let until = Instant::now() + self.local.limits.linger;
         for connection in self.connections.values() {
-            connection.outlet.flush();
+            connection.writer.flush();
         }
         loop {
-            let waiting = self.connections.values().any(|c| c.outlet.queued() > 0);
+            let waiting = self.connections.values().any(|c| c.writer.queued() > 0);
             let left = until.saturating_duration_since(Instant::now());
             if !waiting || left.is_zero() {
                 return Ok(());
@@ -456,8 +443,7 @@ impl EventLoop {
             poll(&mut self.poll, events, Some(left))?;
             for event in events.iter() {
                 let connection = self.connections.get_mut(&event.token());
-                // An error means that the connection has ended. All connections are closed after
-                // this loop.
+                // Errors are irrelevant: all connections are about to close.
                 let _ = connection.map(|connection| connection.on_event(event));
             }
         }

@@ -1,4 +1,4 @@
-//! How other threads reach the event loop: they leave data for the loop here, and wake it.
+//! Passes data from other threads to the event loop, and wakes it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,20 +18,19 @@ pub(crate) type Resolved = (DialerId, io::Result<Vec<SocketAddr>>);
 pub(crate) struct LoopSignals {
     waker: Waker,
     stop: AtomicBool,
-    /// The results of finished look-ups of host names that the event loop has not taken yet. There
-    /// is at most one for each dialer, because a dialer has one look-up under way at a time.
+    /// Finished DNS lookups, at most one per dialer.
     resolved: Mutex<Vec<Resolved>>,
-    contacts: Mutex<LeftContacts>,
+    contacts: Mutex<PendingContacts>,
     /// How often the loop has woken up. A test checks that an idle loop does not wake up.
     pub(crate) wakeups: AtomicU64,
     /// How many clients there were when the loop last woke up.
     pub(crate) clients: AtomicUsize,
 }
 
-/// Whom the event loop is to dial, as another thread has left it.
+/// A contact list that awaits the event loop.
 #[derive(Default)]
-struct LeftContacts {
-    /// The number of the newest list that was left.
+struct PendingContacts {
+    /// The highest sequence number seen.
     newest: u64,
     /// That list, until the loop takes it.
     list: Option<Vec<Contact>>,
@@ -49,7 +48,7 @@ impl LoopSignals {
         }
     }
 
-    /// Wakes the event loop. The loop then takes the results of look-ups and the list of contacts,
+    /// Wakes the event loop. The loop then takes the results of lookups and the list of contacts,
     /// reads again from its suspended connections, and sees whether it is to stop.
     pub(crate) fn wake(&self) {
         if let Err(error) = self.waker.wake() {
@@ -61,18 +60,18 @@ impl LoopSignals {
         self.stop.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn hand_in(&self, resolved: Resolved) {
+    pub(crate) fn push_resolved(&self, resolved: Resolved) {
         self.resolved.lock().push(resolved);
         self.wake();
     }
 
-    /// Leaves a list of contacts, unless a newer one was left, and wakes the loop.
-    pub(crate) fn leave_contacts(&self, sequence: u64, list: Vec<Contact>) {
+    /// Submits a contact list, unless it is outdated, and wakes the loop.
+    pub(crate) fn set_contacts(&self, sequence: u64, list: Vec<Contact>) {
         let mut left = self.contacts.lock();
         if sequence <= left.newest {
             return;
         }
-        *left = LeftContacts {
+        *left = PendingContacts {
             newest: sequence,
             list: Some(list),
         };

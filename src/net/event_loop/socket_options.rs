@@ -14,8 +14,7 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Sets the options of an accepted socket. Keep-alive closes a connection whose other machine has
-/// vanished, so that it does not occupy its place for ever.
+/// Configures an accepted socket. Keep-alive frees the slots of vanished machines.
 pub(crate) fn set_accepted(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;
@@ -25,18 +24,16 @@ pub(crate) fn set_accepted(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets the options of a socket that dials a peer. If the peer's kernel does not acknowledge sent
-/// bytes within `patience`, the connection ends and the peer is dialled again. Without this limit
-/// the kernel would retransmit at longer and longer intervals. After a partition of some minutes,
-/// the nodes would need up to two more minutes to find each other.
-pub(crate) fn set_dialled(socket: &TcpStream, patience: Duration) -> io::Result<()> {
+/// Configures a socket to a peer. It fails once data stays unacknowledged for `timeout`. Otherwise
+/// TCP's backoff could delay recovery from a long partition by up to two minutes.
+pub(crate) fn set_dialled(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
     #[cfg(any(target_os = "linux", target_os = "android"))]
     {
-        let millis = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
+        let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         sockopt::set_tcp_user_timeout(socket, millis)?;
     }
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    let _ = patience;
+    let _ = timeout;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The address of a peer: an IP address, or a host name that stands for one or more IP addresses.
+//! Peer addresses and DNS resolution.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -8,21 +8,16 @@ use std::thread;
 use super::directory::DialerId;
 use crate::net::event_loop::signals::LoopSignals;
 
-/// The address of a peer as it was configured. For a host name, also the IP addresses that the last
-/// look-up of the name found.
+/// A peer's IP address or host name.
 ///
-/// A look-up of a name can take seconds and cannot be interrupted. So the event loop leaves it to a
-/// short-lived thread called `resolve`, of which each dialer has at most one at a time. The
-/// addresses from one look-up are tried one after the other. Then the name is looked up again,
-/// because it may refer to another machine by now. The event loop does not join this thread when
-/// the loop ends: the thread owns nothing but a reference to [`LoopSignals`], where it leaves the
-/// addresses.
+/// DNS lookups block and cannot be cancelled, so each runs on a detached `resolve` thread, at most
+/// one per dialer, which owns only a reference to [`LoopSignals`]. Once all resolved addresses have
+/// been tried, the name is resolved again, since it may have moved.
 pub(crate) enum Address {
     Fixed(SocketAddr),
     Name {
         text: String,
-        /// The addresses from the last look-up that have not been tried. The next one to try is
-        /// last.
+        /// Resolved addresses still to try, the next one last.
         untried: Vec<SocketAddr>,
     },
 }
@@ -31,8 +26,7 @@ pub(crate) enum Address {
 pub(crate) enum Lookup {
     /// The event loop dials this address.
     Dial(SocketAddr),
-    /// The event loop waits until a thread has looked the name up. [`LoopSignals::hand_in`] brings
-    /// the result.
+    /// A lookup is running; [`LoopSignals::push_resolved`] delivers the result.
     Resolving,
     /// The thread that would look the name up could not be started.
     Failed(io::Error),
@@ -52,8 +46,7 @@ impl Address {
         })
     }
 
-    /// The next address to dial for `dialer`. If all addresses from the last look-up have been
-    /// tried, starts a thread that looks the name up again.
+    /// The next address to dial. Starts a lookup if none is left.
     pub(crate) fn next(&mut self, dialer: DialerId, signals: &Arc<LoopSignals>) -> Lookup {
         let (text, untried) = match self {
             Address::Fixed(address) => return Lookup::Dial(*address),
@@ -65,7 +58,7 @@ impl Address {
         let signals = signals.clone();
         let lookup = move || {
             let found = text.to_socket_addrs().map(Iterator::collect);
-            signals.hand_in((dialer, found));
+            signals.push_resolved((dialer, found));
         };
         match thread::Builder::new().name("resolve".into()).spawn(lookup) {
             Ok(_) => Lookup::Resolving,
@@ -73,8 +66,7 @@ impl Address {
         }
     }
 
-    /// Stores the addresses that a look-up has found. Returns the first one to dial; `None` if
-    /// there is no address.
+    /// Stores a lookup's result and returns the first address to dial.
     pub(crate) fn resolved(&mut self, mut found: Vec<SocketAddr>) -> Option<SocketAddr> {
         found.reverse();
         let first = found.pop();

@@ -1,4 +1,4 @@
-//! What a node says of itself and of its cluster: to the peers that it dials, and to its clients.
+//! What a node advertises to peers and clients: its address, bootstrap state and member list.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,13 +9,10 @@ use crate::raft::Index;
 use crate::wire::members::MemberList;
 use crate::wire::replica::Founding;
 
-/// What a node announces. The node sets it, from any thread; its connections read it.
-///
-/// Nothing here goes back: an older list never takes the place of a newer one, whichever thread
-/// comes last, and a node that does not found its cluster any more never says again that it does.
-pub struct Announced {
-    /// The index of the list. Each answer to a client reads this number; only an answer that has to
-    /// carry the list reads more.
+/// Advertised state, set from any thread and read by connections. Updates are monotonic: an older
+/// member list never replaces a newer one, and bootstrap never resumes.
+pub struct Advertised {
+    /// The list's index, which every response checks without taking the lock.
     newest: AtomicU64,
     state: RwLock<State>,
 }
@@ -34,9 +31,8 @@ impl State {
     }
 }
 
-impl Announced {
-    /// Announces no members, and that the node founds its cluster with ids of this digest; 0 if it
-    /// founds none.
+impl Advertised {
+    /// Starts without members. `founding` is the founders' digest, or 0 if not bootstrapping.
     pub fn new(founding: u64) -> Self {
         let list = MemberList {
             index: 0,
@@ -54,19 +50,18 @@ impl Announced {
         }
     }
 
-    /// Announces that the node is reached at another address than it was told at its start.
+    /// Overrides the address configured at startup.
     pub fn reached_at(&self, address: &str) {
         self.state.write().address = Some(address.to_string());
     }
 
-    /// Where the node is reached, if that is another address than at its start.
+    /// The overriding address, if any.
     pub(crate) fn address(&self) -> Option<String> {
         self.state.read().address.clone()
     }
 
-    /// Announces the members of the newest committed configuration: clients get the list with their
-    /// next answer, and peers learn its index and lineage when they are dialled. A list that is
-    /// older than the announced one is dropped.
+    /// Advertises the committed members, unless the list is outdated. Clients get it with their
+    /// next response; peers get its index and lineage in the next handshake.
     pub fn announce(&self, list: MemberList) {
         let mut state = self.state.write();
         if list.index < state.list.index {
@@ -75,28 +70,27 @@ impl Announced {
         if list.index > 0 {
             state.found_no_more();
         }
-        // The list is in its place before the number says so, because both change under the lock
-        // that a reader of the list takes.
+        // Relaxed suffices: a reader that sees the new index takes the lock to get the list.
         self.newest.store(list.index, Ordering::Relaxed);
         state.list = Arc::new(list);
     }
 
-    /// Announces from now on that the node's folder is admitted as that of a founder.
+    /// Advertises that the data directory is admitted as a founder's.
     pub fn admit(&self) {
         self.state.write().admitted = true;
     }
 
-    /// Whether the node's folder is admitted as that of a founder.
+    /// Whether the node's data directory is admitted as that of a founder.
     pub fn admitted(&self) -> bool {
         self.state.read().admitted
     }
 
-    /// Announces from now on that the node founds no cluster.
+    /// Advertises that bootstrap is over.
     pub fn found_no_more(&self) {
         self.state.write().found_no_more();
     }
 
-    /// The index of the announced list; 0 if it is the one that the cluster is founded with.
+    /// The index of the advertised list; 0 for the initial configuration.
     pub(crate) fn newest(&self) -> Index {
         self.newest.load(Ordering::Relaxed)
     }
@@ -126,7 +120,7 @@ mod tests {
 
     #[test]
     fn an_older_list_does_not_take_the_place_of_a_newer_one() {
-        let announced = Announced::new(5);
+        let announced = Advertised::new(5);
         announced.announce(list(0));
         assert_eq!((announced.newest(), announced.founding()), (0, 5));
         announced.announce(list(9));

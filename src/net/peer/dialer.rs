@@ -1,5 +1,4 @@
-//! Decides when to dial a peer: at once, then after longer and longer pauses, until the peer
-//! welcomes this node.
+//! Reconnects to a peer with exponential backoff and jitter.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::address::{Address, Lookup};
 use super::directory::DialerId;
 use crate::net::conn::protocol::Local;
-use crate::net::conn::writer::Outlet;
+use crate::net::conn::writer::Writer;
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::raft::{FolderId, NodeId};
@@ -24,24 +23,22 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Dialer {
     id: DialerId,
     peer: NodeId,
-    /// The folder that the peer is to have; `None` if the configuration has none yet.
+    /// The peer's expected data directory, if the configuration has one.
     pub(crate) folder: Option<FolderId>,
-    /// Whether the peer is dialled only because it has called this node.
-    pub(crate) is_stranger: bool,
-    pub(crate) outlet: Arc<Outlet>,
+    /// Whether the peer is dialled only because it connected to this node.
+    pub(crate) is_unknown: bool,
+    pub(crate) writer: Arc<Writer>,
     /// Where the peer is dialled, as the configuration has it.
     pub(crate) text: String,
     address: Address,
     state: State,
     pause: Duration,
-    /// Why the last attempt to connect failed. When several attempts in a row fail for the same
-    /// reason, only the first gets a line in the diagnostic log.
-    trouble: Option<String>,
-    /// Whether the peer has refused this node because it knows only version 3 of the protocol. The
-    /// next attempt to connect is in that one, and the one after it in the present one again: the
-    /// peer may have been upgraded.
+    /// The last connection error, so that repeats are not logged.
+    last_error: Option<String>,
+    /// Whether the peer refused us because it supports only protocol version 3. The fallback lasts
+    /// for one attempt, since the peer may be upgraded.
     is_older: bool,
-    /// The version in which the present attempt to connect, or connection, is.
+    /// The protocol version of the current attempt or connection.
     pub(crate) speaks: Version,
 }
 
@@ -55,42 +52,41 @@ enum State {
 }
 
 impl Dialer {
-    /// Makes a dialer for the peer at address `text`; `None` if `text` is not of the form
-    /// `HOST:PORT`.
+    /// Returns `None` unless `text` has the form `HOST:PORT`.
     pub(crate) fn new(
         id: DialerId,
         (peer, folder): (NodeId, Option<FolderId>),
         text: &str,
-        outlet: Arc<Outlet>,
+        writer: Arc<Writer>,
     ) -> Option<Self> {
         Some(Self {
             id,
             peer,
             folder,
-            is_stranger: false,
-            outlet,
+            is_unknown: false,
+            writer,
             text: text.to_string(),
             address: Address::parse(text)?,
             state: State::Waiting(Instant::now()),
             pause: FIRST_PAUSE,
-            trouble: None,
+            last_error: None,
             is_older: false,
             speaks: Version::default(),
         })
     }
 
-    /// In which version this node speaks to the peer, on the connection that is being opened.
+    /// Chooses the protocol version for this attempt.
     pub(crate) fn choose_version(&mut self, local: &Local) -> Version {
         let has_older_peers = local.has_older_peers && local.announced.founding() != 0;
-        self.speaks = match self.is_older && has_older_peers {
-            true => Version::V3,
-            false => Version::Present,
+        self.speaks = if self.is_older && has_older_peers {
+            Version::V3
+        } else {
+            Version::Present
         };
         self.speaks
     }
 
-    /// When to dial the peer next; `None` while an attempt to connect is under way or a connection
-    /// is open.
+    /// When to dial next; `None` while connecting or connected.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.state {
             State::Waiting(until) => Some(until),
@@ -98,8 +94,7 @@ impl Dialer {
         }
     }
 
-    /// Returns the address to dial, if an attempt to connect is due now. If the peer's name has to
-    /// be looked up first, starts the look-up and returns `None`.
+    /// The address to dial, if an attempt is due. May start a DNS lookup instead.
     pub(crate) fn due(&mut self, now: Instant, signals: &Arc<LoopSignals>) -> Option<SocketAddr> {
         if self.deadline().is_none_or(|until| until > now) {
             return None;
@@ -113,8 +108,7 @@ impl Dialer {
         None
     }
 
-    /// Handles the result of looking up the peer's host name. Returns the address to dial now;
-    /// `None` if the look-up has failed.
+    /// Handles a DNS result. Returns the address to dial, unless the lookup failed.
     pub(crate) fn resolved(
         &mut self,
         found: std::io::Result<Vec<SocketAddr>>,
@@ -129,7 +123,7 @@ impl Dialer {
         };
         if first.is_none() {
             let nobody = "the host name has no address".to_string();
-            self.lost(&Close::BrokenOff(nobody), now);
+            self.lost(&Close::Aborted(nobody), now);
         }
         first
     }
@@ -166,20 +160,18 @@ impl Dialer {
         self.peer
     }
 
-    /// Notes that the peer has welcomed this node. The next failure gets a line in the diagnostic
-    /// log again, whatever its reason.
+    /// Records a successful handshake, so that the next failure is logged again.
     pub(crate) fn welcomed(&mut self, now: Instant) {
         log::info!("connected to node {} at {}", self.peer, self.text);
         self.state = State::Welcomed(now);
-        self.trouble = None;
+        self.last_error = None;
     }
 
-    /// Notes that an attempt to connect failed or that the connection ended, and decides when to
-    /// dial again.
+    /// Schedules a retry after a failed attempt or a lost connection.
     pub(crate) fn lost(&mut self, why: &Close, now: Instant) {
         let was_older = std::mem::take(&mut self.is_older);
-        if let Close::Refused(sentence) = why
-            && v3::is_refusal(sentence)
+        if let Close::Refused(reason) = why
+            && v3::is_refusal(reason)
             && !was_older
         {
             self.is_older = true;
@@ -187,29 +179,27 @@ impl Dialer {
             return;
         }
         let why = why.to_string();
-        // The pauses become short again only after a connection that lasted. Otherwise a peer that
-        // welcomes this node and closes at once, over and over, would be dialled a hundred times a
-        // second.
+        // Reset the backoff only after a lasting connection, or a flapping peer would be dialled a
+        // hundred times a second.
         if let State::Welcomed(since) = self.state
             && now.duration_since(since) >= LONGEST_PAUSE
         {
             self.pause = FIRST_PAUSE;
         }
-        if self.trouble.as_deref() != Some(&why) {
+        if self.last_error.as_deref() != Some(&why) {
             log::warn!(
                 "not connected to node {} at {}: {why}. The node keeps trying",
                 self.peer,
                 self.text
             );
-            self.trouble = Some(why);
+            self.last_error = Some(why);
         }
         self.state = State::Waiting(now + jittered(self.pause));
         self.pause = (self.pause * 2).min(LONGEST_PAUSE);
     }
 }
 
-/// A random time between half of `pause` and all of it. So nodes that lost a peer at the same
-/// moment do not all dial the peer at the same moment.
+/// A random duration in `pause / 2..pause`, so that nodes do not reconnect in lockstep.
 fn jittered(pause: Duration) -> Duration {
     // Each `RandomState` has another random seed, which is random enough for a pause.
     let random = RandomState::new().hash_one(0u8) % 1024;
@@ -224,11 +214,11 @@ mod tests {
     fn dialer() -> Dialer {
         let bounds = Bounds {
             queue: 1,
-            when_full: WhenFull::BreakOff,
+            when_full: WhenFull::Abort,
             keep: 0,
         };
-        let outlet = Arc::new(Outlet::new(bounds));
-        Dialer::new(1, (2, None), "127.0.0.1:1", outlet).unwrap()
+        let writer = Arc::new(Writer::new(bounds));
+        Dialer::new(1, (2, None), "127.0.0.1:1", writer).unwrap()
     }
 
     fn pause(dialer: &Dialer, now: Instant) -> Duration {

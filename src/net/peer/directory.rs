@@ -1,26 +1,22 @@
-//! Whom a node sends to: its contacts, and the strangers that it answers.
+//! The routing table for outgoing Raft messages: contacts and unknown peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use crate::net::conn::writer::Outlet;
+use crate::net::conn::writer::Writer;
 use crate::raft::{Contact, Envelope, FolderId, Index, MemberId, NodeId};
 use crate::wire::handshake::PeerHello;
 
-/// How many nodes that are no contacts of this node it answers at a time. There are seldom more
-/// than one or two: a leader that this node has not heard of yet, and nodes that were removed and
-/// still run. At a node that is to join a cluster all members are strangers: at most 9 voters, and
-/// of the learners only those that lead later.
-pub(crate) const MAX_STRANGERS: usize = 16;
+/// The limit on connected peers outside the configuration. Usually there are one or two: a new
+/// leader, or removed nodes. A joining node sees up to 9 voters, plus learners that lead later.
+pub(crate) const MAX_UNKNOWN_PEERS: usize = 16;
 
-/// Names a dialer of the event loop. No number is used twice, so what was begun for a dialer that
-/// is gone is never taken for another one's.
+/// Identifies a dialer. Never reused, so late results cannot reach the wrong one.
 pub(crate) type DialerId = u64;
 
-/// The nodes that this one sends to, with their outlets. The event loop changes it; each thread
-/// that sends reads it.
+/// Maps peers to their writers. The event loop updates it; sending threads read it.
 #[derive(Default)]
 pub(crate) struct Directory {
     lists: RwLock<Lists>,
@@ -31,56 +27,53 @@ pub(crate) struct Directory {
 pub(crate) struct Lists {
     /// The nodes that the configuration names: one for each id.
     pub(crate) contacts: BTreeMap<NodeId, Target>,
-    /// The addresses at which this node dials certain nodes. They take the place of the addresses
-    /// in the list of members and in greetings, because this node reaches those nodes by a way of
-    /// its own, such as a tunnel.
+    /// Local address overrides, such as tunnels. They take precedence over advertised addresses.
     pub(crate) reach: BTreeMap<NodeId, String>,
-    /// Nodes that have called this one and are no contacts.
-    pub(crate) strangers: BTreeMap<MemberId, Target>,
+    /// Connected peers that are not contacts.
+    pub(crate) unknown_peers: BTreeMap<MemberId, Target>,
 }
 
 /// A node that this one sends to.
 pub(crate) struct Target {
-    /// The folder that the messages to it are for; `None` if the configuration has none yet.
+    /// The data directory that the messages to it are for; `None` if the configuration has none
+    /// yet.
     pub(crate) folder: Option<FolderId>,
     /// Where it is dialled.
     pub(crate) address: String,
-    /// Who dials it; `None` if its address cannot be dialled.
+    /// `None` if the address is invalid.
     pub(crate) dialer: Option<DialerId>,
-    pub(crate) outlet: Arc<Outlet>,
+    pub(crate) writer: Arc<Writer>,
 }
 
 impl Directory {
-    /// Calls `look` with each outlet and a function that says which messages are for it.
-    pub(crate) fn each(&self, mut look: impl FnMut(&Outlet, &dyn Fn(&Envelope) -> bool)) {
+    /// Calls `look` with each writer and a function that says which messages are for it.
+    pub(crate) fn each(&self, mut look: impl FnMut(&Writer, &dyn Fn(&Envelope) -> bool)) {
         let lists = self.lists.read();
         for (&id, target) in &lists.contacts {
-            look(&target.outlet, &|envelope| {
-                // The messages to another folder of the same node are not for this contact: they
-                // answer a node that has taken its place, or are late.
+            look(&target.writer, &|envelope| {
+                // Messages for another data directory are stale, or meant for a replacement node.
                 envelope.to == id
                     && fits(target.folder, envelope.to_folder)
                     && !lists.answers(envelope)
             });
         }
-        for (&who, target) in &lists.strangers {
-            look(&target.outlet, &|envelope| names(envelope) == Some(who));
+        for (&who, target) in &lists.unknown_peers {
+            look(&target.writer, &|envelope| names(envelope) == Some(who));
         }
     }
 
-    /// The outlet to a contact.
-    pub(crate) fn contact(&self, id: NodeId) -> Option<Arc<Outlet>> {
+    /// The writer to a contact.
+    pub(crate) fn contact(&self, id: NodeId) -> Option<Arc<Writer>> {
         let lists = self.lists.read();
-        lists.contacts.get(&id).map(|target| target.outlet.clone())
+        lists.contacts.get(&id).map(|target| target.writer.clone())
     }
 
-    /// Whether the node that says this hello can be answered: it is a contact or a stranger
-    /// already, or there is room for one more stranger.
+    /// Whether this peer already has a route, or there is room for another unknown peer.
     pub(crate) fn has_room_for(&self, hello: &PeerHello, newest: Index) -> bool {
         let lists = self.lists.read();
         lists.is_contact(hello, newest)
-            || lists.strangers.len() < MAX_STRANGERS
-            || lists.strangers.contains_key(&caller(hello))
+            || lists.unknown_peers.len() < MAX_UNKNOWN_PEERS
+            || lists.unknown_peers.contains_key(&caller(hello))
     }
 
     /// Changes the lists, before the next message is sent.
@@ -90,21 +83,15 @@ impl Directory {
 }
 
 impl Lists {
-    /// Whether a node that says this hello is a contact, so that what answers it goes to the
-    /// contact's address.
+    /// Whether responses to this peer should go to its contact address.
     ///
-    /// While the contact's folder is not known, the id decides, with one exception. If the caller
-    /// knows a configuration of the log and gives another address than the contact's, then the
-    /// contact comes from the founders' list, and this list is out of date: a message to the
-    /// contact's address would not reach the caller, so the caller is answered as a stranger.
-    ///
-    /// A caller with the contact's folder may have been moved. If it knows later members than this
-    /// node, whose newest committed ones have the index `newest`, it is answered at the address
-    /// that it gives: it may lead, and then only its entries can tell this node where it is.
+    /// A peer that advertises another address is treated as unknown if its configuration is newer
+    /// than ours: the committed one at `newest`, or the initial one. It may have moved and become
+    /// leader, and then only its entries can tell this node the new address.
     pub(crate) fn is_contact(&self, hello: &PeerHello, newest: Index) -> bool {
         self.contacts.get(&hello.from).is_some_and(|contact| {
-            let has_own_way = self.reach.contains_key(&hello.from);
-            let is_there = hello.address == contact.address || has_own_way;
+            let has_override = self.reach.contains_key(&hello.from);
+            let is_there = hello.address == contact.address || has_override;
             match contact.folder {
                 Some(folder) => {
                     folder == hello.folder && (hello.configuration <= newest || is_there)
@@ -114,42 +101,41 @@ impl Lists {
         })
     }
 
-    /// Where a node that says this hello is dialled.
-    pub(crate) fn way_to(&self, hello: &PeerHello) -> String {
+    /// The address at which to dial this peer.
+    pub(crate) fn dial_address(&self, hello: &PeerHello) -> String {
         let own = self.reach.get(&hello.from);
         own.unwrap_or(&hello.address).clone()
     }
 
-    /// Whether a message goes to a stranger. One that cannot be reached may be a contact as well,
-    /// to which this node has a way of its own.
+    /// Whether a message goes to a connected unknown peer. If not, a contact's route may work.
     fn answers(&self, envelope: &Envelope) -> bool {
-        let is_reached = |target: &Target| target.outlet.is_open();
-        !self.strangers.is_empty()
-            && names(envelope).is_some_and(|who| self.strangers.get(&who).is_some_and(is_reached))
+        let is_reached = |target: &Target| target.writer.is_open();
+        !self.unknown_peers.is_empty()
+            && names(envelope)
+                .is_some_and(|who| self.unknown_peers.get(&who).is_some_and(is_reached))
     }
 }
 
 impl Target {
-    /// Whether this target stays connected when it becomes this contact. It does when its folder
-    /// was not known: if another one than the contact's is at the address, it refuses the first
-    /// message.
+    /// Whether the connection can be kept for `contact`. Learning the data directory does not break
+    /// it: a node with another one rejects the first message.
     pub(crate) fn is_reached_as(&self, contact: &Contact) -> bool {
         self.address == contact.address && fits(self.folder, contact.folder)
     }
 }
 
-/// Whether two sides may mean the same folder: both name the same one, or one names none.
+/// Whether two sides may mean the same data directory: both name the same one, or one names none.
 fn fits(one: Option<FolderId>, other: Option<FolderId>) -> bool {
     one.is_none() || other.is_none() || one == other
 }
 
-/// Whom a message names, if it names a folder.
+/// The recipient, if the message names a data directory.
 fn names(envelope: &Envelope) -> Option<MemberId> {
     let (id, folder) = (envelope.to, envelope.to_folder?);
     Some(MemberId { id, folder })
 }
 
-/// Who says a hello.
+/// The sender of a hello.
 pub(crate) fn caller(hello: &PeerHello) -> MemberId {
     let (id, folder) = (hello.from, hello.folder);
     MemberId { id, folder }

@@ -1,8 +1,7 @@
-//! The two ends of a connection between nodes: the end of the node that was dialled, and the end of
-//! the node that dialled.
+//! The [`Protocol`]s for the inbound and outbound ends of a peer connection.
 
-use crate::net::conn::protocol::{Called, Next, Protocol, Stage, Turn};
-use crate::net::conn::read_buffer::Input;
+use crate::net::conn::protocol::{AcceptedPeer, Next, Protocol, Stage, Turn};
+use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::raft::{Envelope, FolderId, NodeId};
 use crate::wire::handshake::{MAX_HELLO, PeerWelcome, Welcome};
@@ -10,16 +9,16 @@ use crate::wire::spoken::Version;
 use crate::wire::{codec, frame, v3};
 
 /// A connection between nodes, at the node that was dialled: it receives messages and sends none.
-pub(crate) struct PeerSide {
-    called: Called,
+pub(crate) struct InboundPeer {
+    called: AcceptedPeer,
 }
 
-impl PeerSide {
-    pub(crate) fn new(called: Called) -> Self {
+impl InboundPeer {
+    pub(crate) fn new(called: AcceptedPeer) -> Self {
         Self { called }
     }
 
-    fn next(&self, input: &mut Input) -> Result<Option<Envelope>, Close> {
+    fn next(&self, input: &mut ReadBuffer) -> Result<Option<Envelope>, Close> {
         let what = "peer's message";
         match self.called.speaks {
             Version::Present => input.next(what),
@@ -30,8 +29,8 @@ impl PeerSide {
     }
 }
 
-impl Protocol for PeerSide {
-    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
+impl Protocol for InboundPeer {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
         let hello = &self.called.hello;
         while turn.messages_left > 0 {
             let Some(envelope) = self.next(input)? else {
@@ -41,8 +40,7 @@ impl Protocol for PeerSide {
             if from != peer || envelope.from_folder != hello.folder || to != turn.local.id {
                 return Err(Close::Misrouted { peer, from, to });
             }
-            // The peer may learn the folder of this node, or forget it, while the connection is
-            // open. But it must not mean another folder.
+            // The peer may learn or forget our data directory, but must never address another.
             let own = turn.local.folder;
             if envelope.to_folder.is_some_and(|folder| folder != own) {
                 return Err(Close::WrongFolder(peer));
@@ -57,24 +55,24 @@ impl Protocol for PeerSide {
         Stage::Peer
     }
 
-    fn caller(&self) -> Option<&Called> {
+    fn caller(&self) -> Option<&AcceptedPeer> {
         Some(&self.called)
     }
 }
 
 /// A connection between nodes, at the node that dialled: it receives one welcome and nothing else.
-pub(crate) struct Dialled {
+pub(crate) struct OutboundPeer {
     peer: NodeId,
-    /// The folder that the configuration has for the peer, if it has one.
+    /// The data directory that the configuration has for the peer, if it has one.
     folder: Option<FolderId>,
     /// Where the peer was dialled.
     address: String,
-    /// The version that this node has spoken.
+    /// The protocol version of our hello.
     speaks: Version,
     welcomed: bool,
 }
 
-impl Dialled {
+impl OutboundPeer {
     pub(crate) fn new(
         (peer, folder): (NodeId, Option<FolderId>),
         address: String,
@@ -89,7 +87,7 @@ impl Dialled {
         }
     }
 
-    /// Whether the node that has answered is the one that was dialled.
+    /// Whether the node that has responded is the one that was dialled.
     fn check(&self, welcome: Welcome, cluster: &str) -> Result<PeerWelcome, Close> {
         let welcome = match welcome {
             Welcome::Peer(welcome) => welcome,
@@ -111,8 +109,8 @@ impl Dialled {
     }
 }
 
-impl Protocol for Dialled {
-    fn on_bytes(&mut self, input: &mut Input, turn: &mut Turn<'_>) -> Result<Next, Close> {
+impl Protocol for OutboundPeer {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
         if !self.welcomed {
             let Some((payload, len)) = frame::split(input.bytes(), MAX_HELLO)? else {
                 return Ok(Next::Read);
@@ -134,7 +132,7 @@ impl Protocol for Dialled {
         if self.welcomed {
             Stage::Peer
         } else {
-            Stage::Opening
+            Stage::Handshake
         }
     }
 }

@@ -1,6 +1,6 @@
 use super::peers::peer_hello;
 use super::*;
-use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::wire::spoken::{Spoken, Version};
 
 /// How long to wait for something that must not happen.
@@ -79,19 +79,28 @@ fn a_client_that_does_not_read_is_not_read_from() {
     }
     let large = Answer::Reply(vec![0; ANSWER].into());
     let mut served = 0;
-    // The loop can only stop reading from this client, so the test waits until no more requests
-    // come.
-    while let Ok(Told::Request(_, reply)) = node.told.recv_timeout(A_WHILE) {
+    let mut serve = |reply: ReplyTo| {
         let client = reply.client().clone();
         reply.send(large.clone());
         served += 1;
-        let queued = client.outlet.queued();
+        assert!(served < REQUESTS, "all requests were read");
+        let queued = client.writer.queued();
         assert!(queued <= BOUND + 4 * (ANSWER + 32), "{queued} bytes wait");
+    };
+    while let Ok(Told::Request(_, reply)) = node.told.recv_timeout(A_WHILE) {
+        serve(reply);
     }
-    assert!(served < REQUESTS, "all requests were read");
-    other.ask(&submit(1, "x"));
-    node.next_request().1.send(Answer::Busy);
-    assert_eq!(other.answer().id, 1);
+    other.ask(&submit(REQUESTS, "x"));
+    // On a busy machine the pause does not prove that the deaf client is throttled yet.
+    loop {
+        let (request, reply) = node.next_request();
+        if request.id == REQUESTS {
+            reply.send(Answer::Busy);
+            break;
+        }
+        serve(reply);
+    }
+    assert_eq!(other.answer().id, REQUESTS);
 
     let reading = thread::spawn(move || {
         for id in 0..REQUESTS {
@@ -119,10 +128,10 @@ fn answers_far_past_the_bound_cost_the_client_its_connection_only() {
     let client = replies[0].client().clone();
     for reply in replies {
         reply.send(Answer::Reply(vec![0; 1 << 20].into()));
-        assert!(client.outlet.queued() <= 9 << 20);
+        assert!(client.writer.queued() <= 9 << 20);
     }
     assert_eq!(
-        client.outlet.queued(),
+        client.writer.queued(),
         0,
         "given up, and the memory with it"
     );
@@ -234,24 +243,24 @@ fn a_full_outlet_that_makes_no_progress_is_broken_off_and_says_so() {
     let outlet_of = |when_full| {
         let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         socket.set_nonblocking(true).unwrap();
-        let outlet = Outlet::new(Bounds {
+        let writer = Writer::new(Bounds {
             queue: 1000,
             when_full,
             keep: 0,
         });
         let socket = Arc::new(mio::net::TcpStream::from_std(socket));
-        outlet.open(socket, Version::default(), None, &[]);
-        outlet
+        writer.open(socket, Version::default(), None, &[]);
+        writer
     };
-    let fill = |outlet: &Outlet| {
+    let fill = |writer: &Writer| {
         let chunk = vec![0u8; 1 << 20];
         // Fill the kernel's buffers first, and then the outlet's own.
         let filled = (0..1000).any(|_| {
-            outlet.send([&chunk]);
-            outlet.queued() >= 1000
+            writer.send([&chunk]);
+            writer.queued() >= 1000
         });
         assert!(filled);
-        outlet.send([&chunk]);
+        writer.send([&chunk]);
     };
     let patient = outlet_of(WhenFull::Drop(PATIENCE));
     fill(&patient);

@@ -2,7 +2,7 @@
 
 use super::peers::{deliver, node_with, peer_hello};
 use super::*;
-use crate::net::peer::directory::MAX_STRANGERS;
+use crate::net::peer::directory::MAX_UNKNOWN_PEERS;
 use crate::raft::{Contact, FolderId};
 use crate::wire::members::MemberList;
 
@@ -181,8 +181,7 @@ fn a_stranger_is_answered_where_it_says_it_is_until_its_own_connection_ends() {
 #[test]
 fn a_stranger_to_which_this_node_has_a_way_of_its_own_is_answered_there() {
     let (home, address) = listener();
-    let (nowhere, dead) = listener();
-    drop(nowhere);
+    let dead = dead_address();
     let config = Config {
         reach: BTreeMap::from([(7, address.to_string())]),
         ..config(1)
@@ -199,8 +198,7 @@ fn a_stranger_to_which_this_node_has_a_way_of_its_own_is_answered_there() {
 /// is now, or this node never gets the entry that says so.
 #[test]
 fn a_contact_that_has_moved_since_this_node_heard_of_members_is_answered_where_it_is() {
-    let (old, old_address) = listener();
-    drop(old);
+    let old_address = dead_address();
     let (new, new_address) = listener();
     let node = node_with(&[], Limits::default());
     node.announced.announce(members(4));
@@ -223,8 +221,7 @@ fn a_contact_that_has_moved_since_this_node_heard_of_members_is_answered_where_i
 #[test]
 fn a_contact_that_cannot_be_reached_where_it_says_is_answered_as_before() {
     let (home, address) = listener();
-    let (nowhere, dead) = listener();
-    drop(nowhere);
+    let dead = dead_address();
     let node = node_with(&[], Limits::default());
     node.peers.set(1, vec![contact(2, Some(2), address)]);
     let (mut at_home, _) = called(&home);
@@ -281,7 +278,7 @@ fn a_stranger_too_many_is_refused_until_another_one_is_gone() {
     let (_home, address) = listener();
     let node = node_with(&[], Limits::default());
     let open = |id| Remote::open(node.address, &stranger(id, address));
-    let mut callers: Vec<Remote> = (0..MAX_STRANGERS)
+    let mut callers: Vec<Remote> = (0..MAX_UNKNOWN_PEERS)
         .map(|n| open(100 + n as NodeId))
         .collect();
     // One that is answered already may call again.
@@ -328,6 +325,8 @@ fn a_peer_that_has_become_a_stranger_has_to_call_again() {
         sequence += 1;
         let second = contact(2, Some(2), address);
         node.peers.set(sequence, vec![second]);
+        // The loop has handled the change by the time it welcomes a client.
+        drop(node.client());
     };
     let still_heard = |caller: &mut Remote, round| {
         caller.write(&frame_of(&heartbeat(2, 1, round)));

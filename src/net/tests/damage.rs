@@ -7,13 +7,13 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
-use crate::net::conn::handshake::Opening;
+use crate::net::conn::handshake::Handshake;
 use crate::net::conn::protocol::{Local, Next, Protocol, Stage, Turn};
-use crate::net::conn::read_buffer::Input;
-use crate::net::conn::writer::{Bounds, Outlet, WhenFull};
+use crate::net::conn::read_buffer::ReadBuffer;
+use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
-use crate::net::peer::protocol::Dialled;
+use crate::net::peer::protocol::OutboundPeer;
 use crate::wire::spoken::Version;
 
 /// A service that accepts everybody and keeps all messages.
@@ -64,27 +64,27 @@ fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>
         address: config.address,
         has_older_peers: config.has_older_peers,
         limits: config.limits,
-        hosts: Vec::new(),
+        servers: Vec::new(),
         has_admin: false,
-        announced: Arc::new(Announced::new(config.founding)),
+        announced: Arc::new(Advertised::new(config.founding)),
         directory: Arc::default(),
         signals: Arc::new(signals),
         tls: None,
     };
-    let outlet = Arc::new(Outlet::new(Bounds {
+    let writer = Arc::new(Writer::new(Bounds {
         queue: 0,
-        when_full: WhenFull::BreakOff,
+        when_full: WhenFull::Abort,
         keep: 0,
     }));
     let mut service = Collector::default();
-    let (mut protocol, mut input) = (first, Input::default());
+    let (mut protocol, mut input) = (first, ReadBuffer::default());
     let mut closed = None;
     'pieces: for piece in pieces {
         input.append(piece);
         let mut turn = Turn {
             service: &mut service,
             local: &local,
-            outlet: &outlet,
+            writer: &writer,
             address: config.listen,
             is_admin: false,
             is_encrypted: false,
@@ -148,12 +148,12 @@ fn good_streams() -> [Vec<u8>; 3] {
 
 fn protocol(stream: usize) -> Box<dyn Protocol> {
     match stream {
-        2 => Box::new(Dialled::new(
+        2 => Box::new(OutboundPeer::new(
             (2, Some(2)),
             String::new(),
             Version::default(),
         )),
-        _ => Box::new(Opening::default()),
+        _ => Box::new(Handshake::default()),
     }
 }
 

@@ -7,12 +7,12 @@ struct Letters {
     hurry: Arc<AtomicBool>,
 }
 
-impl Host for Letters {
+impl ProtocolServer for Letters {
     fn knows(&self, _: &[u8]) -> Option<bool> {
         Some(true)
     }
 
-    fn receive(&self, line: Line) -> Box<dyn Guest> {
+    fn receive(&self, line: ConnectionHandle) -> Box<dyn ConnectionHandler> {
         let hurry = self.hurry.clone();
         Box::new(Reader { hurry, line })
     }
@@ -24,15 +24,15 @@ impl Host for Letters {
 
 struct Reader {
     hurry: Arc<AtomicBool>,
-    line: Line,
+    line: ConnectionHandle,
 }
 
-impl Guest for Reader {
-    fn hear(&mut self, input: &mut Input, _: &mut dyn Service) -> Heard {
+impl ConnectionHandler for Reader {
+    fn hear(&mut self, input: &mut ReadBuffer, _: &mut dyn Service) -> ReadOutcome {
         let letters = input.bytes().len();
         let said = input.take(letters);
         self.line.say(|out| out.extend_from_slice(&said));
-        Heard::Message
+        ReadOutcome::Message
     }
 
     fn is_behind(&self) -> bool {

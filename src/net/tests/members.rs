@@ -65,7 +65,7 @@ fn a_peer_learns_who_calls_it() {
     let second = Node::start(config(2), false);
     let (listener, address) = listener();
     let announcing = Config {
-        address: "first:1".into(),
+        address: dead_address().to_string(),
         founding: 9,
         ..config(1)
     };
@@ -79,14 +79,14 @@ fn a_peer_learns_who_calls_it() {
         first.peers.set(sequence, vec![contact]);
     };
     dial(1, address, None);
-    let (_, founding) = called(&listener);
+    let (connection, founding) = called(&listener);
     let expected = PeerHello {
         from: 1,
         to: 2,
         machine: "none".into(),
         folder: 1,
         to_folder: None,
-        address: "first:1".into(),
+        address: dead_address().to_string(),
         lineage: 0,
         configuration: 0,
         founding: 9,
@@ -95,8 +95,10 @@ fn a_peer_learns_who_calls_it() {
     assert_eq!(founding, expected);
     first.announced.announce(list(5));
     dial(2, address, Some(2));
-    // The connection broke; the next one says what is announced by now.
-    let (_, logged) = called(&listener);
+    // Force a reconnect, but only once the loop has seen the new contact.
+    drop(first.client());
+    drop(connection);
+    let (_connection, logged) = called(&listener);
     let expected = PeerHello {
         to_folder: Some(2),
         lineage: 77,
@@ -178,6 +180,6 @@ fn a_probe_is_told_who_answers_and_that_is_the_end() {
     assert!(
         node.peers
             .directory
-            .change(|lists| lists.strangers.is_empty())
+            .change(|lists| lists.unknown_peers.is_empty())
     );
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ struct Node {
     told: Receiver<Told>,
     refusing: Arc<AtomicBool>,
     standing: Arc<Mutex<Standing>>,
-    announced: Arc<Announced>,
+    announced: Arc<Advertised>,
     /// The welcomes that the node got, with the addresses that they came from.
     welcomes: Receiver<(PeerWelcome, String)>,
     /// The event loop's thread, while the loop runs.
@@ -353,4 +353,15 @@ fn heartbeat(from: NodeId, to: NodeId, round: u64) -> Envelope {
         term: 1,
         message,
     }
+}
+
+/// An address that refuses connections. Its port stays bound, so no parallel test can take it.
+fn dead_address() -> SocketAddr {
+    use rustix::net::{AddressFamily, SocketType, bind, socket};
+    static BOUND: LazyLock<TcpStream> = LazyLock::new(|| {
+        let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        bind(&socket, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        socket.into()
+    });
+    BOUND.local_addr().unwrap()
 }

@@ -15,7 +15,7 @@ fn showing(id: NodeId, tls: Arc<Credentials>) -> Config {
     Config {
         tls: Some(tls),
         // Where the port is does not matter: certificates name hosts.
-        address: "127.0.0.1:1".into(),
+        address: dead_address().to_string(),
         ..config(id)
     }
 }
@@ -134,12 +134,12 @@ fn expect_silence(from: &Node, second: &Node) {
 fn only_nodes_with_the_secret_are_let_in_and_clients_need_neither_it_nor_tls() {
     let (secrets, certificates) = (Secrets::new(), Certificates::new());
     let second = Node::start(showing(2, secrets.node(SECRET)), true);
-    let strangers = [
+    let unknown_peers = [
         config(1),
         showing(1, secrets.node("another secret of more than 24 characters")),
         speaking(1, certificates.node("127.0.0.1")),
     ];
-    for stranger in strangers {
+    for stranger in unknown_peers {
         expect_silence(&calling(second.address, stranger), &second);
     }
     second.client().round_trip(1);

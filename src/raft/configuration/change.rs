@@ -1,12 +1,11 @@
-//! Changes of members: what configuration each leads to, and why one is refused.
+//! Membership changes: validates a change and computes the next configuration.
 //!
-//! One rule makes them safe together with the joint configurations (thesis 4.3): a folder enters
-//! as a learner, and becomes a voter only by a later change. A change is made only when the one
-//! before is committed. So when its vote first counts, a folder stands in a committed
-//! configuration, and every later leader knows it.
+//! A new member always enters as a non-voter and is promoted by a later change, which must wait for
+//! the first to commit. So every voter appears in a committed configuration before its vote counts,
+//! and every later leader knows it.
 //!
-//! A change of the voters leads to a joint configuration, in which both majorities must agree. One
-//! that leaves the voters as they are needs none: its quorums are the same.
+//! Changing the voters goes through joint consensus (thesis 4.3). Other changes leave the quorums
+//! unchanged and take a single entry.
 
 use std::collections::BTreeMap;
 
@@ -14,68 +13,63 @@ use super::{Configuration, MAX_CONFIGURATION_WEIGHT, MAX_VOTERS, Member, MemberR
 use crate::raft::error::ChangeError;
 use crate::raft::types::{FolderId, Index, NodeId};
 
-/// A change of members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A node comes in. Whatever its role says, it does not vote yet: as a voter it is
-    /// [joining](MemberRole::Joining).
+    /// Adds a node. A voter starts as [joining](MemberRole::Joining) and does not vote yet.
     Add(Member),
-    /// A learner is to become a voter, as soon as it has caught up.
+    /// Promotes a learner to voter once it has caught up.
     Promote(NodeId),
-    /// A voter, or one that was to become one, only learns from now on.
+    /// Demotes a voter or joining member to learner.
     Demote(NodeId),
-    /// A member goes.
+    /// Removes a member.
     Remove(NodeId),
-    /// Another folder takes the place of a member's. If that one voted, the new one will once it
-    /// has caught up.
+    /// Replaces a member's data directory. A voter regains its vote once it has caught up.
     Replace {
         /// The member.
         id: NodeId,
-        /// Its new folder.
+        /// Its new data directory.
         folder: FolderId,
-        /// Where the node with this folder is reached.
+        /// The address of the replacement.
         address: String,
     },
-    /// A member is reached at another address.
+    /// Changes a member's address.
     Move {
         /// The member.
         id: NodeId,
-        /// The folder that answers there: the member's own.
+        /// The data directory found at the new address; must be the member's own.
         folder: FolderId,
         /// The new address.
         address: String,
     },
-    /// A member that is joining votes from now on. The leader's own change: it knows who has
-    /// caught up.
+    /// Makes a joining member a voter. The leader proposes this once the member has caught up.
     Seat(NodeId),
-    /// Members without a folder get the ones that have answered the leader. The leader's own
-    /// change: it knows who answered. Where a member has a folder already, it stays.
+    /// Records the data directories of members that have none yet. The leader proposes this once
+    /// they have responded.
     Settle {
-        /// The folders.
+        /// The data directories.
         folders: BTreeMap<NodeId, FolderId>,
         /// The lineage, if the cluster has none yet; not 0.
         lineage: u64,
     },
 }
 
-/// What has become of a change.
+/// The result of an accepted change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changed {
-    /// The index of the configuration that has it. When this is committed and no joint
-    /// configuration is in force any more, the change is done.
+    /// The index of the configuration with the change. The change is complete once this index is
+    /// committed and the configuration is no longer joint.
     pub index: Index,
-    /// Whether this call made it. If not, it was so already: the call is a repetition.
+    /// False if the change had already been made, as on a retry.
     pub is_new: bool,
 }
 
 impl Change {
-    /// The configuration to which the change leads from a stable one: stable if the voters stay,
-    /// else joint. If it is so already, the same one.
-    ///
-    /// Whoever is not named stays as it is, with folder, address and role.
+    /// Applies the change to a non-joint configuration. The result is joint if the voters change,
+    /// and equals `now` if the change was already made. Other members are unaffected.
     ///
     /// # Errors
-    /// [`ChangeError`] if it makes no sense, whatever the state of the cluster.
+    /// [`ChangeError`] if the change is invalid regardless of the cluster's state.
     pub fn applied_to(&self, now: &Configuration) -> Result<Configuration, ChangeError> {
         let mut members = now.members().to_vec();
         self.edit(&mut members)?;
@@ -87,8 +81,8 @@ impl Change {
             Change::Settle { lineage, .. } if now.is_founding() => {
                 Configuration::of(*lineage, members, Vec::new())
             }
-            // The seats stay the same. Nobody counted as an empty one, and before the folders were
-            // known nobody else counted than the admitted ones, which these are.
+            // No joint consensus is needed: an empty seat never counted, and during bootstrap only
+            // these admitted directories did.
             Change::Settle { .. } => Configuration::of(now.lineage(), members, Vec::new()),
             _ => changed(now, members),
         };
@@ -96,7 +90,7 @@ impl Change {
         Ok(next)
     }
 
-    /// The node that it names, if it names one.
+    /// The node that the change concerns, if there is a single one.
     pub fn node(&self) -> Option<NodeId> {
         match self {
             Change::Add(Member { id, .. })
@@ -110,7 +104,7 @@ impl Change {
         }
     }
 
-    /// The node and the address that it gives the node.
+    /// The address that the change assigns, and to which node.
     fn address(&self) -> Option<(NodeId, &str)> {
         match self {
             Change::Add(Member { id, address, .. })
@@ -172,17 +166,17 @@ impl Change {
         if to_vote(next) > to_vote(now).max(MAX_VOTERS) {
             return Err(ChangeError::TooManyVoters);
         }
-        // The largest one that is still to come: all that are to vote are seated, and the voters
-        // before that are there as well.
+        // Also check the largest configuration ahead: a joint one with all joining members voting.
         let seated = next.members().iter().filter(|member| member.is_to_vote());
         let later = Configuration::of(1, next.members().to_vec(), seated.cloned().collect());
         let weight = next.weight().max(match self.address() {
             Some(_) => later.weight(),
             None => 0,
         });
-        match weight <= MAX_CONFIGURATION_WEIGHT {
-            true => Ok(()),
-            false => Err(ChangeError::TooLarge { weight }),
+        if weight <= MAX_CONFIGURATION_WEIGHT {
+            Ok(())
+        } else {
+            Err(ChangeError::TooLarge { weight })
         }
     }
 }
@@ -196,14 +190,15 @@ fn find(members: &mut [Member], id: NodeId) -> Result<&mut Member, ChangeError> 
 fn add(members: &mut Vec<Member>, new: &Member) -> Result<(), ChangeError> {
     let id = new.id;
     if let Ok(known) = find(members, id) {
-        // A repetition, of which the first one was made, and may have had its effect since.
+        // A retry succeeds, even if the member has been promoted since.
         let is_same = known.folder == new.folder
             && known.address == new.address
             && known.is_to_vote() == new.is_to_vote();
         let address = known.address.clone();
-        return match is_same {
-            true => Ok(()),
-            false => Err(ChangeError::AlreadyMember { id, address }),
+        return if is_same {
+            Ok(())
+        } else {
+            Err(ChangeError::AlreadyMember { id, address })
         };
     }
     let role = match new.role {
@@ -229,7 +224,7 @@ fn replace(member: &mut Member, folder: FolderId, address: &str) {
     }
 }
 
-/// Whether the address that a change gives a node is another one's.
+/// Rejects an address that another member already has.
 fn check_addresses(members: &[Member], given: Option<(NodeId, &str)>) -> Result<(), ChangeError> {
     let Some((id, address)) = given.filter(|(_, address)| !address.is_empty()) else {
         return Ok(());
@@ -244,16 +239,15 @@ fn check_addresses(members: &[Member], given: Option<(NodeId, &str)>) -> Result<
     }
 }
 
-/// The configuration with these members: joint if others vote than before.
+/// The configuration with these members: joint if the voters differ.
 fn changed(now: &Configuration, members: Vec<Member>) -> Configuration {
     let next = Configuration::of(now.lineage(), members, Vec::new());
     let named = |member: &Member| (member.id, member.folder);
-    match now.voters().map(named).eq(next.voters().map(named)) {
-        true => next,
-        false => {
-            let outgoing = now.voters().cloned().collect();
-            Configuration::of(now.lineage(), next.members().to_vec(), outgoing)
-        }
+    if now.voters().map(named).eq(next.voters().map(named)) {
+        next
+    } else {
+        let outgoing = now.voters().cloned().collect();
+        Configuration::of(now.lineage(), next.members().to_vec(), outgoing)
     }
 }
 

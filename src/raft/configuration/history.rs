@@ -1,18 +1,13 @@
-//! Which configuration is in force at each index of the log.
+//! Tracks which configuration applies at each log index.
 //!
-//! A configuration counts from the moment at which its entry is in the log, committed or not
-//! (thesis 4.1). If it counted only from its commit on, nodes would have to agree on when that was
-//! to agree on who counts. So when the entry goes, because another leader's log has something else
-//! there, the configuration before it is in force again.
+//! A configuration takes effect when it is appended, not when it commits (thesis 4.1): otherwise
+//! nodes would have to agree on the commit in order to agree on the quorum. Truncating its entry
+//! restores the previous one. The history is kept apart from the entries to survive compaction.
 //!
-//! The list stands beside the log and not in it: the log drops entries from its front, and the
-//! configuration in force must not go with them.
-//!
-//! Invariants, asserted by [`Configurations::check`]:
-//! - there is one configuration at least, and indexes ascend;
-//! - the first one is not above what the state machine has been given, so what is executed next,
-//!   and whatever a snapshot may stand for, has its configuration here;
-//! - each one with an index above 0 is an entry of this log, or was one that a snapshot covers.
+//! Invariants, asserted by [`ConfigurationHistory::check`]:
+//! - the history is never empty, and its indexes ascend;
+//! - it starts at or before `applying`, so any future snapshot finds its configuration;
+//! - each nonzero index is an entry of this log or is covered by its snapshot.
 
 use std::collections::VecDeque;
 
@@ -21,18 +16,17 @@ use crate::raft::entry::{Entry, Payload, SnapshotMeta};
 use crate::raft::types::Index;
 
 #[derive(Debug)]
-pub(crate) struct Configurations {
-    /// In force is the last one.
+pub(crate) struct ConfigurationHistory {
+    /// The last one is in effect.
     list: VecDeque<LoggedConfiguration>,
-    /// What the cluster is founded with, as this node was told.
+    /// The initial configuration from this node's settings.
     founding: Configuration,
     /// How often the list has changed.
     version: u64,
 }
 
-impl Configurations {
-    /// The configuration that a node starts from: that of its snapshot, or the founding one. The
-    /// log's own follow as its entries are [pushed](Self::pushed).
+impl ConfigurationHistory {
+    /// Starts from the snapshot's configuration, or else the initial one.
     pub fn found(founding: Configuration, snapshot: Option<&SnapshotMeta>) -> Self {
         let start = snapshot.map(|meta| meta.configuration.clone());
         let mut found = Self {
@@ -45,9 +39,8 @@ impl Configurations {
         found
     }
 
-    /// A founding configuration that a snapshot has carried here was written by a node with another
-    /// list of addresses, or by a version that kept none. Who was told what the cluster is founded
-    /// with takes that.
+    /// Prefers this node's initial configuration to one in a snapshot, which may come from a node
+    /// with other addresses or from a release that stored none.
     fn or_founding(&self, found: LoggedConfiguration) -> LoggedConfiguration {
         if found.index > 0 || self.founding.is_empty() {
             return found;
@@ -55,24 +48,22 @@ impl Configurations {
         LoggedConfiguration::founding(self.founding.clone())
     }
 
-    /// The configuration in force.
+    /// The configuration in effect.
     pub fn newest(&self) -> &LoggedConfiguration {
         self.list.back().expect("there is one at least")
     }
 
-    /// The one before it, while it is known: it is forgotten once entries behind the newest one are
-    /// executed.
+    /// The previous configuration; forgotten once the newest is applied.
     pub fn former(&self) -> Option<&LoggedConfiguration> {
         self.list.iter().rev().nth(1)
     }
 
-    /// The one that is in force up to and including the entry at `index`. `None` if that is not
-    /// known any more.
+    /// The configuration as of entry `index`, if still known.
     pub fn at(&self, index: Index) -> Option<&LoggedConfiguration> {
         self.list.iter().rev().find(|logged| logged.index <= index)
     }
 
-    /// How often the configurations have changed: who looks at them again only then saves work.
+    /// A change counter, so that callers can skip unchanged state.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -88,17 +79,14 @@ impl Configurations {
         }
     }
 
-    /// The entries from `from` on were dropped from the end of the log. They were not committed, so
-    /// one configuration stays at least.
+    /// The log was truncated from `from`. The committed configuration always survives.
     pub fn truncated(&mut self, from: Index) {
         let before = self.list.len();
         self.list.retain(|logged| logged.index < from);
         self.version += u64::from(self.list.len() != before);
     }
 
-    /// A snapshot took the place of the log up to its last entry. What follows in the log stays if
-    /// it `fits`, and with it the configurations that it holds. Otherwise all that was known here
-    /// goes, also a configuration with a greater index than the snapshot's: its entry is in no log.
+    /// A snapshot was installed. Later configurations survive only if the log suffix does (`fits`).
     pub fn installed(&mut self, meta: &SnapshotMeta, fits: bool) {
         let last = meta.last.index;
         self.list.retain(|logged| fits && logged.index > last);
@@ -107,8 +95,7 @@ impl Configurations {
         self.version += 1;
     }
 
-    /// The state machine has executed the log up to `index`: no snapshot of an earlier state will
-    /// be taken.
+    /// Forgets configurations superseded by `index`: no older state will be snapshotted.
     pub fn applied(&mut self, index: Index) {
         while self.list.get(1).is_some_and(|next| next.index <= index) {
             self.list.pop_front();
@@ -143,8 +130,8 @@ mod tests {
     }
 
     /// With the configurations at 0, 3, 5 and 9.
-    fn some() -> Configurations {
-        let mut some = Configurations::found(Configuration::of_voters([1]), None);
+    fn some() -> ConfigurationHistory {
+        let mut some = ConfigurationHistory::found(Configuration::of_voters([1]), None);
         [3, 5, 9]
             .iter()
             .for_each(|index| some.pushed(&entry(*index)));
@@ -165,7 +152,7 @@ mod tests {
         }
     }
 
-    fn indexes(of: &Configurations) -> Vec<Index> {
+    fn indexes(of: &ConfigurationHistory) -> Vec<Index> {
         of.list.iter().map(|logged| logged.index).collect()
     }
 
@@ -184,7 +171,7 @@ mod tests {
     #[test]
     fn each_index_has_the_one_that_is_in_force_there() {
         let mut some = some();
-        let at = |some: &Configurations, index| some.at(index).map(|logged| logged.index);
+        let at = |some: &ConfigurationHistory, index| some.at(index).map(|logged| logged.index);
         assert_eq!(at(&some, 2), Some(0));
         assert_eq!(at(&some, 3), Some(3));
         assert_eq!(at(&some, 8), Some(5));
@@ -207,10 +194,10 @@ mod tests {
 
     #[test]
     fn a_founding_one_in_a_snapshot_gives_way_to_what_the_node_was_told() {
-        let told = Configuration::founding([(1, "here:1".into())]);
-        let found = Configurations::found(told.clone(), Some(&meta(7, 0)));
-        assert_eq!(found.newest().configuration, told);
-        let joiner = Configurations::found(Configuration::default(), Some(&meta(7, 0)));
+        let reported = Configuration::founding([(1, "here:1".into())]);
+        let found = ConfigurationHistory::found(reported.clone(), Some(&meta(7, 0)));
+        assert_eq!(found.newest().configuration, reported);
+        let joiner = ConfigurationHistory::found(Configuration::default(), Some(&meta(7, 0)));
         let carried = Configuration::of_voters([0]);
         assert_eq!(joiner.newest().configuration, carried);
     }

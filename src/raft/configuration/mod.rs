@@ -1,11 +1,11 @@
-//! Who belongs to the cluster, and the arithmetic of majorities.
+//! Cluster membership and quorum arithmetic.
 //!
-//! A member is an id *and* the number of its data folder. A node that lost its folder has forgotten
-//! its votes and its entries, so the same id with another folder is another member: it counts for
-//! nothing that the former one was counted for.
+//! A member is a node id *and* a data directory id. A node that loses its directory forgets its
+//! votes and entries, so it returns as a different member.
 //!
-//! All counting of votes and copies goes through [`Configuration`], so that a joint configuration
-//! (paper section 6, thesis 4.3: both majorities must agree) needs no second look at any caller.
+//! All votes and replicas are counted through [`Configuration`], so callers need no special case
+//! for joint consensus (paper 6, thesis 4.3). In this folder, `change` computes the next
+//! configuration, `history` tracks those in the log, and `update` reports them to the caller.
 
 pub(crate) mod change;
 pub(crate) mod history;
@@ -18,25 +18,23 @@ use serde::{Deserialize, Serialize};
 
 use super::types::{FolderId, Index, MemberId, NodeId};
 
-/// The most voters that a change of members may lead to. A cluster may be founded with more.
+/// The limit on voters after a membership change. An initial cluster may have more.
 pub const MAX_VOTERS: usize = 9;
 
-/// The most that a configuration may [weigh](Configuration::weight), so that the header of a
-/// snapshot, which names it, fits into one block.
+/// The limit on [`Configuration::weight`], so that a snapshot header fits in one block.
 pub const MAX_CONFIGURATION_WEIGHT: usize = 1900;
 
-/// What a member weighs besides its address: its id, folder, role and the lengths in between.
+/// A bound on a member's encoded size, excluding its address.
 const MEMBER_WEIGHT: usize = 40;
 
-/// What a member is for.
+/// Whether a member votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberRole {
     /// Counts in elections and for commits.
     Voter,
-    /// Receives the log and counts for nothing.
+    /// Receives the log but counts toward no quorum.
     Learner,
-    /// Receives the log, counts for nothing, and is to become a voter once it has caught up. It
-    /// stands in the log that it is to, so that every leader goes on with it.
+    /// A learner that the leader promotes once it has caught up. Logged to survive failover.
     Joining,
 }
 
@@ -45,18 +43,17 @@ pub enum MemberRole {
 pub struct Member {
     /// The node.
     pub id: NodeId,
-    /// The folder that counts under this id. `None` in the configuration that a cluster is founded
-    /// with: each folder of the node that was admitted. `None` in a logged configuration is an
-    /// *empty seat*: a voter that never says yes, whatever folder answers under its id.
+    /// The data directory that counts for this id. In the initial configuration, `None` means any
+    /// admitted directory. In a logged one it is an *empty seat*: a voter that never votes.
     pub folder: Option<FolderId>,
-    /// Where the others and clients reach it, `host:port`.
+    /// The address for peers and clients, `host:port`.
     pub address: String,
-    /// What it is for.
+    /// Whether it votes.
     pub role: MemberRole,
 }
 
 impl Member {
-    /// Whether it is to vote, now or once it has caught up.
+    /// Whether it is a voter or will become one after catching up.
     pub fn is_to_vote(&self) -> bool {
         self.role != MemberRole::Learner
     }
@@ -69,39 +66,37 @@ impl Member {
 /// The members of a cluster: stable, or joint during a change of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// A random number that tells this cluster's configurations from those of another one with the
-    /// same name. 0 before one was logged: the cluster is being founded.
+    /// A random id that distinguishes clusters with the same name. 0 during bootstrap.
     lineage: u64,
-    /// The members, in ascending order of ids, each id once. During a change of voters those after
-    /// the change.
+    /// The members, sorted by unique id. In a joint configuration, `C_new`.
     members: Vec<Member>,
-    /// The voters before a change of voters that is under way, in ascending order of ids; empty
-    /// when none is. An id may be in `members` too, with the same folder or another one.
+    /// The voters of `C_old`, sorted by id; empty unless joint. An id may also be in `members`,
+    /// with the same or another data directory.
     outgoing: Vec<Member>,
 }
 
-/// A configuration and where it stands in the log.
+/// A configuration and its log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedConfiguration {
-    /// The index of its entry. 0: the one that the cluster was founded with, which is in no log.
+    /// The index of its entry; 0 for the initial configuration, which is not logged.
     pub index: Index,
     /// The configuration.
     pub configuration: Configuration,
 }
 
-/// Where a vote stands.
+/// The outcome of a vote so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
-    /// A quorum said yes.
+    /// A quorum granted its vote.
     Won,
-    /// A quorum of yes can no longer be reached.
+    /// A quorum can no longer be reached.
     Lost,
-    /// Answers are missing that could decide it.
+    /// The outstanding votes could still decide it.
     Pending,
 }
 
 impl LoggedConfiguration {
-    /// The one that a cluster is founded with.
+    /// The initial configuration, at index 0.
     pub fn founding(configuration: Configuration) -> Self {
         let index = 0;
         Self {
@@ -112,8 +107,7 @@ impl LoggedConfiguration {
 }
 
 impl Configuration {
-    /// The configuration that a cluster is founded with: these voters, whose folders nobody knows
-    /// yet.
+    /// An initial configuration of voters whose data directories are not known yet.
     pub fn founding(members: impl IntoIterator<Item = (NodeId, String)>) -> Self {
         let voter = |(id, address)| Member {
             id,
@@ -124,8 +118,8 @@ impl Configuration {
         Self::of(0, members.into_iter().map(voter).collect(), Vec::new())
     }
 
-    /// Voters whose folders have the same numbers as they themselves, and that have no address: for
-    /// programs that carry the messages of cores between them, and lose no folder.
+    /// Voters without addresses whose directory ids equal their node ids. For embedders that route
+    /// messages themselves and never lose a data directory.
     pub fn of_voters(ids: impl IntoIterator<Item = NodeId>) -> Self {
         let voter = |id| Member {
             id,
@@ -136,8 +130,8 @@ impl Configuration {
         Self::of(1, ids.into_iter().map(voter).collect(), Vec::new())
     }
 
-    /// A configuration with these parts, in any order; see [`validate`](Self::validate). Without
-    /// `outgoing` voters it is stable, else joint.
+    /// Builds a configuration without [validating](Self::validate) it. It is joint if there are
+    /// `outgoing` voters. The lists may be in any order.
     pub fn of(lineage: u64, mut members: Vec<Member>, mut outgoing: Vec<Member>) -> Self {
         members.sort_by_key(|member| member.id);
         outgoing.sort_by_key(|member| member.id);
@@ -148,53 +142,53 @@ impl Configuration {
         }
     }
 
-    /// The number that all configurations of this cluster have; 0 while it is being founded.
+    /// The id shared by all configurations of this cluster; 0 during bootstrap.
     pub fn lineage(&self) -> u64 {
         self.lineage
     }
 
-    /// The lineage of a cluster that was founded, made of a random number. It is even.
+    /// The lineage of a bootstrapped cluster, which is even.
     pub fn lineage_founded(random: u64) -> u64 {
         random.max(2) & !1
     }
 
-    /// The lineage of a cluster that was made anew of what was left of another one. It is odd:
-    /// founders that never heard of any lineage are founders of that other cluster.
+    /// The lineage of a cluster recovered from another's survivors. It is odd, so that a founder
+    /// without any lineage can be recognized as belonging to the old cluster.
     pub fn lineage_made_anew(random: u64) -> u64 {
         random.max(2) | 1
     }
 
-    /// Whether the cluster was made anew of what was left of another one.
+    /// Whether the cluster was recovered from another's survivors.
     pub fn is_made_anew(&self) -> bool {
         self.lineage % 2 == 1
     }
 
-    /// The members, during a change of voters those after it.
+    /// The members; in a joint configuration, those of `C_new`.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// The voters before a change of voters that is under way.
+    /// The voters of `C_old`; empty unless the configuration is joint.
     pub fn outgoing(&self) -> &[Member] {
         &self.outgoing
     }
 
-    /// Whether there is no member at all: a node that is to join a cluster knows none.
+    /// Whether there are no members, as on a node that has yet to join.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// Whether a change of voters is under way: two majorities must agree.
+    /// Whether decisions need a majority of both the old and the new voters.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether the cluster is being founded: the folders of its members are not in the log yet.
+    /// Whether the cluster is bootstrapping: no configuration has been logged yet.
     pub fn is_founding(&self) -> bool {
         self.lineage == 0
     }
 
-    /// Whether `who` is the one that counts as `member` in this configuration.
+    /// Whether `who` counts as `member` in this configuration.
     pub fn seats(&self, member: &Member, who: MemberId) -> bool {
         let its_folder = match member.folder {
             Some(folder) => folder == who.folder,
@@ -203,18 +197,17 @@ impl Configuration {
         member.id == who.id && its_folder
     }
 
-    /// Whether nobody counts as this member, whatever folder answers under its id.
+    /// Whether `member` has no data directory after bootstrap, so that no node counts for it.
     pub fn is_empty_seat(&self, member: &Member) -> bool {
         member.folder.is_none() && !self.is_founding()
     }
 
-    /// The member that is reached under this id: in a joint configuration the one after the change.
+    /// The member with this id, preferring `C_new`.
     pub fn contact(&self, id: NodeId) -> Option<&Member> {
         find(&self.members, id).or_else(|| find(&self.outgoing, id))
     }
 
-    /// All members that are reached, one for each id. In a joint configuration the members after
-    /// the change come first.
+    /// One member per id: those of `C_new`, then those only in `C_old`.
     pub fn contacts(&self) -> impl Iterator<Item = &Member> {
         let leaving = |member: &&Member| find(&self.members, member.id).is_none();
         self.members
@@ -234,14 +227,13 @@ impl Configuration {
         self.sets().flatten().any(is_same)
     }
 
-    /// The voters after a change that is under way, or simply the voters.
+    /// The voters; in a joint configuration, those of `C_new`.
     pub fn voters(&self) -> impl Iterator<Item = &Member> + Clone {
         let votes = |member: &&Member| member.role == MemberRole::Voter;
         self.members.iter().filter(votes)
     }
 
-    /// Counts a vote: `votes` holds the answers so far. Answers of nodes that are no voters, or
-    /// have another folder, count for nothing. A configuration without voters elects nobody.
+    /// Tallies votes, ignoring non-voters and other data directories. Without voters, it is lost.
     pub fn vote_result(&self, votes: &BTreeMap<MemberId, bool>) -> VoteResult {
         if self.voters().next().is_none() {
             return VoteResult::Lost;
@@ -259,11 +251,11 @@ impl Configuration {
         set: impl Iterator<Item = &'a Member> + Clone,
         votes: &BTreeMap<MemberId, bool>,
     ) -> VoteResult {
-        let count = |answer: bool| {
+        let count = |granted: bool| {
             let says = |voter: &&Member| {
                 let mut answers = votes.iter();
                 let its = answers.find(|(who, _)| self.seats(voter, **who));
-                its.is_some_and(|(_, its)| *its == answer)
+                its.is_some_and(|(_, its)| *its == granted)
             };
             set.clone().filter(says).count()
         };
@@ -308,7 +300,7 @@ impl Configuration {
             .filter(|set| set.clone().next().is_some())
     }
 
-    /// The configuration after the change that is under way.
+    /// The configuration after leaving joint consensus: `C_new`.
     pub fn left(&self) -> Self {
         Self {
             outgoing: Vec::new(),
@@ -316,16 +308,16 @@ impl Configuration {
         }
     }
 
-    /// What it weighs: a bound on how many bytes its encoding has.
+    /// An upper bound on the encoded size, in bytes.
     pub fn weight(&self) -> usize {
         let both = self.members.iter().chain(&self.outgoing);
         both.map(Member::weight).sum()
     }
 
-    /// Says what is wrong with a configuration that came from outside, if anything is.
+    /// Validates a configuration from an untrusted source.
     ///
     /// # Errors
-    /// A sentence.
+    /// A description of the problem.
     pub fn validate(&self) -> Result<(), String> {
         let in_order = |half: &[Member]| half.is_sorted_by(|a, b| a.id < b.id);
         let votes = |member: &Member| member.role == MemberRole::Voter;
@@ -341,7 +333,7 @@ impl Configuration {
             (self.members.iter().any(votes), "it has no voter"),
             (
                 self.outgoing.iter().all(votes),
-                "one who leaves is no voter",
+                "an outgoing member is not a voter",
             ),
             (
                 self.weight() <= MAX_CONFIGURATION_WEIGHT,
@@ -350,17 +342,17 @@ impl Configuration {
         ];
         match rules.iter().find(|(holds, _)| !holds) {
             None => Ok(()),
-            Some((_, sentence)) => Err((*sentence).to_string()),
+            Some((_, problem)) => Err((*problem).to_string()),
         }
     }
 }
 
 impl fmt::Display for Configuration {
-    /// Each member with its role, and behind a bar the voters that leave.
+    /// Lists the members and their roles, then `|` and the outgoing voters.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |f: &mut fmt::Formatter<'_>, half: &[Member]| {
-            for (place, member) in half.iter().enumerate() {
-                let comma = if place > 0 { ", " } else { "" };
+            for (position, member) in half.iter().enumerate() {
+                let comma = if position > 0 { ", " } else { "" };
                 let role = match member.role {
                     MemberRole::Voter => "",
                     MemberRole::Learner => " (learner)",
@@ -381,8 +373,8 @@ impl fmt::Display for Configuration {
 
 /// The member with this id, of members in ascending order of ids.
 fn find(members: &[Member], id: NodeId) -> Option<&Member> {
-    let place = members.binary_search_by_key(&id, |member| member.id).ok()?;
-    members.get(place)
+    let position = members.binary_search_by_key(&id, |member| member.id).ok()?;
+    members.get(position)
 }
 
 #[cfg(test)]

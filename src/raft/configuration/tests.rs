@@ -124,8 +124,8 @@ fn what_no_leader_would_log_is_told() {
         (Configuration::of(1, vec![long], Vec::new()), "too long"),
     ];
     for (configuration, names) in wrong {
-        let sentence = configuration.validate().expect_err("it is wrong");
-        assert!(sentence.contains(names), "{sentence}");
+        let problem = configuration.validate().expect_err("it is wrong");
+        assert!(problem.contains(names), "{problem}");
     }
 }
 
@@ -149,7 +149,7 @@ proptest! {
     ) {
         let configuration = Configuration::of_voters(0..answers.len() as u64);
         let given = answers.iter().enumerate();
-        let given = given.filter_map(|(id, answer)| answer.map(|a| (id as NodeId, a)));
+        let given = given.filter_map(|(id, respond)| respond.map(|a| (id as NodeId, a)));
         let votes = votes(&given.collect::<Vec<_>>());
         let yes = answers.iter().filter(|a| **a == Some(true)).count();
         let open = answers.iter().filter(|a| a.is_none()).count();

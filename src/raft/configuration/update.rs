@@ -1,66 +1,64 @@
-//! What others are told of the members: whom to reach, what is committed, how far each is.
+//! Membership information that the core reports to its caller.
 
 use super::{LoggedConfiguration, Member};
 use crate::raft::types::{FolderId, Index, NodeId};
 
-/// A node that this one speaks to, and where it is reached.
+/// A peer and its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
     /// The node.
     pub id: NodeId,
-    /// The folder that messages are for; `None` if the configuration has none for the node.
+    /// The data directory that messages are for; `None` if the configuration has none for the node.
     pub folder: Option<FolderId>,
     /// `host:port`.
     pub address: String,
 }
 
-/// The members have changed, as far as a caller has to act on it.
+/// A membership change that the caller must act on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct News {
-    /// Whom this node speaks to from now on, without itself; see [`Raft::contacts`].
+pub struct MembershipUpdate {
+    /// The peers to connect to; see [`Raft::contacts`](crate::raft::Raft::contacts).
     pub contacts: Vec<Contact>,
-    /// The newest committed configuration: what clients may be told.
+    /// The latest committed configuration, which may be advertised to clients.
     pub committed: LoggedConfiguration,
 }
 
-/// How far a member is, as its leader knows it.
+/// The leader's view of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberProgress {
     /// The member.
     pub id: NodeId,
-    /// The folder that is followed.
+    /// The data directory being replicated to.
     pub folder: Option<FolderId>,
-    /// It has the log up to here on its disk, inclusive.
+    /// The last index known to be durable on the member.
     pub matched: Index,
-    /// How long it has not answered, in milliseconds of cluster time, counted from the begin of
-    /// this leader's office at the earliest.
+    /// Milliseconds since its last response, counted at most from this leader's election.
     pub silent_ms: u64,
-    /// The round in which it catches up, if it is to become a voter. `None` while it is too slow
-    /// for that, and at members that are not joining.
+    /// The catch-up round of a joining member; `None` while paused for being too slow.
     pub round: Option<u32>,
-    /// The newest level whose commands it can execute; `None` if it has not told this leader.
+    /// The highest cluster version that it supports, once reported to this leader.
     pub level: Option<u32>,
-    /// Whether it has left, and is only told so.
+    /// Whether it was removed, and receives the log only to learn that.
     pub is_departing: bool,
 }
 
-/// What has been told already.
+/// The membership state as of the last [`MembershipUpdate`].
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct Reported {
     /// The version of the configurations, and the index of the newest of them.
     pub version: u64,
     pub index: Index,
     /// The index of the newest committed one.
     pub committed: Index,
-    /// Whether a committed configuration had this node with this folder, since it started.
+    /// Whether a committed configuration had this node with this data directory, since it started.
     pub was_member: bool,
     pub is_removed: bool,
     /// Whether contacts have changed without another configuration.
     pub contacts_changed: bool,
 }
 
-impl Told {
-    /// Nothing: the first news says whom to reach.
+impl Reported {
+    /// The state at startup, which makes the first output report the contacts.
     pub fn nothing() -> Self {
         Self {
             version: 0,

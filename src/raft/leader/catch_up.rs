@@ -1,13 +1,11 @@
-//! Whether a member that is to become a voter has caught up (thesis 4.2.1).
+//! Catching up a new member before it becomes a voter (thesis 4.2.1).
 //!
-//! A voter that lacks much of the log keeps the cluster from committing as soon as another voter
-//! fails. So a member is first brought up to date in *rounds*: a round ends when it has what the
-//! leader had when the round began. The first one may take long, each one after it is shorter, and
-//! when one has taken no longer than an election timeout, the member lacks so little that to wait
-//! for it costs no more than an election.
+//! A lagging voter stalls commits as soon as another voter fails. So the leader first replicates in
+//! *rounds*: a round ends when the member has everything the leader had at its start. If a round
+//! takes at most an election timeout, the member is close enough to vote.
 //!
-//! A member that does not get there in [`ROUNDS`] rounds is too slow at present, and is tried again
-//! after a pause. That it is to become a voter stands in the log; here is only how far it is.
+//! After [`ROUNDS`] slow rounds the leader pauses, then retries. The intent to promote is in the
+//! log; only the progress is kept here.
 
 use crate::raft::types::Index;
 
@@ -19,22 +17,22 @@ const PAUSE: u32 = 10;
 
 #[derive(Debug)]
 pub(crate) struct CatchUp {
-    /// The round that is under way, from 1 to [`ROUNDS`].
+    /// The current round, from 1 to [`ROUNDS`].
     round: u32,
     /// The leader's last index when the round began: the round ends when the member has it.
     target: Index,
     /// Ticks since the round began.
     ticks: u32,
-    /// Ticks until it is tried again; 0 unless the member was too slow.
+    /// Ticks until the retry; 0 unless the member was too slow.
     pause: u32,
-    /// Whether the last round was short enough, and the present one has not become too long.
+    /// Whether the last round was short enough, and the current one has not become too long.
     ready: bool,
 }
 
-/// What a look at a member has shown.
+/// The result of [`CatchUp::update`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoundResult {
-    /// Nothing.
+    /// Nothing to report.
     None,
     /// A round begins, after one that took too long.
     Round(u32),
@@ -43,7 +41,7 @@ pub(crate) enum RoundResult {
 }
 
 impl CatchUp {
-    /// Begins with the first round: up to what the leader has now.
+    /// Starts the first round, which ends at index `last`.
     pub fn new(last: Index) -> Self {
         Self {
             round: 1,
@@ -58,12 +56,12 @@ impl CatchUp {
         self.ready
     }
 
-    /// The round that is under way; none during a pause.
+    /// The current round; `None` during a pause.
     pub fn round(&self) -> Option<u32> {
         (self.pause == 0).then_some(self.round)
     }
 
-    /// One tick has passed. `last` is the leader's last index.
+    /// Advances by one tick. `last` is the leader's last index.
     pub fn tick(&mut self, last: Index, election_ticks: u32) {
         if self.pause > 0 {
             self.pause -= 1;
@@ -76,8 +74,8 @@ impl CatchUp {
         self.ready &= self.ticks <= election_ticks;
     }
 
-    /// Looks at how far the member is: it has the log up to `matched`, the leader up to `last`.
-    pub fn look(&mut self, matched: Index, last: Index, election_ticks: u32) -> RoundResult {
+    /// Ends the round if `matched` has reached its target. `last` is the leader's last index.
+    pub fn update(&mut self, matched: Index, last: Index, election_ticks: u32) -> RoundResult {
         if self.pause > 0 || matched < self.target {
             return RoundResult::None;
         }
@@ -109,18 +107,18 @@ mod tests {
     fn who_has_what_there_was_within_an_election_timeout_is_ready() {
         let mut member = CatchUp::new(100);
         wait(&mut member, 500, 200);
-        assert_eq!(member.look(99, 200, ELECTION), RoundResult::None);
-        assert_eq!(member.look(100, 200, ELECTION), RoundResult::Round(2));
+        assert_eq!(member.update(99, 200, ELECTION), RoundResult::None);
+        assert_eq!(member.update(100, 200, ELECTION), RoundResult::Round(2));
         assert!(!member.is_ready());
         wait(&mut member, ELECTION, 205);
-        assert_eq!(member.look(200, 205, ELECTION), RoundResult::None);
+        assert_eq!(member.update(200, 205, ELECTION), RoundResult::None);
         assert!(member.is_ready());
     }
 
     #[test]
     fn who_falls_behind_again_is_not_ready_any_more() {
         let mut member = CatchUp::new(100);
-        member.look(100, 120, ELECTION);
+        member.update(100, 120, ELECTION);
         assert!(member.is_ready());
         wait(&mut member, ELECTION + 1, 500);
         assert!(!member.is_ready());
@@ -131,19 +129,19 @@ mod tests {
         let mut member = CatchUp::new(1);
         for round in 2..=ROUNDS {
             wait(&mut member, ELECTION + 1, 1);
-            assert_eq!(member.look(1, 1, ELECTION), RoundResult::Round(round));
+            assert_eq!(member.update(1, 1, ELECTION), RoundResult::Round(round));
         }
         wait(&mut member, ELECTION + 1, 1);
-        assert_eq!(member.look(1, 1, ELECTION), RoundResult::TooSlow);
+        assert_eq!(member.update(1, 1, ELECTION), RoundResult::TooSlow);
         assert_eq!(member.round(), None);
         wait(&mut member, PAUSE * ELECTION - 1, 1);
-        assert_eq!(member.look(1, 1, ELECTION), RoundResult::None);
+        assert_eq!(member.update(1, 1, ELECTION), RoundResult::None);
         assert!(!member.is_ready());
         wait(&mut member, 1, 7);
         assert_eq!(member.round(), Some(1));
-        assert_eq!(member.look(1, 7, ELECTION), RoundResult::None);
+        assert_eq!(member.update(1, 7, ELECTION), RoundResult::None);
         assert!(!member.is_ready());
-        assert_eq!(member.look(7, 7, ELECTION), RoundResult::None);
+        assert_eq!(member.update(7, 7, ELECTION), RoundResult::None);
         assert!(member.is_ready());
     }
 }

@@ -1,9 +1,7 @@
-//! What a quorum of the members has reached, as far as the leader knows: what is committed (paper
-//! 5.3, 5.4.2), which reads are confirmed (thesis 6.4), whether enough members are heard (thesis
-//! 6.2).
+//! The leader's quorum decisions: the commit index (paper 5.3, 5.4.2), read confirmation (thesis
+//! 6.4) and check-quorum (thesis 6.2).
 //!
-//! All that is not committed is counted by the configuration in force, also the entries before the
-//! one that it stands in.
+//! The latest configuration decides for all uncommitted entries, even those that precede it.
 
 use super::Leader;
 use super::progress::Progress;
@@ -12,8 +10,7 @@ use crate::raft::configuration::Member;
 use crate::raft::types::{Index, NodeId};
 
 impl Leader {
-    /// Whether a quorum, this node included, was heard from since the last check. A new period
-    /// begins, in which nobody counts as heard from yet.
+    /// Check-quorum: whether a quorum has responded since the last check. Resets the flags.
     pub(crate) fn quorum_is_active(&mut self, common: &Common) -> bool {
         let is_active = |p: &Progress| Index::from(p.active);
         let heard = |m: &Member| self.reached(common, m, 1, is_active) == 1;
@@ -24,9 +21,9 @@ impl Leader {
         is_active
     }
 
-    /// How far a member of the configuration is: `own` if it is this node, else what is known of it
-    /// as a follower. An empty seat, and whoever is not followed under this very folder, is
-    /// nowhere: 0. So a leader that is no member does not count itself (thesis 4.2.2).
+    /// A member's value in a quorum count: `own` for this node, `of` its progress for a follower,
+    /// and 0 for an empty seat or an untracked data directory. A leader outside the configuration
+    /// therefore does not count itself (thesis 4.2.2).
     pub(crate) fn reached(
         &self,
         common: &Common,
@@ -57,8 +54,7 @@ impl Leader {
         active
     }
 
-    /// Decides the reads of every round that a quorum has answered. This node is one of the quorum,
-    /// and counts as having answered every round that it has begun.
+    /// Releases the reads of each round that a quorum, counting this node, has acknowledged.
     pub(crate) fn confirm_reads(&mut self, common: &mut Common) {
         let own = self.reads.number();
         let round_of = |m: &Member| self.reached(common, m, own, |p| p.round);
@@ -67,14 +63,12 @@ impl Leader {
         common.reads_decided.ready.extend(ready);
     }
 
-    /// Commits what a quorum has on disk, this node's own disk counting as one of them (thesis
-    /// 10.2.1), but only through an entry of the present term (paper 5.4.2).
+    /// Commits the highest entry of the current term that is durable on a quorum (paper 5.4.2). The
+    /// leader's own disk counts like any other (thesis 10.2.1).
     ///
-    /// Why only through one: an entry of an earlier term that a quorum has may still be replaced. A
-    /// node that lacks the entry, but whose log ends in a higher term, may win the votes of that
-    /// quorum (paper, figure 8). With an entry of the present term that cannot happen: a log that
-    /// lacks it ends in a lower term, or earlier in this one, and each node of the quorum refuses
-    /// its vote. So every later leader has the entry, and all entries before it.
+    /// Entries of earlier terms are never committed by counting replicas: a node that lacks one but
+    /// has a higher last term could still be elected and overwrite it (paper figure 8). A log that
+    /// lacks an entry of the current term is less up-to-date than the quorum's, and cannot win.
     pub fn advance_commit(&mut self, common: &mut Common) {
         let durable = common.log.durable();
         let matched_of = |m: &Member| self.reached(common, m, durable, Progress::matched);
@@ -87,7 +81,7 @@ impl Leader {
         common.log.commit_to(matched_by_quorum);
         let newly = committed + 1..=matched_by_quorum;
         let weights = newly.filter_map(|index| common.log.get(index));
-        // Entries of earlier terms were never counted: they are all below the first of this one.
+        // `uncommitted_bytes` counts only entries of this term.
         let done = weights.filter(|entry| entry.id.index >= self.first);
         self.uncommitted_bytes -= done.map(|entry| entry.weight()).sum::<usize>();
     }

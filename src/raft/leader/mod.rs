@@ -1,16 +1,15 @@
-//! The node that leads its term: it replicates its log and decides what is committed (paper 5.3,
-//! 5.4.2), confirms reads (thesis 6.4), transfers leadership on request (thesis 3.10), and steps
-//! down when no quorum answers (thesis 6.2).
+//! The leader (paper 5.3, 5.4.2).
 //!
-//! Three rules make a leader safe, and each has one place:
-//! - It only adds to its log. Nothing here truncates it.
-//! - It commits only what a quorum has on disk, and only through an entry of its own term:
+//! Three rules keep it safe:
+//! - Leader Append-Only: nothing here truncates the log.
+//! - It commits only through a current-term entry that is durable on a quorum:
 //!   [`Leader::advance_commit`].
-//! - It answers a read only after a quorum has answered heartbeats that it sent after the read had
-//!   arrived: [`Leader::broadcast`] begins the round, [`Leader::confirm_reads`] ends it.
+//! - It serves a read only after a quorum acknowledges a heartbeat sent after the read arrived:
+//!   [`Leader::broadcast`] starts the round and [`Leader::confirm_reads`] ends it.
 //!
-//! What a quorum has reached is counted in `counting.rs`. How entries and snapshots reach the
-//! followers is in `replication.rs`, and leadership another node in `transferring.rs`.
+//! A command goes from [`Leader::propose`] through [`replication`], paced by [`progress`], to
+//! [`commit`]. [`read_index`] queues reads and [`transfer`] hands over leadership. [`conf_change`],
+//! [`tracker`] and [`catch_up`] change the membership.
 
 pub(crate) mod catch_up;
 pub(crate) mod commit;
@@ -34,82 +33,75 @@ use super::message::{Message, Sender};
 use super::role::transition::Transition;
 use super::types::{EntryId, Index, NodeId, ReadId, RoleName};
 use progress::Progress;
-use read_index::Reads;
+use read_index::ReadIndex;
 
 #[derive(Debug)]
 pub(crate) struct Leader {
-    /// What is known of each other member, learners included, and of those that have left and are
-    /// told so. Only other nodes are in the map: for this node itself a count takes the log's
-    /// `durable`.
+    /// The progress of every other member, including learners and departing members.
     progress: BTreeMap<NodeId, Progress>,
-    /// The index of the empty entry that opened this term; `first <= last`. Entries from here on
-    /// are of this term, those before are of earlier ones. Once it is committed, so is all before.
+    /// The index of this term's first entry, the no-op; `first <= last`.
     first: Index,
     /// Ticks since the last heartbeats; less than `heartbeat_ticks` between two inputs.
     heartbeat_elapsed: u32,
-    /// How far the log was committed at the last heartbeats.
-    told: Index,
+    /// The commit index at the last heartbeat.
+    announced_commit: Index,
     /// Ticks since the last quorum check; less than `election_ticks` between two inputs.
     quorum_elapsed: u32,
     /// The reads that wait for a quorum to confirm that this node still leads.
-    reads: Reads,
-    /// The transfer of leadership that is under way. While there is one, commands are refused.
+    reads: ReadIndex,
+    /// The leadership transfer in progress, during which proposals are refused.
     transfer: Option<Transfer>,
-    /// The weight of all uncommitted entries of this term, in bytes. Entries of earlier terms do
-    /// not count: this leader did not accept them.
+    /// The size of this term's uncommitted entries.
     uncommitted_bytes: usize,
-    /// Whether a committed configuration has taken this leader's vote, and it has begun to hand
-    /// over.
+    /// Whether this leader has lost its vote and has begun to step down.
     is_leaving: bool,
-    /// Whether somebody asked for a change of members while the founders are not in the log yet.
-    pub(crate) settles_now: bool,
+    /// Whether to log the first configuration without waiting for silent founders.
+    pub(crate) skip_absent_founders: bool,
 }
 
-/// A transfer of leadership that is under way (thesis 3.10).
+/// A leadership transfer in progress (thesis 3.10).
 #[derive(Debug)]
 struct Transfer {
     /// The voter that is to lead next; never this node.
     to: NodeId,
     /// Ticks since the transfer began; less than `election_ticks` between two inputs.
     elapsed: u32,
-    /// Whether the target has been told to campaign. It is told once: if the message is lost, the
-    /// transfer is given up in time, and may be asked for again.
-    told: bool,
+    /// Whether `TimeoutNow` was sent. It is sent once: if it is lost, the transfer times out.
+    timeout_now_sent: bool,
 }
 
 impl Leader {
-    /// A quorum has voted for this node, and its own vote is on disk if it was one of them.
+    /// Takes over after winning an election.
     pub fn elected(common: &mut Common) -> Self {
         let last = common.log.last().index;
         let mut leader = Self {
             progress: BTreeMap::new(),
             first: last + 1,
             heartbeat_elapsed: 0,
-            told: 0,
+            announced_commit: 0,
             quorum_elapsed: 0,
-            reads: Reads::default(),
+            reads: ReadIndex::default(),
             transfer: None,
             uncommitted_bytes: 0,
             is_leaving: false,
-            settles_now: false,
+            skip_absent_founders: false,
         };
-        leader.configure(common);
+        leader.sync_progress(common);
         common.report(RoleName::Leader, Some(common.id()), Reason::VotesWon);
-        // An entry of this term, so that entries of earlier terms can be committed with it (paper
-        // 5.4.2) and reads need not wait for a client's first command (paper 8).
+        // Append a no-op. Committing it commits the entries of earlier terms (paper 5.4.2) and
+        // unblocks reads (paper 8).
         leader.append(common, Payload::Empty);
         leader.broadcast(common);
         leader
     }
 
-    /// One tick has passed. Returns the follower that this node becomes if no quorum answers it.
+    /// Drives check-quorum, the transfer timeout, heartbeats and membership changes.
     pub fn tick(&mut self, common: &mut Common) -> Option<Transition> {
         self.members_tick(common);
         self.quorum_elapsed += 1;
         if self.quorum_elapsed >= common.config.election_ticks {
             self.quorum_elapsed = 0;
-            // A leader that is cut off from a quorum can commit nothing, while the others may have
-            // elected another one. It steps down, so that its clients look elsewhere (thesis 6.2).
+            // A partitioned leader steps down, so that its clients retry elsewhere (thesis 6.2).
             if !self.quorum_is_active(common) {
                 return Some(Transition::StepDown(Reason::QuorumSilent));
             }
@@ -119,20 +111,19 @@ impl Leader {
         if self.heartbeat_elapsed >= common.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
             self.send_heartbeats(common);
-            self.repeat_questions(common);
-        } else if self.is_commit_untold(common) {
+            self.resend_probes(common);
+        } else if self.has_unannounced_commit(common) {
             self.send_heartbeats(common);
         }
-        self.mind_configuration(common)
+        self.advance_configuration(common)
     }
 
-    /// Whether everything is committed and the followers do not know it. The next entries would
-    /// tell them, but none are on their way. Clients that watch at a follower wait for it, and a
-    /// heartbeat may be far off. Not at once, but with a tick: one client that writes without pause
-    /// would otherwise pay for two more messages with each write.
-    fn is_commit_untold(&self, common: &Common) -> bool {
+    /// Whether the commit index has advanced with no append pending to announce it. Watches on
+    /// followers would then wait for the next heartbeat. Checked per tick rather than per commit,
+    /// which would cost a sequential writer two extra messages per write.
+    fn has_unannounced_commit(&self, common: &Common) -> bool {
         let committed = common.log.committed();
-        committed > self.told && committed == common.log.last().index
+        committed > self.announced_commit && committed == common.log.last().index
     }
 
     /// Appends a command. A refused command is in no log, so the client may ask another node.
@@ -141,13 +132,12 @@ impl Leader {
         common: &mut Common,
         command: Bytes,
     ) -> Result<EntryId, ProposeError> {
-        // While leadership is transferred no command is taken: the target has to catch up with the
-        // whole log, and a log that grows would keep it from that (thesis 3.10).
+        // A transfer target could never catch up with a growing log (thesis 3.10).
         if self.transfer.is_some() {
             return Err(ProposeError::Busy);
         }
-        // Bounds what a leader without a quorum piles up. A command larger than the bound is
-        // accepted when nothing else is uncommitted: otherwise it never would be.
+        // Bound the log of a leader without a quorum. An oversized command is accepted when nothing
+        // else is uncommitted, or it would never be.
         let full = self.uncommitted_bytes > 0
             && self.uncommitted_bytes + command.len() > common.config.max_uncommitted_bytes;
         if full {
@@ -163,8 +153,7 @@ impl Leader {
         id
     }
 
-    /// Takes a read in. It joins the next round of confirmations, never one that has begun: such a
-    /// round shows only that this node led before the read arrived.
+    /// Queues a read for the next round. A round already started proves only past leadership.
     pub fn read(&mut self, common: &Common, id: ReadId) -> Result<(), ReadError> {
         if self.reads.pending() >= common.config.max_pending_reads {
             return Err(ReadError::Busy);
@@ -173,17 +162,15 @@ impl Leader {
         Ok(())
     }
 
-    /// Sends what has gathered since the last call: entries to every follower that can take them,
-    /// and heartbeats that begin a round of confirmations for the reads that wait. Called when
-    /// messages are collected, and not for each command or read, so that what came in together goes
-    /// out together.
+    /// Sends pending entries and starts a heartbeat round for pending reads. Called once per output
+    /// rather than per request, so that requests are batched.
     pub fn broadcast(&mut self, common: &mut Common) {
-        // Before this leader has committed an entry of its term, its commit index may be lower than
-        // what its predecessor has acknowledged to clients, and a read would miss that (paper 8).
+        // Until it commits in its own term, a leader's commit index may lag writes that its
+        // predecessor acknowledged, and a read would miss them (paper 8).
         let has_committed_in_term = common.log.committed() >= self.first;
         if has_committed_in_term && self.reads.begin_round(common.log.committed()) {
             self.send_heartbeats(common);
-            // The only voter of its cluster is a quorum by itself and waits for no answer.
+            // A sole voter is its own quorum.
             self.confirm_reads(common);
         }
         let followers: Vec<NodeId> = self.progress.keys().copied().collect();
@@ -192,16 +179,15 @@ impl Leader {
         }
     }
 
-    /// Handles a message of the present term. No message of this term ends leadership: only a
-    /// higher term does, or [`tick`](Self::tick) when no quorum answers.
+    /// Handles a message of the current term.
     pub fn step(
         &mut self,
         common: &mut Common,
         from: Sender,
         message: Message,
     ) -> Option<Transition> {
-        // Only an answer to this leader shows that the follower hears it. A message of another kind
-        // may have been sent before this node led, or by a node that is not admitted yet.
+        // Only responses prove that the follower hears this leader. Other messages may predate the
+        // election or come from a node that is not admitted.
         let answers = matches!(
             message,
             Message::Accepted { .. }
@@ -211,37 +197,30 @@ impl Leader {
         );
         let sender = from.member.id;
         if answers && let Some(progress) = self.progress.get_mut(&sender) {
-            // Another folder of the node than the one that is followed: to drop what it says is
-            // safe, for it is asked nothing.
-            if !progress.is_followed(from.member.folder) {
+            // Ignore other data directories of that node: nothing was requested from them.
+            if !progress.accepts_folder(from.member.folder) {
                 return None;
             }
             progress.active = true;
             progress.silent_ticks = 0;
         }
         match message {
-            // The follower had these entries on disk when it sent this, in this term, in which this
-            // leader's log only grows. So an acknowledgement stays true: a late one says less, but
-            // nothing wrong.
+            // The leader's log only grows, so even a delayed acknowledgement is still true.
             Message::Accepted { matched } => self.accepted(common, sender, matched),
-            // The rejection was true when it was sent, but the follower's log may have grown since:
-            // `Progress` tells a fresh rejection from a stale one.
+            // The follower's log may have grown since: `Progress` filters stale rejections.
             Message::Rejected { prev, conflict } => self.rejected(common, sender, prev, conflict),
-            // The follower was in this term when it answered, so it had voted in no later one. If
-            // that is true of a quorum, nobody led a later term when the round began.
+            // The follower had not voted in a later term. If that holds for a quorum, no later
+            // leader existed when the round began.
             Message::HeartbeatReply { round, level } => {
                 self.heartbeat_answered(common, sender, round, level);
             }
-            // It says how far the follower has stored the snapshot's file. A wrong or old number
-            // costs parts that are sent twice or late: the follower verifies the whole file before
-            // it installs it.
+            // A wrong offset only costs retransmissions: the follower verifies the whole file.
             Message::SnapshotReply { last, received } => {
                 if let Some(progress) = self.progress.get_mut(&sender) {
                     progress.received(last, received);
                 }
             }
-            // Only a leader of the term sends these, and this node is that leader. Two leaders of a
-            // term mean that a voter has voted twice.
+            // A second leader in this term: some node has voted twice.
             Message::Append { .. } | Message::Heartbeat { .. } | Message::Snapshot { .. } => {
                 common.fault.get_or_insert(Fault::TwoLeaders {
                     known: common.id(),
@@ -249,19 +228,16 @@ impl Leader {
                     term: common.term(),
                 });
             }
-            // What is left are late votes of the election that this node has won, a late order to
-            // campaign, and `Outdated`, which says nothing but its term. To drop them is safe: this
-            // node leads already. Requests for votes and pre-votes do not get here.
+            // Late votes, `TimeoutNow` and `Outdated` are irrelevant to an elected leader.
             _ => {}
         }
-        // Something may be committed now, or a member have caught up.
-        let change = answers.then(|| self.mind_configuration(common));
+        // The response may have committed a configuration or completed a catch-up.
+        let change = answers.then(|| self.advance_configuration(common));
         change.flatten()
     }
 
     fn heartbeat_answered(&mut self, common: &mut Common, from: NodeId, round: u64, level: u32) {
-        // No correct follower answers a round that has not begun. If such an answer counted, it
-        // would confirm reads that have not even arrived.
+        // A response to a future round is bogus, and would confirm reads that have not arrived.
         if round > self.reads.number() {
             return;
         }
@@ -269,14 +245,14 @@ impl Leader {
             return;
         };
         progress.level = Some(level);
-        // An answer to an older round was delayed, and says nothing new.
+        // Ignore delayed responses to older rounds.
         if round > progress.round {
             progress.round = round;
             self.confirm_reads(common);
         }
     }
 
-    /// Leadership is lost: no read that still waits can be answered here.
+    /// Fails all pending reads on loss of leadership.
     pub fn abandon_reads(&mut self, common: &mut Common) {
         common.reads_decided.failed.extend(self.reads.abandon());
     }

@@ -1,97 +1,77 @@
-//! What the leader knows of one follower, and what it may send to it next.
+//! Per-follower replication state and flow control.
 //!
-//! Invariant, asserted by [`Raft::check`](crate::raft::Raft) between any two inputs:
-//! `matched < next <= last + 1`, where `last` is the leader's last index.
+//! Invariant: `matched < next <= last + 1`, where `last` is the leader's last index.
 //!
-//! `matched` decides what is committed. It only grows, and only by the follower's own word about
-//! its disk. `next` is a guess, and a wrong one costs a round trip: it may go back, but never to
-//! `matched` or below.
+//! `matched` decides commits and only grows, by durable acknowledgements. `next` is a guess, and a
+//! wrong one only costs a round trip.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::catch_up::CatchUp;
-use crate::raft::snapshot::sender::{SnapshotSending, StoredSnapshot};
+use crate::raft::snapshot::sender::{SnapshotSender, StoredSnapshot};
 use crate::raft::types::{EntryId, FolderId, Index};
 
 /// How entries flow to a follower.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Flow {
-    /// It is not known where the logs agree. The leader asks one question at a time, by an append
-    /// without entries, so a wrong guess costs nothing but the round trip.
+pub(crate) enum ProgressState {
+    /// The match point is unknown. The leader searches for it with one empty append at a time.
     Probe {
-        /// Whether the question about `next - 1` has been asked. It is asked again with every
-        /// heartbeat, because it or its answer may have been lost.
-        asked: bool,
+        /// Whether `next - 1` has been probed. The probe is resent with every heartbeat.
+        probe_sent: bool,
     },
-    /// The logs agree up to `next - 1`, as far as has been heard: entries are sent without waiting
-    /// for answers, within the limits on what is on its way.
+    /// The logs match, so appends are pipelined up to the in-flight limits.
     Replicate {
-        /// The last index, inclusive, and the weight of each message that is not acknowledged yet,
-        /// oldest first: indexes ascend, and each is larger than `matched`.
+        /// The last index and size of each unacknowledged append, ascending and above `matched`.
         in_flight: VecDeque<(Index, usize)>,
         /// The sum of the weights in `in_flight`, in bytes.
         bytes: usize,
-        /// Whether anything was acknowledged since the last heartbeat. If not, a message may have
-        /// been lost.
+        /// Whether `matched` advanced since the last heartbeat. If not, an append may be lost.
         moved: bool,
     },
-    /// The leader's log no longer holds the entries that the follower needs next: it gets a
-    /// snapshot, and entries only when it has the snapshot.
-    Snapshot(SnapshotSending),
+    /// The entries that the follower needs were compacted. Appends pause while a snapshot is sent.
+    Snapshot(SnapshotSender),
 }
 
 #[derive(Debug)]
 pub(crate) struct Progress {
-    /// The folder that the configuration has for the follower: requests are for this one.
+    /// The follower's data directory in the configuration, to which requests are addressed.
     pub folder: Option<FolderId>,
-    /// The first folder that has answered, where the configuration has none for the follower.
-    /// Answers of another one do not count under this leader.
+    /// If `folder` is `None`, the first directory to respond. This leader ignores all others.
     pub answered: Option<FolderId>,
-    /// Ticks since it last answered; since it is followed if it never did.
+    /// Ticks since the last response, or since tracking began.
     pub silent_ticks: u32,
-    /// How often it did not take over in time when this leader handed over to it.
+    /// How many leadership transfers to this follower have timed out.
     pub failed_transfers: u32,
-    /// How far it is on the way to become a voter, if it is joining.
+    /// The catch-up state of a joining member.
     pub catch_up: Option<CatchUp>,
-    /// Set once it is no member any more. It counts for nothing, and is sent the log a little
-    /// longer, so that it learns that it has left.
+    /// Set on removal. The node briefly keeps receiving the log, so that it learns of its removal.
     pub departing: Option<Departing>,
-    /// The follower has said that its log is on disk and equal to the leader's up to here,
-    /// inclusive; 0 if it has said nothing yet. It never goes back.
+    /// The paper's `matchIndex`: the last entry known to be durable on the follower, or 0.
     matched: Index,
-    /// The index of the next entry to send, or to ask about: `matched < next <= last + 1`.
+    /// The paper's `nextIndex`: the next entry to send.
     next: Index,
-    /// What may be sent to the follower now, and how its answers move `next`.
-    flow: Flow,
-    /// Whether the follower has answered since the last quorum check (thesis 6.2). At a new leader
-    /// each follower counts as having answered until the first check. A follower that has not
-    /// answered is sent no part of a snapshot, because each part costs a read of the disk.
-    /// Heartbeats ask it whether it is back.
+    flow: ProgressState,
+    /// Whether the follower has responded since the last quorum check (thesis 6.2); initially true.
+    /// Inactive followers get heartbeats but no snapshot chunks, which cost disk reads.
     pub active: bool,
-    /// The newest level of the state machine whose commands the follower can execute, as it has
-    /// said last; `None` if it has not answered a heartbeat yet.
-    ///
-    /// At 0 it runs version 0.1.0, and cannot read members in the log.
+    /// The highest cluster version that it supports, once reported. 0 means release 0.1.0.
     pub level: Option<u32>,
-    /// The highest round of read confirmations that the follower has answered; 0 before the first.
-    /// It never goes back, and is never higher than the last round begun.
+    /// The highest ReadIndex round acknowledged, or 0. Never above the last round started.
     pub round: u64,
 }
 
-/// A follower that has left.
+/// A removed member.
 #[derive(Debug)]
 pub(crate) struct Departing {
     /// Ticks since it left.
     pub ticks: u32,
-    /// Where it is reached.
     pub address: String,
 }
 
 impl Progress {
-    /// A follower of which a new leader knows nothing yet (paper figure 2: nextIndex starts right
-    /// after the leader's last entry).
+    /// Starts probing just after the leader's last entry (paper figure 2).
     pub fn new(folder: Option<FolderId>, last: Index) -> Self {
         Self {
             folder,
@@ -102,22 +82,20 @@ impl Progress {
             departing: None,
             matched: 0,
             next: last + 1,
-            flow: Flow::Probe { asked: false },
+            flow: ProgressState::Probe { probe_sent: false },
             active: true,
             level: None,
             round: 0,
         }
     }
 
-    /// Whether it is the member that now has this folder: the same one, or the one that has
-    /// answered while the configuration had none.
+    /// Whether this progress still applies to a member that now has `folder`.
     pub fn is_of(&self, folder: Option<FolderId>) -> bool {
         self.folder == folder || self.folder.is_none() && self.answered == folder
     }
 
-    /// Whether an answer of this folder is an answer of this follower. While the configuration has
-    /// no folder for it, the first one that answers is.
-    pub fn is_followed(&mut self, folder: FolderId) -> bool {
+    /// Whether responses from `folder` count. If none is configured, the first responder wins.
+    pub fn accepts_folder(&mut self, folder: FolderId) -> bool {
         let its = self.folder.unwrap_or(*self.answered.get_or_insert(folder));
         its == folder
     }
@@ -130,33 +108,31 @@ impl Progress {
         self.next
     }
 
-    /// Whether a question about `next - 1` may be asked now.
-    pub fn may_ask(&self) -> bool {
-        self.flow == Flow::Probe { asked: false }
+    /// Whether a probe may be sent now.
+    pub fn may_probe(&self) -> bool {
+        self.flow == ProgressState::Probe { probe_sent: false }
     }
 
-    /// The question has been sent. While entries are streamed, or a snapshot is sent, there is
-    /// nothing to note: an answer is judged by its index alone.
-    pub fn asked(&mut self) {
-        if let Flow::Probe { asked } = &mut self.flow {
-            *asked = true;
+    /// Records a sent probe. In other states, responses are matched by index alone.
+    pub fn probe_sent(&mut self) {
+        if let ProgressState::Probe { probe_sent } = &mut self.flow {
+            *probe_sent = true;
         }
     }
 
-    /// Whether entries may be sent now. The limits are on what is on its way before this message,
-    /// so one message may exceed them: an entry larger than `max_bytes` is sent all the same.
+    /// Whether the in-flight window has room. The next append may overshoot `max_bytes`.
     pub fn may_send(&self, max_messages: usize, max_bytes: usize) -> bool {
         match &self.flow {
-            Flow::Replicate {
+            ProgressState::Replicate {
                 in_flight, bytes, ..
             } => in_flight.len() < max_messages && *bytes < max_bytes,
-            Flow::Probe { .. } | Flow::Snapshot(_) => false,
+            ProgressState::Probe { .. } | ProgressState::Snapshot(_) => false,
         }
     }
 
-    /// Entries from `next` up to `last` have been sent, in one message of this weight.
+    /// Records an append of `next..=last` with `weight` bytes.
     pub fn sent(&mut self, last: Index, weight: usize) {
-        if let Flow::Replicate {
+        if let ProgressState::Replicate {
             in_flight, bytes, ..
         } = &mut self.flow
         {
@@ -166,31 +142,26 @@ impl Progress {
         }
     }
 
-    /// The follower has acknowledged its log up to `index`, inclusive, which the caller has found
-    /// within the leader's log. Returns whether that is news. A late or repeated acknowledgement
-    /// may come at any time; it changes nothing.
+    /// Records an acknowledgement of `index`, which must be within the leader's log. Returns
+    /// whether `matched` advanced; stale and duplicate acknowledgements are harmless.
     pub fn accepted(&mut self, index: Index) -> bool {
-        let news = index > self.matched;
+        let is_newer = index > self.matched;
         self.matched = self.matched.max(index);
         self.next = self.next.max(index + 1);
         match &mut self.flow {
-            // This answers an earlier question, about a lower index: whether the logs agree at
-            // `next - 1` is still open.
-            Flow::Probe { .. } if index + 1 < self.next => {}
-            // The follower still lacks entries that only the snapshot can bring: the sending goes
-            // on.
-            Flow::Snapshot(sending) if self.next <= sending.last().index => {}
-            // The question is answered with yes, or the snapshot is installed or not needed any
-            // more: entries may follow.
-            Flow::Probe { .. } | Flow::Snapshot(_) => self.replicate(),
-            Flow::Replicate {
+            // A response to an earlier probe: `next - 1` is still unconfirmed.
+            ProgressState::Probe { .. } if index + 1 < self.next => {}
+            // The follower still needs the snapshot.
+            ProgressState::Snapshot(sending) if self.next <= sending.last().index => {}
+            // The probe matched, or the snapshot is installed or obsolete.
+            ProgressState::Probe { .. } | ProgressState::Snapshot(_) => self.replicate(),
+            ProgressState::Replicate {
                 in_flight,
                 bytes,
                 moved,
             } => {
-                // An acknowledgement covers all messages up to its index: those which are not
-                // acknowledged one by one have arrived too.
-                *moved |= news;
+                // Acknowledgements are cumulative.
+                *moved |= is_newer;
                 while let Some((last, weight)) = in_flight.front().copied() {
                     if last > index {
                         break;
@@ -200,127 +171,112 @@ impl Progress {
                 }
             }
         }
-        news
+        is_newer
     }
 
-    /// Begins to stream entries from `next` on. Nothing is on its way yet.
+    /// Starts pipelining from `next`.
     fn replicate(&mut self) {
-        self.flow = Flow::Replicate {
+        self.flow = ProgressState::Replicate {
             in_flight: VecDeque::new(),
             bytes: 0,
             moved: true,
         };
     }
 
-    /// The follower's log does not match at `prev`; the logs may agree right before `next`.
-    /// Returns whether the rejection is news: a stale one, of a question that has been answered
-    /// since, must not move anything back.
+    /// Handles a rejection at `prev` by backing up to `next`. Returns false if it was stale.
     pub fn rejected(&mut self, prev: Index, next: Index) -> bool {
-        let asked = match self.flow {
-            // Only the present question counts. Compared with `next - 1` and not `prev + 1`: a peer
-            // says what `prev` is, so `prev + 1` might overflow. `next` is at least 1.
-            Flow::Probe { .. } => prev == self.next - 1,
-            // Any message on its way may be the one that was refused, because an earlier one was
-            // lost. Each of them has a `prev` below `next`.
-            Flow::Replicate { .. } => prev < self.next,
-            // While a snapshot is sent no question is open. The leader asks again after the
-            // snapshot.
-            Flow::Snapshot(_) => false,
+        let outstanding = match self.flow {
+            // Only the current probe counts. `prev` is untrusted, so `prev + 1` might overflow.
+            ProgressState::Probe { .. } => prev == self.next - 1,
+            // Any append in flight may be rejected because an earlier one was lost.
+            ProgressState::Replicate { .. } => prev < self.next,
+            // No probe is outstanding during a snapshot.
+            ProgressState::Snapshot(_) => false,
         };
-        // What was acknowledged matches for good. A follower that denies it has lost its disk: to
-        // ask it again at once would go on without end.
-        let fresh = asked && prev > self.matched;
+        // A follower that rejects what it acknowledged has lost data: probing would loop forever.
+        let fresh = outstanding && prev > self.matched;
         if fresh {
             // `next` goes back by at least one, so that the search ends, but stays above `matched`.
             self.next = next.clamp(self.matched + 1, prev);
-            self.flow = Flow::Probe { asked: false };
+            self.flow = ProgressState::Probe { probe_sent: false };
         }
         fresh
     }
 
-    /// Whether the next entry to send is one that the log, which begins after `base`, no longer
-    /// holds, and no snapshot is on its way yet. Such a follower cannot even be asked where it
-    /// stands.
+    /// Whether `next` was compacted, so that no probe is possible, and no snapshot is in flight.
     pub fn needs_snapshot(&self, base: Index) -> bool {
-        self.next <= base && !matches!(self.flow, Flow::Snapshot(_))
+        self.next <= base && !matches!(self.flow, ProgressState::Snapshot(_))
     }
 
-    /// Whether it gets no entry before it has a snapshot, whether that is on its way or not; `base`
-    /// as for [`needs_snapshot`](Self::needs_snapshot).
+    /// Whether the follower needs a snapshot or is receiving one.
     pub fn lacks_snapshot(&self, base: Index) -> bool {
         self.sending().is_some() || self.needs_snapshot(base)
     }
 
-    /// Begins to send a snapshot. `next` stays, so if the snapshot is abandoned,
-    /// [`needs_snapshot`](Self::needs_snapshot) finds again that the follower needs one.
+    /// Starts sending a snapshot. `next` is kept, so an aborted transfer is started again.
     pub fn send_snapshot(&mut self, snapshot: StoredSnapshot) {
-        self.flow = Flow::Snapshot(SnapshotSending::new(snapshot));
+        self.flow = ProgressState::Snapshot(SnapshotSender::new(snapshot));
     }
 
-    /// The snapshot `gone` cannot be read any more. If it is on its way to the follower, its
-    /// sending ends, and the leader asks again where the logs agree. The sending of another
-    /// snapshot goes on, for this report may be late.
+    /// Goes back to probing if the unreadable snapshot `gone` is still the one being sent.
     pub fn abandon_snapshot(&mut self, gone: &StoredSnapshot) {
         let is_on_its_way = self
             .sending()
             .is_some_and(|sending| sending.snapshot() == gone);
         if is_on_its_way {
-            self.flow = Flow::Probe { asked: false };
+            self.flow = ProgressState::Probe { probe_sent: false };
         }
     }
 
-    /// The snapshot that is on its way to the follower.
-    pub fn sending(&self) -> Option<&SnapshotSending> {
+    /// The snapshot that is in flight to the follower.
+    pub fn sending(&self) -> Option<&SnapshotSender> {
         match &self.flow {
-            Flow::Snapshot(sending) => Some(sending),
+            ProgressState::Snapshot(sending) => Some(sending),
             _ => None,
         }
     }
 
-    /// The next part of the snapshot to send, if one is on its way and may be sent now: no more
-    /// than the window holds, and none while the follower does not answer.
-    pub fn next_part(
+    /// The next chunk to send, if the window has room and the follower is active.
+    pub fn next_chunk(
         &mut self,
-        part_bytes: u64,
+        chunk_bytes: u64,
         window_bytes: u64,
     ) -> Option<(StoredSnapshot, Range<u64>)> {
-        let Flow::Snapshot(sending) = &mut self.flow else {
+        let ProgressState::Snapshot(sending) = &mut self.flow else {
             return None;
         };
         if !self.active {
             return None;
         }
-        let part = sending.next_part(part_bytes, window_bytes)?;
-        Some((sending.snapshot().clone(), part))
+        let chunk = sending.next_chunk(chunk_bytes, window_bytes)?;
+        Some((sending.snapshot().clone(), chunk))
     }
 
-    /// The follower says how far it has received a snapshot.
+    /// Records the follower's offset in a snapshot.
     pub fn received(&mut self, last: EntryId, received: u64) {
-        if let Flow::Snapshot(sending) = &mut self.flow {
+        if let ProgressState::Snapshot(sending) = &mut self.flow {
             sending.answered(last, received);
         }
     }
 
-    /// A heartbeat is due. Returns whether to ask where the follower stands, because what was sent
-    /// may have been lost: nothing was acknowledged since the last heartbeat.
+    /// Called at each heartbeat. Returns whether to probe, because messages may have been lost.
     pub fn heartbeat_due(&mut self) -> bool {
         match &mut self.flow {
-            Flow::Probe { .. } => true,
-            Flow::Replicate {
+            ProgressState::Probe { .. } => true,
+            ProgressState::Replicate {
                 in_flight, moved, ..
             } => !std::mem::replace(moved, false) && !in_flight.is_empty(),
-            // No part is sent to a follower that does not answer, so none counts as lost.
-            Flow::Snapshot(_) if !self.active => false,
-            Flow::Snapshot(sending) => {
+            // No chunk is sent to a follower that does not answer, so none counts as lost.
+            ProgressState::Snapshot(_) if !self.active => false,
+            ProgressState::Snapshot(sending) => {
                 sending.heartbeat_due();
                 false
             }
         }
     }
 
-    /// How well it is suited to lead next, of those that answer; the highest is the best. First
-    /// whether it took over when it was told to, then how much of the log it has.
-    pub(crate) fn as_successor(&self) -> (Reverse<u32>, Index) {
+    /// Ranks transfer targets, highest best: fewest failed transfers, then the longest log.
+    pub(crate) fn successor_rank(&self) -> (Reverse<u32>, Index) {
         (Reverse(self.failed_transfers), self.matched())
     }
 }

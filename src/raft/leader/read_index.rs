@@ -1,22 +1,18 @@
-//! Reads without a log write: the leader confirms that it still leads (thesis 6.4).
+//! ReadIndex: linearizable reads without a log write (thesis 6.4).
 //!
-//! All reads that wait are confirmed by one round of heartbeats, which starts after they arrived.
-//! The answer to a heartbeat of round `n` confirms every round up to `n`: a node that
-//! was still in this term after round `n` began was so after each earlier one.
-//!
-//! A lost heartbeat is not sent again: the next ordinary heartbeat carries the number of the last
-//! round.
+//! Pending reads share one heartbeat round, which starts after they arrive. A response to round `n`
+//! also confirms all earlier rounds. Lost heartbeats need no retransmission, because every periodic
+//! heartbeat carries the latest round number.
 
 use std::collections::VecDeque;
 
 use crate::raft::types::{Index, ReadId};
 
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
+pub(crate) struct ReadIndex {
     /// The reads that have arrived and are in no round yet.
     waiting: Vec<ReadId>,
-    /// The rounds that are not confirmed yet, oldest first; their numbers ascend, and the last one
-    /// is at most `number`.
+    /// Unconfirmed rounds, in ascending order up to `number`.
     rounds: VecDeque<Round>,
     /// The number of the last round begun; 0 before the first. It only grows within a term.
     number: u64,
@@ -27,15 +23,14 @@ pub(crate) struct Reads {
 #[derive(Debug)]
 struct Round {
     number: u64,
-    /// The leader's commit index when the round began, inclusive. Every write that was acknowledged
-    /// before the reads arrived lies at or below it.
+    /// The commit index when the round began. It covers all writes acknowledged before the reads.
     index: Index,
     /// The reads that had arrived when the round began; never empty.
     reads: Vec<ReadId>,
 }
 
-impl Reads {
-    /// Takes in a read, for the next round.
+impl ReadIndex {
+    /// Queues a read for the next round.
     pub fn add(&mut self, id: ReadId) {
         self.waiting.push(id);
         self.pending += 1;
@@ -51,9 +46,8 @@ impl Reads {
         self.number
     }
 
-    /// Begins a round for the reads that wait, if any do. `commit` is the leader's commit index;
-    /// the leader has committed an entry of its own term. Returns whether heartbeats are to be
-    /// sent.
+    /// Starts a round if reads are waiting, and returns whether it did. The leader must have
+    /// committed an entry of its own term.
     pub fn begin_round(&mut self, commit: Index) -> bool {
         if self.waiting.is_empty() {
             return false;
@@ -67,8 +61,7 @@ impl Reads {
         true
     }
 
-    /// A quorum has confirmed all rounds up to `number`: those reads may be answered once the
-    /// index that comes with each has been applied.
+    /// Takes the reads of all rounds through `number`, each with the index to apply before serving.
     pub fn confirmed(&mut self, number: u64) -> Vec<(ReadId, Index)> {
         let mut ready = Vec::new();
         while let Some(round) = self.rounds.front() {
@@ -83,8 +76,7 @@ impl Reads {
         ready
     }
 
-    /// Leadership is lost: returns all reads that wait, and forgets them. None can be answered
-    /// here.
+    /// Takes all pending reads, on loss of leadership.
     pub fn abandon(&mut self) -> Vec<ReadId> {
         let Self {
             waiting, rounds, ..
@@ -100,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_round_confirms_what_arrived_before_it_began_and_nothing_later() {
-        let mut reads = Reads::default();
+        let mut reads = ReadIndex::default();
         reads.add(1);
         reads.add(2);
         assert!(reads.begin_round(10));
@@ -114,12 +106,12 @@ mod tests {
 
     #[test]
     fn no_read_no_round() {
-        assert!(!Reads::default().begin_round(10));
+        assert!(!ReadIndex::default().begin_round(10));
     }
 
     #[test]
     fn abandoned_reads_are_all_named_once() {
-        let mut reads = Reads::default();
+        let mut reads = ReadIndex::default();
         reads.add(1);
         reads.begin_round(1);
         reads.add(2);

@@ -1,5 +1,5 @@
-//! Whom the leader follows as the configuration changes, and what it waits for: that founders
-//! answer, that new members catch up (thesis 4.2.1), that those who have left hear of it.
+//! Keeps the leader's progress map in step with the configuration: founders that have yet to
+//! respond, joining members (thesis 4.2.1), and removed members that must learn of their removal.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,17 @@ use crate::raft::configuration::{Member, MemberRole};
 use crate::raft::event::ConfigurationEvent;
 use crate::raft::types::{FolderId, MemberId, NodeId};
 
-/// How many election timeouts the first leader waits for founders that have not answered it.
+/// How many election timeouts the first leader waits for silent founders: 25 seconds by default.
 ///
-/// Long enough for one whose machine starts a little later, or starts once more: if its seat is
-/// empty, it is missed in the next election, for only a leader can put it there. And not for ever,
-/// because a founder that has lost its folder gets no seat before the others are in the log: those
-/// that knew the lost folder are no witnesses of the new one. With an election timeout of 250 ms
-/// the leader waits for 25 seconds.
-const PATIENCE: u32 = 100;
+/// Long enough for a late start or reboot, since an empty seat cannot vote in the next election.
+/// Finite, since a founder that lost its data directory cannot rejoin until a configuration is
+/// logged: the witnesses of the old directory never admit the new one.
+const FOUNDER_WAIT: u32 = 100;
 
 impl Leader {
-    /// Follows the members of the configuration in force, and nobody else. Who is a member with the
-    /// same folder as before is followed on from where it is. Who has gone is told so for a while.
-    pub(crate) fn configure(&mut self, common: &Common) {
+    /// Syncs the progress map with the configuration. A member keeps its progress unless its data
+    /// directory changed. Removed members are marked as departing.
+    pub(crate) fn sync_progress(&mut self, common: &Common) {
         let last = common.log.last().index;
         let others = common.others();
         let former = common.log.configurations().former();
@@ -56,7 +54,7 @@ impl Leader {
         }
     }
 
-    /// One tick has passed for all that are followed.
+    /// Advances the per-follower timers.
     pub(crate) fn members_tick(&mut self, common: &mut Common) {
         let election_ticks = common.config.election_ticks;
         let last = common.log.last().index;
@@ -69,65 +67,62 @@ impl Leader {
                 departing.ticks += 1;
             }
         }
-        // Long enough to hear of it, if they hear anything.
+        // Two election timeouts suffice for a reachable node to learn of its removal.
         let gone = |p: &Progress| {
             let departing = p.departing.as_ref();
             departing.is_some_and(|departing| departing.ticks > 2 * election_ticks)
         };
         let before = self.progress.len();
         self.progress.retain(|_, progress| !gone(progress));
-        common.told.contacts_changed |= self.progress.len() != before;
+        common.reported.contacts_changed |= self.progress.len() != before;
     }
 
-    /// The folders that are to be entered into the log, if it is time for that.
+    /// The change that records the founders' data directories, once it is due.
     ///
-    /// The first leader of a new cluster enters the folders of the founders that have answered it,
-    /// and its own. A folder answers who does not know it only if it is admitted, so each of them
-    /// is the one folder of its node that ever counts while the cluster is founded. They are a
-    /// quorum, for they have committed this leader's first entry.
+    /// Only an admitted directory responds to requests that name none, so each responder is its
+    /// node's only valid directory. They form a quorum, having committed this leader's first entry.
     ///
-    /// The leader waits for all of them, but not longer than for [`PATIENCE`]: a seat that stays
-    /// empty is one voter less, until its admitted folder answers a leader or a change puts another
-    /// one there. Before that the cluster goes on as well with any majority of admitted founders.
-    /// The leader waits no longer once somebody asks for a change of members, which may be to
-    /// replace the very founder that does not answer.
+    /// An empty seat costs a voter until it is filled, so the leader waits for all founders, up to
+    /// [`FOUNDER_WAIT`]. Meanwhile any majority of admitted founders can serve. A requested
+    /// membership change ends the wait, since it may replace the silent founder.
     ///
-    /// No member is entered while a founder runs version 0.1.0, which cannot read the entry: it
-    /// would be cut off, and could not be gone back to. So each founder that has answered must have
-    /// said what it runs. One that has not may run that version too if the cluster is old enough:
-    /// then the leader waits for it until somebody asks for a change.
+    /// Release 0.1.0 cannot read the entry: such a node would be cut off, and rollback impossible.
+    /// So every responder must have reported a newer version. In a cluster that 0.1.0 may have
+    /// bootstrapped, silent founders are awaited until a change is requested.
     ///
-    /// One plain entry is safe. Before and after it the voters have the same ids, so any quorum of
-    /// the one and any of the other share a node, and that node counts in both with the same
-    /// folder.
-    pub(crate) fn settle(&self, common: &mut Common) -> Option<Change> {
+    /// A single entry is safe: the voter ids do not change, so old and new quorums share a node,
+    /// which counts in both with the same directory.
+    pub(crate) fn record_founders(&self, common: &mut Common) -> Option<Change> {
         let configuration = common.configuration();
         let is_founding = configuration.is_founding();
         let empty = |member: &&Member| member.folder.is_none();
         let seats: Vec<NodeId> = (configuration.members().iter().filter(empty))
             .map(|member| member.id)
             .collect();
-        let folder_of = |id: &NodeId| match *id == common.id() {
-            // A leader of a cluster that is founded is admitted, else it would not have stood.
-            true => is_founding.then_some(common.me().folder),
-            false => self.progress.get(id).and_then(|progress| progress.answered),
+        let folder_of = |id: &NodeId| {
+            if *id == common.id() {
+                // During bootstrap only an admitted node can have been elected.
+                is_founding.then_some(common.me().folder)
+            } else {
+                self.progress.get(id).and_then(|progress| progress.answered)
+            }
         };
         let answered = seats.iter().filter_map(|id| Some((*id, folder_of(id)?)));
         let folders: BTreeMap<NodeId, FolderId> = answered.collect();
-        // Nobody is replaced while the cluster is founded, so who has not answered this leader has
-        // been silent since its election.
-        let patience = PATIENCE.saturating_mul(common.config.election_ticks);
+        // No member is replaced during bootstrap, so `silent_ticks` counts from the election.
+        let timeout = FOUNDER_WAIT.saturating_mul(common.config.election_ticks);
         let may_be_older = common.config.has_older_founders;
         let is_awaited = |id: &NodeId| {
             let progress = self.progress.get(id).filter(|p| p.answered.is_none());
-            progress.is_some_and(|p| may_be_older || p.silent_ticks < patience)
+            progress.is_some_and(|p| may_be_older || p.silent_ticks < timeout)
         };
         let cannot_read = |id: &NodeId| {
             let progress = self.progress.get(id).filter(|p| p.answered.is_some());
             progress.is_some_and(|p| p.level.unwrap_or(0) == 0)
         };
         let waits = is_founding
-            && (seats.iter().any(cannot_read) || !self.settles_now && seats.iter().any(is_awaited));
+            && (seats.iter().any(cannot_read)
+                || !self.skip_absent_founders && seats.iter().any(is_awaited));
         let is_due = !folders.is_empty() && !waits;
         is_due.then(|| Change::Settle {
             folders,
@@ -135,7 +130,7 @@ impl Leader {
         })
     }
 
-    /// The members that run version 0.1.0, which cannot read members in the log.
+    /// The members that run 0.1.0, which cannot read configuration entries.
     pub(crate) fn older_members(&self) -> Vec<NodeId> {
         let older = self.progress.iter().filter(|(_, p)| p.level == Some(0));
         older.map(|(id, _)| *id).collect()
@@ -151,7 +146,7 @@ impl Leader {
                 continue;
             };
             let id = *id;
-            match catch_up.look(matched, last, election_ticks) {
+            match catch_up.update(matched, last, election_ticks) {
                 RoundResult::None => {}
                 RoundResult::Round(round) => {
                     let behind = last - matched;
@@ -171,7 +166,7 @@ impl Leader {
         ready
     }
 
-    /// Those that have left and are told so, with where they are reached.
+    /// Removed members that still receive the log.
     pub(crate) fn departing(&self) -> impl Iterator<Item = Contact> {
         let all = self.progress.iter();
         all.filter_map(|(id, progress)| {
@@ -184,8 +179,7 @@ impl Leader {
         })
     }
 
-    /// Whether this is one that has left and still has to hear of it: its acknowledgements tell
-    /// what it needs next.
+    /// Whether `who` was removed but still receives the log, so its responses are needed.
     pub(crate) fn is_departing(&self, who: MemberId) -> bool {
         let progress = self.progress.get(&who.id);
         progress.is_some_and(|p| p.departing.is_some() && p.folder == Some(who.folder))

@@ -1,8 +1,7 @@
-//! How leadership is handed to another voter (thesis 3.10).
+//! Leadership transfer (thesis 3.10).
 //!
-//! A voter whose disk is full or hangs answers heartbeats, and has all of the log while nobody
-//! writes, but it does not stand for election. The leader cannot see that. So where it chooses
-//! itself whom it hands over to, those come first to which that has failed least often.
+//! A voter with a full or stalled disk can look healthy and up-to-date, yet never campaign. So the
+//! leader prefers the targets with the fewest failed transfers.
 
 use super::progress::Progress;
 use super::replication::receiver;
@@ -13,17 +12,15 @@ use crate::raft::message::Message;
 use crate::raft::types::{Index, NodeId};
 
 impl Leader {
-    /// Transfers leadership to a voter: `to`, or the one that is furthest along, where one that has
-    /// answered lately comes before one that has not, and then one that did not fail to take over.
-    /// Returns that voter; `None` if `to` is not another voter, or there is no other voter. A
-    /// transfer that is under way is replaced.
+    /// Starts a transfer, replacing any in progress. Without `to`, prefers active voters, then
+    /// [`Progress::successor_rank`]. Returns the target; `None` if there is no such other voter.
     pub fn transfer(&mut self, common: &mut Common, to: Option<NodeId>) -> Option<NodeId> {
-        // Not those that a change of voters takes the vote from.
+        // Outgoing voters are not eligible.
         let voters = common.configuration().voters().map(|member| member.id);
         let voters: Vec<NodeId> = voters.filter(|id| *id != common.id()).collect();
         let rank = |id: &&NodeId| {
             let progress = self.progress.get(id)?;
-            Some((progress.active, progress.as_successor()))
+            Some((progress.active, progress.successor_rank()))
         };
         let to = match to {
             Some(to) => voters.contains(&to).then_some(to)?,
@@ -32,28 +29,27 @@ impl Leader {
         self.transfer = Some(Transfer {
             to,
             elapsed: 0,
-            told: false,
+            timeout_now_sent: false,
         });
         self.finish_transfer(common);
         Some(to)
     }
 
-    /// Tells the target to campaign once it has the whole log: only then is it sure to get the
-    /// votes of nodes whose logs are as long as this one.
+    /// Sends `TimeoutNow` once the target has the whole log, and so can win the election.
     pub(crate) fn finish_transfer(&mut self, common: &mut Common) {
-        let Some(transfer) = self.transfer.as_mut().filter(|t| !t.told) else {
+        let Some(transfer) = self.transfer.as_mut().filter(|t| !t.timeout_now_sent) else {
             return;
         };
         let Some(progress) = self.progress.get(&transfer.to) else {
             return;
         };
         if progress.matched() == common.log.last().index {
-            transfer.told = true;
-            common.ask(receiver(transfer.to, progress), Message::TimeoutNow);
+            transfer.timeout_now_sent = true;
+            common.send_request(receiver(transfer.to, progress), Message::TimeoutNow);
         }
     }
 
-    /// One tick has passed.
+    /// Aborts the transfer after an election timeout.
     pub(crate) fn transfer_tick(&mut self, common: &Common) {
         if let Some(transfer) = &mut self.transfer {
             transfer.elapsed += 1;
@@ -61,8 +57,7 @@ impl Leader {
                 if let Some(progress) = self.progress.get_mut(&transfer.to) {
                     progress.failed_transfers = progress.failed_transfers.saturating_add(1);
                 }
-                // The target may be dead: from here on commands are accepted again. If the target
-                // campaigns all the same, its higher term deposes this leader, which is safe.
+                // Resume accepting proposals. If the target campaigns late, that is still safe.
                 self.transfer = None;
             }
         }
@@ -72,19 +67,18 @@ impl Leader {
     pub fn successor_by_disk(&self, common: &Common, but: Option<NodeId>) -> Option<NodeId> {
         let log = &common.log;
         let election_ticks = common.config.election_ticks;
-        let least = match log.durable() == log.last().index {
-            true => log.durable(),
-            false => {
-                let missing = log.durable() + 1;
-                let writes = |p: &Progress| {
-                    let is_able = p.matched() >= missing || p.lacks_snapshot(log.base().index);
-                    Index::from(is_able && p.silent_ticks < election_ticks)
-                };
-                let configuration = common.configuration();
-                let others = |member: &Member| self.reached(common, member, 0, writes) == 1;
-                let majority_writes = configuration.has_quorum(others);
-                majority_writes.then(|| log.committed().max(missing))?
-            }
+        let least = if log.durable() == log.last().index {
+            log.durable()
+        } else {
+            let missing = log.durable() + 1;
+            let writes = |p: &Progress| {
+                let is_able = p.matched() >= missing || p.lacks_snapshot(log.base().index);
+                Index::from(is_able && p.silent_ticks < election_ticks)
+            };
+            let configuration = common.configuration();
+            let others = |member: &Member| self.reached(common, member, 0, writes) == 1;
+            let majority_writes = configuration.has_quorum(others);
+            majority_writes.then(|| log.committed().max(missing))?
         };
         let heard = |p: &Progress| {
             if p.silent_ticks < election_ticks {
@@ -99,7 +93,10 @@ impl Leader {
         let able = others.filter(|voter| matched(voter) >= least);
         let rank = |voter: &&Member| {
             let progress = self.progress.get(&voter.id);
-            (Some(voter.id) != but, progress.map(Progress::as_successor))
+            (
+                Some(voter.id) != but,
+                progress.map(Progress::successor_rank),
+            )
         };
         let best = able.max_by_key(rank);
         best.map(|voter| voter.id)

@@ -1,11 +1,7 @@
-//! Where the commands of entries lie in memory: short ones one behind the other, in a common piece.
+//! Packs short commands into shared blocks, which saves an allocation and a cross-thread free each.
 //!
-//! Many entries come at once, and a node is done with all of them a moment later. A piece of memory
-//! for each would have to be found, and given back by another thread.
-//!
-//! Only commands in the log may share a piece. Neighbours in the log leave it at about the same
-//! time, and the piece is freed with the last of them. A refused request in the same piece would
-//! stay in memory as long as the commands, and no limit would count it.
+//! Only logged commands may share a block. Adjacent entries are dropped at about the same time,
+//! whereas a refused request would stay pinned in memory without any limit counting it.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -14,24 +10,23 @@ use bytes::{Bytes, BytesMut};
 use serde::de::{Deserializer, Error, Visitor};
 use serde::ser::Serializer;
 
-/// How long a common piece of memory is, in bytes.
-const PIECE: usize = 8 << 10;
+/// The size of a shared block, in bytes.
+const BLOCK: usize = 8 << 10;
 
-/// The longest command that is copied into a common piece. Longer commands get memory of their own,
-/// because the state machine may keep slices of them: these would keep the whole piece in memory.
+/// The longest command to pack. The state machine may keep slices of longer ones, pinning a block.
 const SHORT: usize = 1 << 10;
 
 thread_local! {
-    /// What is left of the present piece.
+    /// The unused rest of the current block.
     static REST: RefCell<BytesMut> = RefCell::default();
 }
 
-/// Copies a short command into a common piece of memory. The leader calls this when it has accepted
-/// the command into its log.
+/// Copies a short command into a shared block, once the leader has accepted it.
 pub fn repack(command: Bytes) -> Bytes {
-    match command.len() <= SHORT {
-        true => pack(&command),
-        false => command,
+    if command.len() <= SHORT {
+        pack(&command)
+    } else {
+        command
     }
 }
 
@@ -41,7 +36,7 @@ fn pack(bytes: &[u8]) -> Bytes {
     }
     REST.with_borrow_mut(|rest| {
         if rest.capacity() < bytes.len() {
-            *rest = BytesMut::with_capacity(PIECE);
+            *rest = BytesMut::with_capacity(BLOCK);
         }
         rest.extend_from_slice(bytes);
         rest.split().freeze()

@@ -1,13 +1,11 @@
-//! The log in memory: what it holds, and how far it is on disk, committed and applied.
+//! The in-memory log, with its durable, committed and applied indexes.
 //!
 //! Invariants, asserted by [`Log::check`] (all bounds inclusive):
 //! - entries have consecutive indexes from `base.index + 1` on, and terms never go back;
 //! - cluster time never goes back along the log;
-//! - the configuration in force is that of the last entry that holds one (`configurations.rs`);
+//! - the last configuration entry is the one in effect;
 //! - `base <= applying <= committed <= last`, and `applied <= applying`;
-//! - `durable <= handed <= last`.
-//!
-//! What is read from the log to be sent is in `log_reading.rs`.
+//! - `durable <= issued <= last`.
 //!
 //! `committed` may run ahead of `durable`: a quorum of others suffices (thesis 10.2.1).
 
@@ -16,49 +14,45 @@ pub(crate) mod arena;
 use std::collections::VecDeque;
 
 use super::configuration::Configuration;
-use super::configuration::history::Configurations;
+use super::configuration::history::ConfigurationHistory;
 use super::entry::{Entry, SnapshotMeta};
 use super::message::Conflict;
 use super::types::{EntryId, Index, Term, WriteId};
 
 #[derive(Debug)]
 pub(crate) struct Log {
-    /// The last entry that was dropped from the front of the log, because a snapshot covers it or
-    /// because every member has it on disk. The log begins at the entry after it.
+    /// The last compacted entry, snapshotted or fully replicated. The log starts after it.
     base: EntryId,
     /// The cluster time of the entry `base`, in milliseconds.
     base_time_ms: u64,
-    /// Who belongs to the cluster from which entry on.
-    configurations: Configurations,
-    /// The entry after which the next write begins the log on disk anew; set by a snapshot.
+    configurations: ConfigurationHistory,
+    /// Set by a snapshot: the next write restarts the on-disk log after this entry.
     restart: Option<EntryId>,
     entries: VecDeque<Entry>,
     /// Entries that were dropped from `entries`, for the caller to free.
     removed: Removed,
-    /// Up to this index the entries, as they are now, have been handed to the disk.
-    handed: Index,
-    /// Up to this index the entries, as they are now, are known to be on disk.
+    /// The last index issued to the disk. Truncation lowers it.
+    issued: Index,
+    /// The last index known to be synced. Truncation lowers it.
     durable: Index,
-    /// The writes under way, and up to where each covers the *present* log. Where an entry was
-    /// replaced while its write was under way, the write no longer counts for that index, even if
-    /// the same entry comes back before the write completes (A-B-A).
+    /// Writes in flight, each with the last index of the *current* log that it covers. Truncation
+    /// lowers the coverage permanently, even if the same entry returns (the ABA problem).
     in_flight: VecDeque<(WriteId, Index)>,
-    /// Up to here a quorum has the log, so no entry up to here is ever replaced. Never goes back.
+    /// The paper's `commitIndex`. Never decreases.
     committed: Index,
-    /// Up to this index the entries have been handed to the state machine.
+    /// The last index handed to the state machine.
     applying: Index,
-    /// Up to this index the state machine has executed the entries.
+    /// The paper's `lastApplied`.
     applied: Index,
-    /// Up to this index every member of the cluster is known to have the log on its disk.
+    /// The last index known to be durable on every member.
     matched_by_all: Index,
 }
 
-/// The most entries that are dropped at once: the caller may hold a lock that others wait for.
-const LET_GO: usize = 256;
+/// The limit on entries evicted per call, since the caller may hold a contended lock.
+const MAX_EVICTED: usize = 256;
 
 impl Log {
-    /// A log as found on disk, with the snapshot that was found with it. `founding` is in force up
-    /// to the first configuration in either.
+    /// Rebuilds the log from disk. `founding` applies until the first logged configuration.
     pub fn recovered(
         founding: Configuration,
         snapshot: Option<&SnapshotMeta>,
@@ -68,11 +62,11 @@ impl Log {
         let mut log = Self {
             base,
             base_time_ms: snapshot.map_or(0, |meta| meta.time_ms),
-            configurations: Configurations::found(founding, snapshot),
+            configurations: ConfigurationHistory::found(founding, snapshot),
             restart: None,
             entries: VecDeque::with_capacity(entries.len()),
             removed: Removed::default(),
-            handed: base.index,
+            issued: base.index,
             durable: base.index,
             in_flight: VecDeque::new(),
             committed: base.index,
@@ -81,13 +75,12 @@ impl Log {
             matched_by_all: 0,
         };
         entries.into_iter().for_each(|entry| log.push(entry));
-        log.handed = log.last().index;
-        log.durable = log.handed;
+        log.issued = log.last().index;
+        log.durable = log.issued;
         log
     }
 
-    /// Who belongs to the cluster from which entry on.
-    pub fn configurations(&self) -> &Configurations {
+    pub fn configurations(&self) -> &ConfigurationHistory {
         &self.configurations
     }
 
@@ -116,8 +109,7 @@ impl Log {
         self.durable
     }
 
-    /// The term of the entry at `index`; `None` if the index is past the log's end, or the entry
-    /// was dropped from its front. The term of the base, the last dropped entry, is still known.
+    /// The term at `index`, if that is the base or an entry in the log.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -139,43 +131,41 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Drops the entries from `from` on, because the leader's log has others there (paper 5.3).
+    /// Deletes the conflicting entry `from` and all that follow it (paper 5.3).
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "a committed entry would be dropped");
         let keep = from - self.base.index - 1;
         self.removed.add(self.entries.split_off(keep as usize));
         self.configurations.truncated(from);
         let last = from - 1;
-        self.handed = self.handed.min(last);
+        self.issued = self.issued.min(last);
         self.durable = self.durable.min(last);
         for (_, covers) in &mut self.in_flight {
             *covers = (*covers).min(last);
         }
     }
 
-    /// Hands out the entries that have not been handed to the disk yet, as part of the write `id`.
-    pub fn hand_out(&mut self, id: WriteId) -> Vec<Entry> {
-        let entries = self.slice(self.handed + 1, Index::MAX, usize::MAX);
-        self.handed = self.last().index;
-        self.in_flight.push_back((id, self.handed));
+    /// Assigns all unwritten entries to the write `id`.
+    pub fn issue(&mut self, id: WriteId) -> Vec<Entry> {
+        let entries = self.slice(self.issued + 1, Index::MAX, usize::MAX);
+        self.issued = self.last().index;
+        self.in_flight.push_back((id, self.issued));
         entries
     }
 
     pub fn has_unwritten(&self) -> bool {
-        self.restart.is_some() || self.handed < self.last().index
+        self.restart.is_some() || self.issued < self.last().index
     }
 
-    /// The entry after which the next write begins the log on disk anew, if it is to.
+    /// The entry after which the next write must restart the on-disk log, if any.
     pub fn take_restart(&mut self) -> Option<EntryId> {
         self.restart.take()
     }
 
-    /// Drops the entries up to `up_to`, which a snapshot covers, except the last `trailing` bytes
-    /// of them: they save a follower that lags a little from needing the snapshot.
+    /// Compacts through the snapshot index `up_to`, keeping `trailing` bytes for slow followers.
     pub fn compact(&mut self, up_to: Index, trailing: usize) {
-        // This node may have executed entries that it has not handed to its disk yet. They stay,
-        // because each write has to continue the one before it.
-        let up_to = up_to.min(self.applied).min(self.handed);
+        // Keep applied entries that are not written yet: each write must continue the last.
+        let up_to = up_to.min(self.applied).min(self.issued);
         let covered = up_to.saturating_sub(self.base.index) as usize;
         let covered = covered.min(self.entries.len());
         let mut weight = 0;
@@ -189,13 +179,12 @@ impl Log {
 
     /// Removes the oldest `count` entries: the log then begins after them.
     fn remove_first(&mut self, count: usize) {
-        // Moves the smaller of the two parts: the caller may hold a lock that others wait for.
-        let removed: VecDeque<Entry> = match count <= self.entries.len() / 2 {
-            true => self.entries.drain(..count).collect(),
-            false => {
-                let kept = self.entries.split_off(count);
-                std::mem::replace(&mut self.entries, kept)
-            }
+        // Move the smaller half, since the caller may hold a contended lock.
+        let removed: VecDeque<Entry> = if count <= self.entries.len() / 2 {
+            self.entries.drain(..count).collect()
+        } else {
+            let kept = self.entries.split_off(count);
+            std::mem::replace(&mut self.entries, kept)
         };
         if let Some(last) = removed.back() {
             self.base = last.id;
@@ -209,36 +198,34 @@ impl Log {
         std::mem::take(&mut self.removed)
     }
 
-    /// Every member has the log up to `index` on its disk. So no member will ask for these entries
-    /// again, and this node needs them only until it has executed them.
+    /// Records that every member has the log through `index`, so it can be evicted once applied.
     pub fn set_matched_by_all(&mut self, index: Index) {
         self.matched_by_all = self.matched_by_all.max(index);
     }
 
-    /// Drops the oldest entries that no member needs any more, at most [`LET_GO`] of them.
-    pub fn let_go_of_matched(&mut self) {
+    /// Drops the oldest entries that no member needs any more, at most [`MAX_EVICTED`] of them.
+    pub fn evict_replicated(&mut self) {
         let up_to = self.matched_by_all.min(self.applied).min(self.durable);
         let count = up_to.saturating_sub(self.base.index) as usize;
-        self.remove_first(count.min(self.entries.len()).min(LET_GO));
+        self.remove_first(count.min(self.entries.len()).min(MAX_EVICTED));
     }
 
-    /// A snapshot from the leader takes the place of the log up to `last`, which is later than
-    /// every entry committed here. The entries after `last` stay if the log `fits`, that is, holds
-    /// the very entry `last` (paper figure 13, InstallSnapshot 6 and 7).
+    /// Replaces the log prefix with a snapshot beyond the commit index. The suffix is retained if
+    /// the log `fits`: it contains the snapshot's last entry (paper figure 13, steps 6 and 7).
     pub fn install(&mut self, meta: &SnapshotMeta, fits: bool) {
         let last = meta.last;
         assert!(last.index > self.committed, "a snapshot of the past");
         if fits {
             let covered = (last.index - self.base.index) as usize;
             self.remove_first(covered);
-            if self.handed < last.index {
-                // The entries up to `last` will never reach the disk: its log has to begin anew.
+            if self.issued < last.index {
+                // The covered entries will never be written, so the on-disk log must restart.
                 self.restart = Some(last);
             }
         } else {
             self.remove_first(self.entries.len());
             self.restart = Some(last);
-            self.handed = last.index;
+            self.issued = last.index;
             for (_, covers) in &mut self.in_flight {
                 *covers = 0;
             }
@@ -249,22 +236,22 @@ impl Log {
         self.configurations.installed(meta, fits);
         // The snapshot is durable, and with it the log up to `last`.
         self.durable = self.durable.max(last.index);
-        self.handed = self.handed.max(last.index);
+        self.issued = self.issued.max(last.index);
         self.committed = last.index;
         self.applying = last.index;
     }
 
     /// The write that makes the log durable up to `index`: `Ok(None)` if it is durable already,
     /// `Err` if the entry has not been handed to the disk yet.
-    pub fn write_covering(&self, index: Index) -> Result<Option<WriteId>, NotHandedOut> {
+    pub fn write_covering(&self, index: Index) -> Result<Option<WriteId>, NotIssued> {
         if index <= self.durable {
             return Ok(None);
         }
         let covering = self.in_flight.iter().find(|(_, covers)| *covers >= index);
-        covering.map(|(id, _)| Some(*id)).ok_or(NotHandedOut)
+        covering.map(|(id, _)| Some(*id)).ok_or(NotIssued)
     }
 
-    /// The disk has done all writes up to `id`.
+    /// Marks all writes through `id` durable.
     pub fn written(&mut self, id: WriteId) {
         while let Some((first, covers)) = self.in_flight.front().copied() {
             if first > id {
@@ -283,7 +270,7 @@ impl Log {
         rises
     }
 
-    /// Committed entries that have not been handed out for execution yet.
+    /// Takes the next committed entries to apply.
     pub fn take_committed(&mut self, max_bytes: usize) -> Vec<Entry> {
         let entries = self.slice(self.applying + 1, self.committed, max_bytes);
         self.applying += entries.len() as Index;
@@ -310,13 +297,12 @@ impl Log {
         let progress = [self.base.index, self.applying, self.committed, last];
         assert!(progress.is_sorted(), "progress out of order: {progress:?}");
         assert!(self.applied <= self.applying, "applied what was not given");
-        let disk = [self.durable, self.handed, last];
+        let disk = [self.durable, self.issued, last];
         assert!(disk.is_sorted(), "durability out of order: {disk:?}");
         self.configurations.check(self.applying, last);
     }
 
-    /// The entries from `from` on, as many as weigh no more than `max_bytes` together, but at least
-    /// one if there is any. None after `to`.
+    /// The entries in `from..=to`, up to `max_bytes`, but at least one if any exists.
     pub fn slice(&self, from: Index, to: Index, max_bytes: usize) -> Vec<Entry> {
         let start = (from.saturating_sub(self.base.index + 1) as usize).min(self.entries.len());
         let mut weight = 0;
@@ -325,12 +311,12 @@ impl Log {
             weight += entry.weight();
             entry.id.index <= to && (first || weight <= max_bytes)
         });
-        // The entries are counted first, so that the list is allocated once and does not grow.
+        // Count first, to allocate once.
         let end = start + wanted.count();
         self.entries.range(start..end).cloned().collect()
     }
 
-    /// Where this log departs from the leader's, which has an entry `prev` that this log lacks.
+    /// The conflict hint for rejecting an append whose `prev` does not match.
     pub fn conflict_at(&self, prev: EntryId) -> Conflict {
         // Up to `prev` the leader's log has no term above `prev`'s: entries of higher terms differ.
         let possible = self.last_index_up_to_term(prev.term).min(prev.index);
@@ -359,20 +345,15 @@ impl Log {
 
 /// The entry is in memory only: the next write will contain it.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct NotHandedOut;
+pub(crate) struct NotIssued;
 
-/// Entries that the log no longer holds.
-///
-/// The core hands them out instead of freeing them. There may be very many: the whole log, when a
-/// snapshot takes its place. To free them takes long, and a caller that shares the core under a
-/// lock frees them after it has released the lock.
+/// Entries dropped from the log. Freeing many is slow, so the caller does it outside its lock.
 #[derive(Debug, Default)]
 #[must_use = "to be dropped after the lock is released"]
 pub struct Removed(Vec<VecDeque<Entry>>);
 
 impl Removed {
-    /// Adds entries in one piece: to move them one by one would take nearly as long as to free
-    /// them.
+    /// Takes a whole queue: moving entries one by one would be as slow as freeing them.
     fn add(&mut self, entries: VecDeque<Entry>) {
         if !entries.is_empty() {
             self.0.push(entries);

@@ -1,9 +1,7 @@
-//! The two roles of a node that wants to lead: one that asks whether it could win an election
-//! (thesis 9.6), and one that asks for votes (paper 5.2).
+//! Pre-candidates (thesis 9.6) and candidates (paper 5.2).
 //!
-//! They are two types because they may do different things: a [`PreCandidate`] has written nothing
-//! and disturbs nobody, so it counts its own yes at once. A [`Candidate`] has entered a new term,
-//! and its own vote counts only once it is on disk.
+//! A [`PreCandidate`] persists nothing, so it counts its own pre-vote immediately. A [`Candidate`]
+//! has entered a new term, and its own vote counts only once it is durable.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +12,18 @@ use crate::raft::event::Reason;
 use crate::raft::message::{Message, Sender};
 use crate::raft::types::{MemberId, Term};
 
-/// The voters' answers to one request for votes or pre-votes, and how long they are waited for.
+/// The tally and election timer of one round of votes or pre-votes.
 #[derive(Debug)]
-struct Poll {
-    /// The last answer of each node that has answered: true if it gives its vote. Only the answers
-    /// of voters count.
+struct Election {
+    /// Each node's latest response: true if granted. Only voters' responses count.
     answers: BTreeMap<MemberId, bool>,
     /// Ticks since the voters were asked; `elapsed < timeout` between two inputs.
     elapsed: u32,
-    /// After this many ticks without a decision the node begins anew. Random, so that of two nodes
-    /// that split the votes one asks again before the other (paper 5.2).
+    /// The election timeout, in ticks. Randomized to resolve split votes (paper 5.2).
     timeout: u32,
 }
 
-impl Poll {
+impl Election {
     fn new(common: &mut Common) -> Self {
         Self {
             answers: BTreeMap::new(),
@@ -36,7 +32,7 @@ impl Poll {
         }
     }
 
-    /// One tick has passed. Returns whether the time for answers is over.
+    /// Advances the timer. Returns whether it has expired.
     fn tick(&mut self) -> bool {
         self.elapsed += 1;
         self.elapsed >= self.timeout
@@ -49,42 +45,40 @@ impl Poll {
 
 /// A node that asks whether a majority would vote for it in the next term.
 ///
-/// Nothing is written and no term changes: a node that was cut off and comes back asks, hears no,
-/// and follows the leader again. Without the question it would come back with a higher term and
-/// depose the leader, once for every time that it was cut off.
+/// No term changes and nothing is written. Without pre-vote, a partitioned node would rejoin with a
+/// higher term and depose a healthy leader.
 #[derive(Debug)]
 pub(crate) struct PreCandidate {
-    poll: Poll,
-    /// Whether nobody listens at the leader's address. The candidate takes the flag over, so that
-    /// it [does not wait](Candidate::hurry_if_split) for that leader to decide a split election.
+    election: Election,
+    /// Whether the leader's address refuses connections; see [`Candidate::hurry_if_split`].
     leader_is_absent: bool,
 }
 
 impl PreCandidate {
     /// Asks all voters whether they would vote for this node in the next term.
-    pub fn ask(common: &mut Common, leader_is_absent: bool) -> Self {
-        let question = Message::PreVote {
+    pub fn start(common: &mut Common, leader_is_absent: bool) -> Self {
+        let request = Message::PreVote {
             next_term: common.term() + 1,
             last: common.log.last(),
         };
         for voter in common.other_voters() {
-            common.ask((&voter).into(), question.clone());
+            common.send_request((&voter).into(), request.clone());
         }
-        let mut poll = Poll::new(common);
-        poll.answers.insert(common.me(), true);
+        let mut election = Election::new(common);
+        election.answers.insert(common.me(), true);
         Self {
-            poll,
+            election,
             leader_is_absent,
         }
     }
 
-    /// After a timeout the node asks again: the questions or the answers may have been lost.
+    /// Retries on timeout: requests or responses may have been lost.
     pub fn tick(&mut self) -> Option<Transition> {
-        let expired = self.poll.tick();
+        let expired = self.election.tick();
         expired.then_some(Transition::PreVote(Reason::VotesMissing))
     }
 
-    /// A voter, which may be in any term, has answered the question about `next_term`.
+    /// Records a pre-vote response for `next_term`. The voter may be in any term.
     pub fn answered(
         &mut self,
         common: &Common,
@@ -92,67 +86,63 @@ impl PreCandidate {
         next_term: Term,
         granted: bool,
     ) -> Option<Transition> {
-        // An answer about another term answers a question of a round that is over. It must not
-        // count: the voter has not been asked about the log that this node has now.
+        // Ignore responses to an earlier round: this node's log may have changed since.
         if next_term != common.term() + 1 {
             return None;
         }
-        self.poll.answers.insert(from, granted);
+        self.election.answers.insert(from, granted);
         self.count(common)
     }
 
-    /// Decides the round by the answers so far: won, lost or still open.
+    /// Tallies the pre-votes received so far.
     pub fn count(&self, common: &Common) -> Option<Transition> {
-        match self.poll.result(common) {
+        match self.election.result(common) {
             VoteResult::Pending => None,
             VoteResult::Won => Some(Transition::Campaign {
                 reason: Reason::PreVoteWon,
                 leader_is_absent: self.leader_is_absent,
             }),
-            // The round is lost. The node waits for a leader, or for its next timeout: to ask again
-            // at once would bring the same answers.
+            // Wait for a leader or the next timeout: an immediate retry would lose again.
             VoteResult::Lost => Some(Transition::StepDown(Reason::VotesLost)),
         }
     }
 }
 
-/// A node that asks for votes in the present term, which it entered for this purpose.
+/// A node that has incremented its term and is requesting votes.
 #[derive(Debug)]
 pub(crate) struct Candidate {
-    poll: Poll,
-    /// Whether this is the first election since nobody listens at the leader's address.
+    election: Election,
+    /// Whether this is the first election since the leader's address refused a connection.
     leader_is_absent: bool,
 }
 
 impl Candidate {
-    /// Enters the next term, votes for itself and asks all voters for their vote. Its own vote
-    /// counts, like every other, from the moment at which it is durable; the requests leave then as
-    /// well, because no message of a term leaves before the term is durable.
+    /// Increments the term, votes for itself and requests votes. The requests are sent, and its own
+    /// vote counts, once the term and vote are durable.
     pub fn campaign(common: &mut Common, transfer: bool, leader_is_absent: bool) -> Self {
         common.enter_term(common.term() + 1);
         common.vote_for(common.me());
-        let question = Message::Vote {
+        let request = Message::Vote {
             last: common.log.last(),
             transfer,
         };
         for voter in common.other_voters() {
-            common.ask((&voter).into(), question.clone());
+            common.send_request((&voter).into(), request.clone());
         }
         Self {
-            poll: Poll::new(common),
+            election: Election::new(common),
             leader_is_absent,
         }
     }
 
     pub fn tick(&mut self, common: &Common) -> Option<Transition> {
-        // The requests leave once this node's own vote is on disk. If the time before that counted,
-        // a disk slower than the timeout would let no election ever be won.
+        // The timer starts when the requests are sent. Otherwise a disk slower than the election
+        // timeout would make every election time out.
         if !common.hard_state_durable() {
             return None;
         }
-        // Votes were split or messages lost. The node asks for pre-votes first, and not for votes
-        // in yet another term: in the meantime there may be a leader that the others hear.
-        let expired = self.poll.tick();
+        // Split vote or lost messages. Go back to pre-vote: a leader may have been elected by now.
+        let expired = self.election.tick();
         expired.then_some(Transition::PreVote(Reason::VotesMissing))
     }
 
@@ -163,17 +153,15 @@ impl Candidate {
         message: Message,
     ) -> Option<Transition> {
         match message {
-            // The reply is of this very term, so it answers this election: a node campaigns once in
-            // a term.
+            // A node campaigns once per term, so the reply belongs to this election.
             Message::VoteReply { granted } => self.answered(common, from.member, granted),
-            // Nothing else of this term is meant for a candidate: it entered the term by itself,
-            // and has asked for nothing but votes in it.
+            // This node has requested nothing but votes in this term, so nothing else applies.
             _ => None,
         }
     }
 
-    /// The disk has done a write: this node's own vote may have become durable.
-    pub fn disk_returned(&mut self, common: &mut Common) -> Option<Transition> {
+    /// A write has completed, which may have made this node's own vote durable.
+    pub fn on_durable(&mut self, common: &mut Common) -> Option<Transition> {
         if !common.hard_state_durable() {
             return None;
         }
@@ -187,8 +175,8 @@ impl Candidate {
         from: MemberId,
         granted: bool,
     ) -> Option<Transition> {
-        self.poll.answers.insert(from, granted);
-        match self.poll.result(common) {
+        self.election.answers.insert(from, granted);
+        match self.election.result(common) {
             VoteResult::Pending => {
                 self.hurry_if_split(common);
                 None
@@ -198,17 +186,16 @@ impl Candidate {
         }
     }
 
-    /// Ends the election soon if it waits only for the vote of the absent leader. All nodes learn
-    /// at the same moment that the leader is gone, so they often split the votes. While more
-    /// answers are missing, the election keeps its time: a voter may be writing to a slow disk.
-    /// So if a second voter is down, split votes cost a whole election timeout.
+    /// Shortens the timeout if only the dead leader's vote is missing. All nodes detect its death
+    /// together, so split votes are common. If more votes are missing, a voter may just have a slow
+    /// disk: with a second voter down, a split vote costs a full election timeout.
     fn hurry_if_split(&mut self, common: &mut Common) {
-        let poll = &mut self.poll;
+        let election = &mut self.election;
         let mut silent = common.other_voters();
-        silent.retain(|voter| poll.answers.keys().all(|from| from.id != voter.id));
+        silent.retain(|voter| election.answers.keys().all(|from| from.id != voter.id));
         if self.leader_is_absent && silent.len() == 1 {
-            let soon = poll.elapsed + common.config.heartbeat_ticks + common.short_timeout();
-            poll.timeout = poll.timeout.min(soon);
+            let soon = election.elapsed + common.config.heartbeat_ticks + common.short_timeout();
+            election.timeout = election.timeout.min(soon);
         }
     }
 }

@@ -1,8 +1,7 @@
-//! The roles as types, and how one takes the place of another.
+//! The Raft roles and the transitions between them.
 //!
-//! A follower has no `next` index to misuse and a leader no election timer: what a role does not
-//! have cannot be wrong. Each input is a method of the role that returns a [`Change`]: the role
-//! that takes its place, if one does. Only this file puts a role in the place of another.
+//! Each role is a type that holds only its own state. It handles an input and may return a
+//! [`Transition`], which this file carries out. The leader has its own folder, `../leader/`.
 //!
 //! ```text
 //!              timeout                  quorum would vote             quorum voted
@@ -12,8 +11,7 @@
 //!       a higher term, a leader of this term, votes lost; for a leader: no quorum answers
 //! ```
 //!
-//! This file also judges the term of each message before a role sees the message (paper 5.1), and
-//! answers the two questions that every role answers by the same rule: votes and pre-votes.
+//! The rules for all servers are here too: term checks (paper 5.1), votes and pre-votes.
 
 pub(crate) mod candidate;
 pub(crate) mod follower;
@@ -48,30 +46,27 @@ impl Role {
         }
     }
 
-    /// The leader of the present term, as far as this node knows.
+    /// The leader of the current term, as far as this node knows.
     pub fn leader(&self, common: &Common) -> Option<NodeId> {
         match self {
             Role::Follower(follower) => follower.leader().map(|leader| leader.member.id),
-            // A node that asks for votes or pre-votes knows no leader: a leader's message would
-            // have made it a follower.
             Role::PreCandidate(_) | Role::Candidate(_) => None,
             Role::Leader(_) => Some(common.id()),
         }
     }
 
-    /// Whether this node is sure enough of a living leader to refuse its vote (thesis 4.2.3).
+    /// Whether this node believes a leader is alive, and so refuses votes (thesis 4.2.3).
     pub fn hears_leader(&self, common: &Common) -> bool {
         match self {
             Role::Follower(follower) => follower.hears_leader(common),
             // A message of the leader would have made this node a follower.
             Role::PreCandidate(_) | Role::Candidate(_) => false,
-            // A leader that no quorum answers steps down by itself, so it does not refuse votes for
-            // long.
+            // Check-quorum deposes an isolated leader, so it does not refuse votes for long.
             Role::Leader(_) => true,
         }
     }
 
-    /// One tick of time has passed.
+    /// Advances the logical clock by one tick.
     pub fn tick(&mut self, common: &mut Common) {
         let next = match self {
             Role::Follower(follower) => follower.tick(common),
@@ -82,20 +77,20 @@ impl Role {
         self.transition(common, next);
     }
 
-    /// The disk has done a write.
-    pub fn disk_returned(&mut self, common: &mut Common) {
+    /// A write has become durable.
+    pub fn on_durable(&mut self, common: &mut Common) {
         let next = match self {
             Role::Follower(follower) => {
-                follower.disk_returned();
+                follower.on_durable();
                 None
             }
             // A pre-candidate waits for no write: its own pre-vote needs no disk.
             Role::PreCandidate(_) => None,
-            Role::Candidate(candidate) => candidate.disk_returned(common),
+            Role::Candidate(candidate) => candidate.on_durable(common),
             // The leader's own disk counts as one of the quorum that commits (thesis 10.2.1).
             Role::Leader(leader) => {
                 leader.advance_commit(common);
-                leader.mind_configuration(common)
+                leader.advance_configuration(common)
             }
         };
         self.transition(common, next);
@@ -106,7 +101,7 @@ impl Role {
         match transition {
             None => {}
             Some(Transition::PreVote(reason)) => {
-                let candidate = PreCandidate::ask(common, reason == Reason::LeaderAbsent);
+                let candidate = PreCandidate::start(common, reason == Reason::LeaderAbsent);
                 common.report(RoleName::PreCandidate, None, reason);
                 // A sole voter wins its pre-vote immediately.
                 let next = candidate.count(common);
@@ -127,25 +122,21 @@ impl Role {
         }
     }
 
-    /// Handles a message, judging its term first (paper 5.1).
+    /// Checks a message's term (paper 5.1), then passes it to the current role.
     pub fn receive(&mut self, common: &mut Common, from: Sender, term: Term, message: Message) {
-        // Before the terms are compared: the term of a stranger must not depose a leader. Nobody
-        // has asked the sender, so it does not wait either. Requests are taken from everybody: who
-        // leads a term was elected by a majority of its own configuration, and this node's may be
-        // older; and a candidate that this node does not know may have been added since.
-        if message.is_answer() && !self.is_asked(common, from, term, &message) {
+        // Drop responses from non-members before comparing terms, so that they cannot depose a
+        // leader. Accept requests from any node: our configuration may be outdated (thesis 4.1).
+        if message.is_response() && !self.accepts_response_from(common, from, term, &message) {
             return;
         }
         match message {
-            // Handled before the terms are compared: the sender is still in its former term, and a
-            // question about a future term must not move anybody's term (thesis 9.6).
+            // A pre-vote never changes the receiver's term (thesis 9.6).
             Message::PreVote { next_term, last } => {
                 self.pre_vote(common, from, next_term, last);
                 return;
             }
-            // A node that grants a pre-vote may itself be in any term up to the one it grants, so
-            // the term of a grant says nothing. A refusal of a higher term is not handled here: it
-            // tells that this node's term has passed, and the comparison below takes it over.
+            // A grant may carry any term up to `next_term`, so its term is ignored. A rejection
+            // with a higher term falls through, and this node adopts that term.
             Message::PreVoteReply { next_term, granted } if granted || term <= common.term() => {
                 if let Role::PreCandidate(candidate) = self {
                     let next = candidate.answered(common, from.member, next_term, granted);
@@ -154,8 +145,8 @@ impl Role {
                 // In any other role the round of pre-votes is over: won, lost or given up.
                 return;
             }
-            // The request is dropped, and not even its term is taken over: a node that was cut off
-            // must not depose a leader that the others hear (thesis 4.2.3).
+            // Ignore the request and its term while the leader is alive, so that a partitioned or
+            // removed node cannot disrupt the cluster (thesis 4.2.3).
             Message::Vote {
                 transfer: false, ..
             } if term > common.term() && self.hears_leader(common) => {
@@ -199,22 +190,28 @@ impl Role {
         self.transition(common, next);
     }
 
-    /// Whether an answer comes from a node that this one may have asked.
-    fn is_asked(&self, common: &Common, from: Sender, term: Term, message: &Message) -> bool {
+    /// Whether this node may have sent a request to the sender of a response.
+    fn accepts_response_from(
+        &self,
+        common: &Common,
+        from: Sender,
+        term: Term,
+        message: &Message,
+    ) -> bool {
         let of_log = matches!(
             message,
             Message::Accepted { .. } | Message::Rejected { .. } | Message::SnapshotReply { .. }
         );
         match self {
-            // Of those that have left only what tells how far they are, and no term.
+            // A departing member may report its progress, but only in the current term.
             Role::Leader(leader) if of_log && term == common.term() => {
-                common.is_asked(from.member) || leader.is_departing(from.member)
+                common.accepts_response_from(from.member) || leader.is_departing(from.member)
             }
-            _ => common.is_asked(from.member),
+            _ => common.accepts_response_from(from.member),
         }
     }
 
-    /// Becomes a follower without a leader, because a higher term has begun.
+    /// Becomes a follower that knows no leader.
     fn step_down(&mut self, common: &mut Common, reason: Reason) {
         if let Role::Leader(leader) = self {
             leader.abandon_reads(common);
@@ -223,56 +220,48 @@ impl Role {
         common.report(RoleName::Follower, None, reason);
     }
 
-    /// Says whether this node would vote for `from` in `next_term` (thesis 9.6). The answer
-    /// promises nothing: no state changes, so any number of nodes may be told yes. A pre-vote is
-    /// refused for each reason for which the vote itself would be refused, and while this node
-    /// hears a leader.
+    /// Answers a pre-vote (thesis 9.6). It is granted if a real vote would be and no leader is
+    /// alive. No state changes, so any number of pre-votes may be granted.
     fn pre_vote(&self, common: &mut Common, from: Sender, next_term: Term, last: EntryId) {
-        let granted = common.may_answer(from)
+        let granted = common.may_respond(from)
             && next_term > common.term()
-            && is_complete(common, last)
+            && is_up_to_date(common, last)
             && !self.hears_leader(common);
-        common.answer(from, Message::PreVoteReply { next_term, granted });
+        common.respond(from, Message::PreVoteReply { next_term, granted });
     }
 
-    /// Gives or refuses a vote in the present term (paper 5.2 and 5.4.1). A candidate that asks
-    /// again, because the answer was lost, gets the same answer. Whether the vote counts is decided
-    /// by the candidate's configuration: this node may have become a voter without having heard of
-    /// it.
+    /// RequestVote (paper 5.2, 5.4.1). A retry gets the same response. The candidate's
+    /// configuration decides whether the vote counts: this node may not know yet that it votes.
     fn vote(&mut self, common: &mut Common, from: Sender, last: EntryId) {
-        // One vote a term: so no two candidates get a majority of the same term. It is on disk
-        // before the answer leaves, so a restart does not make this node free to vote again.
-        let free = common.may_answer(from) && common.vote().is_none_or(|vote| vote == from.member);
-        // A term that has a leader needs no other one: the candidate cannot win any more.
-        let granted = free && self.leader(common).is_none() && is_complete(common, last);
+        // Election Safety: one vote per term, persisted before the response is sent.
+        let free = common.may_respond(from) && common.vote().is_none_or(|vote| vote == from.member);
+        // If the term already has a leader, the candidate cannot win.
+        let granted = free && self.leader(common).is_none() && is_up_to_date(common, last);
         if granted {
             common.vote_for(from.member);
             if let Role::Follower(follower) = self {
                 follower.voted();
             }
         }
-        common.answer(from, Message::VoteReply { granted });
+        common.respond(from, Message::VoteReply { granted });
     }
 }
 
-/// Handles a message of a term that has passed.
+/// Handles a message with a stale term.
 fn receive_outdated(common: &mut Common, from: Sender, message: &Message) {
     match message {
-        // The sender of a request acts in a term that has passed: it is told so, and steps down.
+        // Tell the sender the current term, so that it steps down.
         Message::Append { .. }
         | Message::Heartbeat { .. }
         | Message::Snapshot { .. }
-        | Message::Vote { .. } => common.answer(from, Message::Outdated),
-        // Answers are dropped: they answer a role that this node has left. Dropping a late
-        // `TimeoutNow` or `Outdated` is safe too: the term in which it said something is over.
+        | Message::Vote { .. } => common.respond(from, Message::Outdated),
+        // Responses and `TimeoutNow` are meaningless once their term is over.
         _ => {}
     }
 }
 
-/// Whether a log that ends with `last` is at least as up-to-date as this node's (paper 5.4.1).
-///
-/// A committed entry is in the logs of a majority, and each member of it refuses a candidate whose
-/// log lacks the entry. So a candidate with a majority of votes has every committed entry.
-fn is_complete(common: &Common, last: EntryId) -> bool {
+/// The election restriction: whether a log ending in `last` is at least as up-to-date as ours
+/// (paper 5.4.1). A majority holds each committed entry, so a candidate without it cannot win.
+fn is_up_to_date(common: &Common, last: EntryId) -> bool {
     last >= common.log.last()
 }

@@ -1,13 +1,9 @@
-//! The snapshots of this node, as far as consensus is concerned: the one that it can send, the
-//! parts that are to be sent, and the parts that have come in (paper section 7).
+//! Snapshot bookkeeping: the latest snapshot, and the queues of chunks to send and store (paper 7).
+//! [`sender`] paces the transfer to one follower.
 //!
-//! The core counts offsets and leaves the bytes to its caller, because a file takes long to read
-//! and to write and heartbeats must not wait for it. A part to send is handed out as a request: the
-//! caller reads its data, makes the message, and sends it. A part that came in is handed out to be
-//! stored, and the caller reports how far the file is. Only a whole, verified and durable snapshot
-//! comes back, with [`Raft::install`].
-//!
-//! Nothing in this file's queues has to survive: a part that is dropped is sent again.
+//! The core tracks only offsets. The caller does the file I/O, so that heartbeats never wait for
+//! it, and reports a complete, verified and durable snapshot with `Raft::install`. The queues are
+//! volatile: a dropped chunk is retransmitted.
 
 pub(crate) mod sender;
 
@@ -20,42 +16,45 @@ use super::message::{Envelope, Message};
 use super::types::{EntryId, FolderId, Index, NodeId, Term};
 use sender::StoredSnapshot;
 
-/// A snapshot whose last index lies beyond this is dropped, so that `index + 1` cannot overflow.
-/// Entries need no such bound: the index of each is the one before plus one.
+/// Snapshots past this index are dropped, so that `index + 1` cannot overflow. Entries need no such
+/// bound, because they are consecutive.
 const MAX_INDEX: Index = Index::MAX / 2;
 
-/// How many received parts may wait to be stored. Further ones are dropped, so that a leader that
-/// sends faster than the disk writes holds no memory here; they are sent again.
+/// The limit on received chunks that await the disk. Further ones are dropped and later resent.
 const MAX_WAITING: usize = 16;
 
-/// A part of a snapshot that is to be read and sent.
+/// A request to read a snapshot chunk and send it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartRequest {
-    /// The id of this node, which sends the part.
+pub struct ChunkRequest {
+    /// The id of this node, which sends the chunk.
     pub from: NodeId,
-    /// This node's folder.
+    /// This node's data directory.
     pub from_folder: FolderId,
-    /// The follower that needs the part.
+    /// The follower that needs the chunk.
     pub to: NodeId,
-    /// The folder that the configuration has for the follower.
+    /// The data directory that the configuration has for the follower.
     pub to_folder: Option<FolderId>,
-    /// This node's term when it asked for the part; durable.
+    /// This node's term when it asked for the chunk; durable.
     pub term: Term,
-    /// The snapshot to whose file the part belongs.
+    /// The snapshot to read.
     pub snapshot: StoredSnapshot,
-    /// Where in its file the part begins, in bytes.
+    /// Where in its file the chunk begins, in bytes.
     pub offset: u64,
-    /// How many bytes the part has: at least 1, and none past the end of the file.
+    /// How many bytes the chunk has: at least 1, and none past the end of the file.
     pub length: u64,
 }
 
-impl PartRequest {
+impl ChunkRequest {
     /// The message with the data that was read.
     ///
     /// # Panics
     /// If there is more data than was asked for, or less.
     pub fn message(self, data: Bytes) -> Envelope {
-        assert_eq!(data.len() as u64, self.length, "another part was read");
+        assert_eq!(
+            data.len() as u64,
+            self.length,
+            "the chunk has the wrong length"
+        );
         Envelope {
             from: self.from,
             from_folder: self.from_folder,
@@ -72,49 +71,47 @@ impl PartRequest {
     }
 }
 
-/// A part of a snapshot that has come in and is to be stored.
+/// A received snapshot chunk, to be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
-    /// The snapshot's last entry, that entry's cluster time, and the members then.
+pub struct SnapshotChunk {
+    /// The snapshot's last entry, timestamp and configuration.
     pub meta: SnapshotMeta,
     /// The size of its whole file, in bytes.
     pub bytes: u64,
-    /// Where in the file the data belongs.
+    /// The offset of `data` in the file.
     pub offset: u64,
     /// The data; never empty, and none of it past the end of the file.
     pub data: Bytes,
 }
 
-/// What tells a received part from other parts.
+/// Identifies a received chunk.
 #[derive(Debug, PartialEq, Eq)]
-struct Place {
+struct ChunkId {
     /// The last entry of the snapshot.
     last: EntryId,
     /// The size of the snapshot's file: another leader's file of the same snapshot may differ.
     bytes: u64,
-    /// Where in the file the part begins.
+    /// Where in the file the chunk begins.
     offset: u64,
 }
 
-impl Part {
-    fn place(&self) -> Place {
-        Place {
+impl SnapshotChunk {
+    fn id(&self) -> ChunkId {
+        ChunkId {
             last: self.meta.last,
             bytes: self.bytes,
             offset: self.offset,
         }
     }
 
-    /// Whether a leader of this term can have sent it.
-    pub(crate) fn is_possible(&self, present: Term) -> bool {
-        // Its log has no entry of a later term. The bound on the index keeps `index + 1` from
-        // overflowing.
+    /// Whether a correct leader of this term could have sent it.
+    pub(crate) fn is_valid(&self, current_term: Term) -> bool {
+        // A leader has no entry of a later term.
         let EntryId { term, index } = self.meta.last;
-        let is_entry = (1..=present).contains(&term) && index <= MAX_INDEX;
+        let is_entry = (1..=current_term).contains(&term) && index <= MAX_INDEX;
         // The members are those as of that entry.
         let logged = &self.meta.configuration;
         let are_members = logged.index <= index && logged.configuration.validate().is_ok();
-        // A part without data, or beyond the end of the file, is not sent.
         let end = self.offset.checked_add(self.data.len() as u64);
         let is_part = !self.data.is_empty() && end.is_some_and(|end| end <= self.bytes);
         is_entry && are_members && is_part
@@ -123,19 +120,15 @@ impl Part {
 
 #[derive(Debug)]
 pub(crate) struct Snapshots {
-    /// The newest snapshot on this node's disk, unless it was found damaged. Its last entry is
-    /// committed here.
+    /// The latest intact snapshot on disk. Its last entry is committed.
     newest: Option<StoredSnapshot>,
-    /// Parts that wait to be read: no more than the windows of all followers hold, each once.
-    requests: VecDeque<PartRequest>,
-    /// Parts that wait to be stored, in the order in which they came; at most [`MAX_WAITING`], each
-    /// once.
-    received: VecDeque<Part>,
-    /// Parts that were handed out to be stored and of which the caller has not reported yet, in the
-    /// order in which they were handed out.
-    being_stored: VecDeque<Place>,
-    /// A snapshot that the state machine has to take over before it executes anything else: the
-    /// entries up to it are not in the log any more.
+    /// Distinct chunks to read, bounded by the followers' windows.
+    requests: VecDeque<ChunkRequest>,
+    /// Distinct chunks to store, in arrival order; at most [`MAX_WAITING`].
+    received: VecDeque<SnapshotChunk>,
+    /// Chunks that the caller is storing, oldest first.
+    being_stored: VecDeque<ChunkId>,
+    /// A snapshot that the state machine must restore before applying further entries.
     pub to_install: Option<SnapshotMeta>,
     /// Whether a follower needs a newer snapshot than there is. Set until the next output.
     wanted: bool,
@@ -158,10 +151,8 @@ impl Snapshots {
         self.newest.as_ref()
     }
 
-    /// The newest snapshot, if the log, whose first entry is the one after `base`, continues it
-    /// without a gap. Otherwise a follower that installed the snapshot would need entries that are
-    /// gone, and a new snapshot is wanted. Such a gap arises because the log drops the entries that
-    /// all members have on their disks, whether or not a snapshot covers them.
+    /// The latest snapshot if it reaches the log's `base`; otherwise requests a new one. A gap can
+    /// arise because fully replicated entries are evicted without a snapshot.
     pub fn reaching(&mut self, base: Index) -> Option<StoredSnapshot> {
         let newest = self.newest.as_ref();
         let reaching = newest.filter(|newest| newest.meta.last.index >= base);
@@ -169,14 +160,12 @@ impl Snapshots {
         reaching.cloned()
     }
 
-    /// The snapshot `gone` is not there any more. Another one that has been stored since stays,
-    /// even if it ends with the same entry: its file is another one.
+    /// Forgets `gone`, but not a file that has replaced it, even one with the same last entry.
     pub fn forget(&mut self, gone: &StoredSnapshot) {
         self.newest.take_if(|newest| newest == gone);
     }
 
-    /// A snapshot is on this node's disk. An older one than is known changes nothing: the node's
-    /// own and one from the leader may be completed in any order.
+    /// Records a snapshot unless it is older: local and received ones may complete in any order.
     pub fn stored(&mut self, snapshot: StoredSnapshot) {
         let index = |s: &StoredSnapshot| s.meta.last.index;
         if self.newest.as_ref().map(index) < Some(index(&snapshot)) {
@@ -184,16 +173,14 @@ impl Snapshots {
         }
     }
 
-    /// Queues a part to be read and sent. A part that waits already is not queued again: parts
-    /// count as lost after some heartbeats, and a disk slower than that would never catch up.
-    pub fn request(&mut self, request: PartRequest) {
+    /// Queues a chunk to send, once: retransmissions would otherwise swamp a slow disk.
+    pub fn request(&mut self, request: ChunkRequest) {
         if !self.requests.contains(&request) {
             self.requests.push_back(request);
         }
     }
 
-    /// Forgets the queued parts for the follower `to`, except those that it still needs: the parts
-    /// of the snapshot `needed` from the offset on, or none at all.
+    /// Cancels the chunks queued for `to`, except those of the `needed` snapshot from its offset.
     pub fn keep_requests(&mut self, to: NodeId, needed: Option<(EntryId, u64)>) {
         self.requests.retain(|request| {
             let of = request.snapshot.meta.last;
@@ -206,21 +193,17 @@ impl Snapshots {
         !self.requests.is_empty()
     }
 
-    pub fn take_request(&mut self) -> Option<PartRequest> {
+    pub fn take_request(&mut self) -> Option<ChunkRequest> {
         self.requests.pop_front()
     }
 
-    /// Keeps a part until the caller collects it; drops it if too many wait.
-    ///
-    /// A part that waits already, or is being stored, is dropped, too. The leader repeats a part
-    /// that is not answered within some heartbeats, and a disk slower than these would be given the
-    /// same part again and again. Nothing is lost by this: the part that came first is answered
-    /// when it is stored, and if that answer gets lost, the leader repeats the part once more.
-    pub fn receive(&mut self, part: Part) {
-        let place = part.place();
-        let waits = self.received.iter().any(|other| other.place() == place);
-        if !waits && !self.being_stored.contains(&place) && self.received.len() < MAX_WAITING {
-            self.received.push_back(part);
+    /// Queues a chunk to store, unless the queue is full. Duplicates of a pending chunk are dropped
+    /// so that they cannot swamp a slow disk; the original is acknowledged once stored.
+    pub fn receive(&mut self, chunk: SnapshotChunk) {
+        let id = chunk.id();
+        let waits = self.received.iter().any(|other| other.id() == id);
+        if !waits && !self.being_stored.contains(&id) && self.received.len() < MAX_WAITING {
+            self.received.push_back(chunk);
         }
     }
 
@@ -232,13 +215,14 @@ impl Snapshots {
         !self.received.is_empty()
     }
 
-    pub fn take_received(&mut self) -> VecDeque<Part> {
+    pub fn take_received(&mut self) -> VecDeque<SnapshotChunk> {
         let parts = std::mem::take(&mut self.received);
-        self.being_stored.extend(parts.iter().map(Part::place));
+        self.being_stored
+            .extend(parts.iter().map(SnapshotChunk::id));
         parts
     }
 
-    /// The caller has reported on the oldest part that was handed out to be stored.
+    /// The caller has finished with the oldest chunk.
     pub fn reported(&mut self) {
         self.being_stored.pop_front();
     }

@@ -14,11 +14,10 @@
 //! | `drop N` | loses the first N messages |
 //! | `wait N` | N ticks pass at all nodes and all is delivered, without the trace |
 //! | `new ID`, `wipe ID` | a node comes up that is no member; one loses its folder and comes back |
-//! | `change ID WHAT NODE` | the node is asked to `add`, `promote`, `demote`, `remove` or `replace` |
-//! | `cut A B`, `heal` | loses what A sends to B; ends all cuts |
-//! | `hold ID`, `sync ID` | the disk stops, and does all that it was given |
-//! | `crash ID`, `restart ID` | loses what is not on disk; comes up with what is |
-//! | `status` | where every node stands |
+//! | `change ID WHAT NODE` | the node is asked to `add`, `promote`, `demote`, `remove` or `replace`
+//! | | `cut A B`, `heal` | loses what A sends to B; ends all cuts | | `hold ID`, `sync ID` | the
+//! disk stops, and does all that it was given | | `crash ID`, `restart ID` | loses what is not on
+//! disk; comes up with what is | | `status` | where every node stands |
 //!
 //! A trace line is a message (`1>2 t3 append after 4@2 [5@3] commit 4`), a change of role or of
 //! members, a commit, or a decided read.

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::raft::{
-    Config, Configuration, ConfigurationEvent, DecidedReads, Entry, EntryId, Envelope, Event,
-    HardState, NodeId, Output, Part, PartRequest, Payload, Raft, RoleName, Room, SnapshotMeta,
-    StoredSnapshot, Write,
+    Capacity, ChunkRequest, Config, Configuration, ConfigurationEvent, DecidedReads, Entry,
+    EntryId, Envelope, Event, HardState, NodeId, Output, Payload, Raft, RoleName, SnapshotChunk,
+    SnapshotMeta, StoredSnapshot, Write,
 };
 
 pub use changing::{envelope, members};
@@ -25,18 +25,18 @@ pub const TICK: Duration = Duration::from_millis(10);
 /// How large the file of each snapshot is said to be, in bytes.
 pub const SNAPSHOT_BYTES: u64 = 1000;
 
-pub const WRITE: Room = Room {
+pub const WRITE: Capacity = Capacity {
     write: true,
-    ..Room::NOTHING
+    ..Capacity::NOTHING
 };
-pub const PARTS: Room = Room {
+pub const PARTS: Capacity = Capacity {
     parts: true,
-    ..Room::NOTHING
+    ..Capacity::NOTHING
 };
-pub const EXECUTION: Room = Room {
+pub const EXECUTION: Capacity = Capacity {
     install: true,
     entry_bytes: usize::MAX,
-    ..Room::NOTHING
+    ..Capacity::NOTHING
 };
 
 /// The next write of a core that stands alone. This function and those below drop whatever else the
@@ -46,13 +46,13 @@ pub fn take_write(raft: &mut Raft) -> Option<Write> {
 }
 
 pub fn take_messages(raft: &mut Raft) -> Vec<Envelope> {
-    raft.output(Room::MESSAGES).messages
+    raft.output(Capacity::MESSAGES).messages
 }
 
 pub fn take_entries(raft: &mut Raft, entry_bytes: usize) -> Vec<Entry> {
-    let room = Room {
+    let room = Capacity {
         entry_bytes,
-        ..Room::NOTHING
+        ..Capacity::NOTHING
     };
     raft.output(room).entries
 }
@@ -73,8 +73,8 @@ pub struct Node {
     pub events: Vec<Event>,
     pub configuration_events: Vec<ConfigurationEvent>,
     pub wants_snapshot: bool,
-    to_store: VecDeque<Part>,
-    to_send: Vec<PartRequest>,
+    to_store: VecDeque<SnapshotChunk>,
+    to_send: Vec<ChunkRequest>,
     library: Library,
     /// The newest snapshot on disk.
     snapshot: Option<StoredSnapshot>,
@@ -114,7 +114,7 @@ impl Node {
     }
 
     /// What the core hands out, except what this function moves into the fields of the node.
-    fn output(&mut self, room: Room) -> Output {
+    fn output(&mut self, room: Capacity) -> Output {
         let mut output = self.raft.output(room);
         assert_eq!(output.fault, None);
         self.decided.ready.append(&mut output.reads.ready);
@@ -203,7 +203,7 @@ impl Node {
 
     /// The messages that leave now. Parts of snapshots are among them, filled with zeros.
     fn messages(&mut self) -> Vec<Envelope> {
-        let mut messages = self.output(Room::MESSAGES).messages;
+        let mut messages = self.output(Capacity::MESSAGES).messages;
         while self.output(PARTS).left.parts {}
         for request in std::mem::take(&mut self.to_send) {
             let data = vec![0; request.length as usize].into();

@@ -264,7 +264,7 @@ proptest! {
         let mut raft = core(Configuration::of_voters([ME, 2, 3]));
         let before = format!("{raft:?}");
         let from = if [2, 3].contains(&stranger) { ME } else { stranger };
-        if message.is_answer() || from == ME {
+        if message.is_response() || from == ME {
             raft.step(envelope(from, ME, term, message.clone()));
         }
         raft.step(envelope(2, 3, term, message));

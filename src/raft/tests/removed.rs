@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::harness::take_entries;
 use crate::raft::{
-    Config, Configuration, Entry, EntryId, Envelope, HardState, Index, LoggedConfiguration,
-    Message, Payload, Raft, Room, SnapshotMeta, StoredSnapshot, Term,
+    Capacity, Config, Configuration, Entry, EntryId, Envelope, HardState, Index,
+    LoggedConfiguration, Message, Payload, Raft, SnapshotMeta, StoredSnapshot, Term,
 };
 
 thread_local! {
@@ -86,12 +86,12 @@ fn snapshot(index: Index) -> StoredSnapshot {
 /// are freed with what it handed out.
 fn assert_handed_out(raft: &mut Raft, indexes: &[Index]) {
     assert_eq!(FREED.get(), 0, "freed by the core");
-    let removed = raft.output(Room::NOTHING).removed;
+    let removed = raft.output(Capacity::NOTHING).removed;
     let handed_out: Vec<Index> = removed.entries().map(|entry| entry.id.index).collect();
     assert_eq!(handed_out, indexes);
     drop(removed);
     assert_eq!(FREED.get(), indexes.len());
-    assert_eq!(raft.output(Room::NOTHING).removed.entries().count(), 0);
+    assert_eq!(raft.output(Capacity::NOTHING).removed.entries().count(), 0);
 }
 
 fn execute_all(raft: &mut Raft) {

@@ -3,7 +3,9 @@
 use super::harness::{
     Cluster, EXECUTION, PARTS, SNAPSHOT_BYTES, take_entries, take_messages, take_write,
 };
-use crate::raft::{Config, EntryId, Envelope, Message, NodeId, Room, SnapshotMeta, StoredSnapshot};
+use crate::raft::{
+    Capacity, Config, EntryId, Envelope, Message, NodeId, SnapshotMeta, StoredSnapshot,
+};
 
 /// Three nodes that keep nothing of the log that a snapshot covers, and send small parts.
 pub(super) fn cluster() -> Cluster {
@@ -134,7 +136,7 @@ fn a_snapshot_of_the_past_is_refused_before_a_byte_of_it_is_looked_at() {
         },
     });
     let raft = cluster.node(follower);
-    let output = raft.output(Room::EVERYTHING);
+    let output = raft.output(Capacity::EVERYTHING);
     assert!(output.to_store.is_empty());
     let answers: Vec<Message> = output.messages.into_iter().map(|e| e.message).collect();
     assert_eq!(answers, [Message::Accepted { matched: last }]);
@@ -315,9 +317,9 @@ fn nothing_of_a_term_is_executed_or_stored_before_the_term_is_durable() {
     cluster.settle();
     let follower = (1..=3).find(|id| *id != leader).expect("two followers");
     /// Room for everything but a write.
-    const NO_WRITE: Room = Room {
+    const NO_WRITE: Capacity = Capacity {
         write: false,
-        ..Room::EVERYTHING
+        ..Capacity::EVERYTHING
     };
     let raft = cluster.node(follower);
     while !take_entries(raft, usize::MAX).is_empty() {}
@@ -362,7 +364,7 @@ fn nothing_of_a_term_is_executed_or_stored_before_the_term_is_durable() {
     assert_eq!((before.entries.len(), before.to_store.len()), (0, 0));
     let write = take_write(raft).expect("the term and the entry");
     raft.durable(write.id);
-    let left = raft.output(Room::NOTHING).left;
+    let left = raft.output(Capacity::NOTHING).left;
     assert!(left.entries && left.parts);
     let after = raft.output(NO_WRITE);
     assert_eq!(after.entries.last().map(|entry| entry.id), Some(last));

@@ -64,16 +64,16 @@ fn who_is_replaced_is_joining_with_its_new_folder_and_out_with_its_old_one() {
 #[test]
 fn settling_fills_empty_seats_only_and_changes_no_quorum() {
     let founding = Configuration::founding((1..=3).map(|id| (id, format!("host-{id}:1"))));
-    let settle = |folders: &[(NodeId, FolderId)]| Change::Settle {
+    let record_founders = |folders: &[(NodeId, FolderId)]| Change::Settle {
         folders: folders.iter().copied().collect(),
         lineage: 9,
     };
-    let first = settle(&[(1, 10), (2, 20)])
+    let first = record_founders(&[(1, 10), (2, 20)])
         .applied_to(&founding)
         .expect("it may");
     assert_eq!((first.lineage(), first.is_joint()), (9, false));
     assert_eq!(first.contact(3).map(|m| m.folder), Some(None));
-    let then = settle(&[(2, 21), (3, 30)])
+    let then = record_founders(&[(2, 21), (3, 30)])
         .applied_to(&first)
         .expect("it may");
     let folders: Vec<_> = then.members().iter().map(|m| m.folder).collect();

@@ -10,9 +10,9 @@ fn replicating(last: Index) -> Progress {
 #[test]
 fn a_probe_asks_once_and_again_with_each_heartbeat() {
     let mut progress = Progress::new(None, 5);
-    assert!(progress.may_ask());
-    progress.asked();
-    assert!(!progress.may_ask());
+    assert!(progress.may_probe());
+    progress.probe_sent();
+    assert!(!progress.may_probe());
     assert!(progress.heartbeat_due());
 }
 
@@ -51,9 +51,9 @@ fn a_follower_that_denies_what_it_acknowledged_is_not_asked_again_at_once() {
     let mut progress = replicating(5);
     progress.sent(6, 10);
     assert!(progress.rejected(6, 1));
-    progress.asked();
+    progress.probe_sent();
     assert!(!progress.rejected(5, 1));
-    assert!(!progress.may_ask(), "not before the next heartbeat");
+    assert!(!progress.may_probe(), "not before the next heartbeat");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_follower_behind_the_log_gets_a_snapshot_until_it_is_past_it() {
     };
     progress.send_snapshot(StoredSnapshot { meta, bytes: 10 });
     assert!(!progress.needs_snapshot(4), "it is on its way");
-    assert!(!progress.may_send(9, 100) && !progress.may_ask());
+    assert!(!progress.may_send(9, 100) && !progress.may_probe());
     progress.accepted(8);
     assert!(progress.sending().is_some(), "it has not all of it yet");
     progress.accepted(9);

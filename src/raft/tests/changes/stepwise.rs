@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::raft::tests::swarm::checker::Checker;
 use crate::raft::tests::swarm::disk::Disk;
 use crate::raft::{
-    Change, Config, Configuration, Entry, Envelope, FolderId, HardState, Member, MemberId,
-    MemberRole, NodeId, Payload, Raft, RoleName, Room,
+    Capacity, Change, Config, Configuration, Entry, Envelope, FolderId, HardState, Member,
+    MemberId, MemberRole, NodeId, Payload, Raft, RoleName,
 };
 
 struct Node {
@@ -296,11 +296,11 @@ impl World {
         let Some(raft) = node.raft.as_mut() else {
             return;
         };
-        let output = raft.output(Room {
+        let output = raft.output(Capacity {
             messages: true,
             write: true,
             entry_bytes: usize::MAX,
-            ..Room::NOTHING
+            ..Capacity::NOTHING
         });
         assert_eq!(output.fault, None);
         if let Some(write) = output.write {

@@ -1,7 +1,7 @@
 //! Who is answered, and whose answers are heard.
 
 use super::*;
-use crate::raft::{ConfigurationEvent, Room};
+use crate::raft::{Capacity, ConfigurationEvent};
 
 fn heartbeat() -> Message {
     Message::Heartbeat {
@@ -18,7 +18,7 @@ fn what_was_meant_for_a_former_folder_is_not_answered_and_told_once() {
     for message in [vote(id(9, 1)), heartbeat(), Message::Outdated] {
         give_to(&mut raft, Some(3), 2, message);
     }
-    let output = raft.output(Room::EVERYTHING);
+    let output = raft.output(Capacity::EVERYTHING);
     assert_eq!((raft.term(), output.messages), (0, vec![]));
     let told = ConfigurationEvent::WrongFolder { from: 2 };
     assert_eq!(output.configuration_events, [told]);

@@ -141,7 +141,7 @@ fn entries_leave_the_leader_before_they_are_on_its_own_disk() {
     said(&mut raft);
     give(&mut raft, 2, 1, accepted(0));
     let sent = said(&mut raft);
-    assert!(raft.output(Room::NOTHING).left.write);
+    assert!(raft.output(Capacity::NOTHING).left.write);
     assert!(matches!(&sent[..], [(2, 1, Message::Append { entries, .. })] if entries.len() == 1));
 }
 

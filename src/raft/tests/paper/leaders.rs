@@ -203,7 +203,7 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it_arrived() {
         Message::HeartbeatReply { round: 0, level: 1 },
     );
     assert_eq!(
-        raft.output(Room::NOTHING).reads,
+        raft.output(Capacity::NOTHING).reads,
         DecidedReads::default(),
         "an older round"
     );
@@ -213,7 +213,7 @@ fn a_read_is_confirmed_by_a_round_that_began_after_it_arrived() {
         2,
         Message::HeartbeatReply { round: 1, level: 1 },
     );
-    assert_eq!(raft.output(Room::NOTHING).reads.ready, [(7, 1)]);
+    assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 1)]);
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn a_round_that_was_never_begun_confirms_nothing() {
         2,
         Message::HeartbeatReply { round: 1, level: 1 },
     );
-    assert_eq!(raft.output(Room::MESSAGES).reads.ready, []);
+    assert_eq!(raft.output(Capacity::MESSAGES).reads.ready, []);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn reads_wait_until_an_entry_of_the_leaders_own_term_is_committed() {
         2,
         Message::HeartbeatReply { round: 1, level: 1 },
     );
-    assert_eq!(raft.output(Room::NOTHING).reads.ready, [(7, 3)]);
+    assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 3)]);
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn reads_in_a_round_and_before_one_fail_when_leadership_is_lost() {
     said(&mut raft);
     assert_eq!(raft.read(8), Ok(()));
     give(&mut raft, 2, 3, Message::Outdated);
-    assert_eq!(raft.output(Room::NOTHING).reads.failed, [7, 8]);
+    assert_eq!(raft.output(Capacity::NOTHING).reads.failed, [7, 8]);
     assert_eq!(raft.read(9), Err(ReadError::NotLeader));
 }
 
@@ -275,7 +275,7 @@ fn a_round_whose_heartbeats_were_lost_is_confirmed_by_the_next_heartbeat() {
         2,
         Message::HeartbeatReply { round: 1, level: 1 },
     );
-    assert_eq!(raft.output(Room::NOTHING).reads.ready, [(7, 1)]);
+    assert_eq!(raft.output(Capacity::NOTHING).reads.ready, [(7, 1)]);
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn a_late_copy_of_an_older_append_drops_nothing() {
     let message = append(id(1, 1), entries(2, &[1]), 0);
     assert_eq!(answer(&mut raft, message), [accepted(2)]);
     assert_eq!(terms_of(&raft), [1, 1, 1, 1]);
-    assert!(!raft.output(Room::NOTHING).left.write);
+    assert!(!raft.output(Capacity::NOTHING).left.write);
 }
 
 #[test]

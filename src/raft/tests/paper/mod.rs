@@ -11,8 +11,8 @@ mod terms;
 
 use super::harness::{members, take_entries, take_messages, take_write};
 use crate::raft::{
-    Config, Configuration, Entry, EntryId, Envelope, HardState, Index, MemberId, Message, NodeId,
-    Payload, Raft, RoleName, Room, Term, Write,
+    Capacity, Config, Configuration, Entry, EntryId, Envelope, HardState, Index, MemberId, Message,
+    NodeId, Payload, Raft, RoleName, Term, Write,
 };
 
 fn id(index: Index, term: Term) -> EntryId {

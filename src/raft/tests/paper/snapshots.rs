@@ -53,7 +53,7 @@ fn a_snapshot_up_to_what_no_leader_has_is_not_looked_at() {
         };
         give(&mut raft, 2, 9, part);
         assert_eq!(
-            (raft.output(Room::NOTHING).left.parts, said(&mut raft)),
+            (raft.output(Capacity::NOTHING).left.parts, said(&mut raft)),
             (false, vec![])
         );
     }
@@ -71,7 +71,7 @@ fn a_part_without_data_or_beyond_the_end_of_the_file_is_not_looked_at() {
             data: vec![0; length].into(),
         };
         give(&mut raft, 2, 9, part);
-        let looked_at = raft.output(Room::NOTHING).left.parts;
+        let looked_at = raft.output(Capacity::NOTHING).left.parts;
         let case = format!("{length} bytes at {offset}");
         assert_eq!((looked_at, said(&mut raft)), (false, vec![]), "{case}");
     }

@@ -7,7 +7,7 @@ use super::checker::Checker;
 use super::disk::Disk;
 use super::plan::{Dice, Plan};
 use crate::raft::{
-    Config, Configuration, Envelope, HardState, MemberId, NodeId, Raft, RoleName, Room,
+    Capacity, Config, Configuration, Envelope, HardState, MemberId, NodeId, Raft, RoleName,
 };
 
 pub struct Peer {
@@ -220,11 +220,11 @@ impl World {
         if peer.paused_until > self.now {
             return;
         }
-        let output = raft.output(Room {
+        let output = raft.output(Capacity {
             messages: true,
             write: true,
             entry_bytes: 100,
-            ..Room::NOTHING
+            ..Capacity::NOTHING
         });
         if let Some(write) = output.write {
             peer.disk.submit(due, write);
