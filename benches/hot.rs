@@ -1,11 +1,11 @@
-//! The small pieces of code that every request passes, one by one.
+//! Microbenchmarks of the request path.
 //!
 //! ```console
 //! $ cargo bench                    # all
 //! $ cargo bench -- apply           # those whose name has the word in it
 //! ```
 //!
-//! They tell where the processor's time goes, not how fast the store is: waiting for disks and
+//! They show where CPU time goes, not how fast the store is: waiting for disks and
 //! threads is most of a request. `kvcli bench` measures that.
 
 use std::collections::BTreeMap;

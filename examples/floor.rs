@@ -1,13 +1,13 @@
-//! What this machine allows at the best: how long a sync takes, and a round trip over loopback.
+//! Measures the lower bounds on latency: `fdatasync` and a loopback round trip.
 //!
 //! ```console
-//! $ cargo run --release --example floor -- sync FOLDER BYTES    # writes, each with fdatasync
-//! $ cargo run --release --example floor -- logs FOLDER SECONDS  # three at a time, without pause
-//! $ cargo run --release --example floor -- echo PORT            # answers what it is sent
-//! $ cargo run --release --example floor -- trip HOST:PORT       # asks the other one
+//! $ cargo run --release --example floor -- sync DIR BYTES    # writes, each with fdatasync
+//! $ cargo run --release --example floor -- logs DIR SECONDS  # three at a time, without pause
+//! $ cargo run --release --example floor -- echo PORT         # echo server
+//! $ cargo run --release --example floor -- trip HOST:PORT    # its client
 //! ```
 //!
-//! `echo` ends when the first caller has left. With `taskset -c` before each, the round trip is
+//! `echo` exits with its first client. With `taskset -c` before each, the round trip is
 //! one within a core or between two. The result is a line of `name=value` words, in microseconds.
 
 use std::error::Error;
@@ -30,19 +30,19 @@ fn main() -> Result<(), Failure> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
-        ["sync", folder, bytes] => sync(Path::new(folder), bytes.parse()?),
-        ["logs", folder, seconds] => logs(Path::new(folder), seconds.parse()?),
+        ["sync", dir, bytes] => sync(Path::new(dir), bytes.parse()?),
+        ["logs", dir, seconds] => logs(Path::new(dir), seconds.parse()?),
         ["echo", port] => echo(port.parse()?),
         ["trip", address] => trip(address),
-        _ => Err("say sync FOLDER BYTES, logs FOLDER SECONDS, echo PORT or trip HOST:PORT".into()),
+        _ => Err("usage: sync DIR BYTES, logs DIR SECONDS, echo PORT or trip HOST:PORT".into()),
     }
 }
 
-/// Into a file that has its space and is filled with zeros, and into one that grows.
-fn sync(folder: &Path, bytes: usize) -> Result<(), Failure> {
+/// Times synced writes to a zero-filled file and to a growing one.
+fn sync(dir: &Path, bytes: usize) -> Result<(), Failure> {
     let block = vec![1; bytes];
     for (name, is_filled) in [("allocated", true), ("growing", false)] {
-        let path = folder.join(format!("floor-{}.tmp", std::process::id()));
+        let path = dir.join(format!("floor-{}.tmp", std::process::id()));
         let file = File::options().write(true).create_new(true).open(&path)?;
         let result = (|| {
             if is_filled {
@@ -61,11 +61,11 @@ fn sync(folder: &Path, bytes: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the disk makes of three logs on it, each a file that has its space.
-fn logs(folder: &Path, seconds: u64) -> Result<(), Failure> {
+/// Times concurrent synced writes to three zero-filled files.
+fn logs(dir: &Path, seconds: u64) -> Result<(), Failure> {
     let until = Instant::now() + Duration::from_secs(seconds);
     let threads = [1, 2, 3].map(|log| {
-        let path = folder.join(format!("floor-{}-{log}.tmp", std::process::id()));
+        let path = dir.join(format!("floor-{}-{log}.tmp", std::process::id()));
         thread::spawn(move || log_until(&path, until).map_err(|error| error.to_string()))
     });
     let mut times = Vec::new();
@@ -103,7 +103,7 @@ fn echo(port: u16) -> Result<(), Failure> {
     let (mut stream, _) = TcpListener::bind(("127.0.0.1", port))?.accept()?;
     stream.set_nodelay(true)?;
     let mut message = [0; MESSAGE];
-    // The caller's leaving is the end, not an error.
+    // A disconnect ends the run normally.
     while stream.read_exact(&mut message).is_ok() {
         stream.write_all(&message)?;
     }

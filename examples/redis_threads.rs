@@ -21,7 +21,7 @@ const VALUE: usize = 128;
 fn main() -> Result<(), Failure> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let [address, kind, clients, seconds, keys] = &words[..] else {
-        return Err("say HOST:PORT, put or get, CLIENTS, SECONDS and KEYS".into());
+        return Err("usage: HOST:PORT put|get CLIENTS SECONDS KEYS".into());
     };
     let (clients, keys): (u64, u64) = (clients.parse()?, keys.parse()?);
     let length = Duration::from_secs(seconds.parse()?);
@@ -66,9 +66,10 @@ fn client(
             .wrapping_mul(6364136223846793005)
             .wrapping_add(1442695040888963407);
         let key = format!("b{:015}", (random >> 33) % keys);
-        let request = match sets {
-            true => format!("*3\r\n$3\r\nSET\r\n$16\r\n{key}\r\n${VALUE}\r\n{value}\r\n"),
-            false => format!("*2\r\n$3\r\nGET\r\n$16\r\n{key}\r\n"),
+        let request = if sets {
+            format!("*3\r\n$3\r\nSET\r\n$16\r\n{key}\r\n${VALUE}\r\n{value}\r\n")
+        } else {
+            format!("*2\r\n$3\r\nGET\r\n$16\r\n{key}\r\n")
         };
         let begun = Instant::now();
         if begun >= until {
@@ -80,7 +81,7 @@ fn client(
         match line.trim_end() {
             "+OK" | "$-1" => {}
             "$128" => answers.read_exact(&mut [0; VALUE + 2])?,
-            other => return Err(format!("an answer that nobody expects: {other:?}").into()),
+            other => return Err(format!("unexpected reply: {other:?}").into()),
         }
         times.push(begun.elapsed());
     }

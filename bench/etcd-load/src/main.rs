@@ -6,7 +6,7 @@
 //!
 //! Debian has etcd, but no tool that loads it. This one is a client of etcd's gRPC interface, with
 //! one thread, so that it takes no more of a small machine than what it is compared with. Each
-//! client has one request under way. Clients share connections; a connection leads to the first
+//! client has one request in flight. Clients share connections; a connection leads to the first
 //! address and is opened to the next one when it breaks or when an answer is later than
 //! `timeout_ms`. Options are `name=value` words, see `Plan::parse`. The result is one line of such
 //! words, named as by `kvcli -o raw bench`.
@@ -27,7 +27,7 @@ use plan::{Kind, Plan};
 use tally::Tally;
 use tokio::task::LocalSet;
 
-/// What ends the program: a sentence for standard error.
+/// A fatal error.
 type Failure = Box<dyn Error>;
 
 fn main() -> ExitCode {
@@ -55,7 +55,7 @@ fn run() -> Result<String, Failure> {
 async fn load(plan: Rc<Plan>) -> Result<String, Failure> {
     let mut lines = Vec::new();
     for number in 0..plan.connections {
-        // Those who watch are spread over all servers.
+        // Watchers are spread over all servers.
         let first = if plan.kind == Kind::Watch { number } else { 0 };
         lines.push(Rc::new(Line::open(Rc::clone(&plan), first).await?));
     }
@@ -97,7 +97,10 @@ async fn drive(
         let Some((key, begun)) = tally.borrow_mut().next(Instant::now()) else {
             return Ok(());
         };
-        tokio::time::sleep_until(begun.into()).await;
+        // Tokio rounds deadlines up to a millisecond, which would delay a request that is due.
+        if begun > Instant::now() {
+            tokio::time::sleep_until(begun.into()).await;
+        }
         let request = Request::new(&plan, key);
         let (channel, attempt) = line.channel().await;
         let answer = line.call(channel, request).await;

@@ -1,4 +1,4 @@
-//! What the command line asks for.
+//! Command-line options.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub enum Kind {
     Txn,
     /// Each client renews a lease of its own.
     Renew,
-    /// All clients watch one key, which is put again each time when all of them were told.
+    /// All clients watch one key, which is put again once all have been notified.
     Watch,
 }
 
@@ -39,7 +39,7 @@ pub enum Kind {
 pub struct Plan {
     /// The servers, in the order in which they are tried.
     pub addresses: Vec<SocketAddr>,
-    /// How many requests are under way at once.
+    /// How many requests are in flight at once.
     pub clients: usize,
     /// How many connections the clients share; from 1 to `clients`.
     pub connections: usize,
@@ -65,7 +65,7 @@ pub struct Plan {
 impl Plan {
     /// Reads the words of the command line: the addresses, then `name=value` words.
     pub fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, Failure> {
-        let addresses = words.next().ok_or("which servers? HOST:PORT,...")?;
+        let addresses = words.next().ok_or("expected HOST:PORT,...")?;
         let addresses: Result<_, _> = addresses.split(',').map(str::parse).collect();
         let mut plan = Plan {
             addresses: addresses?,
@@ -94,10 +94,10 @@ impl Plan {
             && is_time(plan.seconds)
             && is_time(plan.warm_up)
             && plan.rate.is_none_or(|rate| (0.1..=1e7).contains(&rate));
-        match is_possible {
-            true => Ok(plan),
-            false => Err("a number among the options is out of range".into()),
+        if !is_possible {
+            return Err("an option is out of range".into());
         }
+        Ok(plan)
     }
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), Failure> {
@@ -119,10 +119,10 @@ impl Plan {
 }
 
 fn value_of(size: usize) -> Result<Bytes, Failure> {
-    match size <= MAX_VALUE {
-        true => Ok(vec![b'x'; size].into()),
-        false => Err(format!("value_size is {size}, and {MAX_VALUE} is the most").into()),
+    if size > MAX_VALUE {
+        return Err(format!("value_size {size} exceeds {MAX_VALUE}").into());
     }
+    Ok(vec![b'x'; size].into())
 }
 
 fn kind(word: &str) -> Result<Kind, Failure> {

@@ -90,8 +90,8 @@ pub async fn renew(client: usize, line: &Line, tally: &RefCell<Tally>) -> Result
     }
 }
 
-/// Has all clients watch one key, and puts it again each time all of them were told. What counts is
-/// the time from the answer to the put until a client is told: 0 if the client is told before.
+/// Has all clients watch one key, and puts it again once all have been notified. Measures
+/// the time from the put's reply to each notification: 0 if the notification comes first.
 pub async fn watch(plan: &Rc<Plan>, lines: &[Rc<Line>]) -> Result<String, Failure> {
     let (tell, mut told) = channel(plan.clients);
     let mut open_streams = Vec::new();

@@ -1,4 +1,4 @@
-//! Which key comes next, and what became of the requests.
+//! Schedules requests, and records their latencies and failures.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
