@@ -24,7 +24,7 @@ fn main() -> Result<(), Failure> {
         return Err("usage: HOST:PORT put|get CLIENTS SECONDS KEYS".into());
     };
     let (clients, keys): (u64, u64) = (clients.parse()?, keys.parse()?);
-    let length = Duration::from_secs(seconds.parse()?);
+    let length = Duration::try_from_secs_f64(seconds.parse()?)?;
     let until = Instant::now() + length;
     let mut times = Vec::new();
     thread::scope(|scope| {

@@ -1,0 +1,133 @@
+"""Benchmarks raftkv against etcd and Redis on this machine, which should otherwise be idle.
+
+Builds with --release, unless RAFTKV_BIN_DIR names a directory with kvnode and kvcli. The other load
+generators are then looked up there, in its examples/ and on PATH. Missing programs are skipped.
+"""
+
+import argparse
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from .host import ROOT, BenchError, say
+from .report import replace_section
+from .run import Options, Run
+from .suites import SUITES
+
+QUICK = Options(seconds=2, run_in=2, rounds=1, kills=2, keys=100_000)
+QUICK_ROWS = "floor,put1,put64,put256x8,get1,get64,half,mixed,kill,term,restart,idle,degraded"
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+NUMBERS = {
+    "seconds": (3600, "duration of each load"),
+    "run_in": (3600, "seconds of load before a new system is measured"),
+    "rounds": (999, "measurements per figure"),
+    "kills": (99, "leader failures per figure"),
+    "keys": (10**8, "keys in a large store"),
+    "rate": (10**6, "puts per second in members and snapshots (5000), and in scans (500)"),
+    "scans": (1000, "scanning clients"),
+    "ports": (60000, "first port to try"),
+}
+
+
+def up_to(limit: int) -> Callable[[str], int]:
+    def number(text: str) -> int:
+        if not 1 <= int(text) <= limit:
+            raise argparse.ArgumentTypeError(f"must be from 1 to {limit}")
+        return int(text)
+
+    return number
+
+
+def names(text: str) -> tuple[str, ...]:
+    return tuple(text.split(","))
+
+
+def make_parser() -> argparse.ArgumentParser:
+    listing = [f" {' ' if s.default else '*'}{n:14}{' '.join(s.rows)}" for n, s in SUITES.items()]
+    parser = argparse.ArgumentParser(
+        prog="scripts/bench.sh",
+        usage="%(prog)s [SUITE...] [OPTIONS]",
+        description=__doc__,
+        epilog="\n".join(["suites and their rows (* runs only when named):", *listing]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("suites", nargs="*", metavar="SUITE", help="see below")
+    add("--quick", action="store_true", help="one short round of the main rows, with 100,000 keys")
+    add("--only", type=names, metavar="ROW,...", help="measure only these rows")
+    add("--systems", type=names, metavar="LIST", help="systems to measure (ours,etcd,redis)")
+    for name, (limit, text) in NUMBERS.items():
+        default = f" ({value})" if (value := getattr(Options, name)) else ""
+        add("--" + name.replace("_", "-"), type=up_to(limit), metavar="N", help=text + default)
+    add("--huge", action="store_true", help="add ten million keys to the keys rows")
+    add("--old", metavar="BUILD", help="compare: a git revision or a directory of binaries")
+    add("--new", metavar="BUILD", help="compare: the other build (this tree)")
+    add("--out", type=Path, help="page to update (bench/RESULTS.md; none with --quick or --only)")
+    return parser
+
+
+def parse(arguments: Sequence[str]) -> Options:
+    parser = make_parser()
+    given = {k: v for k, v in vars(parser.parse_intermixed_args(arguments)).items() if v}
+    options = replace(QUICK if "quick" in given else Options(), **given)
+
+    def check(kind: str, chosen: Sequence[str], known: Sequence[str]) -> None:
+        if unknown := [name for name in chosen if name not in known]:
+            parser.error(f"unknown {kind}: {', '.join(unknown)}; see --help")
+
+    suites = options.suites or [name for name, suite in SUITES.items() if suite.default]
+    check("suite", suites, list(SUITES))
+    check("row for these suites", options.only, [row for s in suites for row in SUITES[s].rows])
+    check("system", options.systems, Options.systems)
+    if "ours" not in options.systems:
+        parser.error("--systems must include ours")
+    if ("compare" in suites) != bool(options.old):
+        parser.error("compare and --old must be used together")
+    only = options.only or (names(QUICK_ROWS) if options.quick and not options.suites else ())
+    suites = [name for name in suites if not only or set(only) & set(SUITES[name].rows)]
+    out = options.out or (None if only or options.quick else ROOT / "bench/RESULTS.md")
+    return replace(options, suites=suites, only=only, out=out)
+
+
+def run_suite(name: str, options: Options) -> None:
+    suite = SUITES[name]
+    only = tuple(row for row in options.only if row in suite.rows)
+    # The system's temporary directory may be in memory, where a sync costs nothing.
+    (ROOT / "data").mkdir(exist_ok=True)
+    with TemporaryDirectory(prefix="bench.", dir=ROOT / "data") as data:
+        run = Run(replace(options, only=only), Path(data))
+        suite.measure(run)
+        body = run.section(name, suite.measure.__doc__ or "")
+    print(f"## {name}\n\n{body}\n", flush=True)
+    if options.out:
+        options.out.parent.mkdir(parents=True, exist_ok=True)
+        page = options.out.read_text() if options.out.is_file() else ""
+        options.out.write_text(replace_section(page, name, body, list(SUITES)))
+
+
+def stop(number: int, _frame: object) -> None:
+    """Unwinds the stack, which cleans up. A second signal must not interrupt that."""
+    for other in STOP_SIGNALS:
+        signal.signal(other, signal.SIG_IGN)
+    sys.exit(128 + number)
+
+
+def main() -> int:
+    options, status = parse(sys.argv[1:]), 0
+    for number in STOP_SIGNALS:
+        signal.signal(number, stop)
+    for name in options.suites:
+        say(name)
+        try:
+            run_suite(name, options)
+        except (BenchError, OSError) as error:
+            say(f"bench.sh: {name} failed: {error}")
+            status = 1
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,54 @@
+"""Workloads, described independently of the system that serves them."""
+
+from dataclasses import dataclass
+
+KEYS = 10_000
+VALUE_BYTES = 128
+
+
+@dataclass(frozen=True)
+class Load:
+    """Clients with one request in flight each."""
+
+    kind: str = "put"
+    clients: int = 64
+    shared_connections: int | None = None
+    threads: bool = False
+    keys: int = KEYS
+    value_bytes: int = VALUE_BYTES
+    distribution: str = "uniform"
+    # Requests per second in an open loop; None is a closed loop.
+    rate: int | None = None
+    # Makes etcd-load retry elsewhere quickly. kvcli always uses the client library's policy.
+    failover: bool = False
+
+    @property
+    def connections(self) -> int:
+        return self.shared_connections or self.clients
+
+
+BASIC = {
+    "put1": Load("put", 1),
+    "put64": Load("put", 64),
+    "put256": Load("put", 256),
+    "put256x8": Load("put", 256, 8),
+    "threads64": Load("put", 64, threads=True),
+    "threads256": Load("put", 256, threads=True),
+    "get1": Load("get", 1),
+    "get64": Load("get", 64),
+    "get256": Load("get", 256),
+}
+COORDINATION = {
+    "txn64": Load("txn"),
+    "renew64": Load("renew"),
+    "watch1": Load("watch", 1),
+    "watch1000": Load("watch", 1000, 9),
+    "watch10000": Load("watch", 10_000, 9),
+}
+RESP = {
+    f"{command}{connections}{f'p{depth}' if depth > 1 else ''}": Load(
+        kind, connections * depth, connections
+    )
+    for command, kind in (("SET", "put"), ("GET", "get"))
+    for connections, depth in ((1, 1), (64, 1), (256, 1), (64, 16))
+}

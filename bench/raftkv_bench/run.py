@@ -1,0 +1,151 @@
+"""What a suite works with: options, running systems, and the tables that become its section."""
+
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TypeVar
+
+from . import builds, host
+from .load import KEYS, Load
+from .report import Table
+from .systems.base import System
+from .systems.etcd import Etcd
+from .systems.redis import Redis
+
+S = TypeVar("S", bound=System)
+T = TypeVar("T")
+
+SPEED = ("throughput", "p50_us", "p99_us", "cpu_us", "written_bytes", "device_bytes", "failures")
+TAIL = ("p50_us", "p99_us", "p99.9_us", "max_us", "gap_ms", "failures")
+
+
+@dataclass(frozen=True)
+class Options:
+    """The command line; --help describes each field."""
+
+    suites: Sequence[str] = ()
+    only: Sequence[str] = ()
+    systems: Sequence[str] = ("ours", "etcd", "redis")
+    seconds: int = 10
+    run_in: int = 8
+    rounds: int = 3
+    kills: int = 9
+    keys: int = 1_000_000
+    rate: int | None = None
+    scans: int = 40
+    ports: int = 7201
+    quick: bool = False
+    huge: bool = False
+    old: str = ""
+    new: str = ""
+    out: Path | None = None
+
+    def key_counts(self) -> list[int]:
+        """Returns the powers of ten from 1,000 up to the size of a large store."""
+        counts = {min(10**power, self.keys) for power in range(3, 9)}
+        return sorted(counts | {10**7} if self.huge else counts)
+
+    def flags(self) -> Iterator[str]:
+        """Yields the options that reproduce a measurement, without local paths."""
+        for name, value in vars(self).items():
+            if name in ("suites", "quick", "ports", "out") or value == getattr(Options, name):
+                continue
+            yield "--" + name.replace("_", "-")
+            if name in ("old", "new") and Path(value).is_dir():
+                yield f"{name.upper()}_DIR"
+            elif value is not True:
+                yield ",".join(value) if isinstance(value, tuple) else str(value)
+
+
+class Run:
+    """One execution of one suite."""
+
+    def __init__(self, options: Options, data: Path) -> None:
+        self.options, self.data = options, data
+        self.ports = host.free_ports(options.ports)
+        self.tables: list[Table] = []
+        self.versions: set[str] = set()
+        self.missing: set[str] = set()
+
+    def wants(self, row: str) -> bool:
+        return not self.options.only or row in self.options.only
+
+    def select(self, rows: Mapping[str, T]) -> dict[str, T]:
+        return {row: value for row, value in rows.items() if self.wants(row)}
+
+    def has(self, program: str) -> bool:
+        """Checks for a program. The results name a missing one as skipped."""
+        if not builds.tool(program):
+            self.missing.add(program)
+        return program not in self.missing
+
+    def etcd(self, *flags: object) -> list[Etcd]:
+        """Returns etcd, or nothing if it is deselected or not installed."""
+        usable = "etcd" in self.options.systems and all(map(self.has, ("etcd", "etcd-load")))
+        return [Etcd(*flags)] if usable else []
+
+    def redis(self, *flags: object) -> list[Redis]:
+        """Returns Redis, or nothing if it is deselected or not installed."""
+        programs = ("redis-server", "redis-benchmark")
+        usable = "redis" in self.options.systems and all(map(self.has, programs))
+        return [Redis(*flags)] if usable else []
+
+    def table(self, *columns: str) -> Table:
+        self.tables.append(Table(*columns))
+        return self.tables[-1]
+
+    def turns(self, items: Sequence[T]) -> Iterator[T]:
+        """Yields every item once per round. The order rotates, as a run can slow the next one."""
+        for first in range(self.options.rounds):
+            for offset in range(len(items)):
+                yield items[(first + offset) % len(items)]
+
+    @contextmanager
+    def started(self, system: S, keys: int = 0, run_in: bool = False) -> Iterator[S]:
+        """Runs a new system with `keys` keys; then kills it and removes its data."""
+        host.say(f"  starting {system.name} with {keys:,} keys")
+        self.versions.add(system.version())
+        with TemporaryDirectory(dir=self.data) as data, ExitStack() as cleanup:
+            cleanup.callback(system.nodes.clear)
+            system.start(Path(data), self.ports, cleanup)
+            if keys:
+                system.fill(keys)
+            if run_in:
+                self.run_in(system, keys)
+            yield system
+
+    def run_in(self, system: System, keys: int = KEYS) -> None:
+        system.measure(Load("put", 256, 8, keys=keys), self.options.run_in)
+
+    def measure(self, table: Table, row: str, load: Load, *systems: System) -> None:
+        """Measures one load in interleaved rounds on the systems that support it."""
+        host.say(f"  {row}")
+        able = [s for s in systems if (program := s.generator(load)) and self.has(program)]
+        for system in self.turns(able):
+            table.add(row, system.name, system.measure(load, self.options.seconds))
+
+    def contest(self, table: Table, loads: Mapping[str, Load], *systems: System) -> None:
+        """Starts systems side by side and measures the selected loads."""
+        with ExitStack() as stack:
+            for system in systems:
+                stack.enter_context(self.started(system, KEYS, run_in=True))
+            for row, load in self.select(loads).items():
+                self.measure(table, row, load, *systems)
+
+    def section(self, suite: str, description: str) -> str:
+        command = " ".join(["scripts/bench.sh", suite, *self.options.flags()])
+        binaries = "prebuilt binaries" if builds.PREBUILT else "release build"
+        facts = [f"{date.today()}, commit {builds.commit()}, {binaries}", *sorted(self.versions)]
+        setup = f"{', '.join(facts)}. {host.hardware(self.data)}."
+        if self.missing:
+            setup += f" Skipped, not installed: {', '.join(sorted(self.missing))}."
+        parts = [wrap(description), f"```sh\n{command}\n```", wrap(setup)]
+        return "\n\n".join(parts + [table.render() for table in self.tables if table.rows])
+
+
+def wrap(text: str) -> str:
+    return textwrap.fill(" ".join(text.split()), 100, break_on_hyphens=False)

@@ -1,0 +1,135 @@
+"""Costs that grow with the store: memory, restart, verification, snapshots and scans."""
+
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from subprocess import DEVNULL
+
+from .. import host
+from ..load import Load
+from ..run import TAIL, Run
+from ..systems.base import System
+from ..systems.raftkv import Raftkv
+from ..systems.redis import pipeline
+
+NO_SNAPSHOTS = "--snapshot-log-bytes=-1"
+
+
+def memory(run: Run) -> None:
+    """Resident memory per node after writing every key once, and the time from restarting all
+    nodes after SIGKILL to the first write. Idle CPU is that of all nodes, in percent of one CPU.
+    """
+    table, keys = run.table("memory_mib", "restart_ms", "cpu_percent"), run.options.keys
+    if run.wants("restart"):
+        for system in (Raftkv(), *run.etcd(), *run.redis()):
+            with run.started(system, keys):
+                table.add(f"{keys:,} keys", system.name, {"memory_mib": system.memory_mib()})
+                for _ in range(run.options.rounds):
+                    table.add(f"{keys:,} keys", system.name, {"restart_ms": system.restart_ms()})
+    if run.wants("leased") and run.has("leases_and_watches"):
+        for cluster in (Raftkv(), *run.etcd()):
+            with run.started(cluster):
+                cluster.fill_leased(keys)
+                figures = {"memory_mib": cluster.memory_mib()}
+                table.add(f"{keys:,} leased keys", cluster.name, figures)
+    if run.wants("idle"):
+        with run.started(Raftkv()) as idle:
+            time.sleep(1)
+            before = host.counters(idle.pids(), idle.data)["cpu_us"]
+            time.sleep(run.options.seconds)
+            used = host.counters(idle.pids(), idle.data)["cpu_us"] - before
+            percent = used / run.options.seconds / 1e4
+            table.add("idle", idle.name, {"memory_mib": idle.memory_mib(), "cpu_percent": percent})
+
+
+def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequence[str]) -> None:
+    """Alternates `load` with and without background clients, each repeating one of `lines`."""
+    table = run.table("throughput", *TAIL, "elections")
+    # At normal priority, many background clients would take the nodes' CPUs.
+    client = ["nice", "-n", 19, *cluster.kvcli()] if len(lines) > cluster.size else cluster.kvcli()
+    for busy in run.turns([True, False]):
+        term = int(cluster.status(1, "term"))
+        with ExitStack() as stack:
+            for line in lines if busy else []:
+                stack.enter_context(host.repeating(line, client))
+            figures = cluster.load(load, run.options.seconds)
+        figures["elections"] = int(cluster.status(1, "term")) - term
+        table.add(f"put{load.clients}, {load.keys:,} keys", name if busy else "alone", figures)
+        if busy:
+            # Work that the nodes have begun must not spill into the next measurement.
+            for line in set(lines):
+                with host.spawn(cluster.kvcli(*line.split()), DEVNULL) as child:
+                    host.finish(child)
+
+
+def verify(run: Run) -> None:
+    """Replica verification, with snapshots off: the duration of `kvcli verify` on an idle cluster,
+    the CPU time of each node's verify thread, and puts while verifications run back to back.
+    """
+    table, keys = run.table("duration_ms", "cpu_ms"), run.options.keys
+    with run.started(Raftkv(NO_SNAPSHOTS), keys) as cluster:
+        tasks = [task for pid in cluster.pids() for task in Path(f"/proc/{pid}/task").iterdir()]
+        threads = [task for task in tasks if (task / "comm").read_text() == "verify\n"]
+        if not threads:
+            raise host.BenchError(f"{cluster.version()} has no replica verification")
+        for _ in range(run.options.rounds):
+            before = sum(map(host.cpu_us, threads))
+            duration = host.elapsed_ms(partial(cluster.ask, "verify"))
+            cpu_ms = (sum(map(host.cpu_us, threads)) - before) / cluster.size / 1000
+            table.add(f"{keys:,} keys", cluster.name, {"duration_ms": duration, "cpu_ms": cpu_ms})
+        interference(run, cluster, Load(keys=keys), "verifying", ["verify"])
+
+
+def scans(run: Run) -> None:
+    """Puts at a fixed rate while many clients repeat `kvcli scan --all`."""
+    keys, count = run.options.keys, run.options.scans
+    load = Load(clients=4, keys=keys, rate=run.options.rate or 500)
+    with run.started(Raftkv(), keys) as cluster:
+        interference(run, cluster, load, f"{count} scans", ["scan --all"] * count)
+
+
+def snapshots(run: Run) -> None:
+    """Snapshot time and size compared with Redis's RDB file; puts at a fixed rate while all nodes
+    take snapshots back to back, and while a follower catches up from behind the leader's log.
+    """
+    load = Load(keys=min(run.options.keys, 100_000), rate=run.options.rate or 5000)
+    if run.wants("keys"):
+        snapshot_sizes(run)
+    if run.wants("steady"):
+        with run.started(Raftkv(NO_SNAPSHOTS), load.keys) as cluster:
+            lines = [f"snapshot {node}" for node in cluster.nodes]
+            interference(run, cluster, load, "snapshotting", lines)
+    if run.wants("behind"):
+        with run.started(Raftkv(f"--snapshot-log-bytes={4 << 20}"), load.keys) as cluster:
+            node = cluster.follower()
+            cluster.kill(node)
+            # The log is kept back to the older of two snapshots.
+            for _ in range(2):
+                cluster.fill(100_000)
+                cluster.ask("snapshot", cluster.leader())
+            figures = cluster.disturb(load, run.options.seconds, partial(cluster.catch_up, node))
+            log = (cluster.data / f"{node}.log").read_text().splitlines()
+            figures["snapshots"] = sum("snapshot" in line and "received" in line for line in log)
+            table = run.table("duration_ms", "snapshots", "throughput", *TAIL)
+            table.add("follower catches up", cluster.name, figures)
+
+
+def snapshot_sizes(run: Run) -> None:
+    table = run.table("snapshot_ms", "snapshot_kib", "memory_mib", "restart_ms")
+
+    def record(keys: int, system: System, duration_ms: float, size: int) -> None:
+        figures = {"snapshot_ms": duration_ms, "snapshot_kib": size / 1024}
+        figures |= {"memory_mib": system.memory_mib(), "restart_ms": system.restart_ms()}
+        table.add(f"{keys:,} keys", system.name, figures)
+
+    for keys in run.options.key_counts():
+        with run.started(Raftkv(), keys) as cluster:
+            duration = host.elapsed_ms(partial(cluster.ask, "snapshot", 1))
+            cluster.ask("snapshot")
+            record(keys, cluster, duration, int(cluster.status(1, "snapshot_bytes")))
+        for redis in run.redis("--appendonly", "no"):
+            with run.started(redis, keys):
+                duration = host.elapsed_ms(partial(pipeline, redis.port(1), "SAVE"))
+                record(keys, redis, duration, (redis.data / "dump.rdb").stat().st_size)

@@ -1,0 +1,1 @@
+"""The systems under test: `base` has the interface, and each other module one implementation."""

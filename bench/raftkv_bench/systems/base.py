@@ -1,0 +1,161 @@
+"""Server processes and their data, with the operations that suites need from every system."""
+
+import time
+from abc import ABC, abstractmethod
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import mean
+
+from .. import host
+from ..host import BenchError, Command, Process
+from ..load import Load
+from ..report import Figures, parse_figures
+
+FAULT_DELAY_SECONDS = 0.5
+
+
+class System(ABC):
+    """Nodes on loopback, numbered from 1. `flags` are passed to every server."""
+
+    name: str
+    size = 3
+
+    def __init__(self, *flags: object) -> None:
+        self.flags = flags
+        self.nodes: dict[int, Process] = {}
+
+    def start(self, data: Path, ports: Iterator[int], cleanup: ExitStack) -> None:
+        self.data, self.cleanup = data, cleanup
+        self.ports: dict[tuple[int, str], int] = defaultdict(lambda: next(ports))
+        self.boot()
+
+    @abstractmethod
+    def version(self) -> str: ...
+
+    @abstractmethod
+    def server_command(self, node: int) -> Command: ...
+
+    @abstractmethod
+    def probe(self) -> bool:
+        """Attempts one write."""
+
+    @abstractmethod
+    def fill(self, keys: int) -> None:
+        """Writes every key once."""
+
+    @abstractmethod
+    def load(self, load: Load, seconds: float) -> Figures: ...
+
+    @abstractmethod
+    def generator(self, load: Load) -> str | None:
+        """Names the program that generates `load`, or None if this system has no such load."""
+
+    @property
+    def founders(self) -> range:
+        return range(1, self.size + 1)
+
+    def port(self, node: int, purpose: str = "client") -> int:
+        return self.ports[node, purpose]
+
+    def address(self, node: int, purpose: str = "client") -> str:
+        return f"127.0.0.1:{self.port(node, purpose)}"
+
+    def launch(self, node: int, command: Command = ()) -> None:
+        with (self.data / f"{node}.log").open("a") as log:
+            child = host.spawn(command or self.server_command(node), log)
+            self.nodes[node] = self.cleanup.enter_context(child)
+
+    def boot(self) -> None:
+        """Launches all founders and waits for the first successful write."""
+        for node in self.founders:
+            self.launch(node)
+        host.wait_for(f"{self.name} to start", lambda: self.exited() or self.probe())
+        for node in self.exited():
+            raise BenchError(f"{self.name} exited: {(self.data / f'{node}.log').read_text()}")
+
+    def exited(self) -> list[int]:
+        return [node for node, child in self.nodes.items() if child.poll() is not None]
+
+    def kill(self, node: int) -> None:
+        child = self.nodes.pop(node)
+        child.kill()
+        child.wait()
+
+    def restart_ms(self) -> float:
+        for node in self.founders:
+            self.kill(node)
+        return host.elapsed_ms(self.boot)
+
+    def pids(self) -> list[int]:
+        return [child.pid for child in self.nodes.values()]
+
+    def memory_mib(self) -> float:
+        return mean(int(host.proc_field(f"{pid}/status", "VmRSS")) / 1024 for pid in self.pids())
+
+    def measure(self, load: Load, seconds: float) -> Figures:
+        """Warms up, runs `load`, and adds the servers' resource use per request."""
+        self.load(load, min(1, seconds / 5))
+        before = host.counters(self.pids(), self.data)
+        figures = self.load(load, seconds)
+        after = host.counters(self.pids(), self.data)
+        if not figures["requests"] or self.exited():
+            raise BenchError(f"{self.name} failed under {load}")
+        return figures | {key: (after[key] - before[key]) / figures["requests"] for key in after}
+
+
+class Cluster(System):
+    """A system with a leader and a changeable membership."""
+
+    # How long after a node's start or death the cluster may refuse a membership change.
+    settle_seconds = 1
+
+    @abstractmethod
+    def applied(self, node: int) -> int: ...
+
+    @abstractmethod
+    def leads(self, node: int) -> bool: ...
+
+    @abstractmethod
+    def load_command(self, load: Load, seconds: float) -> Command: ...
+
+    @abstractmethod
+    def fill_leased(self, keys: int) -> None:
+        """Writes every key once, attached to one of 1,000 leases."""
+
+    @abstractmethod
+    def add(self, node: int) -> None:
+        """Starts a new node and waits until it votes."""
+
+    @abstractmethod
+    def remove(self, node: int) -> None: ...
+
+    @abstractmethod
+    def replace(self, node: int) -> None:
+        """Replaces a dead node by an empty one at another address, and waits until it votes."""
+
+    def leader(self) -> int:
+        return host.wait_for("a leader", lambda: next(filter(self.leads, self.nodes), None))
+
+    def follower(self) -> int:
+        return self.leader() % self.size + 1
+
+    def catch_up(self, node: int, command: Command = ()) -> None:
+        """Launches a stopped node and waits until it has applied what the leader has now."""
+        target = self.applied(self.leader())
+        self.launch(node, command)
+        host.wait_for("a follower to catch up", lambda: self.applied(node) >= target)
+
+    def leader_first(self) -> str:
+        return ",".join(map(self.address, dict.fromkeys([self.leader(), *self.nodes])))
+
+    def load(self, load: Load, seconds: float) -> Figures:
+        return parse_figures(host.call(*self.load_command(load, seconds)))
+
+    def disturb(self, load: Load, seconds: float, action: Callable[[], object]) -> Figures:
+        """Runs `action` under load. The load lasts `seconds` from the start of the action."""
+        with host.spawn(self.load_command(load, FAULT_DELAY_SECONDS + seconds)) as child:
+            time.sleep(FAULT_DELAY_SECONDS)
+            duration = host.elapsed_ms(action)
+            return parse_figures(host.finish(child)) | {"duration_ms": duration}

@@ -1,0 +1,111 @@
+"""A raftkv cluster under native clients."""
+
+import math
+import shutil
+from pathlib import Path
+
+from .. import builds
+from ..host import Command, call, spawn, wait_for
+from ..load import Load
+from ..report import parse_fields
+from .base import Cluster
+
+
+class Raftkv(Cluster):
+    def __init__(
+        self,
+        *flags: object,
+        name: str = "raftkv",
+        size: int = 3,
+        binaries: Path | None = None,
+        client_flags: Command = (),
+    ) -> None:
+        super().__init__(*flags)
+        self.name, self.size, self.client_flags = name, size, client_flags
+        self.binaries = binaries or builds.current()
+
+    def version(self) -> str:
+        return "raftkv " + call(self.binaries / "kvnode", "--version").split()[1]
+
+    def node_command(self, node: int, *membership: str) -> Command:
+        identity = [f"--id={node}", f"--data={self.data}/{node}"]
+        return [self.binaries / "kvnode", *identity, *membership, *self.flags]
+
+    def server_command(self, node: int) -> Command:
+        members = ",".join(f"{n}={self.address(n)}" for n in self.founders)
+        return self.node_command(node, "--cluster", members)
+
+    def kvcli(self, *args: object, servers: str = "", timeout: str = "60s") -> Command:
+        servers = servers or ",".join(map(self.address, self.nodes))
+        options = ["--cluster", servers, "--timeout", timeout, "-o", "raw", *self.client_flags]
+        return [self.binaries / "kvcli", *options, *args]
+
+    def ask(self, *args: object) -> str:
+        return call(*self.kvcli(*args))
+
+    def describe(self, node: int, *args: str, servers: str = "") -> dict[str, str]:
+        """Returns a node's line in a listing, even if kvcli fails because another node is down."""
+        with spawn(self.kvcli(*args, servers=servers, timeout="2s")) as child:
+            lines = map(parse_fields, child.communicate()[0].splitlines())
+        return next((line for line in lines if line.get("id") == str(node)), {})
+
+    def status(self, node: int, field: str) -> str:
+        def read() -> str | None:
+            return self.describe(node, "status", servers=self.address(node)).get(field)
+
+        return wait_for(f"{field} of node {node}", read)
+
+    def leads(self, node: int) -> bool:
+        return self.status(node, "role") == "leader"
+
+    def applied(self, node: int) -> int:
+        return int(self.status(node, "applied"))
+
+    def probe(self) -> bool:
+        call(*self.kvcli("put", "probe", "x", timeout="2s"))
+        return True
+
+    def fill(self, keys: int) -> None:
+        self.ask("bench", "--prefill", f"--keys={keys}", "--count=1", "--warm-up=0")
+
+    def fill_leased(self, keys: int) -> None:
+        call(builds.tool("leases_and_watches"), self.leader_first(), "fill", keys)
+
+    def generator(self, load: Load) -> str:
+        if load.kind in ("renew", "watch"):
+            return "leases_and_watches"
+        return str(self.binaries / "kvcli")
+
+    def load_command(self, load: Load, seconds: float) -> Command:
+        if load.kind in ("renew", "watch"):
+            shape = [load.kind, load.clients, load.connections, math.ceil(seconds)]
+            return [builds.tool(self.generator(load)), self.leader_first(), *shape]
+        return self.kvcli(
+            *("bench", "-m", load.kind, "-c", load.clients, "-s", seconds, "-w", 0),
+            *("-k", load.keys, "-v", load.value_bytes, "-d", load.distribution),
+            "--threads" if load.threads else f"--connections={load.connections}",
+            *([f"--rate={load.rate}"] if load.rate else []),
+        )
+
+    def rejoin(self, node: int, command: Command = ()) -> None:
+        """Launches a node with an empty data directory and waits until that directory votes."""
+        old = self.describe(node, "member", "list").get("folder")
+        shutil.rmtree(self.data / str(node), ignore_errors=True)
+        self.launch(node, command)
+
+        def votes() -> bool:
+            member = self.describe(node, "member", "list")
+            return member.get("role") == "voter" and member.get("folder") != old
+
+        wait_for(f"node {node} to vote", votes, 300)
+
+    def add(self, node: int) -> None:
+        membership = ["--join", self.leader_first(), "--listen", self.address(node)]
+        self.rejoin(node, self.node_command(node, *membership))
+
+    def remove(self, node: int) -> None:
+        self.ask("member", "remove", node)
+
+    def replace(self, node: int) -> None:
+        del self.ports[node, "client"]
+        self.add(node)
