@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use super::backup::contents::Contents;
-use super::command::{Command, Format, UsageError};
-use super::grammar::Word;
+use super::batch::{self, say};
+use super::commands::backup::contents::Contents;
+use super::commands::help;
+use super::dispatch::{Session, exit};
 use super::interrupt::Interrupt;
-use super::invocation::Invocation;
 use super::login::Identity;
-use super::piped::{self, say};
-use super::session::{Session, exit};
-use super::{bench, help, shell, time};
+use super::parse::duration;
+use super::parse::invocation::Invocation;
+use super::parse::lexer::Word;
+use super::parse::parser::{Command, Format, UsageError};
+use super::{bench, shell};
 use crate::client::{Clerk, Options};
 use crate::tls::{Credentials, Settings};
 
@@ -172,7 +174,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     }
     let mut out = BufWriter::new(&stdout);
     let code = match request {
-        Some(request) => piped::invoke(&mut session, &request, &mut out, &mut errors),
+        Some(request) => batch::invoke(&mut session, &request, &mut out, &mut errors),
         None if interactive => {
             let keys = clerk(shell::for_keys(options))?;
             shell::run(&mut session, keys, &mut out)
@@ -180,7 +182,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         None => {
             let mut input = BufReader::with_capacity(1 << 16, stdin.lock());
             let stop = args.stop_on_error;
-            piped::run(&mut session, &mut input, &mut out, &mut errors, stop)
+            batch::run(&mut session, &mut input, &mut out, &mut errors, stop)
         }
     };
     if args.stats {
@@ -252,7 +254,7 @@ impl Args {
 fn timeout(text: &str) -> Result<Duration, String> {
     /// Longer than anybody needs.
     const LONGEST: Duration = Duration::from_secs(24 * 3600);
-    match time::parse(text)? {
+    match duration::parse(text)? {
         timeout if timeout > LONGEST => Err("a timeout is at most 24h".into()),
         timeout => Ok(timeout),
     }

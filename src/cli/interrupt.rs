@@ -17,8 +17,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use super::program::Program;
-use super::session::exit;
+use super::dispatch::exit;
+use super::subprocess::Program;
 use crate::client::Canceller;
 
 const IDLE: u8 = 0;

@@ -9,7 +9,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use super::session::Failure;
+use super::dispatch::Failure;
 use crate::client::Login;
 use crate::users::MAX_PASSWORD;
 

@@ -19,40 +19,24 @@
 //! [`bench`](mod@bench) is separate, with other options: it puts load on the cluster.
 
 pub mod args;
-pub mod backup;
+pub mod batch;
 pub mod bench;
-pub mod catalog;
-pub mod command;
-pub mod completion;
+mod commands;
+#[doc(hidden)]
+pub mod compat;
 mod confirm;
-pub mod described;
-pub mod doctor;
-pub mod grammar;
-pub mod help;
+pub mod dispatch;
 pub mod interrupt;
-mod invocation;
-pub mod lease;
-pub mod lock;
 pub mod login;
-pub mod member;
+pub mod manual;
 pub mod output;
-pub mod piped;
-pub mod program;
-pub mod session;
+mod parse;
 pub mod shell;
-pub mod snapshot;
-mod stages;
-pub mod status;
-pub mod time;
-pub mod tls;
-pub mod top;
-pub mod txn;
-pub mod user;
-mod verify;
-pub mod versions;
-pub mod watch;
+pub mod subprocess;
 
 #[cfg(test)]
 mod tests;
 
 pub use args::main;
+#[doc(hidden)]
+pub use compat::*;

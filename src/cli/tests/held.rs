@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::cluster::{StoreCluster, Trouble};
 use super::{clerk, code, pipe, single};
-use crate::cli::command::Format;
-use crate::cli::session::exit;
+use crate::cli::dispatch::exit;
+use crate::cli::parse::parser::Format;
 
 fn text(cluster: &Arc<StoreCluster>, line: &str) -> String {
     let (out, result) = single(cluster, line);

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::cli::command::{self, Format};
+use crate::cli::dispatch::{Session, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::{Printer, Style};
-use crate::cli::session::{Session, exit};
+use crate::cli::parse::parser::{self, Format};
 use crate::raft::MemberRole;
 use crate::testkit::Cluster;
 
@@ -16,7 +16,7 @@ fn run(cluster: &Cluster, line: &str) -> String {
     let mut session = Session::new(clerk, interrupt, Format::Table, false);
     let mut out = Vec::new();
     let mut printer = Printer::new(&mut out, Style::Single { terminal: false }, Format::Table);
-    let request = command::parse_line(line.as_bytes()).unwrap().unwrap();
+    let request = parser::parse_line(line.as_bytes()).unwrap().unwrap();
     let outcome = session.run(&request, &mut printer);
     match outcome {
         Ok(outcome) => assert_eq!(outcome.code, exit::DONE, "{line}"),

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cli::command::{self, Format};
+use crate::cli::dispatch::{Failure, Session, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::{Printer, Style};
-use crate::cli::session::{Failure, Session, exit};
+use crate::cli::parse::parser::{self, Format};
 use crate::client::{Answered, CallError, Canceller, Clerk, Options, Stop, Transport};
 use crate::raft::{
     Change, ChangeError, Changed, Configuration, FolderId, Index, LoggedConfiguration, Member,
@@ -112,7 +112,7 @@ impl Model {
         let mut session = Session::new(clerk, Arc::clone(&self.interrupt), format, false);
         let mut out = Vec::new();
         let mut printer = Printer::new(&mut out, Style::Single { terminal: false }, format);
-        let request = command::parse_line(line.as_bytes()).unwrap().unwrap();
+        let request = parser::parse_line(line.as_bytes()).unwrap().unwrap();
         let result = session.run(&request, &mut printer);
         (
             String::from_utf8(out).unwrap(),

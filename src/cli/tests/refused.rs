@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::cluster::StoreCluster;
 use super::{code, single};
-use crate::cli::command::parse_line;
-use crate::cli::session::exit;
+use crate::cli::dispatch::exit;
+use crate::cli::parse::parser::parse_line;
 
 #[test]
 fn wrong_words_for_keys_are_refused_before_anything_is_sent() {

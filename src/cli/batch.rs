@@ -1,0 +1,187 @@
+//! Executes commands outside the interactive shell: the commands in a pipe or a file, one on each
+//! line, or the single command of a command line.
+
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::time::Instant;
+
+use super::dispatch::{Failure, Outcome, Session, exit};
+use super::output::{Printer, Style};
+use super::parse::invocation::Invocation;
+use super::parse::parser::{self, Request, UsageError};
+use crate::wire::frame::MAX_PAYLOAD;
+
+/// The longest line that is accepted, in bytes: the largest request, with each byte written as
+/// `\xNN`.
+const MAX_LINE: usize = 4 * MAX_PAYLOAD;
+
+/// Executes the single command of a command line. Returns the exit code.
+pub fn one(
+    session: &mut Session,
+    request: &Request,
+    out: &mut dyn Write,
+    errors: &mut dyn Write,
+) -> u8 {
+    invoke(session, &Invocation::Request(request.clone()), out, errors)
+}
+
+/// As [`one`], for any command.
+pub(super) fn invoke(
+    session: &mut Session,
+    request: &Invocation,
+    out: &mut dyn Write,
+    errors: &mut dyn Write,
+) -> u8 {
+    let terminal = io::stdout().is_terminal();
+    let mut printer = Printer::new(out, Style::Single { terminal }, session.format);
+    let start = Instant::now();
+    let result = session.invoke(request, &mut printer);
+    let code = tell(&result, "kvcli: ", errors);
+    if session.timing {
+        say(errors, &took(start));
+    }
+    code
+}
+
+/// Executes the commands of `input`. Returns the exit code of the first command that failed. If
+/// none failed, returns 1 if an answer was "no", as for a missing key, else 0.
+///
+/// Blank lines and comments are skipped. Every other command gets one line of answer, `(error)` if
+/// the command failed; the error itself goes to `errors` with the number of the line. After a
+/// failed command the next ones are executed, unless `stop_on_error` is set.
+pub fn run(
+    session: &mut Session,
+    input: &mut dyn BufRead,
+    out: &mut dyn Write,
+    errors: &mut dyn Write,
+    stop_on_error: bool,
+) -> u8 {
+    let (mut failed, mut said_no) = (None, false);
+    let mut printer = Printer::new(out, Style::Piped, session.format);
+    let mut lines = 0_u64;
+    loop {
+        let (start, number) = (Instant::now(), lines + 1);
+        let result = match next_command(input, &mut lines) {
+            Err(error) => Some(Err(Failure::Unreadable(error))),
+            Ok(None) => break,
+            Ok(Some(line)) => execute(session, line, &mut printer),
+        };
+        let Some(result) = result else {
+            continue;
+        };
+        let code = tell(&result, &format!("line {number}: "), errors);
+        if session.timing {
+            say(errors, &format!("line {number}: {}", took(start)));
+        }
+        match result {
+            Ok(Outcome { leave: true, .. }) => break,
+            Ok(_) => said_no |= code != exit::DONE,
+            Err(failure) => {
+                failed = failed.or(Some(code));
+                if stop_on_error || failure.is_final() {
+                    break;
+                }
+            }
+        }
+    }
+    failed.unwrap_or(if said_no { exit::NO } else { exit::DONE })
+}
+
+/// Executes one line. `None` if the line is blank or a comment.
+fn execute(
+    session: &mut Session,
+    line: Result<Vec<u8>, UsageError>,
+    printer: &mut Printer,
+) -> Option<Result<Outcome, Failure>> {
+    let error = match line
+        .and_then(|line| Invocation::parse_line(&line))
+        .transpose()?
+    {
+        Ok(request) => return Some(session.invoke(&request, printer)),
+        Err(error) => error,
+    };
+    printer.format = session.format;
+    let failure = Failure::Usage(error);
+    Some(match printer.failed(failure.kind(), &failure.to_string()) {
+        Ok(()) => Err(failure),
+        Err(error) => Err(error.into()),
+    })
+}
+
+/// Reads the next command, which is one line, or several if it [goes on](parser::goes_on); `None`
+/// at the end of the input. Counts the lines.
+fn next_command(
+    input: &mut dyn BufRead,
+    lines: &mut u64,
+) -> io::Result<Option<Result<Vec<u8>, UsageError>>> {
+    let mut whole = Vec::new();
+    loop {
+        let line = match next_line(input)? {
+            None if whole.is_empty() => return Ok(None),
+            None => return Ok(Some(Ok(whole))),
+            Some(line) => line,
+        };
+        *lines += 1;
+        match line {
+            Ok(line) if whole.len() + line.len() <= MAX_LINE => whole.extend(line),
+            Ok(_) => return Ok(Some(Err(too_long()))),
+            Err(error) => return Ok(Some(Err(error))),
+        }
+        if !parser::goes_on(&whole) {
+            return Ok(Some(Ok(whole)));
+        }
+    }
+}
+
+/// Reads the next line; `None` at the end of the input. A line that is too long is read to its end
+/// and replaced by an error.
+fn next_line(input: &mut dyn BufRead) -> io::Result<Option<Result<Vec<u8>, UsageError>>> {
+    let mut line = Vec::new();
+    let limit = MAX_LINE as u64 + 1;
+    if input.take(limit).read_until(b'\n', &mut line)? == 0 {
+        return Ok(None);
+    }
+    if line.len() <= MAX_LINE || line.ends_with(b"\n") {
+        return Ok(Some(Ok(line)));
+    }
+    while !line.ends_with(b"\n") {
+        line.clear();
+        if input.take(limit).read_until(b'\n', &mut line)? == 0 {
+            break;
+        }
+    }
+    Ok(Some(Err(too_long())))
+}
+
+fn too_long() -> UsageError {
+    UsageError(format!(
+        "the line is longer than {MAX_LINE} bytes, the most that a request can take"
+    ))
+}
+
+/// Writes to `errors` what the answer does not say and a person must know: a note, or why the
+/// command failed. Returns the exit code.
+pub(super) fn tell(result: &Result<Outcome, Failure>, before: &str, errors: &mut dyn Write) -> u8 {
+    match result {
+        Ok(outcome) => {
+            if let Some(note) = &outcome.note {
+                say(errors, &format!("{before}{note}"));
+            }
+            outcome.code
+        }
+        Err(failure) => {
+            if failure.code() != exit::DONE {
+                say(errors, &format!("{before}{failure}"));
+            }
+            failure.code()
+        }
+    }
+}
+
+pub(super) fn took(start: Instant) -> String {
+    format!("({:.2} ms)", start.elapsed().as_secs_f64() * 1000.0)
+}
+
+/// Writes a line to standard error. A failure is ignored: there is no other place to report it.
+pub(super) fn say(errors: &mut dyn Write, text: &str) {
+    let _ = writeln!(errors, "{text}");
+}

@@ -1,0 +1,139 @@
+//! Reads a backup as if it were a cluster, so that every command that reads works on it.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport};
+use crate::kv::Kv;
+use crate::machine::{At, StateMachine};
+use crate::raft::Index;
+use crate::storage::{StorageError, open_backup};
+use crate::users::By;
+use crate::wire::client::{Answer, Ask};
+use crate::wire::codec;
+
+/// The state that a backup holds, in memory. It answers queries as the leader of a cluster does.
+pub struct Contents {
+    store: Kv,
+    /// When the last command was executed: no time has passed since.
+    now_ms: u64,
+    /// Who reads: whoever has the file has all that is in it, so an administrator if the cluster
+    /// had users.
+    by: By,
+}
+
+impl Contents {
+    /// Reads a whole backup into memory.
+    ///
+    /// # Errors
+    /// A sentence for the user, if the file is no valid backup of this version's store.
+    pub fn open(file: &Path) -> Result<Arc<Self>, String> {
+        let store = read(file).map_err(|error| match error.downcast::<StorageError>() {
+            Ok(error) => super::said(&error),
+            Err(error) => format!("{} is no backup of a store: {error}", file.display()),
+        })?;
+        let now_ms = store.last().time_ms;
+        let users = store.users();
+        let admin = users.iter().find(|user| user.is_admin());
+        let by = admin.map_or(By::Nobody, |admin| By::User(admin.id));
+        Ok(Arc::new(Self { store, now_ms, by }))
+    }
+
+    /// A Clerk that reads from the backup. Its writes are refused.
+    pub fn clerk(self: &Arc<Self>, options: Options) -> Clerk {
+        let transport = Arc::clone(self);
+        let clerk = Clerk::over(transport, ["backup:1"], options);
+        clerk.expect("the address of a server, which is never dialled")
+    }
+}
+
+fn read(file: &Path) -> io::Result<Kv> {
+    let (machine, mut state) = open_backup(file).map_err(io::Error::other)?;
+    let store = Kv::of_identity(&machine).ok_or_else(|| {
+        io::Error::other(format!("it belongs to another state machine, {machine:?}"))
+    })?;
+    let mut store = store.restore(&mut state)?;
+    // A backup of an older version lacks versions and revisions: give it those that it would have
+    // in a cluster of this version.
+    let At { index, time_ms } = store.last();
+    if store.level() < store.newest_level()
+        && let Some(raise) = Kv::raise(store.newest_level())
+    {
+        let index = index + 1;
+        store.apply(At { index, time_ms }, &raise);
+    }
+    Ok(store)
+}
+
+impl Transport for Contents {
+    fn call(
+        &self,
+        _: &str,
+        ask: &Ask,
+        _: Index,
+        _: Duration,
+        _: &Stop,
+    ) -> Result<Answered, CallError> {
+        let answer = match ask {
+            Ask::Query(query) => {
+                let reply = self.store.query(self.now_ms, &self.by.sign(query));
+                Answer::Reply(codec::to_bytes(&reply))
+            }
+            _ => Answer::Invalid("this is a backup: it can only be read".into()),
+        };
+        Ok(answer.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use serde_json::json;
+
+    use super::*;
+    use crate::cli::commands::backup::restore::copy;
+    use crate::cli::interrupt::Interrupt;
+    use crate::cli::output::Forms;
+    use crate::kv::Life;
+    use crate::testkit::Cluster;
+
+    #[test]
+    fn restore_skips_a_key_that_was_due_to_expire() {
+        const HOUR_MS: u64 = 3_600_000;
+        let cluster = Cluster::of_stores(1);
+        let clerk = cluster.clerk();
+        clerk.put_with("due", "old", Life::For(HOUR_MS)).unwrap();
+        clerk
+            .put_with("later", "old", Life::For(2 * HOUR_MS))
+            .unwrap();
+        let store = cluster.node(1).with_machine(|store| {
+            let mut bytes = Vec::new();
+            Kv::write_snapshot(&store.snapshot(), &mut bytes).unwrap();
+            store.restore(&mut &bytes[..]).unwrap()
+        });
+        let (now_ms, by) = (store.last().time_ms + HOUR_MS, By::Nobody);
+        let backup = Arc::new(Contents { store, now_ms, by }).clerk(Options::default());
+        clerk
+            .txn()
+            .put("due", "new")
+            .delete("later")
+            .commit()
+            .unwrap();
+
+        let restored = copy(
+            &backup,
+            &clerk,
+            (&Bytes::new(), None),
+            &Interrupt::that_ends(),
+        );
+        let restored = restored.expect("a sound backup is restored");
+        assert_eq!(
+            restored.json(),
+            json!({"restored": 1, "leased": 0, "expired": 1})
+        );
+        assert_eq!(clerk.get("due").unwrap().unwrap(), "new");
+        assert_eq!(clerk.get("later").unwrap().unwrap(), "old");
+    }
+}

@@ -1,0 +1,235 @@
+//! Puts keys of a backup into a running cluster.
+
+use std::mem;
+use std::path::Path;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::contents::Contents;
+use super::progress;
+use crate::cli::dispatch::Failure;
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::Forms;
+use crate::cli::parse::lexer;
+use crate::client::{Clerk, Error, Options};
+use crate::kv::{Expiry, Life, MAX_STEPS, Outcome, Step, Transaction, Versioned};
+
+/// How many bytes of keys and values are put together. A larger value is put alone.
+const TOGETHER: usize = 256 << 10;
+
+/// After this many refused keys the cause is hardly a single key, and the restore stops.
+const MAX_REFUSED: usize = 100;
+
+/// The answer to `restore`.
+#[derive(Debug, Default)]
+pub struct Restored {
+    /// How many keys have the value of the backup again.
+    keys: u64,
+    /// How many keys were left out, because they belonged to leases.
+    leased: u64,
+    /// How many keys were left out, because their TTL had run out when the backup was made.
+    expired: u64,
+    /// The keys that the cluster refused, for instance because it has lower limits.
+    refused: Vec<(Bytes, Error)>,
+}
+
+impl Restored {
+    /// Fails if any key was refused. `rest` says what became of the other keys.
+    fn check(&self, rest: &str) -> Result<(), Failure> {
+        let Some((_, error)) = self.refused.first() else {
+            return Ok(());
+        };
+        let names: Vec<_> = self
+            .refused
+            .iter()
+            .map(|(key, _)| lexer::word(key))
+            .collect();
+        let (keys, count, names) = (self.keys, names.len(), names.join(" "));
+        Err(Failure::Partly {
+            done: format!("{keys} keys were restored and {count} refused ({names}); {rest}"),
+            error: error.clone(),
+        })
+    }
+}
+
+impl Forms for Restored {
+    fn raw(&self) -> Vec<String> {
+        vec![format!("restored={} leased={}", self.keys, self.leased)]
+    }
+
+    fn json(&self) -> Value {
+        json!({"restored": self.keys, "leased": self.leased, "expired": self.expired})
+    }
+
+    fn table(&self) -> String {
+        let mut text = format!("{} keys restored", self.keys);
+        for (count, why) in [
+            (self.leased, "belonged to leases"),
+            (self.expired, "had expired"),
+        ] {
+            if count > 0 {
+                text += &format!("; {count} {why} and were left out");
+            }
+        }
+        text
+    }
+}
+
+/// Puts the keys from `start` on, and below `end`, with their values in the backup, in steps of
+/// some hundred. Other keys stay as they are. A key that was to expire has the time that it had
+/// left when the backup was made. A key of a lease is left out: its owner is gone, and would not
+/// renew it. So is a key with no time left.
+///
+/// # Errors
+/// [`Failure`]; its sentence says how many keys were restored before.
+pub fn restore(
+    clerk: &Clerk,
+    file: &Path,
+    (start, end): (&Bytes, Option<&Bytes>),
+    interrupt: &Interrupt,
+) -> Result<Restored, Failure> {
+    let backup = Contents::open(file).map_err(Failure::Input)?;
+    copy(
+        &backup.clerk(Options::default()),
+        clerk,
+        (start, end),
+        interrupt,
+    )
+}
+
+pub(super) fn copy(
+    backup: &Clerk,
+    clerk: &Clerk,
+    (start, end): (&Bytes, Option<&Bytes>),
+    interrupt: &Interrupt,
+) -> Result<Restored, Failure> {
+    let bar = progress("restoring {spinner} {pos} keys, {elapsed}");
+    let mut restored = Restored::default();
+    let (mut start, end) = (start.clone(), end.cloned());
+    loop {
+        let (records, next) = page(backup, start, end.clone())?;
+        let mut steps = Steps::default();
+        for (key, record) in records {
+            let life = match record.expiry {
+                Expiry::Never => Life::UntilDeleted,
+                // The key was due, but the command that removes it came after the backup.
+                Expiry::In(0) => {
+                    restored.expired += 1;
+                    continue;
+                }
+                Expiry::In(ms) => Life::For(ms),
+                Expiry::Lease(_) => {
+                    restored.leased += 1;
+                    continue;
+                }
+            };
+            let weight = key.len() + record.value.len();
+            if steps.is_full_with(weight) {
+                put(
+                    clerk,
+                    &mem::take(&mut steps).steps,
+                    &mut restored,
+                    interrupt,
+                )?;
+                bar.set_position(restored.keys);
+            }
+            let value = record.value;
+            steps.add(Step::Put { key, value, life }, weight);
+        }
+        put(
+            clerk,
+            &mem::take(&mut steps).steps,
+            &mut restored,
+            interrupt,
+        )?;
+        bar.set_position(restored.keys);
+        match next {
+            Some(next) => start = next,
+            None => break,
+        }
+    }
+    bar.finish_and_clear();
+    restored.check("no others remain")?;
+    Ok(restored)
+}
+
+/// The puts of the next transaction.
+#[derive(Default)]
+struct Steps {
+    steps: Vec<Step>,
+    bytes: usize,
+}
+
+impl Steps {
+    fn is_full_with(&self, bytes: usize) -> bool {
+        self.steps.len() == MAX_STEPS || !self.steps.is_empty() && self.bytes + bytes > TOGETHER
+    }
+
+    fn add(&mut self, step: Step, bytes: usize) {
+        self.steps.push(step);
+        self.bytes += bytes;
+    }
+}
+
+/// The keys of a page with all that is known of them, and where the next page begins.
+type Page = (Vec<(Bytes, Versioned)>, Option<Bytes>);
+
+fn page(backup: &Clerk, start: Bytes, end: Option<Bytes>) -> Result<Page, Failure> {
+    let range = Step::Range {
+        start,
+        end,
+        limit: 0,
+        keys_only: false,
+    };
+    let then = vec![range];
+    let answer = backup.transact(Transaction {
+        then,
+        ..Transaction::default()
+    })?;
+    match answer.outcomes.into_iter().next() {
+        Some(Outcome::Records { records, next }) => Ok((records, next)),
+        other => unreachable!("a range is answered with records, and not with {other:?}"),
+    }
+}
+
+/// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.
+fn put(
+    clerk: &Clerk,
+    steps: &[Step],
+    restored: &mut Restored,
+    interrupt: &Interrupt,
+) -> Result<(), Failure> {
+    if steps.is_empty() {
+        return Ok(());
+    }
+    let done = if interrupt.is_set() {
+        Err(Error::Cancelled {
+            maybe_executed: false,
+        })
+    } else {
+        clerk.transact(Transaction {
+            then: steps.to_vec(),
+            ..Transaction::default()
+        })
+    };
+    match (done, steps) {
+        (Ok(_), _) => restored.keys += steps.len() as u64,
+        (Err(error @ Error::No { .. }), [Step::Put { key, .. }]) => {
+            restored.refused.push((key.clone(), error));
+            if restored.refused.len() == MAX_REFUSED {
+                restored.check("later keys were not tried")?;
+            }
+        }
+        (Err(Error::No { .. }), [_, _, ..]) => {
+            let (first, second) = steps.split_at(steps.len() / 2);
+            put(clerk, first, restored, interrupt)?;
+            put(clerk, second, restored, interrupt)?;
+        }
+        (Err(error), _) => {
+            let done = format!("{} keys were restored before", restored.keys);
+            return Err(Failure::Partly { done, error });
+        }
+    }
+    Ok(())
+}

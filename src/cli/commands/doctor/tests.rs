@@ -1,0 +1,212 @@
+//! Each test causes one finding, in a cluster of which nothing else is to be said.
+
+use super::*;
+use crate::cli::commands::status::tests::status;
+use crate::raft::{Configuration, LoggedConfiguration};
+use crate::wire::client::{DiskStatus, Stage};
+
+type Answers = Vec<Result<Status, String>>;
+
+fn sound() -> Answers {
+    let role = |id| match id {
+        2 => RoleName::Leader,
+        _ => RoleName::Follower,
+    };
+    (1..=3).map(|id| Ok(status(id, role(id), 5))).collect()
+}
+
+fn found(answers: Answers) -> Findings {
+    let answers = (7001..).zip(answers);
+    let answers = answers.map(|(port, answer)| (format!("127.0.0.1:{port}"), answer));
+    Findings::of(&Report::new(answers.collect()), None)
+}
+
+/// What is found if the first node, which does not lead, is changed in this way.
+fn with(change: impl FnOnce(&mut Status)) -> Findings {
+    let mut answers = sound();
+    change(answers[0].as_mut().expect("it answers"));
+    found(answers)
+}
+
+#[track_caller]
+fn check(findings: &Findings, expected: &[(Weight, &str)]) {
+    let found = findings.0.iter().map(|it| (it.weight, it.what.as_str()));
+    assert_eq!(found.collect::<Vec<_>>(), expected, "{}", findings.table());
+}
+
+#[test]
+fn a_cluster_in_order_is_well() {
+    let findings = found(sound());
+    check(&findings, &[]);
+    assert_eq!(findings.table(), "all is well");
+    assert_eq!(findings.code(), exit::DONE);
+}
+
+#[test]
+fn a_node_that_does_not_answer_leaves_none_to_spare() {
+    let mut answers = sound();
+    answers[2] = Err("connection refused".into());
+    let findings = found(answers);
+    let what = "node 3 at 127.0.0.1:7003 does not answer: connection refused";
+    check(&findings, &[(Weight::Danger, what)]);
+    assert_eq!(findings.code(), exit::NO);
+    let expected = format!(
+        "danger: {what}\n  means: no other voter may fail now\n  do: start it again. If its \
+         machine is gone: kvcli member replace 3"
+    );
+    assert_eq!(findings.table(), expected);
+}
+
+#[test]
+fn without_a_majority_that_comes_first() {
+    let mut answers = sound();
+    answers[1] = Err("no route".into());
+    answers[2] = Err("no route".into());
+    let findings = found(answers);
+    assert_eq!(findings.code(), exit::UNAVAILABLE);
+    let summary = "1 of 3 voters answers, no leader; a quorum needs 2: start the others";
+    let silent = |id| format!("node {id} at 127.0.0.1:700{id} does not answer: no route");
+    check(
+        &findings,
+        &[
+            (Weight::Bad, summary),
+            (Weight::Danger, &silent(2)),
+            (Weight::Danger, &silent(3)),
+        ],
+    );
+}
+
+#[test]
+fn a_majority_without_a_leader_cannot_write() {
+    let mut answers = sound();
+    answers[1] = Ok(status(2, RoleName::Candidate, 5));
+    let findings = found(answers);
+    check(
+        &findings,
+        &[(Weight::Bad, "3 of 3 voters answer, no leader")],
+    );
+}
+
+#[test]
+fn two_voters_are_no_better_than_one() {
+    let both = (1..=2).map(|id| {
+        let mut status = status(id, RoleName::Leader, id);
+        status.members.truncate(2);
+        Ok(status)
+    });
+    check(
+        &found(both.collect()),
+        &[(Weight::Warning, "there are 2 voters")],
+    );
+}
+
+/// It took the two addresses that it had asked for two voters.
+#[test]
+fn if_no_node_answers_nothing_is_said_of_how_many_vote() {
+    let silent = || Err("no route".to_string());
+    let findings = found(vec![silent(), silent()]);
+    assert!(!findings.table().contains("there are 2 voters"));
+    assert_eq!(findings.0.len(), 3, "{}", findings.table());
+}
+
+#[test]
+fn what_is_wrong_with_a_disk_is_told_with_its_figure() {
+    let disk = |disk: DiskStatus| with(|status| status.disk = disk);
+    let hangs = disk(DiskStatus {
+        write_ms: 2100,
+        ..DiskStatus::default()
+    });
+    let sentence = "node 1 has a disk that hangs: a write takes 2.1 s by now";
+    check(&hangs, &[(Weight::Danger, sentence)]);
+    let full = disk(DiskStatus {
+        no_space: Some("cannot make a segment".into()),
+        ..DiskStatus::default()
+    });
+    let sentence = "node 1 has a full disk: cannot make a segment";
+    check(&full, &[(Weight::Danger, sentence)]);
+    let damaged = disk(DiskStatus {
+        damage: Some("log-3 is damaged at offset 9".into()),
+        ..DiskStatus::default()
+    });
+    let sentence = "node 1 has found damage: log-3 is damaged at offset 9";
+    check(&damaged, &[(Weight::Danger, sentence)]);
+    let nearly_full = disk(DiskStatus {
+        free_bytes: Some(100 << 20),
+        ..DiskStatus::default()
+    });
+    let sentence = "node 1 has little space left: 100.0 MiB";
+    check(&nearly_full, &[(Weight::Warning, sentence)]);
+}
+
+#[test]
+fn a_disk_that_syncs_slowly_is_told() {
+    let findings = with(|status| {
+        status.stages = vec![Stage {
+            name: "sync".into(),
+            count: 40,
+            p50_ns: 1_000_000,
+            p99_ns: 80_000_000,
+            max_ns: 90_000_000,
+        }];
+    });
+    let sentence = "node 1 has a slow disk: one sync in a hundred takes 80 ms or more";
+    check(&findings, &[(Weight::Warning, sentence)]);
+}
+
+#[test]
+fn a_node_that_lags_or_is_older_is_told() {
+    let mut answers = sound();
+    for answer in &mut answers[1..] {
+        answer.as_mut().expect("it answers").applied = 50_040;
+    }
+    let sentence = "node 1 is 50000 entries behind, 1h 02m after its start";
+    check(&found(answers), &[(Weight::Warning, sentence)]);
+    let older = with(|status| status.newest_level = 0);
+    let sentence = "node 1 runs an older version than others";
+    check(&older, &[(Weight::Warning, sentence)]);
+}
+
+#[test]
+fn a_node_that_lets_in_everybody_is_told() {
+    let findings = with(|status| status.access.is_open = true);
+    let sentence = "node 1 lets in everybody (--insecure)";
+    check(&findings, &[(Weight::Warning, sentence)]);
+}
+
+#[test]
+fn a_certificate_is_told_of_a_month_before_its_end() {
+    let left = |left| with(|status| status.access.certificate_left_s = Some(left));
+    let day = 24 * 3600;
+    check(&left(30 * day), &[]);
+    let soon = "the certificate of node 1 ends in 29 days";
+    check(&left(30 * day - 1), &[(Weight::Danger, soon)]);
+    let over = "the certificate of node 1 has ended";
+    check(&left(0), &[(Weight::Danger, over)]);
+}
+
+#[test]
+fn a_node_that_knows_other_members_is_told() {
+    let findings = with(|status| status.members[2].1 = "127.0.0.1:9".into());
+    let sentence = "node 1 has another list of members than the leader";
+    check(&findings, &[(Weight::Warning, sentence)]);
+}
+
+#[test]
+fn a_change_of_members_that_waits_is_told_with_its_reason() {
+    let answers = (7001..).zip(sound());
+    let answers = answers.map(|(port, answer)| (format!("127.0.0.1:{port}"), answer));
+    let members = MembersReport {
+        id: 2,
+        leader: Some(2),
+        term: 5,
+        commit: 40,
+        last_index: 41,
+        configuration: LoggedConfiguration::founding(Configuration::default()),
+        committed: 3,
+        blocker: Some("node 4 catches up".into()),
+        members: Vec::new(),
+    };
+    let findings = Findings::of(&Report::new(answers.collect()), Some(&members));
+    let sentence = "a change of the members waits: node 4 catches up";
+    check(&findings, &[(Weight::Warning, sentence)]);
+}

@@ -1,0 +1,21 @@
+//! The commands of kvcli.
+
+pub mod backup;
+pub(crate) mod builtin;
+pub mod catalog;
+pub mod doctor;
+pub mod help;
+pub(crate) mod keys;
+pub mod lease;
+pub mod lock;
+pub mod member;
+pub(crate) mod nodes;
+pub mod snapshot;
+pub mod status;
+pub mod tls;
+pub mod top;
+pub(crate) mod ttl;
+pub mod txn;
+pub mod user;
+pub(crate) mod verify;
+pub mod watch;

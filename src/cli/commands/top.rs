@@ -1,0 +1,197 @@
+//! Shows what the nodes do, once a second, until Ctrl-C.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use comfy_table::{Cell, CellAlignment, Table, presets};
+use serde_json::{Value, json};
+
+use super::catalog::Spec;
+use super::status::{Report, find, size};
+use crate::cli::dispatch::Failure;
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::{Answer, Forms, Printer};
+use crate::cli::parse::parser::Command;
+use crate::client::Clerk;
+use crate::raft::{Index, NodeId};
+use crate::wire::client::Status;
+
+/// The row of the command.
+pub const SPEC: Spec = Spec {
+    name: "top",
+    aliases: &[],
+    usage: "top",
+    summary: "show what the nodes do, once a second",
+    details: "Until Ctrl-C. For each node: how many entries of the log it executes in a second, \
+              how many it lacks, how long a sync of its disk takes (the median and the 99th \
+              percentile of the last 10 to 20 seconds), what its log takes and what is free on its \
+              disk, and how many keys and client sessions it has. With -o json or -o raw, one line \
+              a second.",
+    examples: &["top", "top -o json"],
+    options: &[],
+    operands: &[],
+    required: 0,
+    repeats: false,
+    build: |_| Ok(Command::Top),
+};
+
+/// The time between two looks.
+const SECOND: Duration = Duration::from_secs(1);
+
+/// What was seen at one look.
+#[derive(Debug)]
+struct Frame {
+    summary: String,
+    nodes: Vec<Seen>,
+}
+
+/// One node that answers.
+#[derive(Debug)]
+struct Seen {
+    status: Status,
+    is_leader: bool,
+    /// How many entries it has executed in a second since the last look; `None` at the first one.
+    rate: Option<u64>,
+    /// How many entries others have executed, and it has not.
+    behind: u64,
+}
+
+/// Looks until Ctrl-C.
+///
+/// # Errors
+/// [`Failure::Interrupted`] then; or if the nodes deny it, or the output fails.
+pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Result<(), Failure> {
+    let mut last = BTreeMap::new();
+    loop {
+        let begun = Instant::now();
+        let frame = Frame::new(&Report::ask(clerk)?, begun, &mut last);
+        printer.clear()?;
+        printer.answer(&Answer::Of(std::rc::Rc::new(frame)))?;
+        if interrupt.wait(SECOND.saturating_sub(begun.elapsed())) {
+            return Err(Failure::Interrupted);
+        }
+    }
+}
+
+impl Frame {
+    /// `last` has when each node was seen last, and what it had executed by then.
+    fn new(report: &Report, now: Instant, last: &mut BTreeMap<NodeId, (Instant, Index)>) -> Self {
+        let executed = report.statuses().map(|status| status.applied).max();
+        let seen = |status: &Status| {
+            let before = last.insert(status.id, (now, status.applied));
+            Seen {
+                status: status.clone(),
+                is_leader: report.leader == Some(status.id),
+                rate: before.map(|(then, applied)| {
+                    let passed = now.duration_since(then).as_secs_f64().max(0.001);
+                    (status.applied.saturating_sub(applied) as f64 / passed).round() as u64
+                }),
+                behind: executed.unwrap_or(0) - status.applied,
+            }
+        };
+        Self {
+            nodes: report.statuses().map(seen).collect(),
+            summary: report.summary(),
+        }
+    }
+}
+
+impl Seen {
+    /// The median and the 99th percentile of the time that a sync takes, in nanoseconds.
+    fn sync(&self) -> Option<(u64, u64)> {
+        let mut stages = self.status.stages.iter();
+        let sync = stages.find(|stage| stage.name == "sync" && stage.count > 0);
+        sync.map(|stage| (stage.p50_ns, stage.p99_ns))
+    }
+
+    fn json(&self) -> Value {
+        let status = &self.status;
+        json!({
+            "id": status.id,
+            "role": status.role.to_string(),
+            "term": status.term,
+            "entries_per_second": self.rate,
+            "behind": self.behind,
+            "sync_p50_ns": self.sync().map(|(p50, _)| p50),
+            "sync_p99_ns": self.sync().map(|(_, p99)| p99),
+            "log_bytes": status.log_bytes,
+            "free_bytes": status.disk.free_bytes,
+            "keys": find(status, "keys"),
+            "sessions": find(status, "sessions"),
+        })
+    }
+
+    fn row(&self) -> Vec<Cell> {
+        let status = &self.status;
+        let number = |number: Option<u64>| number.map_or("-".into(), |it| it.to_string());
+        let ms = |ns: Option<u64>| ns.map_or("-".into(), |it| format!("{:.2}", it as f64 / 1e6));
+        let mark = if self.is_leader { " *" } else { "" };
+        let row = [
+            format!("{}{mark}", status.id),
+            number(self.rate),
+            self.behind.to_string(),
+            ms(self.sync().map(|(p50, _)| p50)),
+            ms(self.sync().map(|(_, p99)| p99)),
+            size(status.log_bytes),
+            status.disk.free_bytes.map_or("-".into(), size),
+            number(find(status, "keys")),
+            number(find(status, "sessions")),
+        ];
+        let cell = |text| Cell::new(text).set_alignment(CellAlignment::Right);
+        row.into_iter().map(cell).collect()
+    }
+}
+
+impl Forms for Frame {
+    fn raw(&self) -> Vec<String> {
+        vec![self.json().to_string()]
+    }
+
+    fn json(&self) -> Value {
+        json!({"nodes": self.nodes.iter().map(Seen::json).collect::<Vec<_>>()})
+    }
+
+    fn table(&self) -> String {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_FULL_CONDENSED);
+        table.set_header([
+            "id",
+            "entries/s",
+            "behind",
+            "sync p50 ms",
+            "p99 ms",
+            "log",
+            "free",
+            "keys",
+            "sessions",
+        ]);
+        table.add_rows(self.nodes.iter().map(Seen::row));
+        format!("{table}\n{}", self.summary)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::commands::status::tests::status;
+    use crate::raft::RoleName;
+
+    #[test]
+    fn the_rate_is_that_since_the_last_look_and_the_slowest_node_is_behind() {
+        let look = |now, applied: [Index; 2], last: &mut _| {
+            let answer = |(id, applied)| {
+                let mut status = status(id, RoleName::Follower, 5);
+                status.applied = applied;
+                (format!("127.0.0.1:700{id}"), Ok(status))
+            };
+            let answers = (1..).zip(applied).map(answer);
+            Frame::new(&Report::new(answers.collect()), now, last)
+        };
+        let (start, mut last) = (Instant::now(), BTreeMap::new());
+        let first = look(start, [100, 100], &mut last);
+        assert!(first.nodes.iter().all(|node| node.rate.is_none()));
+        let second = look(start + 2 * SECOND, [1100, 600], &mut last);
+        let seen = second.nodes.iter().map(|node| (node.rate, node.behind));
+        assert!(seen.eq([(Some(500), 0), (Some(250), 500)]));
+    }
+}

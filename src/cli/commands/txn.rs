@@ -1,0 +1,188 @@
+//! The command `txn`: a transaction, written as a [sentence].
+
+use serde_json::{Value, json};
+
+use super::catalog::{Operand, Spec};
+use crate::cli::output::metadata;
+use crate::cli::output::{Forms, text};
+use crate::cli::parse::duration;
+use crate::cli::parse::lexer;
+use crate::cli::parse::parser::Command;
+use crate::kv::{Outcome, Step, StepOf, Transacted, Transaction};
+
+/// The row of the catalogue.
+pub const SPEC: Spec = Spec {
+    name: "txn",
+    aliases: &[],
+    usage: "txn [if CONDITION [and ...] then] STEP [and ...] [else STEP [and ...]]",
+    summary: "do it all at one moment",
+    details: "Conditions: missing KEY, exists KEY, and value, version, modified or created KEY \
+              with = != < or > and what to compare with (your shell needs quotes around < and >). \
+              Steps: get KEY, put KEY VALUE [ttl TIME|lease ID], append KEY VALUE, incr KEY [BY], \
+              decr KEY [BY], delete KEY, expire KEY TIME, persist KEY, scan PREFIX, clear PREFIX \
+              (removes up to 10,000 keys). All conditions are checked before the first step. If a \
+              step cannot be taken, nothing is changed. The first answer is ok, or (differs) if a \
+              condition did not hold; then kvcli exits with 1. One answer for each step follows. \
+              Each word has its place, so keys and values may be any words, and a comma is a part \
+              of its word. A line that ends with if, then, and, else or txn goes on in the next \
+              one. Options stand right behind txn.",
+    examples: &[
+        "txn put a 1 and put b 2",
+        "txn if version k = 3 and missing x then put k v and incr n 2 else get k",
+        "txn if value owner = me then put job done and delete owner",
+        "txn -o json get a and get b and scan user/",
+    ],
+    options: &[],
+    operands: &[Operand::Sentence],
+    required: 1,
+    repeats: true,
+    build: |arguments| {
+        crate::cli::parse::transaction::read(&arguments.operands()).map(Command::Transact)
+    },
+};
+
+/// The answer to a transaction, with the steps that were taken.
+#[derive(Debug)]
+pub struct Answered {
+    steps: Vec<Step>,
+    transacted: Transacted,
+}
+
+impl Answered {
+    /// Puts the answer together with the steps of its transaction.
+    pub fn new(transaction: Transaction, transacted: Transacted) -> Self {
+        let steps = match transacted.held {
+            true => transaction.then,
+            false => transaction.otherwise,
+        };
+        Self { steps, transacted }
+    }
+}
+
+impl Forms for Answered {
+    fn is_no(&self) -> bool {
+        !self.transacted.held
+    }
+
+    fn raw(&self) -> Vec<String> {
+        let first = match self.transacted.held {
+            true => "ok",
+            false => "(differs)",
+        };
+        let answers = self.transacted.outcomes.iter().map(raw);
+        std::iter::once(first.into()).chain(answers).collect()
+    }
+
+    fn json(&self) -> Value {
+        let answers = self.transacted.outcomes.iter().map(json);
+        json!({
+            "held": self.transacted.held,
+            "revision": self.transacted.revision,
+            "answers": answers.collect::<Vec<_>>(),
+        })
+    }
+
+    fn table(&self) -> String {
+        let mut lines = vec![match self.transacted.held {
+            true => "ok".to_string(),
+            false => "a condition does not hold".into(),
+        }];
+        let answers = self.steps.iter().zip(&self.transacted.outcomes);
+        lines.extend(answers.map(|(step, outcome)| format!("{}: {}", name(step), table(outcome))));
+        lines.join("\n")
+    }
+}
+
+/// Which step it is.
+fn name(step: &Step) -> String {
+    let (what, key) = match step {
+        StepOf::Get { key } => ("get", key),
+        StepOf::Put { key, .. } => ("put", key),
+        StepOf::Append { key, .. } => ("append", key),
+        StepOf::Add { key, .. } => ("incr", key),
+        StepOf::Delete { key } => ("delete", key),
+        StepOf::Expire { key, .. } => ("expire", key),
+        StepOf::Overwrite { key, .. } => ("overwrite", key),
+        StepOf::AddDecimal { key, .. } => ("add to", key),
+        StepOf::Copy { from, .. } => ("copy", from),
+        StepOf::Rename { from, .. } => ("rename", from),
+        StepOf::Range { start, .. } => ("scan", start),
+        StepOf::DeleteRange { start, .. } => ("clear", start),
+        StepOf::Grant { .. } | StepOf::Renew { .. } | StepOf::Revoke { .. } => {
+            return "lease".into();
+        }
+    };
+    format!("{what} {}", lexer::word(key))
+}
+
+fn raw(outcome: &Outcome) -> String {
+    match outcome {
+        Outcome::Found(None) => "(missing)".into(),
+        Outcome::Found(Some(found)) => lexer::word(&found.value).into(),
+        Outcome::Records { records, next } => {
+            let pair = |(key, found): &(bytes::Bytes, crate::kv::Versioned)| {
+                format!("{} {}", lexer::word(key), lexer::word(&found.value))
+            };
+            let pairs: Vec<_> = records.iter().map(pair).collect();
+            match (records.is_empty(), next) {
+                (true, _) => "(empty)".into(),
+                (false, None) => pairs.join(" "),
+                (false, Some(_)) => pairs.join(" ") + " (more)",
+            }
+        }
+        Outcome::Put(number) | Outcome::Length(number) | Outcome::Revoked(number) => {
+            number.to_string()
+        }
+        Outcome::Granted(id) => id.to_string(),
+        Outcome::Sum(sum) => sum.to_string(),
+        Outcome::Deleted(is_so) | Outcome::Expiry(is_so) | Outcome::Copied(is_so) => {
+            u8::from(*is_so).to_string()
+        }
+        Outcome::Decimal(number) => lexer::word(number).into(),
+        Outcome::DeletedRange { deleted, more } => match more {
+            false => deleted.to_string(),
+            true => format!("{deleted} (more)"),
+        },
+        Outcome::Renewed(ms) => duration::shown(std::time::Duration::from_millis(*ms)),
+        Outcome::Failed(failure) => format!("(failed) {failure}"),
+    }
+}
+
+fn table(outcome: &Outcome) -> String {
+    match outcome {
+        Outcome::Put(version) => format!("version {version}"),
+        Outcome::Length(length) => format!("{length} bytes"),
+        Outcome::Deleted(is_there) | Outcome::Expiry(is_there) | Outcome::Copied(is_there) => {
+            if *is_there { "ok" } else { "(missing)" }.into()
+        }
+        Outcome::DeletedRange { more: true, .. } => format!("{} keys removed", raw(outcome)),
+        Outcome::DeletedRange { deleted, .. } => format!("{deleted} keys removed"),
+        other => raw(other),
+    }
+}
+
+fn json(outcome: &Outcome) -> Value {
+    match outcome {
+        Outcome::Found(found) => metadata::json(found.as_ref()),
+        Outcome::Records { records, next } => {
+            let item = |(key, found): &(bytes::Bytes, crate::kv::Versioned)| {
+                let mut item = metadata::json(Some(found));
+                item["key"] = text(key);
+                item
+            };
+            let items: Vec<_> = records.iter().map(item).collect();
+            json!({"items": items, "next": next.as_deref().map_or(Value::Null, text)})
+        }
+        Outcome::Put(version) => json!({"version": version}),
+        Outcome::Length(length) => json!({"length": length}),
+        Outcome::Sum(number) => json!({"number": number}),
+        Outcome::Deleted(was_there) => json!({"deleted": u8::from(*was_there)}),
+        Outcome::DeletedRange { deleted, more } => json!({"deleted": deleted, "more": more}),
+        Outcome::Expiry(exists) | Outcome::Copied(exists) => json!({"exists": exists}),
+        Outcome::Decimal(number) => json!({"number": text(number)}),
+        Outcome::Granted(id) => json!({"lease": id}),
+        Outcome::Renewed(ttl_ms) => json!({"ttl_ms": ttl_ms}),
+        Outcome::Revoked(keys) => json!({"keys": keys}),
+        Outcome::Failed(failure) => json!({"failed": failure.to_string()}),
+    }
+}

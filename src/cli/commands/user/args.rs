@@ -1,0 +1,257 @@
+//! The words of the command `user`.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+use bytes::Bytes;
+
+use super::{Order, Proof};
+use crate::cli::commands::catalog::{Operand, Opt, Spec, text};
+use crate::cli::parse::lexer;
+use crate::cli::parse::parser::{Arguments, Command};
+use crate::users::{Change, Grant, Right};
+
+/// The row of the catalogue.
+pub const SPEC: Spec = Spec {
+    name: "user",
+    aliases: &["users"],
+    usage: "user list|add|passwd|grant|revoke|remove [NAME] [RIGHT [PREFIX]]",
+    summary: "show or change the users",
+    details: "While there are no users, everybody may do everything. The first one must be an \
+              administrator; from then on everybody has to log in, with kvcli --user NAME. The \
+              right read PREFIX is to read and watch all keys that begin with PREFIX, write PREFIX \
+              is to change them as well, and \"\" stands for all keys. The right admin is to do \
+              everything, also to change users and members and to make backups. A change is in \
+              force at once, for those who are connected, too. list shows all users to an \
+              administrator, and only yourself to you. passwd changes your own password, or, as an \
+              administrator, that of NAME. The new password comes from --new-password-file, from \
+              the variable RAFTKV_NEW_PASSWORD, or is asked for; only its hash leaves kvcli.",
+    examples: &[
+        "user add root --admin",
+        "user add ann --read config/ --write jobs/",
+        "user add web --read \"\" --certificate",
+        "user list",
+        "user grant ann write config/",
+        "user revoke ann read config/",
+        "user passwd",
+        "user remove ann",
+    ],
+    options: &[
+        Opt::flag("--admin", "add: may do everything"),
+        Opt::repeated("--read", "PREFIX", "add: may read these keys"),
+        Opt::repeated("--write", "PREFIX", "add: may read and change these"),
+        Opt::flag(
+            "--certificate",
+            "add, passwd: no password; a certificate for that name",
+        ),
+        Opt::taking(
+            "--new-password-file",
+            "FILE",
+            "add, passwd: its first line; - is standard input",
+        ),
+    ],
+    operands: &[
+        Operand::OneOf(WORDS),
+        Operand::Value,
+        Operand::OneOf(RIGHTS),
+        Operand::Key,
+    ],
+    required: 1,
+    repeats: false,
+    build,
+};
+
+const WORDS: &[&str] = &["list", "add", "passwd", "grant", "revoke", "remove"];
+const RIGHTS: &[&str] = &["admin", "read", "write"];
+
+fn build(arguments: &mut Arguments) -> Result<Command, String> {
+    let word = arguments.required("the word after user")?;
+    let name = arguments.operand();
+    let name = name.as_deref().map(|name| text(name, "NAME"));
+    let name = name.transpose()?.map(String::from);
+    let granted = options(arguments);
+    if !granted.is_empty() && *word != *b"add" {
+        return Err("--admin, --read and --write are for add only".into());
+    }
+    let proof = proof(arguments)?;
+    if proof.is_some() && !matches!(&*word, b"add" | b"passwd") {
+        return Err("--certificate and --new-password-file are for add and passwd only".into());
+    }
+    let proof = proof.unwrap_or(Proof::Password(None));
+    let right = arguments.operand();
+    if right.is_some() && !matches!(&*word, b"grant" | b"revoke") {
+        return Err("the right is one word too many".into());
+    }
+    let known = || name.clone().ok_or("NAME is missing");
+    Ok(Command::User(match &*word {
+        b"list" if name.is_some() => return Err("user list takes nothing more".into()),
+        b"list" => Order::List,
+        b"add" => Order::Add {
+            name: known()?,
+            grants: granted,
+            proof,
+        },
+        b"passwd" => Order::Password { name, proof },
+        b"grant" | b"revoke" => {
+            let (name, grant) = (known()?, grant(right, arguments.operand())?);
+            Order::Change(match &*word {
+                b"grant" => Change::Grant { name, grant },
+                _ => Change::Revoke { name, grant },
+            })
+        }
+        b"remove" => Order::Change(Change::Remove { name: known()? }),
+        other => {
+            let (other, words) = (lexer::word(other), WORDS.join(", "));
+            return Err(format!("user knows no word {other}; there are {words}"));
+        }
+    }))
+}
+
+/// The rights that options give.
+fn options(arguments: &mut Arguments) -> Vec<Grant> {
+    let mut all = Vec::new();
+    if arguments.flag("--admin") {
+        let (right, prefix) = (Right::Admin, Bytes::new());
+        all.push(Grant { right, prefix });
+    }
+    for (option, right) in [("--read", Right::Read), ("--write", Right::Write)] {
+        let prefixes = arguments.take_all(option).into_iter();
+        all.extend(prefixes.map(|prefix| Grant { right, prefix }));
+    }
+    all
+}
+
+fn proof(arguments: &mut Arguments) -> Result<Option<Proof>, String> {
+    let file = arguments.take("--new-password-file");
+    match (arguments.flag("--certificate"), file) {
+        (true, Some(_)) => Err("--certificate and --new-password-file: one is too many".into()),
+        (true, None) => Ok(Some(Proof::Certificate)),
+        (false, file) => {
+            Ok(file.map(|file| Proof::Password(Some(OsStr::from_bytes(&file).into()))))
+        }
+    }
+}
+
+fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
+    let right = right.ok_or("the right is missing: admin, read PREFIX or write PREFIX")?;
+    let right = match (&*right, &prefix) {
+        (b"admin", None) => Right::Admin,
+        (b"admin", Some(_)) => return Err("admin takes no PREFIX: it is the right to all".into()),
+        (b"read" | b"write", None) => {
+            return Err("PREFIX is missing: how the keys begin, \"\" for all keys".into());
+        }
+        (b"read", _) => Right::Read,
+        (b"write", _) => Right::Write,
+        (other, _) => {
+            let (other, rights) = (lexer::word(other), RIGHTS.join(", "));
+            return Err(format!("there is no right {other}; there are {rights}"));
+        }
+    };
+    let prefix = prefix.unwrap_or_default();
+    Ok(Grant { right, prefix })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::parse::parser::parse_line;
+
+    fn parsed(line: &str) -> Result<Command, String> {
+        match parse_line(line.as_bytes()) {
+            Ok(request) => Ok(request.unwrap().command),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn grant(right: Right, prefix: &'static str) -> Grant {
+        let prefix = prefix.into();
+        Grant { right, prefix }
+    }
+
+    #[test]
+    fn each_word_is_the_change_that_it_names() {
+        let name = || "ann".to_string();
+        let add = |grants: &[Grant], proof| Order::Add {
+            name: name(),
+            grants: grants.to_vec(),
+            proof,
+        };
+        let asked = || Proof::Password(None);
+        let table = [
+            ("list", Order::List),
+            (
+                "add ann --admin --certificate",
+                add(&[grant(Right::Admin, "")], Proof::Certificate),
+            ),
+            (
+                "add ann --read a/ --write b/ --read ''",
+                add(
+                    &[
+                        grant(Right::Read, "a/"),
+                        grant(Right::Read, ""),
+                        grant(Right::Write, "b/"),
+                    ],
+                    asked(),
+                ),
+            ),
+            (
+                "passwd",
+                Order::Password {
+                    name: None,
+                    proof: asked(),
+                },
+            ),
+            (
+                "passwd ann --new-password-file -",
+                Order::Password {
+                    name: Some(name()),
+                    proof: Proof::Password(Some("-".into())),
+                },
+            ),
+            (
+                "grant ann admin",
+                Order::Change(Change::Grant {
+                    name: name(),
+                    grant: grant(Right::Admin, ""),
+                }),
+            ),
+            (
+                "revoke ann write a/",
+                Order::Change(Change::Revoke {
+                    name: name(),
+                    grant: grant(Right::Write, "a/"),
+                }),
+            ),
+            ("remove ann", Order::Change(Change::Remove { name: name() })),
+        ];
+        for (words, order) in table {
+            let command = Command::User(order);
+            assert_eq!(parsed(&format!("user {words}")), Ok(command), "{words}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_is_named() {
+        let table = [
+            ("", "needs more than its name"),
+            ("frob", "no word frob; there are list, add"),
+            ("list ann", "takes nothing more"),
+            ("add", "NAME is missing"),
+            ("add ann secret", "the right is one word too many"),
+            ("grant ann", "the right is missing"),
+            ("grant ann read", "PREFIX is missing"),
+            ("grant ann admin a/", "admin takes no PREFIX"),
+            ("grant ann fly a/", "there is no right fly"),
+            ("grant ann read a/ --admin", "are for add only"),
+            ("remove ann --certificate", "for add and passwd only"),
+            (
+                "passwd --certificate --new-password-file f",
+                "one is too many",
+            ),
+        ];
+        for (words, part) in table {
+            let error = parsed(&format!("user {words}")).unwrap_err();
+            assert!(error.contains(part), "{words}: {error}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! `kvcli verify`: makes all replicas hash their state at one revision, and compares the digests.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::catalog::Spec;
+use super::status::Report;
+use crate::cli::dispatch::{Failure, exit};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::Forms;
+use crate::cli::parse::parser::Command;
+use crate::client::Clerk;
+use crate::kv::Revision;
+use crate::raft::NodeId;
+use crate::wire::replica::{StateDigest, gauge};
+
+pub const SPEC: Spec = Spec {
+    name: "verify",
+    aliases: &[],
+    usage: "verify",
+    summary: "check that all replicas have the same data",
+    details: "Every member hashes its state at the same revision, while it goes on serving. A \
+              replica that differs from a majority stops and is rebuilt. kvcli exits with 1 if \
+              digests differ, and with 3 if a member gives none within --timeout; a large store \
+              needs a longer one. Needs an administrator.",
+    examples: &["verify", "verify -o json"],
+    options: &[],
+    operands: &[],
+    required: 0,
+    repeats: false,
+    // See `Invocation`: the closest command that the public type has.
+    build: |_| Ok(Command::Doctor),
+};
+
+const POLL: Duration = Duration::from_millis(50);
+
+/// The digests of all members at one revision.
+#[derive(Debug)]
+pub struct Comparison {
+    revision: Revision,
+    /// `None` for a member that has not reported one.
+    digests: BTreeMap<NodeId, Option<u64>>,
+}
+
+/// Makes a checkpoint, and waits for the digests of the members that answer.
+pub fn run(clerk: &Clerk, interrupt: &Interrupt) -> Result<Comparison, Failure> {
+    let revision = clerk.checkpoint()?;
+    let members = clerk.members()?.configuration.configuration;
+    let digests = members.contacts().map(|member| (member.id, None)).collect();
+    let mut comparison = Comparison { revision, digests };
+    let began = Instant::now();
+    loop {
+        let report = Report::ask(clerk)?;
+        for status in report.statuses() {
+            if let Some(found) = StateDigest::of(status)
+                && found.lineage == gauge::shorten(members.lineage())
+            {
+                comparison.record(status.id, found);
+            }
+        }
+        let is_awaited = |id| comparison.digests.get(&id) == Some(&None);
+        let is_complete = !report.statuses().any(|status| is_awaited(status.id));
+        if is_complete || began.elapsed() >= clerk.options().deadline {
+            return Ok(comparison);
+        }
+        if interrupt.is_set() {
+            return Err(Failure::Interrupted);
+        }
+        thread::sleep(POLL);
+    }
+}
+
+impl Comparison {
+    fn record(&mut self, id: NodeId, found: StateDigest) {
+        // Nodes keep only their latest digest, so a later checkpoint replaces ours.
+        if found.index > self.revision && !self.differs() {
+            self.revision = found.index;
+            self.digests.values_mut().for_each(|digest| *digest = None);
+        }
+        if found.index == self.revision {
+            self.digests
+                .entry(id)
+                .and_modify(|it| *it = Some(found.digest));
+        }
+    }
+
+    fn differs(&self) -> bool {
+        let digests = self.digests.values().flatten();
+        digests.clone().min() != digests.max()
+    }
+
+    fn verdict(&self) -> &'static str {
+        match self.code() {
+            exit::DONE => "equal",
+            exit::NO => "different",
+            _ => "incomplete",
+        }
+    }
+
+    fn hex(&self) -> impl Iterator<Item = (NodeId, Option<String>)> {
+        let digests = self.digests.iter();
+        digests.map(|(id, digest)| (*id, digest.map(|digest| format!("{digest:013x}"))))
+    }
+}
+
+impl Forms for Comparison {
+    fn code(&self) -> u8 {
+        if self.differs() {
+            exit::NO
+        } else if self.digests.values().any(Option::is_none) {
+            exit::UNAVAILABLE
+        } else {
+            exit::DONE
+        }
+    }
+
+    fn raw(&self) -> Vec<String> {
+        let nodes = self
+            .hex()
+            .map(|(id, hex)| format!("{id}={}", hex.as_deref().unwrap_or("-")));
+        let head = format!("{} revision={}", self.verdict(), self.revision);
+        [head].into_iter().chain(nodes).collect()
+    }
+
+    fn json(&self) -> Value {
+        let nodes = self.hex().map(|(id, hex)| json!({"id": id, "digest": hex}));
+        json!({"result": self.verdict(), "revision": self.revision, "nodes": Vec::from_iter(nodes)})
+    }
+
+    fn table(&self) -> String {
+        let line = |(id, hex): (NodeId, Option<String>)| {
+            format!("node {id}: {}\n", hex.as_deref().unwrap_or("no digest"))
+        };
+        let (nodes, revision): (String, _) = (self.hex().map(line).collect(), self.revision);
+        match self.code() {
+            exit::DONE => format!("{nodes}all replicas are equal at revision {revision}"),
+            exit::NO => format!(
+                "{nodes}replicas DIFFER at revision {revision}. One that differs from a majority \
+                 is rebuilt automatically; without a majority, see docs/recovery.md"
+            ),
+            _ => format!(
+                "{nodes}not all members reported a digest for revision {revision}: see kvcli \
+                 status, or raise --timeout"
+            ),
+        }
+    }
+}

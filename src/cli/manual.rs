@@ -1,0 +1,58 @@
+//! The command line of `kvcli` as clap knows it, with each command of the
+//! [catalogue](super::commands::catalog) as a subcommand: for manual pages and the completion of shells.
+//! `kvcli` itself does not parse by it.
+
+use clap::{Arg, ArgAction, Command, CommandFactory};
+
+use super::args::Args;
+use super::bench;
+use super::commands::catalog::{COMMANDS, COMMON, Opt, Spec};
+
+/// Describes `kvcli`.
+pub fn command() -> Command {
+    let args = Args::command();
+    let options = args.get_arguments().filter(|arg| !arg.is_positional());
+    let options: Vec<Arg> = options.cloned().collect();
+    let about = args.get_about().cloned().unwrap_or_default();
+    let bench = bench::args::Args::command().name("bench");
+    Command::new("kvcli")
+        .version(env!("CARGO_PKG_VERSION"))
+        // The catalogue has a `help` of its own.
+        .disable_help_subcommand(true)
+        .about(about)
+        .args(options)
+        .subcommands(COMMANDS.iter().map(subcommand))
+        .subcommand(bench)
+}
+
+fn subcommand(spec: &Spec) -> Command {
+    let options = spec.options.iter().chain(COMMON);
+    Command::new(spec.name)
+        .visible_aliases(spec.aliases.iter().copied())
+        // So does each command.
+        .disable_help_flag(true)
+        .about(spec.summary)
+        .long_about(format!("{}\n\n{}", spec.summary, spec.details))
+        .override_usage(format!("kvcli {}", spec.usage))
+        .after_help(format!("Examples:\n  {}", spec.examples.join("\n  ")))
+        .args(options.map(option))
+}
+
+fn option(option: &Opt) -> Arg {
+    let name = option.name.trim_start_matches('-');
+    let short = option.short.and_then(|short| short.chars().last());
+    let arg = Arg::new(name).long(name).short(short).help(option.summary);
+    match option.value {
+        Some(value) if option.repeats => arg.value_name(value).action(ArgAction::Append),
+        Some(value) => arg.value_name(value),
+        None => arg.action(ArgAction::SetTrue),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_command_is_described_without_a_contradiction() {
+        super::command().debug_assert();
+    }
+}

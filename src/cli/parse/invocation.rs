@@ -1,0 +1,47 @@
+//! A parsed command line.
+//!
+//! [`Command`] is a released exhaustive enum and cannot grow, so later commands are variants here.
+
+use super::lexer::{self, Word};
+use super::parser::{self, Command, Format, Request, UsageError};
+use crate::cli::commands::{catalog, verify};
+
+/// Any command of kvcli, with its output format.
+pub enum Invocation {
+    Request(Request),
+    Verify(Option<Format>),
+}
+
+impl Invocation {
+    /// Parses the words of a command; `None` if there are none.
+    pub fn parse(words: &[Word]) -> Result<Option<Self>, UsageError> {
+        let Some(first) = words.first() else {
+            return Ok(None);
+        };
+        let request = parser::parse(words)?;
+        let is_verify = catalog::find(&first.bytes).is_some_and(|it| it.name == verify::SPEC.name);
+        Ok(Some(match request.command {
+            Command::Doctor if is_verify => Self::Verify(request.format),
+            _ => Self::Request(request),
+        }))
+    }
+
+    /// Parses a line; `None` if it is blank or a comment.
+    pub fn parse_line(line: &[u8]) -> Result<Option<Self>, UsageError> {
+        Self::parse(&lexer::split(line).map_err(|error| UsageError(error.to_string()))?)
+    }
+
+    pub fn command(&self) -> Option<&Command> {
+        match self {
+            Self::Request(request) => Some(&request.command),
+            Self::Verify(_) => None,
+        }
+    }
+
+    pub fn format(&self) -> Option<Format> {
+        match self {
+            Self::Request(request) => request.format,
+            Self::Verify(format) => *format,
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Programs of this machine that kvcli runs: for each change that a watch sees, or while it holds a
+//! lock.
+
+mod guard;
+mod guarded;
+mod link;
+mod tree;
+
+use std::ffi::OsStr;
+use std::io::{self, IsTerminal, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
+
+pub use guard::run_if_guard;
+use guarded::Guarded;
+pub(super) use link::now;
+
+use super::batch::say;
+use super::dispatch::Failure;
+use crate::client::Clerk;
+
+/// The longest value of a variable of the environment, in bytes. Linux takes 128 KiB with the name.
+const LONGEST_VARIABLE: usize = 120 << 10;
+
+/// Prepares a program that finds the cluster of this Clerk, if it calls kvcli.
+pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
+    let word = |word| OsStr::from_bytes(word);
+    let name = words.first().map_or(OsStr::new(""), |name| word(name));
+    let mut command = Command::new(name);
+    command.args(words.iter().skip(1).map(|argument| word(argument)));
+    command.env("RAFTKV_CLUSTER", clerk.servers().join(","));
+    if !clerk.options().cluster.is_empty() {
+        command.env("RAFTKV_CLUSTER_NAME", &clerk.options().cluster);
+    }
+    let tls = clerk.options().tls.as_ref();
+    if let Some(settings) = tls.and_then(|tls| tls.settings()) {
+        command.env("RAFTKV_TLS_CA", &settings.authority);
+        if let Some((certificate, key)) = &settings.own {
+            command.env("RAFTKV_TLS_CERT", certificate);
+            command.env("RAFTKV_TLS_KEY", key);
+        }
+    }
+    if let Some(login) = &clerk.options().login {
+        // Only the user who runs kvcli, and root, can read the environment of its processes.
+        command.env("RAFTKV_USER", &login.user);
+        command.env_remove("RAFTKV_PASSWORD_FILE");
+        set(&mut command, "RAFTKV_PASSWORD", login.password.as_bytes());
+    }
+    command
+}
+
+/// Sets a variable. If the bytes cannot be in the environment, the program does not have it: that
+/// is better than a part of them.
+pub fn set(command: &mut Command, name: &str, value: &[u8]) {
+    match value.contains(&0) || value.len() > LONGEST_VARIABLE {
+        true => command.env_remove(name),
+        false => command.env(name, OsStr::from_bytes(value)),
+    };
+}
+
+/// Runs a program to its end, with these bytes as its standard input.
+pub fn feed(mut command: Command, input: &[u8]) -> Result<ExitStatus, Failure> {
+    let child = command.stdin(Stdio::piped()).spawn();
+    let mut child = child.map_err(|error| not_started(&command, &error))?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A program need not read its input: then the pipe breaks.
+        let _ = stdin.write_all(input);
+    }
+    child.wait().map_err(Failure::Unreadable)
+}
+
+fn not_started(command: &Command, error: &io::Error) -> Failure {
+    let name = command.get_program().to_string_lossy();
+    Failure::Input(format!("cannot start {name}: {error}"))
+}
+
+/// The exit code that a shell gives to a program that has ended in this way.
+pub fn code(status: ExitStatus) -> u8 {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok())
+        .unwrap_or(u8::MAX)
+}
+
+/// A program that gets the signals for kvcli as long as it runs.
+///
+/// It has a process group of its own, so that all processes that it starts can be ended with it.
+/// Only at a terminal it stays in the group of kvcli, because no other group may read from there.
+/// Then signals go to the program alone, and it has Ctrl-C from the terminal itself. Under a guard
+/// ([`run_if_guard`]), SIGKILL reaches all of its descendants in either case.
+#[derive(Debug)]
+pub struct Program {
+    /// The guard if there is one, else the program.
+    child: Child,
+    pid: Pid,
+    at_terminal: bool,
+    guarded: Option<Guarded>,
+}
+
+impl Program {
+    /// Starts a program with the standard streams of kvcli.
+    pub fn start(mut command: Command) -> Result<Self, Failure> {
+        let at_terminal = io::stdin().is_terminal();
+        if !at_terminal {
+            command.process_group(0);
+        }
+        let child = command
+            .spawn()
+            .map_err(|error| not_started(&command, &error))?;
+        let pid = Pid::from_child(&child);
+        Ok(Self {
+            child,
+            pid,
+            at_terminal,
+            guarded: None,
+        })
+    }
+
+    /// Starts a program under a guard, which kills it if kvcli dies or [`now`] reaches `deadline`.
+    pub(super) fn start_guarded(command: Command, deadline: Duration) -> Result<Self, Failure> {
+        if !guard::is_available() {
+            return Self::start(command);
+        }
+        if !tree::is_visible() {
+            let warning = "kvcli: without /proc, the program keeps running if kvcli is killed";
+            say(&mut io::stderr(), warning);
+            return Self::start(command);
+        }
+        let started = Guarded::start(&command, deadline);
+        let (child, guarded) = started.map_err(|error| not_started(&command, &error))?;
+        Ok(Self {
+            pid: Pid::from_child(&child),
+            child,
+            at_terminal: io::stdin().is_terminal(),
+            guarded: Some(guarded),
+        })
+    }
+
+    /// Gives the guard a new deadline. Must be called regularly until the program has ended.
+    pub(super) fn tend(&mut self, deadline: Duration) {
+        if let Some(guarded) = &mut self.guarded {
+            guarded.tend(deadline);
+        }
+    }
+
+    /// Whether the guard killed the program at its deadline.
+    pub(super) fn has_expired(&self) -> bool {
+        self.guarded.as_ref().is_some_and(|it| it.has_expired)
+    }
+
+    /// Passes on a signal that kvcli has got.
+    pub fn pass_on(&self, signal: Signal) {
+        if !(self.at_terminal && signal == Signal::INT) {
+            self.send(signal);
+        } else if let Some(guarded) = &self.guarded {
+            guarded.interrupt();
+        }
+    }
+
+    /// Sends a signal to all processes of the program.
+    pub fn send(&self, signal: Signal) {
+        match &self.guarded {
+            Some(guarded) => guarded.send(self.pid, signal),
+            None => signal_program(self.pid, self.at_terminal, signal),
+        }
+    }
+
+    /// Whether the program has ended. Processes that it has started may still run.
+    pub fn has_ended(&self) -> bool {
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        // An error would mean that there is no such process.
+        let status = rustix::process::waitid(WaitId::Pid(self.pid), options);
+        status.map_or(true, |status| status.is_some())
+    }
+
+    /// Waits for the end of the program, and returns how it ended.
+    pub fn end(&mut self) -> io::Result<ExitStatus> {
+        let status = self.child.wait()?;
+        match &mut self.guarded {
+            Some(guarded) => guarded.end(status),
+            None => Ok(status),
+        }
+    }
+}
+
+/// Signals a child that has not been reaped yet, so that no other process has its id.
+fn signal_program(pid: Pid, at_terminal: bool, signal: Signal) {
+    let _ = if at_terminal {
+        rustix::process::kill_process(pid, signal)
+    } else {
+        rustix::process::kill_process_group(pid, signal)
+    };
+}
