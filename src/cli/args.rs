@@ -23,12 +23,12 @@ use super::{bench, shell};
 use crate::client::{Clerk, Options};
 use crate::tls::{Credentials, Settings};
 
-/// Talk to a raftkv cluster. With a command, kvcli executes it. Without a command, kvcli opens a
-/// shell, or executes the commands that come from a pipe or a file, one on each line.
+/// Command-line client for raftkv. Without a command, kvcli opens an interactive shell, or reads
+/// one command per line from standard input.
 #[derive(Debug, Parser)]
 #[command(name = "kvcli", version, after_help = after_help())]
 pub struct Args {
-    /// The servers, separated by commas; one is enough, the others are learned from it
+    /// Comma-separated server addresses; one is enough to discover the others
     #[arg(
         short,
         long,
@@ -39,15 +39,15 @@ pub struct Args {
     )]
     cluster: Vec<String>,
 
-    /// The name of the cluster that must answer; without a name, any cluster may
+    /// Connect only to a cluster with this name
     #[arg(long, env = "RAFTKV_CLUSTER_NAME", value_name = "NAME")]
     cluster_name: Option<String>,
 
-    /// Read from this file, which kvcli backup has made, instead of a cluster
+    /// Read from this backup file instead of a cluster
     #[arg(long, value_name = "FILE")]
     backup: Option<PathBuf>,
 
-    /// How long a command may take, retries and elections included: 500ms, 10s, 1.5s, 2m
+    /// Timeout per command, including retries and elections: 500ms, 10s, 1.5s, 2m
     #[arg(
         short,
         long,
@@ -58,15 +58,15 @@ pub struct Args {
     )]
     timeout: Duration,
 
-    /// Speak TLS, and believe servers whose certificates this authority has signed (a PEM file)
+    /// Use TLS, and verify servers with this CA certificate (PEM)
     #[arg(long, env = "RAFTKV_TLS_CA", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 
-    /// The certificate to show to servers that ask for one
+    /// Client certificate for mutual TLS (PEM)
     #[arg(long, env = "RAFTKV_TLS_CERT", value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
     tls_cert: Option<PathBuf>,
 
-    /// The private key of that certificate
+    /// Private key of the client certificate (PEM)
     #[arg(
         long,
         env = "RAFTKV_TLS_KEY",
@@ -78,24 +78,23 @@ pub struct Args {
     #[command(flatten)]
     identity: Identity,
 
-    /// The form of the answers; by default table for a person at a terminal, else raw
+    /// Output format; the default is table at a terminal, otherwise raw
     #[arg(short, long, value_enum, value_name = "FORMAT")]
     output: Option<Format>,
 
-    /// Tell how long each answer took
+    /// Print the latency of each command
     #[arg(long)]
     timing: bool,
 
-    /// At the end, write to standard error how many requests the commands took: calls, attempts,
-    /// retries, changes of leader
+    /// On exit, print the counts of calls, attempts, retries and leader changes to standard error
     #[arg(long)]
     stats: bool,
 
-    /// When commands come from a pipe: stop at the first command that fails
+    /// In a pipe, stop at the first failed command
     #[arg(long)]
     stop_on_error: bool,
 
-    /// A command and its words; a word after -- is never an option
+    /// A command and its arguments; nothing after -- is an option
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -106,18 +105,17 @@ fn after_help() -> String {
 Commands:
 {}
 
-kvcli help COMMAND explains one command. kvcli bench puts load on the cluster and measures it: see
-kvcli bench --help. The words of a single command are taken as your shell passes them: the quotes
-and \\xNN of kvcli work only in the shell of kvcli and in pipes. A value that no argument can
-contain comes from a file or a pipe: kvcli put KEY --file PATH, with - for standard input.
+Run kvcli help COMMAND for details, and kvcli bench --help for the load generator. Arguments are
+used as your shell passes them; kvcli's own quoting and \\xNN apply only in its shell and in pipes.
+For binary values, use kvcli put KEY --file PATH, where - is standard input.
 
-In a pipe, the answer to each command is one line, (error) if the command failed; the reason goes to
-standard error with the number of the line. The next commands are still executed, unless
---stop-on-error is given. Blank lines and lines that start with # are skipped.
+In a pipe, each command prints one line. A failed command prints (error), and writes the reason and
+line number to standard error; later commands still run unless --stop-on-error is given. Blank lines
+and lines that start with # are skipped.
 
-Exit codes: 0 done; 1 the server said no (a missing key, cas with another value, a limit, a missing
-right); 2 wrong usage; 3 not executed: no connection, no quorum or no room; 4 the outcome is
-unknown; 130 Ctrl-C. In a pipe, the exit code is that of the first command that failed.",
+Exit codes: 0 success; 1 negative result (missing key, failed comparison, limit exceeded, permission
+denied); 2 usage error; 3 not executed (no connection, quorum or capacity); 4 outcome unknown; 130
+Ctrl-C. A pipe exits with the code of its first failed command.",
         help::list()
     )
 }
@@ -133,8 +131,7 @@ pub fn main() -> ExitCode {
 fn run(args: &Args) -> Result<u8, UsageError> {
     match &args.command[..] {
         [bench, ..] if bench == "bench" => return args.bench(),
-        // `bench` has options of its own, so its help is made from these options, and not from the
-        // catalogue of commands.
+        // `bench` is parsed by clap and is not in the catalog.
         [help, bench] if help == "help" && bench == "bench" => {
             bench::args::Args::parse_from(["bench", "--help"]);
         }
@@ -192,7 +189,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
 }
 
 impl Args {
-    /// The single command that the arguments contain; `None` if there is none.
+    /// Parses the command on the command line, if there is one.
     fn request(&self) -> Result<Option<Invocation>, UsageError> {
         // On Unix the encoded bytes are exactly those of the argument, even if they are not UTF-8.
         let words = self.command.iter();
@@ -214,7 +211,7 @@ impl Args {
         }))
     }
 
-    /// The options of a Clerk for this single command, or without one for all that may come.
+    /// Client options for one command or, with `None`, for a shell or pipe.
     fn options(&self, command: Option<&Command>) -> Result<Options, UsageError> {
         let mut options = Options {
             deadline: self.timeout,
@@ -222,7 +219,7 @@ impl Args {
             ..Options::default()
         };
         let asks_nobody = matches!(command, Some(Command::Help(_) | Command::Tls(_)));
-        // Who asks no node needs neither certificates, which may not be there yet, nor a password.
+        // Local commands need no password and no certificates, which may not exist yet.
         if !asks_nobody && self.backup.is_none() {
             options.tls = self.tls()?;
             let login = self.identity.login(self.tls_cert.is_some());
@@ -231,7 +228,7 @@ impl Args {
         Ok(options)
     }
 
-    /// With what the servers are called, if that is in TLS.
+    /// Loads the TLS credentials, if TLS is enabled.
     fn tls(&self) -> Result<Option<Arc<Credentials>>, UsageError> {
         let credentials = self.tls_ca.clone().map(|authority| {
             Credentials::read(Settings {
@@ -250,12 +247,11 @@ impl Args {
     }
 }
 
-/// Reads how long a command may take.
+/// Parses `--timeout`.
 fn timeout(text: &str) -> Result<Duration, String> {
-    /// Longer than anybody needs.
     const LONGEST: Duration = Duration::from_secs(24 * 3600);
     match duration::parse(text)? {
-        timeout if timeout > LONGEST => Err("a timeout is at most 24h".into()),
+        timeout if timeout > LONGEST => Err("the maximum timeout is 24h".into()),
         timeout => Ok(timeout),
     }
 }

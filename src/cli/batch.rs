@@ -1,5 +1,4 @@
-//! Executes commands outside the interactive shell: the commands in a pipe or a file, one on each
-//! line, or the single command of a command line.
+//! Non-interactive modes: a single command from the command line, or one per line from a pipe.
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Instant;
@@ -10,8 +9,7 @@ use super::parse::invocation::Invocation;
 use super::parse::parser::{self, Request, UsageError};
 use crate::wire::frame::MAX_PAYLOAD;
 
-/// The longest line that is accepted, in bytes: the largest request, with each byte written as
-/// `\xNN`.
+/// The maximum line length in bytes: the largest request, with each byte escaped as `\xNN`.
 const MAX_LINE: usize = 4 * MAX_PAYLOAD;
 
 /// Executes the single command of a command line. Returns the exit code.
@@ -107,8 +105,7 @@ fn execute(
     })
 }
 
-/// Reads the next command, which is one line, or several if it [goes on](parser::goes_on); `None`
-/// at the end of the input. Counts the lines.
+/// Reads the next command, joining continuation lines and counting them; `None` at end of input.
 fn next_command(
     input: &mut dyn BufRead,
     lines: &mut u64,
@@ -132,8 +129,7 @@ fn next_command(
     }
 }
 
-/// Reads the next line; `None` at the end of the input. A line that is too long is read to its end
-/// and replaced by an error.
+/// Reads a line; `None` at end of input. An overlong line is consumed and reported as an error.
 fn next_line(input: &mut dyn BufRead) -> io::Result<Option<Result<Vec<u8>, UsageError>>> {
     let mut line = Vec::new();
     let limit = MAX_LINE as u64 + 1;
@@ -154,12 +150,11 @@ fn next_line(input: &mut dyn BufRead) -> io::Result<Option<Result<Vec<u8>, Usage
 
 fn too_long() -> UsageError {
     UsageError(format!(
-        "the line is longer than {MAX_LINE} bytes, the most that a request can take"
+        "the line is longer than {MAX_LINE} bytes, the request size limit"
     ))
 }
 
-/// Writes to `errors` what the answer does not say and a person must know: a note, or why the
-/// command failed. Returns the exit code.
+/// Writes a command's note or error to `errors`. Returns the exit code.
 pub(super) fn tell(result: &Result<Outcome, Failure>, before: &str, errors: &mut dyn Write) -> u8 {
     match result {
         Ok(outcome) => {

@@ -31,45 +31,40 @@ use crate::wire::members::ChangeRequest;
 pub mod exit {
     /// The command was executed, and the answer was not "no".
     pub const DONE: u8 = 0;
-    /// The server said no: the key is missing, the value is not the expected one, or the request
-    /// breaks a limit.
+    /// A negative result: a missing key, a failed comparison or an exceeded limit.
     pub const NO: u8 = 1;
     /// The command or an option is wrong; nothing was sent.
     pub const USAGE: u8 = 2;
-    /// Not executed: no connection, no leader, no quorum, or no room.
+    /// Not executed: no connection, leader, quorum or capacity.
     pub const UNAVAILABLE: u8 = 3;
     /// A write may or may not have been executed, or its answer could not be written.
     pub const UNKNOWN: u8 = 4;
-    /// Ctrl-C ended the command before it was executed. A shell gives the same code to a program
-    /// that SIGINT has ended.
+    /// Cancelled by Ctrl-C before execution. Shells report SIGINT with the same code.
     pub const INTERRUPTED: u8 = 130;
 }
 
 /// The result of a command, besides the answer that was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// The exit code of kvcli if this was its only command. It is [`exit::NO`] if the answer was
-    /// "no".
+    /// The exit code if this was the only command.
     pub code: u8,
-    /// A sentence for a person. It goes to standard error, so that a script does not read it as an
-    /// answer.
+    /// A message for standard error, where scripts cannot mistake it for a result.
     pub note: Option<String>,
     /// Whether kvcli is to end after this command.
     pub leave: bool,
 }
 
-/// Why a command has no answer.
+/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The words that were typed are not a command.
+    /// A syntax error.
     #[error(transparent)]
     Usage(#[from] UsageError),
-    /// The file that holds the command's value cannot be read, or its program cannot be started.
+    /// An input file cannot be read, or a program cannot be started.
     #[error("{0}")]
     Input(String),
-    /// Standard input with the commands cannot be read any further, so some of them may not have
-    /// been executed.
-    #[error("cannot read on: {0}")]
+    /// Reading commands from standard input failed, so some may not have run.
+    #[error("cannot read input: {0}")]
     Unreadable(io::Error),
     /// The cluster did not execute the command, or it is not known whether it did.
     #[error(transparent)]
@@ -82,11 +77,10 @@ pub enum Failure {
         /// Why the next step failed.
         error: Error,
     },
-    /// A command that waits for something is not done, or not as it should: a change of members
-    /// goes on without it, a lock is not free, a program has failed.
+    /// A failure with its own exit code, such as a lock timeout or a stalled membership change.
     #[error("{sentence}")]
     Unfinished {
-        /// What has become of it, and what to do.
+        /// The error message.
         sentence: String,
         /// The exit code.
         code: u8,
@@ -95,7 +89,7 @@ pub enum Failure {
     #[error("cancelled")]
     Interrupted,
     /// The answer cannot be written to standard output.
-    #[error("cannot write the answer: {0}")]
+    #[error("cannot write output: {0}")]
     Output(#[from] io::Error),
 }
 
@@ -154,21 +148,20 @@ impl Failure {
     }
 }
 
-/// Executes commands one after the other: a Clerk, and the settings that commands can change.
+/// A client and the settings that persist between commands.
 pub struct Session {
     clerk: Clerk,
     interrupt: Arc<Interrupt>,
-    /// The format of answers whose command does not ask for another one.
+    /// The default output format.
     pub format: Format,
-    /// Whether kvcli tells after each answer how long it took.
+    /// Whether to print each command's latency.
     pub timing: bool,
     /// Whether to ask at the terminal before deleting every key.
     pub(super) confirms: bool,
 }
 
 impl Session {
-    /// Makes a session that executes commands through `clerk`. A command with several requests
-    /// looks at `interrupt` between them.
+    /// Creates a session. Commands with several requests check `interrupt` between them.
     pub fn new(clerk: Clerk, interrupt: Arc<Interrupt>, format: Format, timing: bool) -> Self {
         Self {
             clerk,
@@ -179,11 +172,8 @@ impl Session {
         }
     }
 
-    /// Logs in, if kvcli has a user: so who has the wrong password learns it before the first
-    /// command. Without an answer of any node, the commands themselves say what is wrong.
-    ///
-    /// # Errors
-    /// [`Error::Denied`].
+    /// Checks the credentials before the first command. Fails only with [`Error::Denied`];
+    /// connection errors are left for the commands to report.
     pub fn log_in(&self) -> Result<(), Failure> {
         let has_user = self.clerk.options().login.is_some();
         match has_user.then(|| self.clerk.members()) {
@@ -241,8 +231,7 @@ impl Session {
         })
     }
 
-    /// Executes the commands that write their answer themselves, and those about kvcli. The others
-    /// have one answer, which [`ask`](Self::ask) gets.
+    /// Handles streaming commands and built-ins. [`ask`](Self::ask) handles those with one result.
     fn execute(&mut self, command: &Command, printer: &mut Printer) -> Result<Outcome, Failure> {
         if self.confirms && confirm::deletes_everything(command) {
             confirm::ask(&self.clerk.servers(), &self.interrupt)?;
@@ -257,9 +246,9 @@ impl Session {
             Command::Hold(wish) => {
                 runs_no_program_in_a_pipe(&wish.program, printer)?;
                 let mut outcome = lock::hold(&self.clerk, wish, &self.interrupt)?;
-                // A person at the shell of kvcli does not see its exit code.
+                // The interactive shell does not show exit codes.
                 if outcome.code != exit::DONE && !printer.is_single() {
-                    let ended = format!("ended with exit code {}", outcome.code);
+                    let ended = format!("exited with code {}", outcome.code);
                     outcome.note.get_or_insert(ended);
                 }
                 return Ok(outcome);
@@ -342,7 +331,7 @@ impl Session {
             Command::User(order) => user::execute(clerk, order, printer.is_piped())?,
             Command::Tls(wanted) => of(tls::init(wanted)?),
             Command::Help(name) => help::answer(*name),
-            // These have been executed before.
+            // Handled by `execute`.
             Command::Scan(_)
             | Command::Watch(_)
             | Command::Hold(_)
@@ -365,7 +354,7 @@ impl Session {
                 let outcome = self.clerk.put_if_with(key, value, version, life)?;
                 return Ok(of(Conditional(outcome)));
             }
-            // This one is understood by older nodes, too.
+            // A plain put also works on older nodes.
             (None, Life::UntilDeleted) => self.clerk.put(key, value)?,
             (None, life) => {
                 self.clerk.put_with(key, value, life)?;
@@ -395,7 +384,7 @@ impl Session {
         let (mut removed, named) = (0, keys.len());
         for (done, key) in keys.iter().enumerate() {
             let partly = |done, error| Failure::Partly {
-                done: format!("{done} of {named} keys were done before this one"),
+                done: format!("{done} of {named} keys were done before the error"),
                 error,
             };
             let deleted = match self.clerk.delete(key) {
@@ -425,7 +414,7 @@ impl Session {
             let (deleted, more) = deleted.map_err(|error| match removed {
                 0 => Failure::Client(error),
                 _ => Failure::Partly {
-                    done: format!("{removed} keys were removed before"),
+                    done: format!("{removed} keys were deleted before the error"),
                     error,
                 },
             })?;
@@ -447,8 +436,7 @@ impl Session {
             let page = self.clerk.scan(Scan {
                 start,
                 end: range.end.clone(),
-                // Zero means the server's own limit. A number that does not fit into 32 bits
-                // becomes zero, which is right because the server's limit is lower.
+                // Zero selects the server's limit, which is below any count that overflows.
                 limit: u32::try_from(left).unwrap_or(0),
                 limit_bytes: 0,
                 keys_only: range.keys_only,
@@ -466,7 +454,7 @@ impl Session {
         printer.scan_ends(next.as_ref())?;
         let note = next.filter(|_| range.extent == Extent::Page).map(|next| {
             let next = lexer::word(&next);
-            format!("there are more keys: go on with --from {next}, or read all with --all")
+            format!("there are more keys: continue with --from {next}, or read all with --all")
         });
         Ok(Outcome {
             note,
@@ -479,20 +467,18 @@ fn of(answer: impl Forms + 'static) -> Answer {
     Answer::Of(Rc::new(answer))
 }
 
-/// Commands in a pipe start no programs: who writes them may be allowed to change the store, and
-/// nothing else on this machine. Also, a program would read the commands behind it as its input.
+/// Piped commands must not run programs: their author may be trusted with the store but not with
+/// this machine. A program would also consume the remaining commands as its input.
 fn runs_no_program_in_a_pipe(program: &[Bytes], printer: &Printer) -> Result<(), Failure> {
     match program.is_empty() || !printer.is_piped() {
         true => Ok(()),
         false => Err(Failure::Input(
-            "commands that come from a pipe run no programs: write kvcli lock or kvcli watch"
-                .into(),
+            "piped commands cannot run programs: use kvcli lock or kvcli watch".into(),
         )),
     }
 }
 
-/// Reads the value of a command. The value may come from standard input only if the commands do not
-/// come from there.
+/// Loads a value. Standard input can supply it only if it does not carry commands.
 fn load(input: &Input, stdin_is_free: bool) -> Result<Bytes, Failure> {
     match input {
         Input::Here(value) => Ok(value.clone()),
@@ -520,7 +506,7 @@ fn read(name: &str, from: &mut dyn Read) -> Result<Bytes, Failure> {
         .map_err(|error| Failure::Input(format!("cannot read {name}: {error}")))?;
     match value.len() > MAX_PAYLOAD {
         true => Err(Failure::Input(format!(
-            "{name} is larger than {MAX_PAYLOAD} bytes, the most that can be sent"
+            "{name} is larger than {MAX_PAYLOAD} bytes, the request size limit"
         ))),
         false => Ok(value.into()),
     }

@@ -1,9 +1,9 @@
-//! Ctrl-C: cancels the command that is under way, or ends the program if there is none.
+//! Signal handling: Ctrl-C cancels the running command, or exits if there is none.
 //!
 //! At the prompt of the shell, Ctrl-C raises no signal: the line editor reads it as a key.
 //!
-//! While kvcli runs a [`Program`] under a lock, the signals that would end kvcli go to the program
-//! instead. kvcli ends when the program has ended, so that nobody else gets the lock before.
+//! While a [`Program`] runs under a lock, termination signals are forwarded to it. kvcli exits only
+//! after the program does, so the lock is not released early.
 
 use std::io;
 use std::sync::Arc;
@@ -25,19 +25,17 @@ const IDLE: u8 = 0;
 const BUSY: u8 = 1;
 const INTERRUPTED: u8 = 2;
 
-/// The state that decides what Ctrl-C does: whether a command is under way, and whether it has been
-/// cancelled.
+/// Tracks whether a command is running and whether it was cancelled.
 #[derive(Debug)]
 pub struct Interrupt {
     state: AtomicU8,
     stays: bool,
     /// The program that gets the signals in place of kvcli.
     program: Mutex<Option<Program>>,
-    /// Notified when a command is cancelled. Whoever waits has the lock of `program`.
+    /// Notified on cancellation; paired with the `program` mutex.
     cancelled: Condvar,
 }
 
-/// The effect of one Ctrl-C: cancel the command under way, or end the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
     Cancel,
@@ -45,9 +43,7 @@ enum Effect {
 }
 
 impl Interrupt {
-    /// Makes the state for a single command or a pipe: Ctrl-C cancels the command. Ctrl-C ends the
-    /// program if no command is under way, or if the command was already cancelled and still goes
-    /// on.
+    /// For a single command or a pipe: Ctrl-C exits when idle or when pressed a second time.
     pub fn that_ends() -> Self {
         Self {
             state: AtomicU8::new(IDLE),
@@ -57,8 +53,7 @@ impl Interrupt {
         }
     }
 
-    /// Makes the state for the shell: Ctrl-C cancels the command under way and never ends the
-    /// program.
+    /// For the shell: Ctrl-C cancels commands and never exits.
     pub fn that_stays() -> Self {
         Self {
             stays: true,
@@ -66,8 +61,8 @@ impl Interrupt {
         }
     }
 
-    /// Starts the thread that handles Ctrl-C (SIGINT); `canceller` cancels the Clerk's calls.
-    /// SIGTERM and SIGHUP end kvcli as ever, unless there is a program to pass them on to.
+    /// Starts the signal thread. SIGINT triggers `canceller`; SIGTERM and SIGHUP keep their default
+    /// action unless they are forwarded to a program.
     ///
     /// # Errors
     /// If the operating system refuses the handler or its thread.
@@ -98,7 +93,7 @@ impl Interrupt {
     fn advance(&self) -> Effect {
         let order = Ordering::SeqCst;
         let set = self.state.compare_exchange(BUSY, INTERRUPTED, order, order);
-        // With the lock, nobody can have seen the former state and not wait yet.
+        // Taking the lock prevents a lost wake-up between a waiter's check and its wait.
         drop(self.program.lock());
         self.cancelled.notify_all();
         match set.is_ok() || self.stays {
@@ -107,7 +102,7 @@ impl Interrupt {
         }
     }
 
-    /// Gives a signal to the program, if there is one.
+    /// Forwards a signal to the program. Returns whether there is one.
     fn passes_on(&self, signal: i32) -> bool {
         let program = self.program.lock();
         let signal = Signal::from_named_raw(signal);
@@ -117,12 +112,12 @@ impl Interrupt {
         program.is_some()
     }
 
-    /// From now on, this program gets the signals, until it is taken out.
+    /// The slot for the program that receives forwarded signals.
     pub fn program(&self) -> &Mutex<Option<Program>> {
         &self.program
     }
 
-    /// Waits for this time, or until the command under way is cancelled. Returns whether it is.
+    /// Sleeps for `time` or until cancellation. Returns whether the command was cancelled.
     pub fn wait(&self, time: Duration) -> bool {
         let end = Instant::now() + time;
         let mut program = self.program.lock();
@@ -132,25 +127,25 @@ impl Interrupt {
         self.is_set()
     }
 
-    /// Acts as Ctrl-C does on the command under way.
+    /// Simulates Ctrl-C.
     #[cfg(test)]
     pub(super) fn press(&self) {
         self.advance();
     }
 
-    /// Notes that a command begins. The command ends when the guard is dropped.
+    /// Marks a command as running until the guard is dropped.
     pub fn begin(&self) -> Busy<'_> {
         self.state.store(BUSY, Ordering::SeqCst);
         Busy(self)
     }
 
-    /// Whether the command under way was cancelled.
+    /// Whether the running command was cancelled.
     pub fn is_set(&self) -> bool {
         self.state.load(Ordering::SeqCst) == INTERRUPTED
     }
 }
 
-/// A guard which says that a command is under way as long as the guard exists.
+/// Marks a command as running while it exists.
 #[derive(Debug)]
 pub struct Busy<'a>(&'a Interrupt);
 

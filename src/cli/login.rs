@@ -1,8 +1,7 @@
-//! As which user kvcli logs in, and where it gets passwords.
+//! Login options and password input.
 //!
-//! A password is never an argument and never a word of a command: everybody on the machine sees the
-//! arguments of a process, and shells keep what was typed. It is the first line of a file, or in
-//! the environment, or a person is asked for it.
+//! Passwords come from a file, the environment or a prompt. They are never arguments, which would
+//! expose them in the process list and in shell history.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
@@ -13,22 +12,21 @@ use super::dispatch::Failure;
 use crate::client::Login;
 use crate::users::MAX_PASSWORD;
 
-/// The options of `kvcli` that say who the user is.
+/// The authentication options.
 #[derive(Debug, clap::Args)]
 pub struct Identity {
-    /// Log in as this user. The password comes from --password-file, from the variable
-    /// RAFTKV_PASSWORD, or is asked for; with --tls-cert, the certificate is enough
+    /// Log in as this user, with the password from --password-file, RAFTKV_PASSWORD or a prompt;
+    /// --tls-cert needs no password
     #[arg(long, env = "RAFTKV_USER", value_name = "NAME")]
     user: Option<String>,
 
-    /// A file with the user's password as its first line; - is standard input
+    /// Read the password from the first line of this file; - is standard input
     #[arg(long, env = "RAFTKV_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
 }
 
 impl Identity {
-    /// With what the user logs in, if there is one. With a certificate nobody is asked for a
-    /// password.
+    /// The credentials, if a user is named. With a client certificate there is no prompt.
     pub fn login(&self, has_certificate: bool) -> Result<Option<Login>, Failure> {
         let Some(user) = self.user.clone().filter(|user| !user.is_empty()) else {
             return Ok(None);
@@ -38,14 +36,14 @@ impl Identity {
         let password = match given(file, "RAFTKV_PASSWORD")? {
             Some(password) => password,
             None if has_certificate && file.is_none() => String::new(),
-            None => ask(&format!("Password of {user}: "))?.ok_or_else(|| {
+            None => ask(&format!("Password for {user}: "))?.ok_or_else(|| {
                 Failure::Input(format!(
                     "the password of {user} is missing: give --password-file, or set \
                      RAFTKV_PASSWORD"
                 ))
             })?,
         };
-        // A node would close the connection without a word.
+        // The server would close the connection without an error message.
         if password.len() > MAX_PASSWORD {
             let sentence = format!("a password has at most {MAX_PASSWORD} bytes");
             return Err(Failure::Input(sentence));
@@ -54,10 +52,10 @@ impl Identity {
     }
 }
 
-/// The password in this file, or without a file in this variable of the environment.
+/// Reads a password from `file` or, without one, from the environment variable.
 pub fn given(file: Option<&Path>, variable: &str) -> Result<Option<String>, Failure> {
     match file {
-        // It is asked for.
+        // The caller prompts instead.
         Some(path) if path == Path::new("-") && io::stdin().is_terminal() => Ok(None),
         Some(path) => {
             let read = first_line(path).and_then(|line| {
@@ -97,8 +95,7 @@ fn first_line(path: &Path) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Asks the person at the terminal, who types the answer without seeing it. `None` if there is
-/// nobody.
+/// Prompts for a password without echo; `None` without a terminal.
 pub fn ask(prompt: &str) -> Result<Option<String>, Failure> {
     if !io::stdin().is_terminal() && !io::stderr().is_terminal() {
         return Ok(None);

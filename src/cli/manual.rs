@@ -1,6 +1,4 @@
-//! The command line of `kvcli` as clap knows it, with each command of the
-//! [catalogue](super::commands::catalog) as a subcommand: for manual pages and the completion of shells.
-//! `kvcli` itself does not parse by it.
+//! Converts the command catalog to clap, only to generate man pages and shell completions.
 
 use clap::{Arg, ArgAction, Command, CommandFactory};
 
@@ -17,7 +15,7 @@ pub fn command() -> Command {
     let bench = bench::args::Args::command().name("bench");
     Command::new("kvcli")
         .version(env!("CARGO_PKG_VERSION"))
-        // The catalogue has a `help` of its own.
+        // The catalog has its own `help`.
         .disable_help_subcommand(true)
         .about(about)
         .args(options)

@@ -1,22 +1,15 @@
-//! `kvcli`: the store in a terminal, in a script and in a pipe.
+//! `kvcli`, the command-line client.
 //!
-//! A command passes through these files, in this order:
+//! A command passes through these modules:
 //!
-//! 1. [`args`] reads the arguments of the process. Commands come in one of three ways: [`piped`]
-//!    handles a single command and a pipe, [`shell`] handles a terminal, with [`completion`] while
-//!    the user types.
-//! 2. [`grammar`] splits a line into words, and [`command`] makes a command of the words. Each
-//!    command has a row in the [`catalog`], from which [`help`] is made, too.
-//! 3. [`session`] executes the command through a [`Clerk`](crate::client::Clerk); [`interrupt`]
-//!    cancels it on Ctrl-C.
-//! 4. [`output`] writes the answer.
+//! 1. `args` reads the global options, then starts `shell` (a terminal) or `batch` (anything else).
+//! 2. `parse` turns words into a typed command, using the catalog in `commands`.
+//! 3. `dispatch` runs it through a [`Clerk`](crate::client::Clerk), directly or via `commands`.
+//! 4. `output` prints the result, and `error` maps failures to exit codes.
 //!
-//! Commands that have more to do than to ask one question have a file of their own: [`txn`],
-//! [`lease`], [`watch`], [`lock`] (the latter two run a [`program`]), [`status`], [`top`],
-//! [`doctor`], [`snapshot`], [`backup`], [`member`], [`user`] and [`tls`]. [`versions`] writes what
-//! is known of a key besides its value. [`login`] gets passwords.
-//!
-//! [`bench`](mod@bench) is separate, with other options: it puts load on the cluster.
+//! `interrupt` handles signals, `login` and `confirm` prompt the user, `defaults` has the default
+//! addresses, and `subprocess` runs the programs of `lock` and `watch`. `manual` feeds the man
+//! pages. `bench` is the load generator, with its own options.
 
 pub mod args;
 pub mod batch;

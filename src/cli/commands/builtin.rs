@@ -8,9 +8,8 @@ pub const TIMING: Spec = Spec {
     name: "timing",
     aliases: &[],
     usage: "timing on|off",
-    summary: "show how long each answer takes",
-    details: "The time is counted from the command to its answer, with all retries and \
-              redirections.",
+    summary: "show the latency of each command",
+    details: "The latency includes all retries and redirects.",
     examples: &["timing on", "timing off"],
     options: &[],
     operands: &[Operand::OneOf(&["on", "off"])],
@@ -27,11 +26,10 @@ pub const OUTPUT: Spec = Spec {
     name: "output",
     aliases: &[],
     usage: "output raw|json|table",
-    summary: "change the form of the answers",
-    details: "raw is for scripts: values and lines of words. json is for programs: one object per \
-              answer, on one line; bytes that are not UTF-8 are {\"base64\": \"...\"} where text \
-              would be a string. table is for people. To change a single answer, add -o to the \
-              command.",
+    summary: "set the output format",
+    details: "raw prints plain values and lines for scripts. json prints one object per line; \
+              non-UTF-8 bytes appear as {\"base64\": \"...\"}. table is human-readable. Add -o to \
+              a command to override the format once.",
     examples: &["output json", "output table"],
     options: &[],
     operands: &[Operand::OneOf(Format::NAMES)],
@@ -44,7 +42,7 @@ pub const HELP: Spec = Spec {
     name: "help",
     aliases: &["?"],
     usage: "help [COMMAND]",
-    summary: "explain a command, or list all",
+    summary: "show help for a command, or list all",
     details: "",
     examples: &["help", "help scan"],
     options: &[],
@@ -55,7 +53,7 @@ pub const HELP: Spec = Spec {
         None => Ok(Command::Help(None)),
         Some(name) => match find(&name) {
             Some(spec) => Ok(Command::Help(Some(spec.name))),
-            None => Err(format!("there is no command {}", lexer::word(&name))),
+            None => Err(format!("unknown command {}", lexer::word(&name))),
         },
     },
 };
@@ -64,7 +62,7 @@ pub const EXIT: Spec = Spec {
     name: "exit",
     aliases: &["quit"],
     usage: "exit",
-    summary: "leave kvcli",
+    summary: "exit kvcli",
     details: "Ctrl-D does the same.",
     examples: &["exit"],
     options: &[],

@@ -1,6 +1,4 @@
-//! The catalogue of commands, one row each. Parsing, help, completion and hints all use these rows.
-//! To add a command, add a row, a variant of `Invocation`, and an arm in the
-//! [session](crate::cli::dispatch), which executes the command.
+//! The command table, which drives parsing, help, completion and hints, and the shell's built-ins.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -12,14 +10,14 @@ use crate::cli::parse::parser::{Arguments, Command};
 use crate::cli::parse::{duration, lexer};
 use crate::kv::LeaseId;
 
-/// What parsing, help and completion need to know of a command.
+/// The syntax and help of a command.
 #[derive(Debug)]
 pub struct Spec {
     /// The command's name.
     pub name: &'static str,
     /// Other names for the same command.
     pub aliases: &'static [&'static str],
-    /// The command with its operands, on one line. ` | ` stands between several ways to write it.
+    /// One usage line; ` | ` separates alternative forms.
     pub usage: &'static str,
     /// What the command does, on one line.
     pub summary: &'static str,
@@ -35,17 +33,16 @@ pub struct Spec {
     pub required: usize,
     /// Whether the last operand may be repeated.
     pub repeats: bool,
-    /// Makes the command from its operands and options. The number of operands has been checked
-    /// before.
+    /// Builds the command. The parser has already checked the number of operands.
     pub build: fn(&mut Arguments) -> Result<Command, String>,
 }
 
 /// An option of a command of kvcli.
 #[derive(Debug)]
 pub struct Opt {
-    /// The option's name, with both minuses.
+    /// The long name, including `--`.
     pub name: &'static str,
-    /// The option's short name, with one minus.
+    /// The short name, including `-`.
     pub short: Option<&'static str>,
     /// The name of the option's value in help, if the option has a value.
     pub value: Option<&'static str>,
@@ -67,7 +64,7 @@ impl Opt {
         }
     }
 
-    /// An option without a short name whose value help calls `value`.
+    /// A long option with a value, which help calls `value`.
     pub const fn taking(name: &'static str, value: &'static str, summary: &'static str) -> Self {
         Opt {
             value: Some(value),
@@ -87,19 +84,17 @@ impl Opt {
 /// The kind of an operand, by which completion finds candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operand {
-    /// A key, or the beginning of one.
+    /// A key or key prefix.
     Key,
-    /// A value that only the user knows, so completion offers nothing.
+    /// A free-form value, without completion.
     Value,
     /// The name of a command.
     Command,
     /// One word of a given list, which completion offers.
     OneOf(&'static [&'static str]),
-    /// The words of a [sentence](crate::cli::parse::transaction). None of them is an option: all words behind
-    /// the first one are taken as they are.
+    /// A transaction expression. Option parsing ends at its first word.
     Sentence,
-    /// A program of this machine with its arguments. It stands behind `--`, and is no operand: the
-    /// command gets it from [`Arguments::program`].
+    /// A local program and its arguments, after `--`. Read with [`Arguments::program`].
     Program,
 }
 
@@ -109,8 +104,7 @@ impl Spec {
         std::iter::once(self.name).chain(self.aliases.iter().copied())
     }
 
-    /// The kind of the operand at this place, counted from zero; `None` if the command has no
-    /// operand there.
+    /// The kind of the operand at this zero-based position, if there is one.
     pub fn operand(&self, place: usize) -> Option<Operand> {
         match self.operands.get(place) {
             None if self.repeats => self.operands.last().copied(),
@@ -123,7 +117,7 @@ impl Spec {
         self.operands.last() == Some(&Operand::Program)
     }
 
-    /// How many operands the command has at the most; `None` if the last one may be repeated.
+    /// The maximum number of operands; `None` if the last one repeats.
     pub fn most(&self) -> Option<usize> {
         let most = self.operands.len() - usize::from(self.runs_program());
         (!self.repeats).then_some(most)
@@ -142,11 +136,15 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 pub static COMMON: &[Opt] = &[
     Opt {
         short: Some("-o"),
-        ..Opt::taking("--output", "raw|json|table", "the form of this one answer")
+        ..Opt::taking(
+            "--output",
+            "raw|json|table",
+            "output format for this command",
+        )
     },
     Opt {
         short: Some("-h"),
-        ..Opt::flag("--help", "explain the command instead of executing it")
+        ..Opt::flag("--help", "show help for the command")
     },
 ];
 
@@ -194,38 +192,38 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
-/// Reads a word that has to be text.
+/// Parses UTF-8 text. Here and below, `what` names the argument in errors.
 pub(crate) fn text<'a>(bytes: &'a [u8], what: &str) -> Result<&'a str, String> {
     std::str::from_utf8(bytes).map_err(|_| format!("{what} is not UTF-8"))
 }
 
-/// Reads a whole number, of the type that the caller needs.
+/// Parses an integer.
 pub(crate) fn number<N: FromStr>(bytes: &[u8], what: &str) -> Result<N, String> {
     let shown = lexer::word(bytes);
     let number = text(bytes, what)?.parse();
     number.map_err(
         |_| match bytes.iter().all(u8::is_ascii_digit) && !bytes.is_empty() {
-            true => format!("{what} is too high: {shown}"),
-            false => format!("{what} must be a whole number, not {shown}"),
+            true => format!("{what} is out of range: {shown}"),
+            false => format!("{what} must be an integer, not {shown}"),
         },
     )
 }
 
-/// Reads a time, such as how long a key stays.
+/// Parses a duration.
 pub(crate) fn duration(bytes: &[u8], what: &str) -> Result<Duration, String> {
     duration::parse(text(bytes, what)?).map_err(|problem| format!("{what}: {problem}"))
 }
 
-/// The id of a lease.
+/// Parses a lease ID.
 pub(crate) fn lease_id(bytes: &[u8]) -> Result<LeaseId, String> {
-    match number(bytes, "the ID of the lease")? {
+    match number(bytes, "the lease ID")? {
         0 => Err("no lease has the id 0".into()),
         id => Ok(id),
     }
 }
 
-/// What has to be added to take the amount away.
+/// Negates the amount of a `decr`.
 pub(crate) fn negative(amount: i64) -> Result<i64, String> {
     let negative = amount.checked_neg();
-    negative.ok_or_else(|| format!("{amount} is too low to be taken away"))
+    negative.ok_or_else(|| format!("{amount} is out of range for a decrement"))
 }

@@ -1,4 +1,4 @@
-//! The help texts, made from the [catalogue](super::catalog) of commands.
+//! `kvcli help`, generated from the command catalog.
 
 use std::fmt::Write as _;
 
@@ -8,16 +8,15 @@ use crate::cli::output::Answer;
 /// The width of the lines of help texts, in characters.
 const WIDTH: usize = 80;
 
-const GRAMMAR: &str = r#"Words are separated by blanks. Quote what has blanks, quotes or unusual bytes:
-'single' takes every byte as it is, "double" knows \xNN \n \r \t \0 \\ \" \'.
+const GRAMMAR: &str = r#"Quote arguments that contain spaces, quotes or binary data:
+'single' quotes are literal, "double" quotes support \xNN \n \r \t \0 \\ \" \'.
 A word after -- is never an option. # starts a comment line."#;
 
-/// The answer of `help`: the explanation of the command with this name, or without a name the list
-/// of all commands.
+/// Help for the named command, or the list of all commands.
 pub fn answer(name: Option<&str>) -> Answer {
     match COMMANDS.iter().find(|spec| Some(spec.name) == name) {
         None => Answer::Help {
-            long: format!("{}\n\n{GRAMMAR}\n\nhelp COMMAND tells more.", list()),
+            long: format!("{}\n\n{GRAMMAR}\n\nRun help COMMAND for details.", list()),
             short: COMMANDS
                 .iter()
                 .map(|spec| spec.name)

@@ -1,4 +1,4 @@
-//! The rows of the commands that read and change keys.
+//! Syntax and help of the commands that read and write keys.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::cli::parse::parser::{Arguments, Command, Extent, Input, Range};
 const FILE: Opt = Opt::taking(
     "--file",
     "PATH",
-    "take the value from a file, byte for byte; - is standard input",
+    "read the value from a file; - is standard input",
 );
 
 pub const GET: Spec = Spec {
@@ -17,23 +17,18 @@ pub const GET: Spec = Spec {
     aliases: &[],
     usage: "get KEY",
     summary: "read a value",
-    details: "The read is linearizable: it sees every write that was acknowledged before the read \
-              began. For a missing key the answer is (missing). As a single command, kvcli then \
-              prints nothing on standard output and exits with 1. With -o raw, the default if \
-              standard output is not a terminal, a single command prints exactly the bytes of the \
-              value. With --meta, the answer also says how often the key was changed since it was \
-              made (version), at which revisions of the store it was made and last changed \
-              (created, modified), and how long it stays (expires).",
+    details: "The read is linearizable: it sees every write acknowledged before it began. A \
+              missing key prints (missing); a single command prints nothing on standard output and \
+              exits with 1. With -o raw, the default outside a terminal, a single command prints \
+              the exact bytes of the value. --meta adds the version (writes since creation), the \
+              creation and modification revisions, and the TTL.",
     examples: &[
         "get colour",
         "get \"two words\"",
         r#"get "\x00\xff""#,
         "get colour --meta",
     ],
-    options: &[Opt::flag(
-        "--meta",
-        "also tell the version, the revisions, and how long the key stays",
-    )],
+    options: &[Opt::flag("--meta", "also show version, revisions and TTL")],
     operands: &[Operand::Key],
     required: 1,
     repeats: false,
@@ -49,11 +44,10 @@ pub const PUT: Spec = Spec {
     aliases: &["set"],
     usage: "put KEY VALUE | put KEY --file PATH",
     summary: "set a value",
-    details: "The put is executed once, however often kvcli has to send it. With --if-version N, \
-              the key must have this version, as get --meta shows it; 0: it must be missing. The \
-              answer is the new version. If the key has another one, nothing changes, the answer \
-              names that one, and as a single command kvcli exits with 1. A key stays until it is \
-              deleted, or for the time or the lease that the last put gave it.",
+    details: "The write is applied once, even if kvcli retries it. With --if-version N, it \
+              succeeds only if the key has that version (see get --meta; 0 means missing), and \
+              prints the new version. Otherwise it prints the current version and exits with 1. \
+              Each put replaces the key's TTL or lease; without either, the key never expires.",
     examples: &[
         "put colour green",
         "put colour 'light green'",
@@ -71,12 +65,8 @@ pub const PUT: Spec = Spec {
             "N",
             "only if the key has this version; 0: if it is missing",
         ),
-        Opt::taking(
-            "--ttl",
-            "TIME",
-            "remove the key after this time: 10s, 5m, 2h",
-        ),
-        Opt::taking("--lease", "ID", "remove the key when this lease ends"),
+        Opt::taking("--ttl", "TIME", "time to live: 10s, 5m, 2h"),
+        Opt::taking("--lease", "ID", "attach the key to this lease"),
     ],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
@@ -98,9 +88,8 @@ pub const APPEND: Spec = Spec {
     name: "append",
     aliases: &[],
     usage: "append KEY VALUE | append KEY --file PATH",
-    summary: "add to the end of a value",
-    details: "A missing key counts as empty. The answer is the length of the value after the \
-              append, in bytes.",
+    summary: "append to a value",
+    details: "A missing key counts as empty. Prints the new length in bytes.",
     examples: &["append word s", r#"append log "one line\n""#],
     options: &[FILE],
     operands: &[Operand::Key, Operand::Value],
@@ -116,10 +105,9 @@ pub const INCR: Spec = Spec {
     name: "incr",
     aliases: &[],
     usage: "incr KEY [BY]",
-    summary: "add to a number",
-    details: "The value must be a whole number of 64 bits, written in decimal; a missing key \
-              counts as 0. The answer is the sum. If the sum has no place in 64 bits, nothing \
-              changes. The key stays as long as before.",
+    summary: "increment an integer",
+    details: "The value must be a decimal 64-bit integer; a missing key counts as 0. Prints the \
+              new value. On overflow nothing changes. The TTL is kept.",
     examples: &["incr visits", "incr visits 10"],
     options: &[],
     operands: &[Operand::Key, Operand::Value],
@@ -135,8 +123,8 @@ pub const DECR: Spec = Spec {
     name: "decr",
     aliases: &[],
     usage: "decr KEY [BY]",
-    summary: "take away from a number",
-    details: "As incr, but BY is taken away.",
+    summary: "decrement an integer",
+    details: "Like incr, but subtracts BY.",
     examples: &["decr stock", "decr stock 10"],
     options: &[],
     operands: &[Operand::Key, Operand::Value],
@@ -153,13 +141,11 @@ pub const DELETE: Spec = Spec {
     name: "delete",
     aliases: &["del"],
     usage: "delete KEY... | delete --prefix PREFIX | delete [--from A] [--to B]",
-    summary: "remove keys",
-    details: "The answer is how many of the keys existed. Keys that are named one by one are \
-              removed one after the other: if the connection is lost in between, some of them may \
-              be gone and others not; txn removes them at one moment. With --prefix, --from and \
-              --to, up to 10,000 keys are removed at one moment, and more in several steps. \
-              If the range covers all keys and standard input is a terminal, kvcli asks first; \
-              add </dev/null to skip the question.",
+    summary: "delete keys",
+    details: "Prints the number of keys deleted. Listed keys are deleted one by one, so a failure \
+              may leave some; use txn to delete them atomically. A prefix or range is deleted in \
+              atomic batches of up to 10,000 keys. At a terminal, deleting all keys asks for \
+              confirmation; add </dev/null to skip it.",
     examples: &[
         "delete colour",
         "delete colour shape 'two words'",
@@ -167,7 +153,7 @@ pub const DELETE: Spec = Spec {
         "delete --from a --to b",
     ],
     options: &[
-        Opt::taking("--prefix", "PREFIX", "all keys that start with this"),
+        Opt::taking("--prefix", "PREFIX", "all keys with this prefix"),
         Opt::taking("--from", "KEY", "the first key of a range, inclusive"),
         Opt::taking("--to", "KEY", "the end of the range, exclusive"),
     ],
@@ -181,10 +167,9 @@ pub const CAS: Spec = Spec {
     name: "cas",
     aliases: &[],
     usage: "cas KEY EXPECTED NEW | cas KEY --missing NEW",
-    summary: "set a value if the present one is as expected",
-    details: "If the present value is not EXPECTED, nothing changes, and the answer is the present \
-              value; as a single command, kvcli then exits with 1. With --missing, the key must \
-              not exist.",
+    summary: "compare and swap a value",
+    details: "If the current value is not EXPECTED, changes nothing, prints the current value and \
+              exits with 1. With --missing, the key must not exist.",
     examples: &["cas colour green blue", "cas lock --missing me"],
     options: &[Opt::flag("--missing", "the key must not exist yet")],
     operands: &[Operand::Key, Operand::Value, Operand::Value],
@@ -198,12 +183,10 @@ pub const SCAN: Spec = Spec {
     aliases: &[],
     usage: "scan [PREFIX] | scan [--from A] [--to B]",
     summary: "read keys and values in order",
-    details: "Reads the keys that start with PREFIX, or those from A up to but without B, in the \
-              order of their bytes. Without --limit and --all, scan reads one page, which is as \
-              much as the server answers at once, and says where the next page starts. Each page \
-              is linearizable; writes may happen between two pages. With -o raw, each line is the \
-              two words KEY VALUE, in quotes if needed. With put in front, such a line is a \
-              command that restores the key.",
+    details: "Reads keys with PREFIX, or from A (inclusive) to B (exclusive), in byte order. \
+              Without --limit or --all, reads one page and shows where the next starts. Each page \
+              is linearizable, but writes may occur between pages. With -o raw, each line is KEY \
+              VALUE, quoted if needed; prefix it with put to restore the key.",
     examples: &[
         "scan",
         "scan user/ --limit 10",
@@ -213,9 +196,9 @@ pub const SCAN: Spec = Spec {
     options: &[
         Opt::taking("--from", "KEY", "the first key, inclusive"),
         Opt::taking("--to", "KEY", "the end of the range, exclusive"),
-        Opt::taking("--limit", "N", "read this many keys at the most"),
+        Opt::taking("--limit", "N", "maximum number of keys"),
         Opt::flag("--all", "read all pages"),
-        Opt::flag("--keys", "leave the values out"),
+        Opt::flag("--keys", "print keys only"),
     ],
     operands: &[Operand::Key],
     required: 0,
@@ -228,7 +211,7 @@ fn key_and_input(arguments: &mut Arguments) -> Result<(Bytes, Input), String> {
     let value = match (arguments.operand(), arguments.take("--file")) {
         (Some(value), None) => Input::Here(value),
         (None, Some(path)) => Input::File(text(&path, "the path")?.into()),
-        (Some(_), Some(_)) => return Err("a value and --file: one is too many".into()),
+        (Some(_), Some(_)) => return Err("VALUE and --file cannot be used together".into()),
         (None, None) => return Err("VALUE is missing".into()),
     };
     Ok((key, value))
@@ -248,7 +231,7 @@ fn build_cas(arguments: &mut Arguments) -> Result<Command, String> {
             expected,
             value,
         }),
-        Some(_) => Err("with --missing there is nothing to expect".into()),
+        Some(_) => Err("EXPECTED and --missing cannot be used together".into()),
     }
 }
 
@@ -256,7 +239,7 @@ fn build_scan(arguments: &mut Arguments) -> Result<Command, String> {
     let (from, to) = (arguments.take("--from"), arguments.take("--to"));
     let (start, end) = match arguments.operand() {
         Some(_) if from.is_some() || to.is_some() => {
-            return Err("a prefix and --from or --to: one is too many".into());
+            return Err("PREFIX and --from or --to cannot be used together".into());
         }
         Some(prefix) => {
             let end = prefix_end(&prefix);
@@ -266,9 +249,9 @@ fn build_scan(arguments: &mut Arguments) -> Result<Command, String> {
     };
     let limit = arguments.take("--limit");
     let extent = match (limit, arguments.flag("--all")) {
-        (Some(_), true) => return Err("--limit and --all: one is too many".into()),
+        (Some(_), true) => return Err("--limit and --all cannot be used together".into()),
         (Some(limit), false) => match number(&limit, "--limit")? {
-            0 => return Err("--limit starts at 1".into()),
+            0 => return Err("--limit must be at least 1".into()),
             limit => Extent::Limit(limit),
         },
         (None, true) => Extent::All,
@@ -289,7 +272,7 @@ fn build_delete(arguments: &mut Arguments) -> Result<Command, String> {
     let is_range = from.is_some() || to.is_some();
     let keys = arguments.operands();
     match (prefix, is_range, keys.is_empty()) {
-        (None, false, true) => Err("delete needs more than its name".into()),
+        (None, false, true) => Err("delete requires an argument".into()),
         (None, false, false) => Ok(Command::Delete { keys }),
         (Some(prefix), false, true) => Ok(Command::DeleteRange {
             end: prefix_end(&prefix),
@@ -299,7 +282,7 @@ fn build_delete(arguments: &mut Arguments) -> Result<Command, String> {
             start: from.unwrap_or_default(),
             end: to,
         }),
-        _ => Err("keys, --prefix, or --from and --to: only one of these at a time".into()),
+        _ => Err("use only one of KEY, --prefix and --from/--to".into()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The command `lease`: makes leases, keeps them alive, ends and shows them.
+//! `kvcli lease`: grants, renews, revokes and lists leases.
 
 use std::time::Duration;
 
@@ -15,19 +15,19 @@ use crate::cli::parse::{duration, lexer};
 use crate::client::{Clerk, Error};
 use crate::kv::{Lease, LeaseId};
 
-/// What to do with leases.
+/// A subcommand of `lease`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Make a lease that ends after this time.
+    /// Grant a lease with this TTL.
     Grant(Duration),
-    /// Renew a lease again and again, or once.
+    /// Keep a lease alive.
     Keep {
         /// The lease.
         lease: LeaseId,
         /// Whether to renew it only once.
         once: bool,
     },
-    /// End a lease and remove its keys.
+    /// Revoke a lease and delete its keys.
     Revoke(LeaseId),
     /// Show all leases.
     List,
@@ -35,17 +35,16 @@ pub enum Order {
     Show(LeaseId),
 }
 
-/// The row of the catalogue.
+/// The `lease` command.
 pub const SPEC: Spec = Spec {
     name: "lease",
     aliases: &["leases"],
     usage: "lease grant|keep|revoke|list|show [TIME|ID]",
-    summary: "let keys vanish together",
-    details: "grant makes a lease that ends after TIME, and answers its ID, for put --lease. keep \
-              renews it until Ctrl-C, and with --once a single time; the answer is the time that \
-              it lasts. revoke ends it now, and answers how many keys vanished with it. When a \
-              lease ends, all its keys vanish at one moment. If there is no such lease, or if keep \
-              loses it, kvcli exits with 1.",
+    summary: "manage leases",
+    details: "grant creates a lease with a TTL of TIME and prints its ID, for put --lease. keep \
+              renews it until Ctrl-C and prints its TTL. revoke prints the number of keys deleted. \
+              When a lease expires or is revoked, its keys are deleted atomically. Exits with 1 if \
+              the lease does not exist or keep loses it.",
     examples: &[
         "lease grant 30s",
         "lease keep 812",
@@ -63,37 +62,39 @@ pub const SPEC: Spec = Spec {
 const WORDS: &[&str] = &["grant", "keep", "revoke", "list", "show"];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
-    let word = arguments.required("the word after lease")?;
+    let word = arguments.required("the subcommand")?;
     let (once, operand) = (arguments.flag("--once"), arguments.operand());
     if once && *word != *b"keep" {
         return Err("--once is for keep only".into());
     }
-    let id = || lease_id(operand.as_ref().ok_or("the ID of the lease is missing")?);
+    let id = || lease_id(operand.as_ref().ok_or("the lease ID is missing")?);
     Ok(Command::Lease(match &*word {
         b"grant" => {
-            let ttl = operand.ok_or("TIME is missing: how long the lease lasts")?;
+            let ttl = operand.ok_or("TIME is missing: the TTL of the lease")?;
             Order::Grant(duration(&ttl, "TIME")?)
         }
         b"keep" => Order::Keep { lease: id()?, once },
         b"revoke" => Order::Revoke(id()?),
         b"show" => Order::Show(id()?),
-        b"list" if operand.is_some() => return Err("lease list takes nothing more".into()),
+        b"list" if operand.is_some() => return Err("lease list takes no arguments".into()),
         b"list" => Order::List,
         other => {
             let (other, words) = (lexer::word(other), WORDS.join(", "));
-            return Err(format!("lease knows no word {other}; there are {words}"));
+            return Err(format!(
+                "lease has no subcommand {other}; expected one of {words}"
+            ));
         }
     }))
 }
 
-/// The answer to one of the orders.
+/// The result of a `lease` subcommand.
 #[derive(Debug)]
 pub enum Told {
-    /// The id of the lease that was made.
+    /// The new lease's ID.
     Granted(LeaseId),
-    /// How long the lease lasts again.
+    /// The TTL after the renewal.
     Renewed(Duration),
-    /// How many keys have vanished with the lease.
+    /// The number of keys deleted with the lease.
     Revoked(u64),
     /// The leases.
     Leases(Vec<Lease>),
@@ -101,7 +102,7 @@ pub enum Told {
     Lease(Lease, Vec<Bytes>),
 }
 
-/// Carries out an order, but for what comes behind the first renewal of [`Order::Keep`].
+/// Runs a subcommand. For `keep`, this is only the first renewal.
 ///
 /// # Errors
 /// [`Error::No`] if there is no such lease.
@@ -113,7 +114,7 @@ pub fn execute(clerk: &Clerk, order: Order) -> Result<Told, Error> {
         Order::List => Told::Leases(clerk.leases()?),
         Order::Show(id) => {
             let keys = clerk.lease_keys(id)?;
-            // It may have ended since its keys were read. Then it had no time left.
+            // The lease may have expired since its keys were read.
             let lease = clerk.find_lease(id)?.unwrap_or(Lease {
                 id,
                 ttl_ms: 0,
@@ -125,11 +126,11 @@ pub fn execute(clerk: &Clerk, order: Order) -> Result<Told, Error> {
     })
 }
 
-/// How long `lease keep` may take to notice that somebody has ended the lease.
+/// How often `lease keep` checks whether the lease is lost.
 const NOTICE: Duration = Duration::from_millis(100);
 
-/// Renews a lease again and again. Returns why that ends: [`Failure::Interrupted`] on Ctrl-C, and
-/// else that the lease is lost. If the cluster cannot be reached, this ends before the lease does.
+/// Renews a lease until Ctrl-C or until it is lost, and returns the reason. If the cluster is
+/// unreachable, this returns before the lease expires.
 pub fn keep(clerk: &Clerk, lease: LeaseId, interrupt: &Interrupt) -> Failure {
     let kept = match clerk.keep_alive(lease) {
         Ok(kept) => kept,
@@ -143,7 +144,9 @@ pub fn keep(clerk: &Clerk, lease: LeaseId, interrupt: &Interrupt) -> Failure {
     }
     kept.leave();
     Failure::Unfinished {
-        sentence: format!("lease {lease} is lost: it has ended, or could not be renewed in time"),
+        sentence: format!(
+            "lease {lease} is lost: it expired, was revoked, or could not be renewed in time"
+        ),
         code: exit::NO,
     }
 }
@@ -182,13 +185,13 @@ impl Forms for Told {
     fn table(&self) -> String {
         match self {
             Told::Granted(id) => format!("lease {id}"),
-            Told::Renewed(ttl) => format!("lasts for {}", duration::shown(*ttl)),
-            Told::Revoked(keys) => format!("ended, {keys} keys removed"),
+            Told::Renewed(ttl) => format!("renewed, TTL {}", duration::shown(*ttl)),
+            Told::Revoked(keys) => format!("revoked, {keys} keys removed"),
             Told::Leases(leases) if leases.is_empty() => "(empty)".into(),
             Told::Leases(leases) => {
                 let mut table = Table::new();
                 table.load_style(presets::UTF8_FULL_CONDENSED);
-                table.set_header(["id", "lasts", "left", "keys"]);
+                table.set_header(["id", "ttl", "remaining", "keys"]);
                 for lease in leases {
                     let [lasts, left] = times(lease);
                     table.add_row([lease.id.to_string(), lasts, left, lease.keys.to_string()]);
@@ -197,7 +200,7 @@ impl Forms for Told {
             }
             Told::Lease(lease, keys) => {
                 let [lasts, left] = times(lease);
-                let mut lines = vec![format!("lasts {lasts}, {left} left, {} keys", lease.keys)];
+                let mut lines = vec![format!("TTL {lasts}, {left} left, {} keys", lease.keys)];
                 lines.extend(keys.iter().map(|key| lexer::word(key).into_owned()));
                 lines.join("\n")
             }
@@ -220,7 +223,7 @@ fn object(lease: &Lease) -> Value {
     })
 }
 
-/// How long the lease lasts as a whole, and how long from now on.
+/// The granted and the remaining TTL.
 fn times(lease: &Lease) -> [String; 2] {
     [lease.ttl_ms, lease.left_ms].map(|ms| duration::shown(Duration::from_millis(ms)))
 }

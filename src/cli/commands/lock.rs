@@ -1,8 +1,8 @@
 //! The commands `lock` and `elect`, which run a program while they hold a lock, and `holder`.
 //!
-//! Nobody else may get the lock while the program runs. So kvcli does not wait until the lock is
-//! lost: if it cannot renew the lease, it ends the program while the lease still has time left.
-//! If kvcli is killed or stopped, a guard process ends the program (`program/guard.rs`).
+//! The program must never overlap with the next holder. If kvcli cannot renew the lease, it
+//! terminates the program before the lease expires. If kvcli itself is killed or stopped, a guard
+//! process does so (`subprocess/guard.rs`).
 
 use std::fs;
 use std::process::ExitStatus;
@@ -23,24 +23,22 @@ use crate::cli::subprocess::{self, Program};
 use crate::client::{Clerk, Lock};
 use crate::kv::Revision;
 
-/// How long a lock outlives its holder, if the command does not say it.
+/// The default TTL of a lock.
 const TTL: Duration = Duration::from_secs(10);
 
-/// The shortest time to live of a lock. An election of the cluster takes a part of it.
+/// The minimum TTL, which has to outlast a leader election.
 const SHORTEST_TTL: Duration = Duration::from_secs(1);
 
-/// The program is told to end (SIGTERM) when this part of the lock's time is left.
+/// SIGTERM is sent when the TTL divided by this remains.
 const WARNING: u32 = 4;
 
-/// The program is killed (SIGKILL) when this part of the lock's time has passed since then. That is
-/// before the time is over. If the lock is gone, it is killed at once.
+/// SIGKILL follows after the TTL divided by this, before expiry; at once if the lock is lost.
 const MERCY: u32 = 6;
 
-/// The guard kills the program when this part of the lock's time is left. That is after kvcli
-/// would have done so, unless kvcli is stopped.
+/// The guard kills when the TTL divided by this remains: later than a running kvcli would.
 const LAST_RESORT: u32 = 16;
 
-/// The first and the longest pause between two looks at the program.
+/// The initial and maximum interval for polling the program.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 
 /// A lock, and the program to run while it is held.
@@ -48,7 +46,7 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(5
 pub struct Holding {
     /// The name of the lock.
     pub name: Bytes,
-    /// What others read about the holder; `None`: the name of this machine and the process.
+    /// The value that identifies the holder; `None`: host name and process ID.
     pub value: Option<Bytes>,
     /// How long the lock outlives a holder that has died.
     pub ttl: Duration,
@@ -58,24 +56,21 @@ pub struct Holding {
     pub program: Vec<Bytes>,
 }
 
-/// The row of `lock`.
+/// The `lock` command.
 pub const LOCK: Spec = Spec {
     name: "lock",
     aliases: &[],
     usage: "lock NAME -- COMMAND...",
     summary: "run a program while holding a lock",
-    details: "Waits until the lock is free, runs COMMAND, and releases the lock. Those who wait \
-              get the lock in the order in which they came. kvcli exits with the exit code of \
-              COMMAND. In its environment, RAFTKV_TOKEN is the fencing token: each holder has a \
-              higher one than all before. Send it along to what the lock protects, and have \
-              that refuse lower ones. The key RAFTKV_LOCK_KEY is there as long as the lock is \
-              held, so txn if exists \"$RAFTKV_LOCK_KEY\" then ... changes nothing after that. \
-              If kvcli cannot renew the lock, it ends COMMAND with all processes that it has \
-              started before anybody else can get the lock: with SIGTERM when a quarter of \
-              --ttl is left, and soon after with SIGKILL; then kvcli exits with 4. They are \
-              also killed if kvcli is killed, or stays stopped until the lock is about to \
-              expire. SIGINT, SIGTERM and SIGHUP for kvcli go to COMMAND. If \
-              the lock is not free within --wait, kvcli exits with 1.",
+    details: "Acquires the lock in FIFO order, runs COMMAND, releases the lock, and exits with \
+              COMMAND's exit code, or with 1 if --wait expires. RAFTKV_TOKEN holds the fencing \
+              token, which increases with each holder: pass it to the protected resource, which \
+              should reject lower ones. The key RAFTKV_LOCK_KEY exists while the lock is held, so \
+              txn if exists \"$RAFTKV_LOCK_KEY\" then ... guards a write. If renewal fails, kvcli \
+              terminates COMMAND and its descendants before the lock expires (SIGTERM with a \
+              quarter of --ttl left, then SIGKILL) and exits with 4. They are also killed if kvcli \
+              is killed, or stays stopped until the lock is about to expire. SIGINT, SIGTERM and \
+              SIGHUP are forwarded to COMMAND.",
     examples: &[
         "lock backup -- /usr/local/bin/backup --full",
         "lock backup --wait 5s --ttl 30s -- sh -c 'echo $RAFTKV_TOKEN'",
@@ -90,13 +85,13 @@ pub const LOCK: Spec = Spec {
     },
 };
 
-/// The row of `elect`.
+/// The `elect` command.
 pub const ELECT: Spec = Spec {
     name: "elect",
     aliases: &[],
     usage: "elect NAME VALUE -- COMMAND...",
-    summary: "run a program while being the leader",
-    details: "As lock; holder NAME shows VALUE to everybody, such as the address of the leader.",
+    summary: "run a program as the elected leader",
+    details: "Like lock, but publishes VALUE, such as the leader's address, for holder NAME.",
     examples: &["elect scheduler 10.0.0.5:80 -- /usr/local/bin/scheduler"],
     options: OPTIONS,
     operands: &[Operand::Value, Operand::Value, Operand::Program],
@@ -109,14 +104,14 @@ pub const ELECT: Spec = Spec {
     },
 };
 
-/// The row of `holder`.
+/// The `holder` command.
 pub const HOLDER: Spec = Spec {
     name: "holder",
     aliases: &["leader"],
     usage: "holder NAME",
-    summary: "show who holds a lock, or leads",
-    details: "The answer is what the holder says of itself, and its fencing token. If nobody holds \
-              the lock, the answer is (free), and as a single command kvcli exits with 1.",
+    summary: "show a lock's holder or an election's leader",
+    details: "Prints the holder's value and fencing token. If the lock is not held, prints (free) \
+              and exits with 1.",
     examples: &["holder backup", "leader scheduler"],
     options: &[],
     operands: &[Operand::Value],
@@ -129,12 +124,8 @@ pub const HOLDER: Spec = Spec {
 };
 
 const OPTIONS: &[Opt] = &[
-    Opt::taking(
-        "--ttl",
-        "TIME",
-        "how long a dead holder keeps the lock; 10s without it",
-    ),
-    Opt::taking("--wait", "TIME", "give up if the lock is not free by then"),
+    Opt::taking("--ttl", "TIME", "TTL of the lock (default 10s)"),
+    Opt::taking("--wait", "TIME", "timeout for acquiring the lock"),
 ];
 
 fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result<Command, String> {
@@ -144,11 +135,11 @@ fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result
     };
     let (ttl, wait) = (time("--ttl")?.unwrap_or(TTL), time("--wait")?);
     if ttl < SHORTEST_TTL {
-        return Err("--ttl is at least 1s".into());
+        return Err("--ttl must be at least 1s".into());
     }
     let program = arguments.program();
     if program.is_empty() {
-        return Err("COMMAND is missing: write it behind --".into());
+        return Err("COMMAND is missing: put it after --".into());
     }
     Ok(Command::Hold(Holding {
         name,
@@ -181,13 +172,13 @@ pub fn hold(clerk: &Clerk, wish: &Holding, interrupt: &Interrupt) -> Result<Outc
     if is_lost {
         let (name, program) = (lexer::word(&wish.name), lexer::word(&wish.program[0]));
         return Err(Failure::Unfinished {
-            sentence: format!("the lock {name} could not be kept, so {program} was ended"),
+            sentence: format!("the lock {name} could not be renewed, so {program} was terminated"),
             code: exit::UNKNOWN,
         });
     }
     let note = lock.release().err().map(|error| {
         let ttl = duration::shown(wish.ttl);
-        format!("the lock is free only after {ttl}: {error}")
+        format!("cannot release the lock; it expires within {ttl}: {error}")
     });
     Ok(Outcome {
         code: subprocess::code(status),
@@ -196,8 +187,8 @@ pub fn hold(clerk: &Clerk, wish: &Holding, interrupt: &Interrupt) -> Result<Outc
     })
 }
 
-/// Waits for the end of the program, and ends it before the lock is lost. Returns how the program
-/// ended, and whether it was told to.
+/// Waits for the program, terminating it before the lock expires. Returns its exit status and
+/// whether it had to be terminated.
 fn attend(
     program: Program,
     interrupt: &Interrupt,
@@ -214,7 +205,7 @@ fn attend(
             .expect("only this function takes the program out");
         if running.has_ended() {
             if kill_at.is_some() {
-                // Processes that it has started may not have obeyed.
+                // Its descendants may have ignored SIGTERM.
                 running.send(Signal::KILL);
             }
             let status = running.end();
@@ -230,7 +221,7 @@ fn attend(
                 running.send(Signal::CONT);
                 kill_at = Some(Instant::now() + ttl / MERCY);
             }
-            // Once the lock is gone, somebody else may have it.
+            // Another client may already hold a lost lock.
             Some(time) if Instant::now() >= time || !lock.is_held() => {
                 running.send(Signal::KILL);
             }
@@ -248,15 +239,15 @@ fn guard_deadline(lock: &Lock, ttl: Duration) -> Duration {
     now.saturating_add(lock.left().saturating_sub(ttl / LAST_RESORT))
 }
 
-/// Says who has the lock that was not free in time.
+/// The error for an expired `--wait`, naming the current holder.
 fn taken(clerk: &Clerk, wish: &Holding) -> Failure {
     let holder = match clerk.lock_holder(&wish.name) {
-        Ok(Some((value, _))) => format!(": {} has it", lexer::word(&value)),
+        Ok(Some((value, _))) => format!(": {} holds it", lexer::word(&value)),
         _ => String::new(),
     };
     let (name, wait) = (lexer::word(&wish.name), duration::shown(wish.wait));
     Failure::Unfinished {
-        sentence: format!("the lock {name} was not free within {wait}{holder}"),
+        sentence: format!("the lock {name} was not acquired within {wait}{holder}"),
         code: exit::NO,
     }
 }
@@ -267,7 +258,7 @@ fn this_process() -> Bytes {
     format!("{}:{}", host.trim(), std::process::id()).into()
 }
 
-/// The answer to `holder`: what the holder says of itself, and its token.
+/// The result of `holder`: the holder's value and fencing token.
 #[derive(Debug)]
 pub struct Holder(pub Option<(Bytes, Revision)>);
 

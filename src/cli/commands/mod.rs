@@ -1,4 +1,7 @@
-//! The commands of kvcli.
+//! The commands: one file or folder for each command or family, with its syntax, help and logic.
+//!
+//! `catalog` lists them all. To add a command, give it a `Spec` there, a variant of `Invocation`
+//! and an arm in `dispatch`. Commands that only call the client are executed in `dispatch`.
 
 pub mod backup;
 pub(crate) mod builtin;

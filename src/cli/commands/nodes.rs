@@ -1,4 +1,4 @@
-//! The rows of the commands for nodes.
+//! Syntax and help of `status`, `transfer` and `snapshot`.
 
 use super::catalog::{Operand, Opt, Spec, number};
 use crate::cli::parse::parser::{Arguments, Command};
@@ -7,20 +7,16 @@ pub const STATUS: Spec = Spec {
     name: "status",
     aliases: &[],
     usage: "status [-v]",
-    summary: "show the state of every node",
-    details: "Works without a leader and without a quorum. A node that does not answer is listed \
-              with the reason. kvcli exits with 3 if fewer voters answer than a quorum needs. With \
-              -v, status also shows how long each stage of a batch of commands took in the last 10 \
-              to 20 seconds: queue (until the write of the log begins), write and sync (of the \
-              log), round (from the leader to a follower's disk and back), heartbeat (to a \
-              follower and back, for reads), apply, reply.",
+    summary: "show the status of every node",
+    details: "Works without a leader or quorum. Unreachable nodes are listed with the error. Exits \
+              with 3 if no quorum responds. -v adds batch latencies over the last 10 to 20 \
+              seconds, by stage: queue (waiting for the log writer), write and sync (of the log), \
+              round (replication round trip, including the follower's disk), heartbeat (round trip \
+              for reads), apply and reply.",
     examples: &["status", "status -v", "status -o json"],
     options: &[Opt {
         short: Some("-v"),
-        ..Opt::flag(
-            "--verbose",
-            "also show each node's counters and where its time goes",
-        )
+        ..Opt::flag("--verbose", "also show gauges and latencies")
     }],
     operands: &[],
     required: 0,
@@ -53,13 +49,11 @@ pub const SNAPSHOT: Spec = Spec {
     name: "snapshot",
     aliases: &[],
     usage: "snapshot [ID]",
-    summary: "have nodes write a snapshot of their state now",
-    details: "Asks the node with this id, or without an id every node; works without a leader. \
-              kvcli waits until the snapshots are durable. A node whose newest snapshot contains \
-              everything already takes no other one, and the answer says so. If no snapshot grows \
-              for --timeout, kvcli stops waiting and exits with 4; the nodes go on. kvcli exits \
-              with 3 if a node does not answer or cannot write. kvcli backup makes a file of \
-              the whole state.",
+    summary: "take a snapshot now",
+    details: "Snapshots one node or all, and waits until the snapshots are durable. Works without \
+              a leader. A node whose snapshot is current takes no new one. Exits with 3 if a node \
+              is unreachable or cannot write, and with 4 after --timeout without progress; the \
+              nodes then keep writing. To get a file, use kvcli backup.",
     examples: &["snapshot", "snapshot 2"],
     options: &[],
     operands: &[Operand::Value],

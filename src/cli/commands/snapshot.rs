@@ -1,8 +1,6 @@
-//! Makes nodes take a snapshot, and waits until it is durable.
+//! `kvcli snapshot`: triggers snapshots and waits until they are durable.
 //!
-//! A node answers the request before it writes the snapshot, so that it need not remember which
-//! clients wait. So kvcli asks for the node's status again and again, until the status shows the
-//! snapshot.
+//! A node replies before writing, so that it need not track waiters. kvcli then polls its status.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,8 +16,7 @@ use crate::client::{Clerk, Error, Unserved};
 use crate::raft::NodeId;
 use crate::wire::client::Status;
 
-/// The pauses between two requests for a node's status: the first pause and the longest. Each pause
-/// is twice as long as the one before, up to the longest.
+/// The initial and maximum polling interval; it doubles in between.
 const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(200)];
 
 /// The result of a request for a snapshot at one node.
@@ -34,29 +31,26 @@ pub struct Taken {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum End {
-    /// The node has a snapshot of all entries up to `index`, in a file of `bytes` bytes. `new` is
-    /// true if the snapshot was taken for this request.
+    /// A snapshot covers `index`. `new`: it was taken for this request.
     There { index: u64, bytes: u64, new: bool },
-    /// It is not known whether there will be a snapshot. The sentence says why.
+    /// The outcome is not known yet, for this reason.
     Open(String),
-    /// There will be no snapshot. The sentence says why.
+    /// There will be no snapshot, for this reason.
     None(String),
 }
 
 /// A node that is writing a snapshot.
 struct Writing {
-    /// The place of this node's result in the list of all results.
+    /// The index of this node's result.
     place: usize,
     address: String,
     up_to: u64,
-    /// How many bytes of the snapshot's file the node had written, according to its last status.
+    /// Snapshot bytes written as of the last poll.
     written: u64,
 }
 
-/// Asks the node with this id, or all nodes, to take a snapshot, and waits until all are durable.
-/// The wait goes on as long as a snapshot grows, because nobody can guess how long a large one
-/// takes. It ends when none has grown for as long as the Clerk's deadline. If standard error is a
-/// terminal, a bar shows the progress.
+/// Snapshots one node or all, and waits, with a progress bar at a terminal. A large snapshot can
+/// take arbitrarily long, so the timeout restarts whenever one grows.
 ///
 /// # Errors
 /// [`Failure::Interrupted`] after Ctrl-C: the nodes go on writing. [`Error::Denied`].
@@ -109,8 +103,7 @@ fn bar(nodes: usize) -> ProgressBar {
     }
 }
 
-/// Asks the nodes to begin a snapshot. Returns a result for each node, and the nodes that are still
-/// writing. Only an administrator may do that.
+/// Triggers the snapshots, as an administrator. Returns all results and the nodes still writing.
 fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<Taken>, Vec<Writing>), Error> {
     let (mut all, mut writing) = (Vec::<Taken>::new(), Vec::new());
     for server in status::of_all(clerk)? {
@@ -163,7 +156,7 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<Taken>, Vec<Writing>)
     Ok((all, writing))
 }
 
-/// Asks a node for its status, and returns what the status says about the snapshot.
+/// Polls the state of a node's snapshot.
 fn look(clerk: &Clerk, node: &mut Writing) -> End {
     let status: Status = match clerk.status_of(&node.address) {
         Ok(status) => status,
@@ -186,8 +179,7 @@ fn look(clerk: &Clerk, node: &mut Writing) -> End {
     }
 }
 
-/// The exit code of the command: "unavailable" if a node has no snapshot, "unknown" if one is not
-/// finished, else "done".
+/// The exit code: "unavailable" if a snapshot failed, "unknown" if one is pending, else "done".
 pub fn code(all: &[Taken]) -> u8 {
     let any = |is: fn(&End) -> bool| all.iter().any(|taken| is(&taken.end));
     if any(|end| matches!(end, End::None(_))) || all.is_empty() {

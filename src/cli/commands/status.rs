@@ -1,5 +1,4 @@
-//! The state of the cluster, put together from the statuses of its nodes. Nodes that do not answer
-//! are listed, too, with the reason.
+//! `kvcli status`: combines node statuses into a cluster report, including unreachable nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -36,8 +35,7 @@ pub(crate) struct Node {
     pub answer: Result<Status, String>,
 }
 
-/// The gauge that has a column in the table of nodes: the number of sessions, which is about the
-/// number of clients.
+/// The only gauge in the default table. It approximates the number of clients.
 const SESSIONS: &str = "sessions";
 
 /// Whether a gauge has a column in the verbose table. Identifiers and digests are left to `doctor`
@@ -50,7 +48,7 @@ fn has_column(name: &str) -> bool {
 /// Asks every node for its status.
 ///
 /// # Errors
-/// [`Error::Denied`] if that is what the nodes say, and none gives its status.
+/// [`Error::Denied`] if a node denies access and none returns a status.
 pub fn of_all(clerk: &Clerk) -> Result<Vec<ServerStatus>, Error> {
     let all = clerk.status();
     let denied = all.iter().find_map(|server| match &server.result {
@@ -67,10 +65,7 @@ pub fn of_all(clerk: &Clerk) -> Result<Vec<ServerStatus>, Error> {
 }
 
 impl Report {
-    /// Asks every node for its status.
-    ///
-    /// # Errors
-    /// As [`of_all`].
+    /// Builds a report from [`of_all`].
     pub fn ask(clerk: &Clerk) -> Result<Self, Error> {
         let answers = of_all(clerk)?.into_iter().map(|server| {
             let answer = server.result.map_err(|error| error.to_string());
@@ -146,8 +141,7 @@ impl Report {
             .count()
     }
 
-    /// How many voters there are, according to the answers. Without any answer: how many addresses
-    /// were asked.
+    /// The number of voters or, if no node responded, of addresses tried.
     pub(crate) fn voters(&self) -> usize {
         match self.voters.len() {
             0 => self.nodes.len(),
@@ -165,7 +159,7 @@ impl Report {
         let (answering, voters) = (self.answering(), self.voters());
         if answering == 0 {
             return format!(
-                "0 of {voters} servers answer: check the addresses and whether the nodes run"
+                "0 of {voters} servers answer: check the addresses and that the nodes are running"
             );
         }
         let verb = if answering == 1 { "answers" } else { "answer" };
@@ -175,7 +169,7 @@ impl Report {
         };
         let advice = match self.has_quorum() {
             true if self.leader.is_none() && answering < voters => {
-                "; an election takes a moment, and a new cluster waits until its nodes have met: \
+                "; an election takes a moment, and a new cluster needs all its initial members: \
                  start the others"
                     .into()
             }
@@ -185,9 +179,7 @@ impl Report {
         format!("{answering} of {voters} voters {verb}, {leader}{advice}")
     }
 
-    /// The state of the cluster as a table for people. Below the table are the reason for each node
-    /// that does not answer, and the summary. If `verbose`, the text also has the gauges of the
-    /// state machines and the times of the stages.
+    /// The node table, followed by problems and the summary. `verbose` adds gauges and latencies.
     pub fn table(&self, verbose: bool) -> String {
         let gauges: BTreeSet<&str> = match verbose {
             true => self.gauges().filter(|name| has_column(name)).collect(),
@@ -239,21 +231,20 @@ impl Report {
         text + &self.summary()
     }
 
-    /// The nodes that let in everybody, if there are any.
+    /// Warns about nodes that run with `--insecure`.
     fn open_line(&self) -> Option<String> {
         let open = self.statuses().filter(|status| status.access.is_open);
         let open: Vec<String> = open.map(|status| status.id.to_string()).collect();
         let line = || {
             format!(
-                "INSECURE: everybody may do everything at: {}\n",
+                "INSECURE: unauthenticated access is allowed on nodes: {}\n",
                 open.join(", ")
             )
         };
         (!open.is_empty()).then(line)
     }
 
-    /// Which level of the state machine is in force, and up to which one each node can execute
-    /// commands. Left out if that is the same one everywhere, unless `verbose`.
+    /// The cluster version and each node's maximum. Omitted if all are equal, unless `verbose`.
     fn level_line(&self, verbose: bool) -> Option<String> {
         let in_force = self.statuses().map(|status| status.level).max()?;
         let is_same = |status: &Status| status.newest_level == in_force;
@@ -264,7 +255,7 @@ impl Report {
         let newest = newest.map(|status| format!("node {}: {}", status.id, status.newest_level));
         let newest: Vec<String> = newest.collect();
         Some(format!(
-            "commands up to level {in_force} may be used; the nodes know them up to level: {}\n",
+            "cluster version {in_force}; highest supported: {}\n",
             newest.join(", ")
         ))
     }
@@ -381,7 +372,7 @@ pub(crate) fn find(status: &Status, gauge: &str) -> Option<u64> {
         .map(|(_, number)| *number)
 }
 
-/// A write that takes so long is worth a line, in milliseconds: no disk in order takes so long.
+/// A write in flight for this long is reported: a healthy disk is much faster.
 const SLOW_WRITE_MS: u64 = 250;
 
 /// One line for each thing that is wrong with a node's disk.
@@ -422,7 +413,7 @@ pub(crate) fn percent(part: u64, whole: u64) -> u64 {
     percent.min(100) as u64
 }
 
-/// Writes a number of bytes in a unit in which it has few digits.
+/// Formats a byte count in binary units.
 pub(crate) fn size(bytes: u64) -> String {
     let mut scaled = bytes as f64;
     for unit in ["B", "KiB", "MiB", "GiB"] {

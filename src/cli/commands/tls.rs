@@ -1,7 +1,6 @@
-//! The command `tls`, which makes certificates for a cluster.
+//! `kvcli tls init`: generates a CA and certificates locally.
 //!
-//! It asks no node. What it finds in the folder stays as it is, so that it can be called again for
-//! nodes that come later.
+//! Existing files are kept, so the command can be rerun to add nodes.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -17,43 +16,38 @@ use crate::cli::output::Forms;
 use crate::cli::parse::parser::Command;
 use crate::tls::{Authority, Pair};
 
-/// The certificates to make.
+/// The arguments of `tls init`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The folder for all files.
+    /// The output directory.
     pub folder: PathBuf,
-    /// For each node the names and addresses by which it is reached.
+    /// Each node's host names and IP addresses.
     pub hosts: Vec<Vec<String>>,
 }
 
-/// The row of `tls`.
+/// The `tls` command.
 pub const SPEC: Spec = Spec {
     name: "tls",
     aliases: &[],
     usage: "tls init DIR --hosts HOST,...",
-    summary: "make the certificates of a cluster",
-    details: "Makes DIR with an authority (ca.pem), a certificate for each host (HOST.pem) and one \
-              for an administrator (admin.pem), each with its private key (...-key.pem), which \
-              only the owner of the files can read. A host is named as in the --cluster list of \
-              the nodes; if it has more names, they follow behind a plus. Files that are there \
-              stay as they are: to add a node, call it again with the new host. The certificates \
-              are valid for two years; to renew one, remove its file and call it again. ca-key.pem \
-              is needed for nothing else: keep it where no node can read it.",
+    summary: "generate TLS certificates",
+    details: "Creates DIR with a CA (ca.pem), a certificate per host (HOST.pem) and an \
+              administrator's certificate (admin.pem). Private keys (...-key.pem) are readable \
+              only by their owner. Name hosts as in the nodes' --cluster; join alternative names \
+              with +. Existing files are kept, so rerun the command to add a node. Certificates \
+              expire after two years; to renew one, delete it and its key, and rerun. ca-key.pem \
+              is needed only here: keep it off the nodes.",
     examples: &[
         "tls init certs --hosts db1,db2,db3",
         "tls init certs --hosts 10.0.0.1+db1.example.org,10.0.0.2+db2.example.org",
     ],
-    options: &[Opt::taking(
-        "--hosts",
-        "HOST,...",
-        "where the nodes are reached, without ports",
-    )],
+    options: &[Opt::taking("--hosts", "HOST,...", "node host names or IPs")],
     operands: &[Operand::OneOf(&["init"]), Operand::Value],
     required: 2,
     repeats: false,
     build: |arguments| {
         if &*arguments.required("init")? != b"init" {
-            return Err("tls only has init".into());
+            return Err("the only tls subcommand is init".into());
         }
         let folder = arguments.required("DIR")?;
         let hosts = arguments.take("--hosts").ok_or("--hosts is missing")?;
@@ -70,7 +64,7 @@ pub const SPEC: Spec = Spec {
     },
 };
 
-/// The files that were made, and those that were there.
+/// The certificate files, new and existing.
 #[derive(Debug)]
 pub struct Made {
     folder: PathBuf,
@@ -84,7 +78,7 @@ struct File {
     is_new: bool,
 }
 
-/// Makes the files that are not there.
+/// Creates the missing files.
 pub fn init(wanted: &Wanted) -> Result<Made, Failure> {
     make(wanted).map_err(Failure::Input)
 }
@@ -92,7 +86,7 @@ pub fn init(wanted: &Wanted) -> Result<Made, Failure> {
 fn make(wanted: &Wanted) -> Result<Made, String> {
     let folder = &wanted.folder;
     let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-    made.map_err(|error| format!("cannot make {}: {error}", folder.display()))?;
+    made.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let mut made = Made {
         folder: folder.clone(),
         files: Vec::new(),
@@ -108,7 +102,7 @@ fn make(wanted: &Wanted) -> Result<Made, String> {
     })?;
     for hosts in &wanted.hosts {
         let name = hosts.first().map_or("", |host| host);
-        // It is made first: a name that is none must not become a path.
+        // This validates the host name before it is used in a path.
         let pair = authority.node(hosts)?;
         let what = format!("for the node at {name}");
         made.keep(&name.replace(':', "_"), &what, || Ok(pair))?;
@@ -120,7 +114,7 @@ fn make(wanted: &Wanted) -> Result<Made, String> {
 }
 
 impl Made {
-    /// Writes a certificate and its key, unless the certificate is there.
+    /// Writes a certificate and its key, unless the certificate exists.
     fn keep(
         &mut self,
         name: &str,
@@ -141,14 +135,14 @@ impl Made {
     }
 }
 
-/// Writes a file that is not there yet.
+/// Creates a file; fails if it exists.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(mode).open(path);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => format!(
-            "{} is there without its certificate: remove it, or bring the certificate back",
+            "{} exists without its certificate: delete it, or restore the certificate",
             path.display()
         ),
         _ => format!("cannot write {}: {error}", path.display()),
@@ -175,7 +169,7 @@ impl Forms for Made {
         let width = paths.clone().map(|path| path.len()).max().unwrap_or(0);
         let mut lines: Vec<_> = (self.files.iter().zip(paths))
             .map(|(file, path)| {
-                let was_there = if file.is_new { "" } else { " (was there)" };
+                let was_there = if file.is_new { "" } else { " (existing)" };
                 format!("{path:width$}  {}{was_there}", file.what)
             })
             .collect();

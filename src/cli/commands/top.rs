@@ -1,4 +1,4 @@
-//! Shows what the nodes do, once a second, until Ctrl-C.
+//! `kvcli top`: prints node statistics every second until Ctrl-C.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,17 +16,15 @@ use crate::client::Clerk;
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
 
-/// The row of the command.
+/// The `top` command.
 pub const SPEC: Spec = Spec {
     name: "top",
     aliases: &[],
     usage: "top",
-    summary: "show what the nodes do, once a second",
-    details: "Until Ctrl-C. For each node: how many entries of the log it executes in a second, \
-              how many it lacks, how long a sync of its disk takes (the median and the 99th \
-              percentile of the last 10 to 20 seconds), what its log takes and what is free on its \
-              disk, and how many keys and client sessions it has. With -o json or -o raw, one line \
-              a second.",
+    summary: "show live node statistics",
+    details: "Refreshes every second until Ctrl-C. Shows each node's applied entries per second, \
+              lag, fsync latency (p50 and p99 over the last 10 to 20 seconds), log size, free disk \
+              space, keys and sessions. -o json and -o raw print one line per second.",
     examples: &["top", "top -o json"],
     options: &[],
     operands: &[],
@@ -35,10 +33,9 @@ pub const SPEC: Spec = Spec {
     build: |_| Ok(Command::Top),
 };
 
-/// The time between two looks.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// What was seen at one look.
+/// One refresh of the display.
 #[derive(Debug)]
 struct Frame {
     summary: String,
@@ -50,16 +47,13 @@ struct Frame {
 struct Seen {
     status: Status,
     is_leader: bool,
-    /// How many entries it has executed in a second since the last look; `None` at the first one.
+    /// Entries applied per second since the previous sample, if there is one.
     rate: Option<u64>,
-    /// How many entries others have executed, and it has not.
+    /// Apply lag behind the most advanced node, in entries.
     behind: u64,
 }
 
-/// Looks until Ctrl-C.
-///
-/// # Errors
-/// [`Failure::Interrupted`] then; or if the nodes deny it, or the output fails.
+/// Refreshes until Ctrl-C, which returns [`Failure::Interrupted`], or until an error.
 pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Result<(), Failure> {
     let mut last = BTreeMap::new();
     loop {
@@ -74,7 +68,7 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Resul
 }
 
 impl Frame {
-    /// `last` has when each node was seen last, and what it had executed by then.
+    /// `last` holds the time and applied index of each node's previous sample.
     fn new(report: &Report, now: Instant, last: &mut BTreeMap<NodeId, (Instant, Index)>) -> Self {
         let executed = report.statuses().map(|status| status.applied).max();
         let seen = |status: &Status| {

@@ -1,4 +1,4 @@
-//! The rows of the commands for how long keys stay.
+//! Syntax and help of `expire`, `persist` and `ttl`.
 
 use super::catalog::{Operand, Opt, Spec, duration, lease_id};
 use crate::cli::parse::parser::{Arguments, Command};
@@ -8,17 +8,12 @@ pub const EXPIRE: Spec = Spec {
     name: "expire",
     aliases: &[],
     usage: "expire KEY TIME | expire KEY --lease ID",
-    summary: "let a key vanish after a time",
-    details: "The time counts from now on, and replaces the one that the key had. The key may stay \
-              a little longer, and never less; a new put without --ttl lets it stay again. With \
-              --lease, it vanishes when that lease ends. If the key is missing, the answer is \
-              (missing), and as a single command kvcli exits with 1.",
+    summary: "set a key's TTL",
+    details: "Replaces the TTL, counting from now. A key may expire slightly late, never early. A \
+              put without --ttl removes the TTL. With --lease, the key expires with the lease. A \
+              missing key prints (missing) and exits with 1.",
     examples: &["expire token 10m", "expire token --lease 812"],
-    options: &[Opt::taking(
-        "--lease",
-        "ID",
-        "let the key vanish with this lease",
-    )],
+    options: &[Opt::taking("--lease", "ID", "attach the key to this lease")],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
     repeats: false,
@@ -27,7 +22,7 @@ pub const EXPIRE: Spec = Spec {
         let life = match (arguments.operand(), life(arguments)?) {
             (Some(time), None) => Life::from(duration(&time, "TIME")?),
             (None, Some(life)) => life,
-            (Some(_), Some(_)) => return Err("TIME and --lease: one is too many".into()),
+            (Some(_), Some(_)) => return Err("TIME and --lease cannot be used together".into()),
             (None, None) => return Err("TIME is missing".into()),
         };
         Ok(Command::Expire { key, life })
@@ -38,8 +33,8 @@ pub const PERSIST: Spec = Spec {
     name: "persist",
     aliases: &[],
     usage: "persist KEY",
-    summary: "let a key stay until it is deleted",
-    details: "Takes away what expire, put --ttl or put --lease has said.",
+    summary: "remove a key's TTL",
+    details: "Removes the TTL or lease set by expire, put --ttl or put --lease.",
     examples: &["persist token"],
     options: &[],
     operands: &[Operand::Key],
@@ -56,9 +51,9 @@ pub const TTL: Spec = Spec {
     name: "ttl",
     aliases: &[],
     usage: "ttl KEY",
-    summary: "show how long a key stays",
-    details: "The answer is a time, such as 9.5s, or never, or lease:ID. Times are counted while \
-              the cluster has a leader, so a key may stay longer, and never less.",
+    summary: "show a key's remaining TTL",
+    details: "Prints a duration such as 9.5s, never, or lease:ID. TTLs count down only while the \
+              cluster has a leader, so a key may expire late, never early.",
     examples: &["ttl token"],
     options: &[],
     operands: &[Operand::Key],
@@ -70,10 +65,10 @@ pub const TTL: Spec = Spec {
     },
 };
 
-/// How long the key stays that a command is about, as --ttl and --lease say; `None` without them.
+/// Parses `--ttl` or `--lease`; `None` if neither is given.
 pub(crate) fn life(arguments: &mut Arguments) -> Result<Option<Life>, String> {
     match (arguments.take("--ttl"), arguments.take("--lease")) {
-        (Some(_), Some(_)) => Err("--ttl and --lease: one is too many".into()),
+        (Some(_), Some(_)) => Err("--ttl and --lease cannot be used together".into()),
         (Some(ttl), None) => Ok(Some(duration(&ttl, "--ttl")?.into())),
         (None, Some(id)) => Ok(Some(Life::Lease(lease_id(&id)?))),
         (None, None) => Ok(None),

@@ -1,4 +1,4 @@
-//! The command `txn`: a transaction, written as a [sentence].
+//! `kvcli txn`: help and result formatting. The grammar is in `parse/transaction.rs`.
 
 use serde_json::{Value, json};
 
@@ -10,22 +10,20 @@ use crate::cli::parse::lexer;
 use crate::cli::parse::parser::Command;
 use crate::kv::{Outcome, Step, StepOf, Transacted, Transaction};
 
-/// The row of the catalogue.
+/// The `txn` command.
 pub const SPEC: Spec = Spec {
     name: "txn",
     aliases: &[],
     usage: "txn [if CONDITION [and ...] then] STEP [and ...] [else STEP [and ...]]",
-    summary: "do it all at one moment",
-    details: "Conditions: missing KEY, exists KEY, and value, version, modified or created KEY \
-              with = != < or > and what to compare with (your shell needs quotes around < and >). \
-              Steps: get KEY, put KEY VALUE [ttl TIME|lease ID], append KEY VALUE, incr KEY [BY], \
-              decr KEY [BY], delete KEY, expire KEY TIME, persist KEY, scan PREFIX, clear PREFIX \
-              (removes up to 10,000 keys). All conditions are checked before the first step. If a \
-              step cannot be taken, nothing is changed. The first answer is ok, or (differs) if a \
-              condition did not hold; then kvcli exits with 1. One answer for each step follows. \
-              Each word has its place, so keys and values may be any words, and a comma is a part \
-              of its word. A line that ends with if, then, and, else or txn goes on in the next \
-              one. Options stand right behind txn.",
+    summary: "run a transaction",
+    details: "Conditions: missing KEY, exists KEY, or value, version, modified or created KEY \
+              followed by = != < or > and an operand (quote < and > in your shell). Steps: get \
+              KEY, put KEY VALUE [ttl TIME|lease ID], append KEY VALUE, incr KEY [BY], decr KEY \
+              [BY], delete KEY, expire KEY TIME, persist KEY, scan PREFIX, clear PREFIX (deletes \
+              up to 10,000 keys). Conditions are checked first. If a step fails, nothing changes. \
+              Prints ok, or (differs) with exit code 1 if a condition is false, then one result \
+              per step. No word is reserved, and commas do not separate steps. A line ending in \
+              if, then, and, else or txn continues on the next. Options go directly after txn.",
     examples: &[
         "txn put a 1 and put b 2",
         "txn if version k = 3 and missing x then put k v and incr n 2 else get k",
@@ -93,7 +91,7 @@ impl Forms for Answered {
     }
 }
 
-/// Which step it is.
+/// A step's label in table output.
 fn name(step: &Step) -> String {
     let (what, key) = match step {
         StepOf::Get { key } => ("get", key),

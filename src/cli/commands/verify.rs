@@ -22,7 +22,7 @@ pub const SPEC: Spec = Spec {
     aliases: &[],
     usage: "verify",
     summary: "check that all replicas have the same data",
-    details: "Every member hashes its state at the same revision, while it goes on serving. A \
+    details: "Every member hashes its state at the same revision, while serving requests. A \
               replica that differs from a majority stops and is rebuilt. kvcli exits with 1 if \
               digests differ, and with 3 if a member gives none within --timeout; a large store \
               needs a longer one. Needs an administrator.",

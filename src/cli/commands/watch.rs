@@ -1,4 +1,4 @@
-//! The command `watch`: tells what changes, or runs a program for each change.
+//! `kvcli watch`: prints changes to keys, or runs a program for each.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,40 +16,38 @@ use crate::cli::subprocess;
 use crate::client::{Clerk, Ended, Error};
 use crate::kv::{Change, Changed, Outcome as Found, Revision, Scan, Values, Versioned, Watch};
 
-/// How long the watch waits for a change before it looks whether Ctrl-C was pressed. Ctrl-C ends
-/// the wait, unless it comes right before.
+/// Bounds each wait, because a Ctrl-C just before the wait does not cancel it.
 const GLANCE: Duration = Duration::from_secs(1);
 
 /// What to watch, and what to do with the changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watching {
-    /// The keys, and from where on.
+    /// The key range and start revision.
     pub watch: Watch,
-    /// Whether to begin with the present values.
+    /// Whether to emit the current values first.
     pub present: bool,
     /// After how many changes the watch ends.
     pub limit: u64,
-    /// The program to run for each change, with its arguments. Empty: tell the change.
+    /// The program to run per change, with its arguments; empty to print changes.
     pub program: Vec<Bytes>,
 }
 
-/// The row of the catalogue.
+/// The `watch` command.
 pub const SPEC: Spec = Spec {
     name: "watch",
     aliases: &[],
     usage: "watch KEY | watch --prefix PREFIX | watch ... -- COMMAND...",
-    summary: "show what changes",
-    details: "Each change is one line, REVISION put KEY VALUE, REVISION delete KEY or REVISION \
-              expire KEY, or one json object. Every change comes once and in order, also if nodes \
-              fail meanwhile; changes of one transaction have the same revision. The watch goes on \
-              until Ctrl-C, or until no node has answered for --timeout. To miss nothing between \
-              two watches, begin with --from one behind the last revision, or with --present: then \
-              the values that are there come first, each with the revision of its last change, and \
-              all changes since then. The cluster keeps the latest changes only, and says so if \
-              the watch comes too late. COMMAND gets the new value as its standard input, and in \
-              its environment RAFTKV_REVISION, RAFTKV_CHANGE (put, delete or expire), RAFTKV_KEY, \
-              RAFTKV_VERSION, RAFTKV_VALUE and RAFTKV_PREVIOUS; a value with a zero byte or of \
-              more than 120 KiB is not there. If COMMAND fails, the watch ends with its exit code.",
+    summary: "watch keys for changes",
+    details: "Prints one line per change: REVISION put KEY VALUE, REVISION delete KEY, REVISION \
+              expire KEY, or a JSON object. Changes arrive once and in order, even across node \
+              failures; a transaction's changes share a revision. Runs until Ctrl-C, or until no \
+              node responds for --timeout. To resume without gaps, set --from to the last revision \
+              plus one, or use --present to get the current values first, each with its \
+              modification revision. A compacted revision is an error. COMMAND gets the new value \
+              on standard input, and the variables RAFTKV_REVISION, RAFTKV_CHANGE (put, delete or \
+              expire), RAFTKV_KEY, RAFTKV_VERSION, RAFTKV_VALUE and RAFTKV_PREVIOUS, except for \
+              values with a NUL byte or over 120 KiB. If COMMAND fails, kvcli exits with its exit \
+              code.",
     examples: &[
         "watch colour",
         "watch --prefix config/ --from 812 -o json",
@@ -58,15 +56,11 @@ pub const SPEC: Spec = Spec {
         "watch config/proxy -- sh -c 'cat > proxy.conf && systemctl reload proxy'",
     ],
     options: &[
-        Opt::taking("--prefix", "PREFIX", "all keys that start with this"),
-        Opt::taking(
-            "--from",
-            "REVISION",
-            "begin with the changes of this revision",
-        ),
-        Opt::flag("--present", "begin with the present values"),
-        Opt::taking("--limit", "N", "end after this many changes"),
-        Opt::flag("--previous", "also tell the value before each change"),
+        Opt::taking("--prefix", "PREFIX", "all keys with this prefix"),
+        Opt::taking("--from", "REVISION", "start at this revision"),
+        Opt::flag("--present", "print the current values first"),
+        Opt::taking("--limit", "N", "exit after this many changes"),
+        Opt::flag("--previous", "also print the previous value"),
     ],
     operands: &[Operand::Key, Operand::Program],
     required: 0,
@@ -78,7 +72,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let from_one = |option, arguments: &mut Arguments| match arguments.take(option) {
         None => Ok(None),
         Some(given) => match number(&given, option)? {
-            0 => Err(format!("{option} starts at 1")),
+            0 => Err(format!("{option} must be at least 1")),
             number => Ok(Some(number)),
         },
     };
@@ -86,13 +80,13 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let from = from_one("--from", arguments)?.unwrap_or(0);
     let present = arguments.flag("--present");
     if present && from > 0 {
-        return Err("--from and --present: one is too many".into());
+        return Err("--from and --present cannot be used together".into());
     }
     let mut watch = match (arguments.operand(), arguments.take("--prefix")) {
         (Some(key), None) => Watch::key(key, from),
         (None, Some(prefix)) => Watch::prefix(prefix, from),
-        (Some(_), Some(_)) => return Err("KEY and --prefix: one is too many".into()),
-        (None, None) => return Err("KEY is missing, or --prefix".into()),
+        (Some(_), Some(_)) => return Err("KEY and --prefix cannot be used together".into()),
+        (None, None) => return Err("KEY or --prefix is required".into()),
     };
     if arguments.flag("--previous") {
         watch.values = Values::NewAndPrevious;
@@ -108,8 +102,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
 /// Watches until the limit is reached.
 ///
 /// # Errors
-/// [`Failure::Interrupted`] on Ctrl-C, others if the cluster cannot be reached, does not know the
-/// changes any more, or the program fails.
+/// On Ctrl-C, an unreachable cluster, a compacted revision, or a failed program.
 pub fn run(
     clerk: &Clerk,
     wish: &Watching,
@@ -145,7 +138,7 @@ pub fn run(
             Err(Ended::Failed(error @ Error::Forgotten { .. })) => return Err(error.into()),
             Err(Ended::Failed(error)) => {
                 let done = match watcher.position() {
-                    0 => "the watch has not begun".into(),
+                    0 => "the watch did not start".into(),
                     next => format!("the watch ends before revision {next}"),
                 };
                 return Err(Failure::Partly { done, error });
@@ -155,18 +148,17 @@ pub fn run(
     Ok(Outcome::default())
 }
 
-/// A part of the keys that was read before the changes came: where the next part begins, and the
-/// revision of the state that was read.
+/// A page of the initial scan: its exclusive end and the revision at which it was read.
 type Part = (Option<Bytes>, Revision);
 
-/// Whether a change was made before its key was read.
+/// Whether the initial scan already included this change.
 fn is_told(read: &[Part], change: &Change) -> bool {
     let ends_behind = |next: &Option<Bytes>| next.as_ref().is_none_or(|next| change.key < *next);
     let part = read.iter().find(|(next, _)| ends_behind(next));
     part.is_some_and(|(_, revision)| change.revision <= *revision)
 }
 
-/// Tells changes, until there were enough.
+/// Prints or handles changes, up to `--limit`.
 struct Teller<'a, 'b> {
     clerk: &'a Clerk,
     wish: &'a Watching,
@@ -191,8 +183,7 @@ impl Teller<'_, '_> {
         Ok(self.printer.answer(&Answer::Of(Rc::new(event)))?)
     }
 
-    /// Tells the present values as if they had just been put. Returns which parts of the range were
-    /// read when.
+    /// Emits the current values as puts. Returns the revision of each page.
     fn tell_present(&mut self, interrupt: &Interrupt) -> Result<Vec<Part>, Failure> {
         let mut parts = Vec::new();
         let Watch { start, end, .. } = self.wish.watch.clone();
@@ -203,7 +194,7 @@ impl Teller<'_, '_> {
             }
             let mut read = self.clerk.txn().scan(scan.clone()).commit()?;
             let Some(Found::Records { records, next }) = read.outcomes.pop() else {
-                let answer = "a scan has another answer".into();
+                let answer = "unexpected reply to a scan".into();
                 return Err(Error::BadAnswer(answer).into());
             };
             for (key, found) in records {
@@ -247,8 +238,8 @@ fn handle(clerk: &Clerk, words: &[Bytes], change: &Change) -> Result<(), Failure
     let (program, key) = (lexer::word(&words[0]), lexer::word(&change.key));
     Err(Failure::Unfinished {
         sentence: format!(
-            "{program} failed ({status}) for the change of {key} at revision {revision}; to go on \
-             with this change: --from {revision}"
+            "{program} failed ({status}) for the change of {key} at revision {revision}; to \
+             continue with this change: --from {revision}"
         ),
         code: subprocess::code(status),
     })

@@ -1,5 +1,4 @@
-//! The answers that tell more of a key than its value: its version, its revisions, and how long it
-//! stays.
+//! Formats results with key metadata: version, revisions and TTL.
 
 use std::time::Duration;
 
@@ -55,7 +54,7 @@ impl Forms for Known {
         };
         let (value, stays) = (shown(Some(&found.value)), sentence(found.expiry));
         format!(
-            "{value}\nversion {}, made at revision {}, changed at revision {}, {stays}",
+            "{value}\nversion {}, created at revision {}, modified at revision {}, {stays}",
             found.version, found.created, found.modified
         )
     }
@@ -135,7 +134,7 @@ impl Forms for Exists {
     }
 }
 
-/// All that is known of a key, or of a missing one.
+/// A key's value and metadata as JSON.
 pub fn json(found: Option<&Versioned>) -> Value {
     let Some(found) = found else {
         return json!({"value": null, "version": 0});
@@ -166,8 +165,8 @@ fn expiry(expiry: Expiry) -> String {
 
 fn sentence(expiry: Expiry) -> String {
     match expiry {
-        Expiry::Never => "stays until it is deleted".into(),
-        Expiry::In(ms) => format!("stays for {}", duration::shown(Duration::from_millis(ms))),
-        Expiry::Lease(id) => format!("stays as long as lease {id}"),
+        Expiry::Never => "never expires".into(),
+        Expiry::In(ms) => format!("expires in {}", duration::shown(Duration::from_millis(ms))),
+        Expiry::Lease(id) => format!("expires with lease {id}"),
     }
 }

@@ -1,4 +1,5 @@
-//! How kvcli writes answers, in its three formats: raw, json, and a table for people.
+//! Output in the raw, json and table formats. `printer` writes results; `format` has the trait they
+//! implement and shared helpers; `metadata` and `stages` format key metadata and latencies.
 //!
 //! | answer            | raw                      | json                                        |
 //! |-------------------|--------------------------|---------------------------------------------|
@@ -16,7 +17,6 @@
 //! | member list       | a line for each member   | `{"index":9,"members":[{"id":1,"role":"voter",...}],...}` |
 //! | other members     | `ok`                     | `{"index":12,"new":true,"ok":true}`         |
 //! | txn               | `ok` or `(differs)`, and a line for each step | `{"held":true,"revision":9,"answers":[...]}` |
-//! | others            | see their files: [`versions`](metadata), [`lease`](super::commands::lease), [`watch`](super::commands::watch), [`lock`](super::commands::lock), [`tls`](super::commands::tls), [`user`](super::commands::user) | |
 //! | error             | `(error)`                | `{"error":{"kind":"no","message":"..."}}`   |
 //!
 //! - For a single command, raw output is the value byte for byte. A newline follows only on a
@@ -24,7 +24,7 @@
 //! - In a pipe, raw and json give one line for each command. All words of a scan are on one line;
 //!   an empty scan is `(empty)`.
 //! - Everywhere else a value is on one line, in quotes if it is not plain text. So a line that
-//!   starts with `(` is not a value. Keys and values of a scan are words of the [`grammar`].
+//!   starts with `(` is not a value. Keys and values of a scan are quoted as in commands.
 //! - In a table, long values of a scan are cut: a table is for people.
 //! - In json, bytes that are not UTF-8 are `{"base64":"..."}` in place of a string.
 
@@ -48,7 +48,7 @@ use super::parse::lexer;
 use super::parse::parser::Format;
 use crate::kv::Item;
 
-/// An answer that knows its forms.
+/// A result that can be rendered in each output format.
 pub trait Forms: fmt::Debug {
     /// Whether the answer is "no", so that kvcli exits with 1.
     fn is_no(&self) -> bool {
@@ -63,13 +63,13 @@ pub trait Forms: fmt::Debug {
         }
     }
 
-    /// The lines for scripts. In a pipe they are one line.
+    /// The raw output lines. In a pipe they are joined into one.
     fn raw(&self) -> Vec<String>;
 
-    /// The object for programs.
+    /// The JSON output.
     fn json(&self) -> Value;
 
-    /// The text for people, without the last newline.
+    /// The table output, without a trailing newline.
     fn table(&self) -> String;
 }
 
@@ -131,18 +131,17 @@ impl Answer {
     }
 }
 
-/// Who reads the answers. The reader decides whether a newline follows a value, and how a missing
-/// value is written.
+/// How kvcli was invoked. This decides about trailing newlines and how a missing value is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// The command line has a single command, which a person or a script has written.
+    /// One command on the command line.
     Single {
         /// Whether standard output is a terminal.
         terminal: bool,
     },
-    /// A program that writes commands into a pipe, and reads one line for each of them.
+    /// Commands from a pipe, with one output line each.
     Piped,
-    /// A person who uses the shell of kvcli.
+    /// The interactive shell.
     Shell,
 }
 
@@ -154,7 +153,7 @@ pub struct Printer<'a> {
     pub format: Format,
     /// Whether the output is in the middle of the answer to a scan.
     scanning: bool,
-    /// Whether an item has been written for the scan whose answer is under way.
+    /// Whether the current scan has printed an item.
     begun: bool,
 }
 
@@ -180,16 +179,12 @@ impl<'a> Printer<'a> {
         self.style == Style::Piped
     }
 
-    /// Whether the answer for a missing value is empty, so that a note on standard error has to
-    /// tell a person that the key is missing.
+    /// Whether a missing key prints nothing, and so needs a note on standard error.
     pub fn hides_missing(&self) -> bool {
         self.is_single() && self.format == Format::Raw
     }
 
-    /// Removes what is on the screen, if a person looks at one.
-    ///
-    /// # Errors
-    /// The error of the output.
+    /// Clears the screen for table output at a terminal.
     pub fn clear(&mut self) -> io::Result<()> {
         let is_screen = matches!(self.style, Style::Shell | Style::Single { terminal: true });
         match is_screen && self.format == Format::Table {
@@ -199,9 +194,6 @@ impl<'a> Printer<'a> {
     }
 
     /// Writes one answer.
-    ///
-    /// # Errors
-    /// The error of the output.
     pub fn answer(&mut self, answer: &Answer) -> io::Result<()> {
         match self.format {
             Format::Json => self.line(&to_json(answer).to_string()),
@@ -253,9 +245,6 @@ impl<'a> Printer<'a> {
     }
 
     /// Begins the answer to a scan.
-    ///
-    /// # Errors
-    /// The error of the output.
     pub fn scan_begins(&mut self) -> io::Result<()> {
         (self.scanning, self.begun) = (true, false);
         match self.format {
@@ -265,9 +254,6 @@ impl<'a> Printer<'a> {
     }
 
     /// Writes some items of a scan.
-    ///
-    /// # Errors
-    /// The error of the output.
     pub fn scan_items(&mut self, items: &[Item], keys_only: bool) -> io::Result<()> {
         if self.format == Format::Table {
             self.begun |= !items.is_empty();
@@ -302,9 +288,6 @@ impl<'a> Printer<'a> {
     }
 
     /// Ends the answer to a scan; `next` is the key at which another scan can go on.
-    ///
-    /// # Errors
-    /// The error of the output.
     pub fn scan_ends(&mut self, next: Option<&Bytes>) -> io::Result<()> {
         let begun = self.begun;
         (self.scanning, self.begun) = (false, false);
@@ -315,19 +298,14 @@ impl<'a> Printer<'a> {
             }
             (Format::Table, true) => Ok(()),
             (Format::Raw, true) => self.line(""),
-            // Without keys, a script gets no line, because it gets one line for each key. In a pipe
-            // each command gets one line, so an empty scan does, too.
+            // Scripts expect one line per key, but a pipe expects one line per command.
             (Format::Raw, false) if self.style != Style::Piped => self.out.flush(),
             (Format::Raw | Format::Table, false) => self.line("(empty)"),
         }
     }
 
-    /// Called when a command has failed: ends or replaces its answer, if the output would be
-    /// misread otherwise. So a scan that fails in the middle is still one line in a pipe, and one
-    /// object in json. The message for a person goes to standard error.
-    ///
-    /// # Errors
-    /// The error of the output.
+    /// Terminates or replaces the output of a failed command, so that even a partial scan is one
+    /// line in a pipe and valid JSON. The caller prints the error to standard error.
     pub fn failed(&mut self, kind: &str, message: &str) -> io::Result<()> {
         let error = json!({"kind": kind, "message": message});
         let piped = self.style == Style::Piped;

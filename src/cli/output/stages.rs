@@ -1,13 +1,11 @@
-//! Shows how long commands take in each stage of their way through a node, as a table.
+//! The table of per-stage latencies in `status -v`.
 
 use comfy_table::{Cell, CellAlignment, Table, presets};
 
 use crate::raft::NodeId;
 use crate::wire::client::{Stage, Status};
 
-/// Makes a table for all nodes that answer. The table has a row for each stage through which a
-/// batch of entries has passed in the last 10 to 20 seconds; `None` if there is no such stage on
-/// any node.
+/// One row per node and stage with samples from the last 10 to 20 seconds; `None` if empty.
 pub fn table<'a>(nodes: impl Iterator<Item = &'a Status>) -> Option<String> {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
@@ -18,7 +16,7 @@ pub fn table<'a>(nodes: impl Iterator<Item = &'a Status>) -> Option<String> {
             table.add_row(row((place == 0).then_some(status.id), stage));
         }
     }
-    let caption = "how long batches took in each stage, in the last 10 to 20 seconds:";
+    let caption = "batch latency by stage, over the last 10 to 20 seconds:";
     (!table.is_empty()).then(|| format!("{caption}\n{table}\n"))
 }
 

@@ -1,16 +1,13 @@
-//! Times as people write them: 500ms, 10s, 1.5s, 5m, 2h.
+//! Parses and formats durations: 500ms, 10s, 1.5s, 5m, 2h.
 
 use std::time::Duration;
 
-/// The longest time that is understood, in seconds: 100 years. No sum of such times overflows.
+/// The maximum duration in seconds: 100 years, so that sums cannot overflow.
 const LONGEST: f64 = 100.0 * 365.0 * 24.0 * 3600.0;
 
-/// Reads a time; a number without a unit means seconds.
-///
-/// # Errors
-/// A sentence that says what is wrong.
+/// Parses a duration; the default unit is seconds.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is no time: write 500ms, 10s, 5m or 2h");
+    let wrong = || format!("{text:?} is not a duration: use 500ms, 10s, 5m or 2h");
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let scale = match &text[digits.len()..] {
         "ms" => 0.001,
@@ -26,14 +23,13 @@ pub fn parse(text: &str) -> Result<Duration, String> {
     let seconds = number * scale;
     match seconds {
         _ if !plain => Err(wrong()),
-        _ if seconds < 0.001 => Err("a time is at least 1ms".into()),
-        _ if seconds > LONGEST => Err("a time is at most 100 years, which are 876000h".into()),
+        _ if seconds < 0.001 => Err("the minimum duration is 1ms".into()),
+        _ if seconds > LONGEST => Err("the maximum duration is 100 years (876000h)".into()),
         seconds => Ok(Duration::from_secs_f64(seconds)),
     }
 }
 
-/// Writes a time as a user would type it, such as `5m`. [`parse`] reads the text back as the same
-/// time, without the fraction of a millisecond.
+/// Formats a duration so that [`parse`] reads it back, to the millisecond.
 pub fn shown(time: Duration) -> String {
     let ms = time.as_millis();
     match ms {

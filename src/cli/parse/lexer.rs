@@ -1,5 +1,4 @@
-//! The grammar of commands, whether they are typed, piped or given as arguments; and its inverse,
-//! in which answers are written.
+//! Splits a line into words, and quotes bytes for output in the same syntax.
 //!
 //! A line is a sequence of words with blanks between them:
 //!
@@ -51,8 +50,8 @@ pub enum GrammarError {
     },
     /// A backslash in double quotes, followed by bytes that are not one of the grammar's escapes.
     #[error(
-        "column {column}: no such escape; there are \\xNN (two hex digits), \\n, \\r, \\t, \\0, \
-         \\\\, \\\" and \\'"
+        "column {column}: invalid escape; valid ones are \\xNN (two hex digits), \\n, \\r, \\t, \
+         \\0, \\\\, \\\" and \\'"
     )]
     BadEscape {
         /// The column of the escape's backslash.
@@ -60,8 +59,8 @@ pub enum GrammarError {
     },
     /// A quote inside a bare word, or a byte other than a blank right after a closing quote.
     #[error(
-        "column {column}: quotes go around a whole word, with blanks on both sides; to have a \
-         quote in a word, write '{{\"a\": 1}}' or \"it's\""
+        "column {column}: quotes go around a whole word, with spaces on both sides; for a literal \
+         quote, write '{{\"a\": 1}}' or \"it's\""
     )]
     Glued {
         /// The column of the unexpected quote or byte.

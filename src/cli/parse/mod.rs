@@ -1,4 +1,7 @@
-//! Turns text into commands.
+//! Turns text into typed commands.
+//!
+//! `lexer` splits a line into words. `parser` checks them against the command's `spec` and builds a
+//! `request`, which `invocation` extends. `values`, `duration` and `transaction` parse operands.
 
 pub mod duration;
 pub(crate) mod invocation;

@@ -1,7 +1,6 @@
 //! Turns words into a command, in the same way for the shell, a pipe and the command line.
 //!
-//! The row of the command in the [catalogue](crate::cli::commands::catalog) says which options and operands it
-//! takes; this file checks the words against that row.
+//! The command's `Spec` in the catalog defines the options and operands that it accepts.
 
 use std::path::PathBuf;
 
@@ -27,7 +26,7 @@ pub enum Command {
     Get {
         /// The key to read.
         key: Bytes,
-        /// Whether to tell what else is known of the key.
+        /// Whether to include the key's metadata.
         meta: bool,
     },
     /// Set the value of a key.
@@ -38,14 +37,14 @@ pub enum Command {
         value: Input,
         /// The version that the key must have, 0 if it must be missing; `None`: whatever it is.
         version: Option<u64>,
-        /// How long the key stays.
+        /// The TTL or lease.
         life: Life,
     },
-    /// Add to a value that is a number.
+    /// Increment an integer value.
     Add {
         /// The key whose value is a number.
         key: Bytes,
-        /// What to add; below zero, to take away.
+        /// The increment, which may be negative.
         amount: i64,
     },
     /// Add to the end of a value.
@@ -78,27 +77,27 @@ pub enum Command {
     },
     /// Read a range of keys in order.
     Scan(Range),
-    /// Check conditions and take steps, all at one moment.
+    /// Run a transaction.
     Transact(Transaction),
-    /// Change how long a key stays.
+    /// Set or remove a key's TTL.
     Expire {
         /// The key.
         key: Bytes,
-        /// How long it stays from now on.
+        /// The new TTL or lease.
         life: Life,
     },
-    /// Tell how long a key stays.
+    /// Show a key's TTL.
     Ttl {
         /// The key.
         key: Bytes,
     },
-    /// Make, renew, end or show leases.
+    /// Manage leases.
     Lease(Order),
-    /// Tell what changes.
+    /// Watch keys.
     Watch(Watching),
     /// Run a program while holding a lock.
     Hold(Holding),
-    /// Tell who holds a lock.
+    /// Show the holder of a lock.
     Holder {
         /// The name of the lock.
         name: Bytes,
@@ -108,9 +107,9 @@ pub enum Command {
         /// Show the gauges of each node's state machine, too.
         verbose: bool,
     },
-    /// Show what the nodes do, again and again.
+    /// Show live node statistics.
     Top,
-    /// Say what is wrong with the cluster.
+    /// Diagnose the cluster.
     Doctor,
     /// Transfer the leadership of the cluster.
     Transfer {
@@ -122,22 +121,22 @@ pub enum Command {
         /// The node that is to take a snapshot; `None`: all nodes.
         id: Option<NodeId>,
     },
-    /// Make a backup, or put keys of one into the cluster.
+    /// Take or restore a backup.
     Backup(backup::Order),
-    /// Show the members and how far each of them is.
+    /// List the members.
     Members,
     /// Change the members, and wait until that is done.
     ChangeMembers {
         /// The change.
         change: ChangeRequest,
-        /// Whether to make it although too few of the voters answer that there would be.
+        /// Proceed even if the new configuration has no reachable quorum.
         force: bool,
     },
     /// Show or change the users.
     User(user::Order),
-    /// Make certificates.
+    /// Generate certificates.
     Tls(Wanted),
-    /// Begin or cease to show how long each answer took.
+    /// Turn latency output on or off.
     Timing(bool),
     /// Set the format of all later answers.
     Output(Format),
@@ -183,11 +182,11 @@ pub enum Extent {
 /// The format in which kvcli writes answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For scripts: bare values and lines of words
+    /// Plain values and lines, for scripts
     Raw,
-    /// For programs: one JSON object per answer
+    /// One JSON object per result
     Json,
-    /// For people: tables and sentences
+    /// Human-readable tables and text
     Table,
 }
 
@@ -201,7 +200,7 @@ impl Format {
             b"json" => Ok(Self::Json),
             b"table" => Ok(Self::Table),
             other => Err(format!(
-                "{} is no output format; there are raw, json and table",
+                "{} is not an output format; use raw, json or table",
                 lexer::word(other)
             )),
         }
@@ -217,16 +216,12 @@ pub struct Request {
     pub format: Option<Format>,
 }
 
-/// Why the words that a user wrote are not a command: a sentence that says what is wrong and what
-/// to write instead.
+/// A syntax error, with advice on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct UsageError(pub String);
 
 /// Turns a line into a command. `None` if the line is blank or a comment.
-///
-/// # Errors
-/// [`UsageError`] if the line cannot be split into words, or if the words are not a command.
 pub fn parse_line(line: &[u8]) -> Result<Option<Request>, UsageError> {
     let words = lexer::split(line).map_err(|error| UsageError(error.to_string()))?;
     match words.is_empty() {
@@ -235,7 +230,7 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Request>, UsageError> {
     }
 }
 
-/// Whether the command goes on in the next line, as a transaction does that ends with `and`.
+/// Whether the command continues on the next line, like a transaction that ends with `and`.
 pub fn goes_on(line: &[u8]) -> bool {
     let Ok(words) = lexer::split(line) else {
         return false;
@@ -252,9 +247,6 @@ pub fn goes_on(line: &[u8]) -> bool {
 }
 
 /// Turns words into a command. The first word is the command's name.
-///
-/// # Errors
-/// [`UsageError`] if there is no such command or the words do not fit it.
 pub fn parse(words: &[Word]) -> Result<Request, UsageError> {
     let (name, rest) = words
         .split_first()
@@ -280,14 +272,17 @@ pub fn parse(words: &[Word]) -> Result<Request, UsageError> {
     let given = arguments.operands.len();
     if given < spec.required {
         return Err(usage(match given {
-            0 => format!("{} needs more than its name", spec.name),
-            _ => format!("{} needs at least {} words", spec.name, spec.required),
+            0 => format!("{} requires an argument", spec.name),
+            _ => format!(
+                "{} requires at least {} arguments",
+                spec.name, spec.required
+            ),
         }));
     }
     if let Some(surplus) = spec.most().and_then(|most| arguments.operands.get(most)) {
         let surplus = lexer::word(surplus);
         return Err(usage(format!(
-            "{} does not know what to do with {surplus}; a word with blanks needs quotes",
+            "{} got the unexpected argument {surplus}; quote arguments that contain spaces",
             spec.name
         )));
     }
@@ -295,13 +290,12 @@ pub fn parse(words: &[Word]) -> Result<Request, UsageError> {
     Ok(Request { command, format })
 }
 
-/// The words after a command's name, sorted into operands and options.
-/// [`Spec::build`](crate::cli::commands::catalog::Spec) takes them out, one after the other.
+/// A command's operands and options. `Spec::build` consumes them.
 #[derive(Debug, Default)]
 pub struct Arguments {
     operands: Vec<Bytes>,
     options: Vec<(&'static str, Bytes)>,
-    /// The program to run, with its arguments: the words behind `--` of a command that has one.
+    /// The program and its arguments after `--`, for commands that run one.
     program: Vec<Bytes>,
 }
 
@@ -338,7 +332,7 @@ impl Arguments {
                 (Some(_), Some(value)) => Bytes::copy_from_slice(value),
                 (Some(what), None) => match words.next() {
                     Some(value) => Bytes::copy_from_slice(&value.bytes),
-                    None => return Err(format!("{} needs its {what}", option.name)),
+                    None => return Err(format!("{} requires a value: {what}", option.name)),
                 },
             };
             let mut given = arguments.options.iter();
@@ -388,8 +382,7 @@ impl Arguments {
     }
 }
 
-/// Whether the word looks like an option: a minus and a letter, or two minuses. `-5` and `-` are
-/// data.
+/// Whether the word starts with `--`, or with `-` and a letter. `-5` and `-` are data.
 fn is_option(word: &[u8]) -> bool {
     matches!(word, [b'-', b'-', ..]) || matches!(word, [b'-', c, ..] if c.is_ascii_alphabetic())
 }
@@ -422,13 +415,12 @@ fn unknown_command(name: &[u8]) -> UsageError {
     let shown = lexer::word(name);
     let names = catalog::COMMANDS.iter().flat_map(Spec::names);
     UsageError(match nearest(&String::from_utf8_lossy(name), names) {
-        Some(near) => format!("there is no command {shown}: did you mean {near}?"),
-        None => format!("there is no command {shown}: help lists all there are"),
+        Some(near) => format!("unknown command {shown}: did you mean {near}?"),
+        None => format!("unknown command {shown}: run help for a list"),
     })
 }
 
-/// Finds the candidate that differs from the typed word by the fewest typing errors. `None` if all
-/// differ by many.
+/// The closest candidate by edit distance, if any is close enough to suggest.
 fn nearest<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let typed: Vec<char> = typed.to_lowercase().chars().take(32).collect();
     candidates
@@ -440,8 +432,7 @@ fn nearest<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> Option
         .map(|(_, candidate)| candidate)
 }
 
-/// The number of typing errors between two words (Damerau-Levenshtein distance): an insertion, a
-/// deletion, a replacement, and two neighbours in the wrong order count as one error each.
+/// The Damerau-Levenshtein distance: insertions, deletions, substitutions and transpositions.
 fn distance(typed: &[char], candidate: &str) -> usize {
     let candidate: Vec<char> = candidate.chars().collect();
     let mut rows: Vec<Vec<usize>> = vec![(0..=typed.len()).collect()];

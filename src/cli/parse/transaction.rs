@@ -1,13 +1,12 @@
-//! The sentence by which a transaction is written:
+//! The parser for transaction expressions:
 //!
 //! ```text
 //! if version k = 3 and missing x then put k v and incr n 2 else get k
 //! ```
 //!
-//! Every word has its place: behind `put` come a key and a value, whatever they look like. So a key
-//! may be called `and`, a value may end with a comma, and a script may put any variable into the
-//! sentence. The reader notes which words could come next. Errors, completion and hints name these,
-//! so the sentence is described in one place.
+//! The grammar is positional and has no reserved words: a key may be called `and`, and scripts can
+//! insert any value safely. The parser records which tokens it expected, and errors, completion and
+//! hints all use that list.
 
 use bytes::Bytes;
 
@@ -23,19 +22,19 @@ const STEPS: &[&str] = &[
     "get", "put", "append", "incr", "decr", "delete", "expire", "persist", "scan", "clear",
 ];
 
-/// What can come at a place of the sentence.
+/// An expected token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// This word.
+    /// A keyword.
     Word(&'static str),
-    /// A key, or the beginning of keys.
+    /// A key or key prefix.
     Key(&'static str),
-    /// What only the user knows, by its name in help.
+    /// A free-form value, by its name in help.
     Other(&'static str),
 }
 
 impl Next {
-    /// The word, if it is one that the sentence knows.
+    /// The keyword, if this is one.
     pub fn word(&self) -> Option<&'static str> {
         match self {
             Next::Word(word) => Some(word),
@@ -43,7 +42,7 @@ impl Next {
         }
     }
 
-    /// The word, or the name of what is to be written here.
+    /// The keyword or placeholder name.
     pub fn name(self) -> &'static str {
         match self {
             Next::Word(name) | Next::Key(name) | Next::Other(name) => name,
@@ -51,18 +50,15 @@ impl Next {
     }
 }
 
-/// Reads a whole sentence.
-///
-/// # Errors
-/// A sentence that says which word is wrong, and what can stand there.
+/// Parses a complete transaction. An error names the offending word and the expected tokens.
 pub fn read(words: &[Bytes]) -> Result<Transaction, String> {
     Reader::new(words).transaction()
 }
 
-/// What can come behind these words. Nothing, if they are no beginning of a sentence.
+/// The tokens that may follow `words`; none after a syntax error.
 pub fn next(words: &[Bytes]) -> Vec<Next> {
     let mut reader = Reader::new(words);
-    // An error says that something is missing, or that a word is wrong. The place tells which.
+    // The position distinguishes incomplete input from a syntax error.
     let _ = reader.transaction();
     match reader.at == words.len() {
         true => reader.next,
@@ -70,8 +66,7 @@ pub fn next(words: &[Bytes]) -> Vec<Next> {
     }
 }
 
-/// Whether the sentence goes on in the next line: it ends with a word that joins it to what comes
-/// behind, such as `and`, or it has not begun.
+/// Whether the expression continues on the next line: it is empty or ends with a connective.
 pub fn goes_on(words: &[Bytes]) -> bool {
     let mut reader = Reader::new(words);
     reader.transaction().is_err() && reader.at == words.len() && reader.is_joined
@@ -81,9 +76,9 @@ struct Reader<'a> {
     words: &'a [Bytes],
     /// How many words have been read.
     at: usize,
-    /// What could stand at this place.
+    /// The tokens expected at this position.
     next: Vec<Next>,
-    /// Whether the last word that was read joins the sentence to a condition or a step behind it.
+    /// Whether the last word was a connective: `if`, `then`, `and` or `else`.
     is_joined: bool,
 }
 
@@ -205,7 +200,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// How long a key stays that is put, if the sentence says it.
+    /// The optional TTL or lease of a put.
     fn life(&mut self) -> Result<Life, String> {
         if self.reads("ttl") {
             return Ok(catalog::duration(&self.word("TIME")?, "TIME")?.into());
@@ -216,7 +211,7 @@ impl<'a> Reader<'a> {
         Ok(Life::UntilDeleted)
     }
 
-    /// By how much a number grows, if the sentence says it.
+    /// The optional amount of `incr` or `decr`.
     fn amount(&mut self) -> Result<i64, String> {
         let ends = |word: &Bytes| ["and", "else"].iter().any(|end| is(word, end));
         match self.words.get(self.at) {
@@ -240,7 +235,7 @@ impl<'a> Reader<'a> {
         catalog::number(&self.word(name)?, name)
     }
 
-    /// Reads whatever word comes.
+    /// Consumes any word.
     fn any(&mut self, next: Next) -> Result<Bytes, String> {
         match self.words.get(self.at) {
             Some(word) => {
@@ -261,14 +256,14 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a word that joins the sentence to what comes behind, if it comes.
+    /// Consumes this connective if it is next.
     fn joins(&mut self, word: &'static str) -> bool {
         let reads = self.reads(word);
         self.is_joined |= reads;
         reads
     }
 
-    /// Reads this word if it comes.
+    /// Consumes this keyword if it is next.
     fn reads(&mut self, word: &'static str) -> bool {
         let comes = self.words.get(self.at).is_some_and(|next| is(next, word));
         match comes {
@@ -284,7 +279,7 @@ impl<'a> Reader<'a> {
         self.is_joined = false;
     }
 
-    /// Says what should stand at this place.
+    /// The syntax error at this position.
     fn problem(&self) -> String {
         let names: Vec<_> = self.next.iter().map(|next| next.name()).collect();
         let names = match names.split_last() {
@@ -295,17 +290,15 @@ impl<'a> Reader<'a> {
         let before = self.at.checked_sub(1).map(|before| &self.words[before]);
         let place = before.map_or("txn".into(), |before| lexer::word(before));
         let Some(word) = self.words.get(self.at) else {
-            return format!("behind {place} comes {names}");
+            return format!("after {place}: expected {names}");
         };
         let advice = match before {
-            _ if word.contains(&b' ') => "; write each word by itself, without quotes around all",
-            Some(before) if before.ends_with(b",") => {
-                "; a comma belongs to its word: write and between two steps"
-            }
+            _ if word.contains(&b' ') => "; do not quote the whole transaction",
+            Some(before) if before.ends_with(b",") => "; separate steps with and, not with a comma",
             _ => "",
         };
         let word = lexer::word(word);
-        format!("behind {place} comes {names}, not {word}{advice}")
+        format!("after {place}: expected {names}, not {word}{advice}")
     }
 }
 

@@ -1,5 +1,4 @@
-//! Finds completions and hints for a line that is being typed, from the [catalogue](crate::cli::commands::catalog)
-//! of commands.
+//! Tab completion and inline hints, derived from the command catalog.
 
 use bytes::Bytes;
 
@@ -103,14 +102,12 @@ fn in_sentence(words: &[Word]) -> Expected {
     }
 }
 
-/// What can come behind these words of a transaction.
 fn next_in_sentence<'a>(words: impl Iterator<Item = &'a Word>) -> Vec<Next> {
     let words = words.map(|word| Bytes::copy_from_slice(&word.bytes));
     transaction::next(&words.collect::<Vec<_>>())
 }
 
-/// If the word is an option of the command, whether a value follows the option; `None` if it is not
-/// an option.
+/// Whether the option `word` takes a value; `None` if it is not an option.
 fn option(spec: &Spec, word: &Word) -> Option<bool> {
     let names = |name: &str| name.as_bytes() == word.bytes;
     let mut all = spec.options.iter().chain(COMMON);

@@ -1,4 +1,4 @@
-//! The interactive shell: a prompt with history, completion and hints.
+//! The interactive shell: line editing and history here, candidates and hints in `completion`.
 
 pub mod completion;
 
@@ -35,7 +35,7 @@ const HISTORY_LINES: usize = 1000;
 /// How many keys completion offers at most.
 const COMPLETED_KEYS: u32 = 50;
 
-/// How long completion may wait for the cluster's keys, while a person waits for the completion.
+/// The timeout for fetching keys to complete; short, because the user is waiting.
 const COMPLETION_DEADLINE: Duration = Duration::from_millis(500);
 
 /// The options of the second Clerk, which finds keys for completion.
@@ -65,7 +65,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     say(
         &mut io::stderr(),
         &format!(
-            "raftkv {}: help lists the commands, Tab completes, Ctrl-C cancels, Ctrl-D leaves",
+            "raftkv {}: help lists the commands, Tab completes, Ctrl-C cancels, Ctrl-D exits",
             env!("CARGO_PKG_VERSION")
         ),
     );
@@ -95,8 +95,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     }
 }
 
-/// Executes one line. Returns false if the shell is to end. An error means that nothing can be
-/// written to the terminal any more.
+/// Executes one line. Returns false to exit, and an error if the terminal is no longer writable.
 fn execute(session: &mut Session, line: &str, out: &mut dyn Write) -> Result<bool, Failure> {
     let mut errors = io::stderr();
     let request = match Invocation::parse_line(line.as_bytes()) {
@@ -154,7 +153,7 @@ impl History {
                 say(
                     &mut io::stderr(),
                     &format!(
-                        "kvcli: the history is not kept: {}: {error}",
+                        "kvcli: cannot load the history: {}: {error}",
                         path.display()
                     ),
                 );
@@ -165,8 +164,7 @@ impl History {
 
     /// Adds a line and writes it at once, so that it is not lost if the program is killed.
     fn add(&mut self, editor: &mut Prompt, line: &str) {
-        // The editor refuses some lines, such as a line that repeats the last one. Those are not
-        // written to the file either.
+        // The editor skips some lines, such as duplicates; so does the file.
         let added = editor.add_history_entry(line).unwrap_or(false);
         let Some(path) = self.0.as_ref().filter(|_| added) else {
             return;
@@ -175,7 +173,7 @@ impl History {
             say(
                 &mut io::stderr(),
                 &format!(
-                    "kvcli: the history is no longer kept: {}: {error}",
+                    "kvcli: cannot save the history: {}: {error}",
                     path.display()
                 ),
             );
@@ -194,8 +192,7 @@ fn load(editor: &mut Prompt, path: &Path) -> rustyline::Result<()> {
     }
 }
 
-/// The path of the history: `RAFTKV_HISTORY`, or `raftkv/history` in the folder for the user's
-/// data. `None` if there is no such folder.
+/// `RAFTKV_HISTORY`, or `raftkv/history` in the user's data directory if there is one.
 fn history_path(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Option<PathBuf> {
     if let Some(path) = variable("RAFTKV_HISTORY") {
         return Some(path.into());
@@ -213,8 +210,7 @@ struct Assistant {
 }
 
 impl Assistant {
-    /// Returns some of the keys that start with the prefix; no keys if the cluster does not answer
-    /// in time.
+    /// Some keys with this prefix; none on timeout.
     fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
         let page = self.keys.scan(Scan {
             start: Bytes::copy_from_slice(prefix),

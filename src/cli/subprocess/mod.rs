@@ -1,5 +1,7 @@
-//! Programs of this machine that kvcli runs: for each change that a watch sees, or while it holds a
-//! lock.
+//! Runs the local programs of `watch`, `lock` and `elect`.
+//!
+//! A locked program runs under a `guard` process. `guarded` is kvcli's handle to it, `link` their
+//! protocol, and `tree` finds and signals processes.
 
 mod guard;
 mod guarded;
@@ -24,10 +26,10 @@ use super::batch::say;
 use super::dispatch::Failure;
 use crate::client::Clerk;
 
-/// The longest value of a variable of the environment, in bytes. Linux takes 128 KiB with the name.
+/// The maximum length of an environment value. Linux allows 128 KiB including the name.
 const LONGEST_VARIABLE: usize = 120 << 10;
 
-/// Prepares a program that finds the cluster of this Clerk, if it calls kvcli.
+/// Builds a command whose environment points a nested kvcli at the same cluster.
 pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
     let word = |word| OsStr::from_bytes(word);
     let name = words.first().map_or(OsStr::new(""), |name| word(name));
@@ -54,8 +56,7 @@ pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
     command
 }
 
-/// Sets a variable. If the bytes cannot be in the environment, the program does not have it: that
-/// is better than a part of them.
+/// Sets an environment variable, or unsets it if the value would be truncated.
 pub fn set(command: &mut Command, name: &str, value: &[u8]) {
     match value.contains(&0) || value.len() > LONGEST_VARIABLE {
         true => command.env_remove(name),
@@ -79,19 +80,18 @@ fn not_started(command: &Command, error: &io::Error) -> Failure {
     Failure::Input(format!("cannot start {name}: {error}"))
 }
 
-/// The exit code that a shell gives to a program that has ended in this way.
+/// Converts an exit status to an exit code as a shell does.
 pub fn code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok())
         .unwrap_or(u8::MAX)
 }
 
-/// A program that gets the signals for kvcli as long as it runs.
+/// A child process that receives kvcli's signals.
 ///
-/// It has a process group of its own, so that all processes that it starts can be ended with it.
-/// Only at a terminal it stays in the group of kvcli, because no other group may read from there.
-/// Then signals go to the program alone, and it has Ctrl-C from the terminal itself. Under a guard
-/// ([`run_if_guard`]), SIGKILL reaches all of its descendants in either case.
+/// It gets its own process group, so that its descendants can be signalled too. At a terminal it
+/// stays in kvcli's group, the only one allowed to read there; signals then go to the program
+/// alone, and the terminal delivers Ctrl-C. Under a guard, SIGKILL always reaches all descendants.
 #[derive(Debug)]
 pub struct Program {
     /// The guard if there is one, else the program.
@@ -152,7 +152,7 @@ impl Program {
         self.guarded.as_ref().is_some_and(|it| it.has_expired)
     }
 
-    /// Passes on a signal that kvcli has got.
+    /// Forwards a signal that kvcli received.
     pub fn pass_on(&self, signal: Signal) {
         if !(self.at_terminal && signal == Signal::INT) {
             self.send(signal);

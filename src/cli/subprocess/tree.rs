@@ -1,4 +1,4 @@
-//! Finds the descendants of this process in `/proc`.
+//! Finds the descendants of this process in `/proc`, and signals them.
 
 use std::collections::HashMap;
 use std::fs;

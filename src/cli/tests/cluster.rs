@@ -77,7 +77,7 @@ impl StoreCluster {
                 .lock()
                 .query(&Query::Scan(scan.clone()).to_bytes())
             else {
-                panic!("a scan has another answer");
+                panic!("unexpected reply to a scan");
             };
             all.extend(page.items.into_iter().map(|item| (item.key, item.value)));
             rest = page.next.map(|start| Scan { start, ..scan });

@@ -227,7 +227,7 @@ fn whoever_leads_is_shown_and_whoever_is_late_gives_up() {
     let error = result.unwrap_err().to_string();
     assert_eq!(
         error,
-        "the lock boss was not free within 20ms: \"host 1\" has it"
+        "the lock boss was not acquired within 20ms: \"host 1\" holds it"
     );
     fs::write(end, "").unwrap();
     assert_eq!(leader.join().unwrap(), exit::DONE);
@@ -271,7 +271,10 @@ fn a_program_is_ended_when_its_lock_is_lost() {
     let result = holder.join().unwrap();
     assert_eq!(code(&result), exit::UNKNOWN);
     let error = result.unwrap_err().to_string();
-    assert_eq!(error, "the lock l could not be kept, so sh was ended");
+    assert_eq!(
+        error,
+        "the lock l could not be renewed, so sh was terminated"
+    );
 }
 
 /// It had a sixth of --ttl to end by itself, though somebody else could have the lock already.
@@ -305,7 +308,7 @@ fn a_pipe_starts_no_programs() {
     let (out, errors, code) = pipe(&Arc::default(), input, Format::Raw, false);
     assert_eq!((&*out, code), ("(error)\n(error)\nok\n", exit::USAGE));
     assert_eq!(
-        errors.matches("from a pipe run no programs").count(),
+        errors.matches("piped commands cannot run programs").count(),
         2,
         "{errors}"
     );

@@ -33,13 +33,13 @@ fn nodes_come_in_are_promoted_demoted_and_removed_and_the_list_shows_them() {
     for (line, answer) in [
         (
             "member add 4=node-4:1 --learner",
-            "node 4 learns, at node-4:1",
+            "node 4 is a learner, at node-4:1",
         ),
-        ("member promote 4", "node 4 votes, at node-4:1"),
-        ("member promote 4", "node 4 votes, at node-4:1"),
-        ("member demote 2", "node 2 learns, at node-2:1"),
-        ("member remove 2", "node 2 is no member"),
-        ("member remove 2", "node 2 is no member"),
+        ("member promote 4", "node 4 is a voter, at node-4:1"),
+        ("member promote 4", "node 4 is a voter, at node-4:1"),
+        ("member demote 2", "node 2 is a learner, at node-2:1"),
+        ("member remove 2", "node 2 is not a member"),
+        ("member remove 2", "node 2 is not a member"),
     ] {
         assert_eq!(run(&cluster, line), answer, "{line}");
     }
@@ -48,7 +48,7 @@ fn nodes_come_in_are_promoted_demoted_and_removed_and_the_list_shows_them() {
         list.contains("3 of 3 voters answer, a quorum needs 2: 1 may still fail"),
         "{list}"
     );
-    assert!(list.contains("no change is under way"), "{list}");
+    assert!(list.contains("no change is in progress"), "{list}");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn the_leader_is_removed_by_a_client_that_knows_only_one_node() {
     let cluster = Cluster::of_stores(3);
     let leader = cluster.wait_for_leader();
     let removed = run(&cluster, &format!("member remove {leader}"));
-    assert_eq!(removed, format!("node {leader} is no member"));
+    assert_eq!(removed, format!("node {leader} is not a member"));
     let left: Vec<_> = (1..=3).filter(|id| *id != leader).collect();
     cluster.wait_for_members(&left, &[]);
 }

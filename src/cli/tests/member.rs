@@ -317,17 +317,17 @@ impl Transport for Model {
 
 /// Each word, the members and the sentence after it.
 const WORDS: &[(&str, &str, &str)] = &[
-    ("add 4=n4:7000", "1 2 3 4", "node 4 votes, at n4:7000"),
+    ("add 4=n4:7000", "1 2 3 4", "node 4 is a voter, at n4:7000"),
     (
         "add 4=n4:7000 --learner",
         "1 2 3 4?",
-        "node 4 learns, at n4:7000",
+        "node 4 is a learner, at n4:7000",
     ),
-    ("demote 3", "1 2 3?", "node 3 learns, at n3:7000"),
-    ("remove 3", "1 2", "node 3 is no member"),
-    ("replace 3", "1 2 3", "node 3 votes, at n3:7000"),
-    ("replace 3=new:1", "1 2 3", "node 3 votes, at new:1"),
-    ("move 3=new:1", "1 2 3", "node 3 votes, at new:1"),
+    ("demote 3", "1 2 3?", "node 3 is a learner, at n3:7000"),
+    ("remove 3", "1 2", "node 3 is not a member"),
+    ("replace 3", "1 2 3", "node 3 is a voter, at n3:7000"),
+    ("replace 3=new:1", "1 2 3", "node 3 is a voter, at new:1"),
+    ("move 3=new:1", "1 2 3", "node 3 is a voter, at new:1"),
 ];
 
 #[test]
@@ -423,11 +423,14 @@ fn who_is_too_slow_and_what_does_not_move_end_the_wait_with_exit_code_4() {
     let (code, error) = failed(Trouble::Stuck, 0, "member add 4=n4:7000");
     assert_eq!(code, exit::UNKNOWN);
     assert!(error.contains("entry 21 has to be committed"), "{error}");
-    assert!(error.contains("The change goes on by itself"), "{error}");
+    assert!(
+        error.contains("The change continues in the background"),
+        "{error}"
+    );
     let (code, error) = failed(Trouble::Stuck, 3, "member add 4=n4:7000");
     assert_eq!(code, exit::UNKNOWN);
     assert!(
-        error.contains("node 4: 200 entries to come, round 2"),
+        error.contains("node 4: 200 entries behind, round 2"),
         "{error}"
     );
 }
@@ -449,7 +452,7 @@ fn ctrl_c_leaves_the_change_going_on_and_says_so() {
         let (code, error) = failed(Trouble::CtrlC, step, "member add 4=n4:7000");
         assert_eq!(code, exit::INTERRUPTED, "{error}");
         assert!(
-            error.contains("the change goes on, and `kvcli member list` shows it"),
+            error.contains("the change continues, and `kvcli member list` shows it"),
             "{error}"
         );
     }

@@ -130,7 +130,7 @@ fn a_pipe_goes_on_after_a_failure_and_names_its_line() {
     assert_eq!(out, "ok\n(error)\n(error)\n1\n");
     let errors: Vec<_> = errors.lines().collect();
     assert!(
-        errors[0].starts_with("line 2: there is no command gte"),
+        errors[0].starts_with("line 2: unknown command gte"),
         "{errors:?}"
     );
     assert!(errors[1].starts_with("line 3: "), "{errors:?}");
@@ -241,7 +241,7 @@ fn each_way_to_fail_has_its_exit_code() {
         (Failure::Interrupted, exit::INTERRUPTED),
         (
             Failure::Partly {
-                done: "1 of 2 keys were done before this one".into(),
+                done: "1 of 2 keys were done before the error".into(),
                 error: unknown,
             },
             exit::UNKNOWN,

@@ -12,42 +12,48 @@ fn wrong_words_for_keys_are_refused_before_anything_is_sent() {
     let table = [
         (
             "put k v --if-version x",
-            "--if-version must be a whole number, not x",
+            "--if-version must be an integer, not x",
         ),
         (
             "put k v --if-version -1",
-            "--if-version must be a whole number, not \"-1\"",
+            "--if-version must be an integer, not \"-1\"",
         ),
         (
             "put k v --ttl soon",
-            "--ttl: \"soon\" is no time: write 500ms, 10s, 5m or 2h",
+            "--ttl: \"soon\" is not a duration: use 500ms, 10s, 5m or 2h",
         ),
-        ("put k v --ttl 0", "--ttl: a time is at least 1ms"),
+        ("put k v --ttl 0", "--ttl: the minimum duration is 1ms"),
         (
             "put k v --ttl 900000h",
-            "--ttl: a time is at most 100 years",
+            "--ttl: the maximum duration is 100 years",
         ),
         (
             "put k v --ttl 1s --lease 2",
-            "--ttl and --lease: one is too many",
+            "--ttl and --lease cannot be used together",
         ),
         ("put k v --lease 0", "no lease has the id 0"),
-        (
-            "put k v --lease x",
-            "the ID of the lease must be a whole number",
-        ),
-        ("incr k 1.5", "BY must be a whole number, not 1.5"),
+        ("put k v --lease x", "the lease ID must be an integer"),
+        ("incr k 1.5", "BY must be an integer, not 1.5"),
         (
             "incr k 9223372036854775808",
-            "BY is too high: 9223372036854775808",
+            "BY is out of range: 9223372036854775808",
         ),
-        ("decr k -9223372036854775808", "is too low to be taken away"),
+        (
+            "decr k -9223372036854775808",
+            "is out of range for a decrement",
+        ),
         ("expire k", "TIME is missing"),
-        ("expire k 1s --lease 2", "TIME and --lease: one is too many"),
-        ("ttl", "ttl needs more than its name"),
-        ("delete", "delete needs more than its name"),
-        ("delete k --prefix p", "only one of these at a time"),
-        ("delete --prefix p --from a", "only one of these at a time"),
+        (
+            "expire k 1s --lease 2",
+            "TIME and --lease cannot be used together",
+        ),
+        ("ttl", "ttl requires an argument"),
+        ("delete", "delete requires an argument"),
+        ("delete k --prefix p", "use only one of KEY, --prefix"),
+        (
+            "delete --prefix p --from a",
+            "use only one of KEY, --prefix",
+        ),
     ];
     refuses(&table);
 }
@@ -57,29 +63,32 @@ fn wrong_words_for_leases_watches_and_locks_are_refused_before_anything_is_sent(
     let table = [
         (
             "lease frob",
-            "lease knows no word frob; there are grant, keep, revoke, list, show",
+            "lease has no subcommand frob; expected one of grant, keep, revoke, list, show",
         ),
-        ("lease grant", "TIME is missing: how long the lease lasts"),
-        ("lease keep", "the ID of the lease is missing"),
-        ("lease revoke -5", "must be a whole number, not \"-5\""),
-        ("lease list 3", "lease list takes nothing more"),
+        ("lease grant", "TIME is missing: the TTL of the lease"),
+        ("lease keep", "the lease ID is missing"),
+        ("lease revoke -5", "must be an integer, not \"-5\""),
+        ("lease list 3", "lease list takes no arguments"),
         ("lease show 3 --once", "--once is for keep only"),
-        ("watch", "KEY is missing, or --prefix"),
-        ("watch k --prefix p", "KEY and --prefix: one is too many"),
-        ("watch k --from 0", "--from starts at 1"),
-        ("watch k --limit 0", "--limit starts at 1"),
+        ("watch", "KEY or --prefix is required"),
+        (
+            "watch k --prefix p",
+            "KEY and --prefix cannot be used together",
+        ),
+        ("watch k --from 0", "--from must be at least 1"),
+        ("watch k --limit 0", "--limit must be at least 1"),
         (
             "watch k --from 3 --present",
-            "--from and --present: one is too many",
+            "--from and --present cannot be used together",
         ),
-        ("watch k sh", "watch does not know what to do with sh"),
-        ("lock l", "COMMAND is missing: write it behind --"),
-        ("lock l --", "COMMAND is missing: write it behind --"),
-        ("lock -- sh", "lock needs more than its name"),
-        ("lock l sh", "lock does not know what to do with sh"),
-        ("lock l --ttl 10ms -- sh", "--ttl is at least 1s"),
-        ("elect l -- sh", "elect needs at least 2 words"),
-        ("holder", "holder needs more than its name"),
+        ("watch k sh", "watch got the unexpected argument sh"),
+        ("lock l", "COMMAND is missing: put it after --"),
+        ("lock l --", "COMMAND is missing: put it after --"),
+        ("lock -- sh", "lock requires an argument"),
+        ("lock l sh", "lock got the unexpected argument sh"),
+        ("lock l --ttl 10ms -- sh", "--ttl must be at least 1s"),
+        ("elect l -- sh", "elect requires at least 2 arguments"),
+        ("holder", "holder requires an argument"),
     ];
     refuses(&table);
 }
@@ -87,51 +96,57 @@ fn wrong_words_for_leases_watches_and_locks_are_refused_before_anything_is_sent(
 #[test]
 fn a_transaction_that_is_wrong_is_told_what_can_stand_where() {
     let table = [
-        ("txn", "txn needs more than its name"),
-        ("txn frob", "behind txn comes if, get, put, append, incr, "),
-        ("txn get", "behind get comes KEY"),
-        ("txn put k", "behind k comes VALUE"),
+        ("txn", "txn requires an argument"),
+        (
+            "txn frob",
+            "after txn: expected if, get, put, append, incr, ",
+        ),
+        ("txn get", "after get: expected KEY"),
+        ("txn put k", "after k: expected VALUE"),
         (
             "txn put k v, incr n",
-            "a comma belongs to its word: write and between two steps",
+            "separate steps with and, not with a comma",
         ),
-        ("txn put k v and", "behind and comes get, "),
+        ("txn put k v and", "after and: expected get, "),
         (
             "txn put k v else get k",
-            "behind v comes ttl, lease or and, not else",
+            "after v: expected ttl, lease or and, not else",
         ),
-        ("txn get k frob", "behind k comes and, not frob"),
+        ("txn get k frob", "after k: expected and, not frob"),
         (
             "txn if",
-            "behind if comes missing, exists, value, version, modified or created",
+            "after if: expected missing, exists, value, version, modified or created",
         ),
         (
             "txn if k = 3 then get k",
-            "behind if comes missing, exists, value, ",
+            "after if: expected missing, exists, value, ",
         ),
         (
             "txn if version k 3 then get k",
-            "behind k comes =, !=, < or >, not 3",
+            "after k: expected =, !=, < or >, not 3",
         ),
         (
             "txn if version k = x then get k",
-            "VERSION must be a whole number, not x",
+            "VERSION must be an integer, not x",
         ),
-        ("txn if missing k", "behind k comes and or then"),
+        ("txn if missing k", "after k: expected and or then"),
         (
             "txn if missing k put k v",
-            "behind k comes and or then, not put",
+            "after k: expected and or then, not put",
         ),
-        ("txn if missing k then", "behind then comes get, "),
+        ("txn if missing k then", "after then: expected get, "),
         (
             "txn if missing k then get k else",
-            "behind else comes get, ",
+            "after else: expected get, ",
         ),
-        ("txn 'if missing k then get k'", "write each word by itself"),
-        ("txn incr n x", "BY must be a whole number, not x"),
-        ("txn put k v ttl x", "TIME: \"x\" is no time"),
+        (
+            "txn 'if missing k then get k'",
+            "do not quote the whole transaction",
+        ),
+        ("txn incr n x", "BY must be an integer, not x"),
+        ("txn put k v ttl x", "TIME: \"x\" is not a duration"),
         ("txn put k v lease 0", "no lease has the id 0"),
-        ("txn get k -o json", "behind k comes and, not \"-o\""),
+        ("txn get k -o json", "after k: expected and, not \"-o\""),
     ];
     refuses(&table);
 }

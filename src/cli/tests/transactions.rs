@@ -50,7 +50,7 @@ fn what_is_known_of_a_key_is_told_in_each_form() {
     let json =
         r#"{"created":3,"lease":null,"modified":3,"ttl_ms":90000,"value":"a b","version":1}"#;
     answers(&cluster, Format::Json, &[("get k --meta", json)]);
-    let table = "a b\nversion 1, made at revision 3, changed at revision 3, stays for 90s";
+    let table = "a b\nversion 1, created at revision 3, modified at revision 3, expires in 90s";
     answers(&cluster, Format::Table, &[("get k --meta", table)]);
 }
 
@@ -167,7 +167,7 @@ fn a_transaction_may_have_several_lines() {
     let (out, errors, _) = pipe(&cluster, b"txn put a 2 and\n", Format::Raw, false);
     assert_eq!(out, "(error)\n");
     assert!(
-        errors.starts_with("line 1: behind and comes get, "),
+        errors.starts_with("line 1: after and: expected get, "),
         "{errors}"
     );
 }

@@ -1,4 +1,4 @@
-//! The rows of the commands for backups.
+//! Syntax and help of `backup` and `restore`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -10,19 +10,18 @@ use super::Order;
 use crate::cli::commands::catalog::{Operand, Opt, Spec, number, prefix_end};
 use crate::cli::parse::parser::{Arguments, Command};
 
-/// Copies the state of a cluster to a file.
+/// The `backup` command.
 pub const BACKUP: Spec = Spec {
     name: "backup",
     aliases: &[],
     usage: "backup FILE [--node ID]",
-    summary: "copy the whole state to a file of this machine",
-    details: "The file has every write that was acknowledged before the command, and is verified. \
-              It comes from a node that does not lead, or from the one of --node, and the cluster \
-              goes on meanwhile. kvcli --backup FILE reads from it: kvcli --backup FILE get KEY. \
-              kvcli restore puts its keys back into a running cluster, and kvnode restore makes a \
-              new cluster of it.",
+    summary: "save a backup to a local file",
+    details: "The backup is verified and includes every write acknowledged before the command. It \
+              is taken online from a follower, or from --node. Read it with kvcli --backup FILE \
+              get KEY. kvcli restore writes its keys to a running cluster; kvnode restore creates \
+              a new cluster from it.",
     examples: &["backup monday.backup", "backup monday.backup --node 2"],
-    options: &[Opt::taking("--node", "ID", "copy the state of this node")],
+    options: &[Opt::taking("--node", "ID", "back up from this node")],
     operands: &[Operand::Value],
     required: 1,
     repeats: false,
@@ -34,30 +33,25 @@ pub const BACKUP: Spec = Spec {
     },
 };
 
-/// Puts keys of a backup into a cluster.
+/// The `restore` command.
 pub const RESTORE: Spec = Spec {
     name: "restore",
     aliases: &[],
     usage: "restore FILE [KEY] | restore FILE --prefix P",
-    summary: "give keys the values that a backup has",
-    details: "Without KEY and --prefix, all keys of the backup. Keys that the backup lacks stay as \
-              they are. Each key counts as changed now. A key that was to expire has as much time \
-              as it had left; keys of leases are left out, because their owners are gone. So are \
-              keys that had no time left. Keys beyond the cluster's size limits are named at the \
-              end, and kvcli exits with 1. If it fails in the middle, it can be repeated.",
+    summary: "restore keys from a backup",
+    details: "Restores all keys unless KEY or --prefix is given. Keys not in the backup are \
+              unchanged. Restored keys get a new revision and the TTL they had left. Leased and \
+              expired keys are skipped. Keys over the cluster's size limits are listed at the end, \
+              with exit code 1. An interrupted restore is safe to repeat.",
     examples: &["restore monday.backup --prefix config/"],
-    options: &[Opt::taking(
-        "--prefix",
-        "P",
-        "only the keys that begin with P",
-    )],
+    options: &[Opt::taking("--prefix", "P", "only keys with this prefix")],
     operands: &[Operand::Value, Operand::Key],
     required: 1,
     repeats: false,
     build: |arguments| {
         let file = file(arguments)?;
         let (start, end) = match (arguments.operand(), arguments.take("--prefix")) {
-            (Some(_), Some(_)) => return Err("KEY and --prefix: one is too many".into()),
+            (Some(_), Some(_)) => return Err("KEY and --prefix cannot be used together".into()),
             (Some(key), None) => {
                 let after = [&key[..], b"\0"].concat();
                 (key, Some(after.into()))

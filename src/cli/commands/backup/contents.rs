@@ -1,4 +1,4 @@
-//! Reads a backup as if it were a cluster, so that every command that reads works on it.
+//! A client transport over a backup file, so that every read command works on a backup.
 
 use std::io;
 use std::path::Path;
@@ -17,10 +17,9 @@ use crate::wire::codec;
 /// The state that a backup holds, in memory. It answers queries as the leader of a cluster does.
 pub struct Contents {
     store: Kv,
-    /// When the last command was executed: no time has passed since.
+    /// The cluster time of the last applied command. Time does not advance in a backup.
     now_ms: u64,
-    /// Who reads: whoever has the file has all that is in it, so an administrator if the cluster
-    /// had users.
+    /// The principal for reads: an administrator, since the file's owner has all its data anyway.
     by: By,
 }
 
@@ -28,11 +27,11 @@ impl Contents {
     /// Reads a whole backup into memory.
     ///
     /// # Errors
-    /// A sentence for the user, if the file is no valid backup of this version's store.
+    /// If the file is not a valid backup of the key/value store.
     pub fn open(file: &Path) -> Result<Arc<Self>, String> {
         let store = read(file).map_err(|error| match error.downcast::<StorageError>() {
             Ok(error) => super::said(&error),
-            Err(error) => format!("{} is no backup of a store: {error}", file.display()),
+            Err(error) => format!("{} is not a valid backup: {error}", file.display()),
         })?;
         let now_ms = store.last().time_ms;
         let users = store.users();
@@ -55,8 +54,7 @@ fn read(file: &Path) -> io::Result<Kv> {
         io::Error::other(format!("it belongs to another state machine, {machine:?}"))
     })?;
     let mut store = store.restore(&mut state)?;
-    // A backup of an older version lacks versions and revisions: give it those that it would have
-    // in a cluster of this version.
+    // Upgrade an older backup as a cluster would, so that its keys have versions and revisions.
     let At { index, time_ms } = store.last();
     if store.level() < store.newest_level()
         && let Some(raise) = Kv::raise(store.newest_level())
@@ -81,7 +79,7 @@ impl Transport for Contents {
                 let reply = self.store.query(self.now_ms, &self.by.sign(query));
                 Answer::Reply(codec::to_bytes(&reply))
             }
-            _ => Answer::Invalid("this is a backup: it can only be read".into()),
+            _ => Answer::Invalid("a backup is read-only".into()),
         };
         Ok(answer.into())
     }

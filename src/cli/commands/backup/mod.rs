@@ -1,6 +1,5 @@
-//! Backups over the network: [`Order::Make`] copies the snapshot of a node to a file, and
-//! [`Order::Restore`] puts the keys of such a file into a running cluster. All
-//! commands that read work on the file itself, too: see [`contents`].
+//! `kvcli backup` downloads a node's snapshot to a file, and `kvcli restore` writes that file's
+//! keys to a running cluster. `contents` serves `kvcli --backup FILE`.
 
 pub mod args;
 pub mod contents;
@@ -28,17 +27,17 @@ use crate::raft::{NodeId, RoleName};
 use crate::storage::{StorageError, check_absent, gather};
 use crate::wire::client::Status;
 
-/// How long kvcli waits before it asks a node again that has not answered, or is behind.
+/// The retry interval for a node that is unreachable or lagging.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What a user wants of a backup.
+/// The arguments of `backup` or `restore`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Copy the state of the cluster to a file.
     Make {
-        /// The file to make.
+        /// The file to create.
         file: PathBuf,
-        /// The node whose state it is to be; `None`: any that has all of it.
+        /// The source node; `None`: any up-to-date node.
         node: Option<NodeId>,
     },
     /// Put keys of a backup into the cluster.
@@ -47,15 +46,12 @@ pub enum Order {
         file: PathBuf,
         /// The first key to restore, inclusive.
         start: Bytes,
-        /// The end of the keys to restore, exclusive. `None`: to the last key of all.
+        /// The end of the range, exclusive; `None`: unbounded.
         end: Option<Bytes>,
     },
 }
 
-/// Does what the user wants.
-///
-/// # Errors
-/// [`Failure`].
+/// Runs `backup` or `restore`.
 pub fn execute(clerk: &Clerk, order: &Order, interrupt: &Interrupt) -> Result<Answer, Failure> {
     Ok(Answer::Of(match order {
         Order::Make { file, node } => Rc::new(make(clerk, file, *node, interrupt)?),
@@ -97,12 +93,8 @@ impl Forms for Made {
     }
 }
 
-/// Copies the state of the cluster to a file that must not be there yet: of this node, or without
-/// one of a node that does not lead, so that the leader is spared. The file has every write that
-/// was acknowledged before this call.
-///
-/// # Errors
-/// [`Failure`]. Then there is no file.
+/// Downloads a snapshot to a new file, from `node` or preferably from a follower. It includes every
+/// write acknowledged before this call. A failure leaves no file.
 fn make(
     clerk: &Clerk,
     file: &Path,
@@ -110,7 +102,7 @@ fn make(
     interrupt: &Interrupt,
 ) -> Result<Made, Failure> {
     check_absent(file)?;
-    // An empty transaction reads nothing, but its answer says up to where everything counts.
+    // An empty transaction returns the current revision, linearizably.
     let revision = clerk.transact(Transaction::default())?.revision;
     let (node, address) = choose(clerk, node, revision, interrupt)?;
     let taken = snapshot::take(clerk, Some(node), interrupt)?;
@@ -138,7 +130,7 @@ fn make(
     })
 }
 
-/// Finds a node that has executed everything up to the revision, and waits for one if need be.
+/// Waits for a node that has applied `revision`.
 fn choose(
     clerk: &Clerk,
     wanted: Option<NodeId>,
@@ -171,7 +163,7 @@ fn choose(
     }
 }
 
-/// Gets a piece of a snapshot from a node, which may be away for a while.
+/// Fetches a snapshot chunk, retrying until the timeout.
 fn fetch(
     clerk: &Clerk,
     address: &str,
@@ -188,7 +180,7 @@ fn fetch(
             Err(_) if Instant::now() < deadline => thread::sleep(PAUSE),
             Err(error) => {
                 return Err(unavailable(format!(
-                    "the node at {address} gives no more of its snapshot: {error}"
+                    "cannot download the snapshot from {address}: {error}"
                 )));
             }
         }
@@ -206,7 +198,7 @@ impl From<StorageError> for Failure {
     }
 }
 
-/// What is wrong with a file of this machine. The usual advice is about a node.
+/// Describes a local file error without the usual advice, which is meant for a node's operator.
 fn said(error: &StorageError) -> String {
     match error {
         StorageError::Io {

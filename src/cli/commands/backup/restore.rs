@@ -1,4 +1,4 @@
-//! Puts keys of a backup into a running cluster.
+//! Restores keys from a backup into a running cluster.
 
 use std::mem;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options};
 use crate::kv::{Expiry, Life, MAX_STEPS, Outcome, Step, Transaction, Versioned};
 
-/// How many bytes of keys and values are put together. A larger value is put alone.
+/// The maximum size of a batch of puts. A larger value is sent alone.
 const TOGETHER: usize = 256 << 10;
 
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
@@ -24,11 +24,11 @@ const MAX_REFUSED: usize = 100;
 /// The answer to `restore`.
 #[derive(Debug, Default)]
 pub struct Restored {
-    /// How many keys have the value of the backup again.
+    /// Keys restored.
     keys: u64,
-    /// How many keys were left out, because they belonged to leases.
+    /// Keys skipped because they were attached to a lease.
     leased: u64,
-    /// How many keys were left out, because their TTL had run out when the backup was made.
+    /// Keys skipped because they had expired when the backup was taken.
     expired: u64,
     /// The keys that the cluster refused, for instance because it has lower limits.
     refused: Vec<(Bytes, Error)>,
@@ -69,20 +69,18 @@ impl Forms for Restored {
             (self.expired, "had expired"),
         ] {
             if count > 0 {
-                text += &format!("; {count} {why} and were left out");
+                text += &format!("; {count} {why} and were skipped");
             }
         }
         text
     }
 }
 
-/// Puts the keys from `start` on, and below `end`, with their values in the backup, in steps of
-/// some hundred. Other keys stay as they are. A key that was to expire has the time that it had
-/// left when the backup was made. A key of a lease is left out: its owner is gone, and would not
-/// renew it. So is a key with no time left.
+/// Restores the keys in `[start, end)` in batches, with the TTL they had left in the backup. Skips
+/// expired keys, and leased keys because nothing would renew their lease.
 ///
 /// # Errors
-/// [`Failure`]; its sentence says how many keys were restored before.
+/// The error says how many keys were already restored.
 pub fn restore(
     clerk: &Clerk,
     file: &Path,
@@ -172,7 +170,7 @@ impl Steps {
     }
 }
 
-/// The keys of a page with all that is known of them, and where the next page begins.
+/// A page of keys with their metadata, and the start of the next page.
 type Page = (Vec<(Bytes, Versioned)>, Option<Bytes>);
 
 fn page(backup: &Clerk, start: Bytes, end: Option<Bytes>) -> Result<Page, Failure> {
@@ -227,7 +225,7 @@ fn put(
             put(clerk, second, restored, interrupt)?;
         }
         (Err(error), _) => {
-            let done = format!("{} keys were restored before", restored.keys);
+            let done = format!("{} keys were restored before the error", restored.keys);
             return Err(Failure::Partly { done, error });
         }
     }

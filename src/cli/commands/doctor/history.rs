@@ -1,4 +1,4 @@
-//! Findings about nodes that answer, but have another history or another state than the rest.
+//! Findings about reachable nodes whose history or state differs from the rest.
 
 use super::{Finding, Weight, finding};
 use crate::cli::commands::status::Report;
@@ -55,7 +55,7 @@ fn foreign(status: &Status, leader: &Status) -> Option<Finding> {
         let (id, its, ours) = (status.id, describe(status), describe(leader));
         finding(
             Weight::Danger,
-            format!("node {id} has another history than the leader: {its}, {ours}"),
+            format!("node {id} has a different history than the leader: {its}, {ours}"),
             "it neither replicates nor votes in this cluster",
             "if the leader has the data that you want, start the node on an empty data directory",
         )

@@ -1,5 +1,4 @@
-//! Says what is wrong with a cluster or is about to be, what that means, and what to do. All of it
-//! is made from what the nodes say of themselves.
+//! `kvcli doctor`: diagnoses a cluster from node statuses. Each finding has an impact and a fix.
 
 mod history;
 
@@ -18,16 +17,16 @@ use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::members::MembersReport;
 
-/// The row of the command.
+/// The `doctor` command.
 pub const SPEC: Spec = Spec {
     name: "doctor",
     aliases: &[],
     usage: "doctor",
-    summary: "say what is wrong or about to be, and what to do",
-    details: "Asks every node, with or without a leader. What is worst comes first: bad, the \
-              cluster cannot write; danger, one more failure may stop it or lose what a node has; \
-              warning, it works less well than it could. kvcli exits with 1 if there is anything \
-              to say, and with 3 if the cluster cannot write.",
+    summary: "diagnose problems and suggest fixes",
+    details: "Checks every node, even without a leader. Findings are sorted by severity: bad \
+              (writes are unavailable), danger (one more failure may stop the cluster or lose a \
+              node's data), warning (degraded). Exits with 1 if there are findings, and with 3 if \
+              writes are unavailable.",
     examples: &["doctor", "doctor -o json"],
     options: &[],
     operands: &[],
@@ -36,53 +35,47 @@ pub const SPEC: Spec = Spec {
     build: |_| Ok(Command::Doctor),
 };
 
-/// A node is behind if it lacks so many entries that others have executed.
+/// The apply lag, in entries, from which a node is reported.
 const MANY_ENTRIES: u64 = 10_000;
 
-/// A sync of the log that takes so long, in nanoseconds, makes every write slow. A good disk takes
-/// a hundredth of it.
+/// The p99 fsync latency from which a disk is slow. A good disk needs a hundredth of it.
 const SLOW_SYNC_NS: u64 = 50_000_000;
 
-/// A write that takes so long, in milliseconds, hangs.
+/// How long a write may be in flight before the disk counts as stalled.
 const HANGING_WRITE_MS: u64 = 250;
 
-/// Besides its log and its snapshots a node needs room for so many bytes: two segments of the log.
+/// The free bytes a node needs beyond its log and snapshots: two log segments.
 const LEAST_FREE: u64 = 128 << 20;
 
-/// A certificate that ends in so many days has to be replaced.
+/// How long before its expiry a certificate is reported.
 const SOON_DAYS: u64 = 30;
 
-/// How bad something is; the worst first.
+/// Ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Weight {
     /// The cluster cannot write.
     Bad,
     /// One more failure may stop the cluster, or lose what a node has.
     Danger,
-    /// It works less well than it could.
+    /// The cluster is degraded.
     Warning,
 }
 
-/// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Finding {
     weight: Weight,
-    /// What was seen, with its figures.
+    /// The symptom, with its figures.
     what: String,
-    /// What that means for the cluster.
+    /// The impact on the cluster.
     meaning: String,
-    /// What to do.
     advice: String,
 }
 
-/// All that is wrong, the worst first.
+/// All findings, most severe first.
 #[derive(Debug)]
 pub struct Findings(Vec<Finding>);
 
-/// Asks all nodes how they are.
-///
-/// # Errors
-/// [`Error::Denied`].
+/// Queries all nodes and runs the checks. Fails only with [`Error::Denied`].
 pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
     let members = match clerk.members() {
         Err(error @ Error::Denied { .. }) => return Err(error),
@@ -92,8 +85,7 @@ pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
 }
 
 impl Findings {
-    /// Looks for everything that is wrong. `members` is what the leader says of the members, if
-    /// there is one.
+    /// Runs all checks. `members` is the membership report, if one was available.
     fn of(report: &Report, members: Option<&MembersReport>) -> Self {
         let mut findings = Vec::new();
         findings.extend(history::findings(report));
@@ -137,15 +129,12 @@ fn quorum(report: &Report) -> Option<Finding> {
         return None;
     }
     let advice = match report.has_quorum() {
-        true => {
-            "an election takes about a second. If there is no leader after some seconds, look into \
-             the log of each node: it says why it votes for nobody"
-        }
+        true => "wait a few seconds for an election, then check why each node's log refuses votes",
         false => {
-            "start the nodes that do not answer. If a majority is lost for good, see kvnode recover"
+            "start the unreachable nodes. If a majority is permanently lost, see kvnode recover"
         }
     };
-    let meaning = "nothing can be written, and nothing be read for certain";
+    let meaning = "writes and linearizable reads are unavailable";
     Some(finding(Weight::Bad, report.summary(), meaning, advice))
 }
 
@@ -155,9 +144,9 @@ fn silent(report: &Report, node: &Node) -> Option<Finding> {
     let is_voter = node.id.is_some_and(|id| report.voters.contains(&id));
     let spare = (report.answering() as i64) - (report.voters() / 2 + 1) as i64;
     let meaning = match spare {
-        _ if report.voters.is_empty() => "no node says which of them vote".into(),
-        _ if !is_voter => "it does not vote, so the others go on without it".into(),
-        ..0 => "too few are left to decide anything".into(),
+        _ if report.voters.is_empty() => "the membership is unknown".into(),
+        _ if !is_voter => "it is not a voter, so the quorum is unaffected".into(),
+        ..0 => "the quorum is lost".into(),
         0 => "no other voter may fail now".into(),
         1 => "one more voter may fail".into(),
         spare => format!("{spare} more voters may fail"),
@@ -168,7 +157,7 @@ fn silent(report: &Report, node: &Node) -> Option<Finding> {
     };
     let advice = match node.id {
         Some(id) => format!("start it again. If its machine is gone: kvcli member replace {id}"),
-        None => "start it again, or take its address out of --cluster".into(),
+        None => "start it again, or remove its address from --cluster".into(),
     };
     let what = format!("{name} at {address} does not answer: {reason}");
     Some(finding(weight, what, meaning, advice))
@@ -177,7 +166,7 @@ fn silent(report: &Report, node: &Node) -> Option<Finding> {
 fn few_voters(report: &Report) -> Option<Finding> {
     let voters = report.voters.len();
     let what = match voters {
-        // No node has answered, so nobody has said who votes.
+        // No node responded, so the voters are unknown.
         0 => return None,
         1 => "there is one voter".to_string(),
         even if even % 2 == 0 => format!("there are {voters} voters"),
@@ -186,38 +175,37 @@ fn few_voters(report: &Report) -> Option<Finding> {
     let may_fail = (voters - 1) / 2;
     let meaning = match may_fail {
         0 => "if one node fails, the cluster stops".to_string(),
-        _ => format!("no more of them may fail than of {}", voters - 1),
+        _ => format!("fault tolerance is no better than with {}", voters - 1),
     };
     let more = voters + 1 + usize::from(voters == 1);
-    let advice = format!("with {more} voters, one more may fail: kvcli member add ID=HOST:PORT");
+    let advice =
+        format!("use {more} voters to tolerate one more failure: kvcli member add ID=HOST:PORT");
     Some(finding(Weight::Warning, what, meaning, advice))
 }
 
 fn change_that_waits(members: &MembersReport) -> Option<Finding> {
     let blocker = members.blocker.as_ref()?;
-    let what = format!("a change of the members waits: {blocker}");
-    let meaning = "until it is done, the members cannot be changed otherwise";
+    let what = format!("a membership change is blocked: {blocker}");
+    let meaning = "no other membership change can start until it completes";
     Some(finding(
         Weight::Warning,
         what,
         meaning,
-        "kvcli member list shows how far it is",
+        "kvcli member list shows its progress",
     ))
 }
 
 fn disk(status: &Status) -> Option<Finding> {
     let (id, disk) = (status.id, &status.disk);
     if let Some(damage) = &disk.damage {
-        let meaning = "the node repairs it from what it has in memory; until then one copy less is \
-                       there of what was acknowledged";
-        let advice = "disks that lose bits lose more: plan to replace it";
-        let what = format!("node {id} has found damage: {damage}");
+        let meaning = "there is one durable copy fewer until the node repairs it from memory";
+        let advice = "corruption tends to recur: plan to replace the disk";
+        let what = format!("node {id} detected corruption: {damage}");
         return Some(finding(Weight::Danger, what, meaning, advice));
     }
     if let Some(reason) = &disk.no_space {
-        let meaning =
-            "it takes no writes, and cannot lead; it goes on by itself when there is space";
-        let advice = "make space on its disk";
+        let meaning = "it cannot accept writes or lead until space is freed";
+        let advice = "free disk space";
         let what = format!("node {id} has a full disk: {reason}");
         return Some(finding(Weight::Danger, what, meaning, advice));
     }
@@ -226,9 +214,9 @@ fn disk(status: &Status) -> Option<Finding> {
         let seconds = disk.write_ms as f64 / 1000.0;
         finding(
             Weight::Danger,
-            format!("node {id} has a disk that hangs: a write takes {seconds:.1} s by now"),
-            "the node acknowledges nothing, and hands its leadership over",
-            "look for the cause in the kernel's log of that machine (dmesg)",
+            format!("node {id} has a stalled disk: a write is pending for {seconds:.1} s"),
+            "the node acknowledges nothing, and transfers leadership",
+            "check that machine's kernel log (dmesg)",
         )
     })
 }
@@ -241,9 +229,9 @@ fn space(status: &Status) -> Option<Finding> {
         let (id, free, needed) = (status.id, size(free), size(needed));
         finding(
             Weight::Warning,
-            format!("node {id} has little space left: {free}"),
+            format!("node {id} is low on disk space: {free}"),
             format!("its next snapshots and its log may need {needed}"),
-            "make space on its disk, or give it a larger one",
+            "free disk space, or use a larger disk",
         )
     })
 }
@@ -253,15 +241,14 @@ fn slow(status: &Status) -> Option<Finding> {
     (sync.count > 0 && sync.p99_ns >= SLOW_SYNC_NS).then(|| {
         let (id, ms) = (status.id, sync.p99_ns / 1_000_000);
         let meaning = match status.role {
-            RoleName::Leader => "it leads, so every write waits for that",
+            RoleName::Leader => "it is the leader, so writes may be slow",
             _ => "writes wait for it whenever a faster node fails",
         };
         finding(
             Weight::Warning,
-            format!("node {id} has a slow disk: one sync in a hundred takes {ms} ms or more"),
+            format!("node {id} has a slow disk: p99 fsync latency is {ms} ms"),
             meaning,
-            "give the log a disk that is not shared, and that has a cache that survives a loss of \
-             power",
+            "use a dedicated disk with power-loss protection",
         )
     })
 }
@@ -273,8 +260,8 @@ fn behind(status: &Status, executed: u64) -> Option<Finding> {
         finding(
             Weight::Warning,
             format!("node {id} is {missing} entries behind, {uptime} after its start"),
-            "it catches up by itself; until then it cannot take over quickly",
-            "if the number does not fall, its disk or its network is too slow for the load",
+            "failover to it is slow until it catches up",
+            "if the lag does not shrink, its disk or its network is too slow for the load",
         )
     })
 }
@@ -284,8 +271,8 @@ fn older(status: &Status, newest: u32) -> Option<Finding> {
         finding(
             Weight::Warning,
             format!("node {} runs an older version than others", status.id),
-            "commands that it does not know are refused by the whole cluster",
-            "upgrade it: docs/upgrading.md says in which order",
+            "the cluster refuses commands that this node does not support",
+            "upgrade it: see docs/upgrading.md",
         )
     })
 }
@@ -294,10 +281,12 @@ fn open(status: &Status) -> Option<Finding> {
     status.access.is_open.then(|| {
         finding(
             Weight::Warning,
-            format!("node {} lets in everybody (--insecure)", status.id),
-            "whoever reaches its port may read and change everything, or pretend to be a node",
-            "give the nodes certificates, and the cluster an administrator: docs/operations.md \
-             says how",
+            format!(
+                "node {} allows unauthenticated access (--insecure)",
+                status.id
+            ),
+            "anyone who can connect can read and write all data, or impersonate a node",
+            "enable TLS and add an administrator: see kvcli help tls and kvcli help user",
         )
     })
 }
@@ -310,16 +299,19 @@ fn ends(status: &Status) -> Option<Finding> {
         finding(
             Weight::Danger,
             match left > 0 {
-                true => format!("the certificate of node {} ends in {days} days", status.id),
-                false => format!("the certificate of node {} has ended", status.id),
+                true => format!(
+                    "the certificate of node {} expires in {days} days",
+                    status.id
+                ),
+                false => format!("the certificate of node {} has expired", status.id),
             },
-            "after that, other nodes and clients do not talk to it any more",
-            "make another one (kvcli tls init), copy it to the node, and send it SIGHUP",
+            "peers and clients reject an expired certificate",
+            "issue a new one (kvcli tls init), copy it to the node, and send it SIGHUP",
         )
     })
 }
 
-/// Nodes that know other members than the leader does.
+/// Nodes whose member list differs from the leader's.
 fn other_members(report: &Report) -> Vec<Finding> {
     let leader = |status: &&Status| Some(status.id) == report.leader;
     let Some(leader) = report.statuses().find(leader) else {
@@ -333,11 +325,11 @@ fn other_members(report: &Report) -> Vec<Finding> {
         finding(
             Weight::Warning,
             format!(
-                "node {} has another list of members than the leader",
+                "node {} has a different member list than the leader",
                 status.id
             ),
-            "it has not heard of the last change yet, or is no member any more",
-            "compare kvcli member list with what you want, and stop nodes that were removed",
+            "it has not received the last membership change, or was removed",
+            "check kvcli member list, and stop removed nodes",
         )
     });
     findings.collect()

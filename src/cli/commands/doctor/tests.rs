@@ -116,7 +116,7 @@ fn what_is_wrong_with_a_disk_is_told_with_its_figure() {
         write_ms: 2100,
         ..DiskStatus::default()
     });
-    let sentence = "node 1 has a disk that hangs: a write takes 2.1 s by now";
+    let sentence = "node 1 has a stalled disk: a write is pending for 2.1 s";
     check(&hangs, &[(Weight::Danger, sentence)]);
     let full = disk(DiskStatus {
         no_space: Some("cannot make a segment".into()),
@@ -128,13 +128,13 @@ fn what_is_wrong_with_a_disk_is_told_with_its_figure() {
         damage: Some("log-3 is damaged at offset 9".into()),
         ..DiskStatus::default()
     });
-    let sentence = "node 1 has found damage: log-3 is damaged at offset 9";
+    let sentence = "node 1 detected corruption: log-3 is damaged at offset 9";
     check(&damaged, &[(Weight::Danger, sentence)]);
     let nearly_full = disk(DiskStatus {
         free_bytes: Some(100 << 20),
         ..DiskStatus::default()
     });
-    let sentence = "node 1 has little space left: 100.0 MiB";
+    let sentence = "node 1 is low on disk space: 100.0 MiB";
     check(&nearly_full, &[(Weight::Warning, sentence)]);
 }
 
@@ -149,7 +149,7 @@ fn a_disk_that_syncs_slowly_is_told() {
             max_ns: 90_000_000,
         }];
     });
-    let sentence = "node 1 has a slow disk: one sync in a hundred takes 80 ms or more";
+    let sentence = "node 1 has a slow disk: p99 fsync latency is 80 ms";
     check(&findings, &[(Weight::Warning, sentence)]);
 }
 
@@ -169,7 +169,7 @@ fn a_node_that_lags_or_is_older_is_told() {
 #[test]
 fn a_node_that_lets_in_everybody_is_told() {
     let findings = with(|status| status.access.is_open = true);
-    let sentence = "node 1 lets in everybody (--insecure)";
+    let sentence = "node 1 allows unauthenticated access (--insecure)";
     check(&findings, &[(Weight::Warning, sentence)]);
 }
 
@@ -178,16 +178,16 @@ fn a_certificate_is_told_of_a_month_before_its_end() {
     let left = |left| with(|status| status.access.certificate_left_s = Some(left));
     let day = 24 * 3600;
     check(&left(30 * day), &[]);
-    let soon = "the certificate of node 1 ends in 29 days";
+    let soon = "the certificate of node 1 expires in 29 days";
     check(&left(30 * day - 1), &[(Weight::Danger, soon)]);
-    let over = "the certificate of node 1 has ended";
+    let over = "the certificate of node 1 has expired";
     check(&left(0), &[(Weight::Danger, over)]);
 }
 
 #[test]
 fn a_node_that_knows_other_members_is_told() {
     let findings = with(|status| status.members[2].1 = "127.0.0.1:9".into());
-    let sentence = "node 1 has another list of members than the leader";
+    let sentence = "node 1 has a different member list than the leader";
     check(&findings, &[(Weight::Warning, sentence)]);
 }
 
@@ -207,6 +207,6 @@ fn a_change_of_members_that_waits_is_told_with_its_reason() {
         members: Vec::new(),
     };
     let findings = Findings::of(&Report::new(answers.collect()), Some(&members));
-    let sentence = "a change of the members waits: node 4 catches up";
+    let sentence = "a membership change is blocked: node 4 catches up";
     check(&findings, &[(Weight::Warning, sentence)]);
 }

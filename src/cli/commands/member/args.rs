@@ -1,4 +1,4 @@
-//! The words of the command `member`.
+//! Syntax and help of `member`.
 
 use bytes::Bytes;
 
@@ -9,21 +9,20 @@ use crate::client::Routes;
 use crate::raft::{MemberRole, NodeId};
 use crate::wire::members::ChangeRequest;
 
-/// The row of the catalogue.
+/// The `member` command.
 pub const SPEC: Spec = Spec {
     name: "member",
     aliases: &["members"],
     usage: "member list|add|promote|demote|remove|replace|move [ID[=HOST:PORT]]",
-    summary: "show or change the members",
-    details: "list shows the members, how far each of them is and what blocks a change; it works \
-              without a leader. add ID=HOST:PORT lets in a node that runs with --join; it votes \
-              once it has caught up, with --learner it never does. promote ID lets a learner vote, \
-              demote ID makes a voter a learner, remove ID takes a member out. replace \
-              ID[=HOST:PORT] gives the place of a member to the node that runs there with another \
-              data folder. move ID=HOST:PORT notes where a member is reached from now on. kvcli \
-              waits until the change is done. After Ctrl-C, or without progress for --timeout, the \
-              change goes on without it. Each command may be repeated. Exit codes: 1 refused, 3 no \
-              leader, 4 not done yet or not known.",
+    summary: "manage cluster membership",
+    details: "list shows the members, their lag and what blocks a change, even without a leader. \
+              add ID=HOST:PORT adds a node started with --join; it becomes a voter after catching \
+              up, unless --learner is given. promote ID makes a learner a voter, demote ID does \
+              the reverse, and remove ID removes a member. replace ID[=HOST:PORT] replaces a \
+              member with a node that has a new data directory. move ID=HOST:PORT updates an \
+              address. kvcli waits for completion; after Ctrl-C, or --timeout without progress, \
+              the change continues in the background. All are safe to repeat. Exit codes: 1 \
+              refused, 3 no leader, 4 incomplete or unknown.",
     examples: &[
         "member list",
         "member add 4=10.0.0.4:7000",
@@ -37,10 +36,7 @@ pub const SPEC: Spec = Spec {
     ],
     options: &[
         Opt::flag("--learner", "add: the node does not vote"),
-        Opt::flag(
-            "--force",
-            "even if too few of the voters answer that there would be",
-        ),
+        Opt::flag("--force", "even if the new quorum is unreachable"),
     ],
     operands: &[Operand::OneOf(WORDS), Operand::Value],
     required: 1,
@@ -53,14 +49,14 @@ const WORDS: &[&str] = &[
 ];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
-    let word = arguments.required("the word after member")?;
+    let word = arguments.required("the subcommand")?;
     let (learner, force) = (arguments.flag("--learner"), arguments.flag("--force"));
     let node = arguments.operand();
     if learner && *word != *b"add" {
         return Err("--learner is for add only".into());
     }
     let change = match &*word {
-        b"list" if node.is_some() || force => return Err("member list takes nothing more".into()),
+        b"list" if node.is_some() || force => return Err("member list takes no arguments".into()),
         b"list" => return Ok(Command::Members),
         b"add" => {
             let role = match learner {
@@ -84,7 +80,9 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         other => {
             let words = WORDS.join(", ");
             let other = lexer::word(other);
-            return Err(format!("member knows no word {other}; there are {words}"));
+            return Err(format!(
+                "member has no subcommand {other}; expected one of {words}"
+            ));
         }
     };
     Ok(Command::ChangeMembers { change, force })
@@ -105,7 +103,7 @@ fn id_and_address(node: Option<Bytes>) -> Result<(NodeId, String), String> {
 }
 
 fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>), String> {
-    let node = node.ok_or("the ID of the node is missing")?;
+    let node = node.ok_or("the node ID is missing")?;
     let text = str::from_utf8(&node).map_err(|_| "ID=HOST:PORT is not UTF-8")?;
     let (id, address) = match text.split_once('=') {
         Some((id, address)) => (id, Some(address)),
@@ -113,12 +111,12 @@ fn id_and_perhaps_address(node: Option<Bytes>) -> Result<(NodeId, Option<String>
     };
     let wrong = || {
         format!(
-            "{} is no id of a node: a number from 1 on",
+            "{} is not a node ID: expected a positive integer",
             lexer::word(id.as_bytes())
         )
     };
     let id = id.parse().ok().filter(|id| *id != 0).ok_or_else(wrong)?;
-    // The routes of a client check that an address has its form.
+    // `Routes` validates the address format.
     if let Some(address) = address {
         Routes::new([address], 0).map_err(|error| error.to_string())?;
     }
@@ -172,19 +170,19 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         let table = [
-            ("", "needs more than its name"),
-            ("frob 3", "no word frob; there are list, add"),
-            ("list 3", "takes nothing more"),
-            ("list --force", "takes nothing more"),
-            ("add", "the ID of the node is missing"),
+            ("", "requires an argument"),
+            ("frob 3", "no subcommand frob; expected one of list, add"),
+            ("list 3", "takes no arguments"),
+            ("list --force", "takes no arguments"),
+            ("add", "the node ID is missing"),
             ("add 4", "write 4=HOST:PORT"),
             ("add 4=h", "host:port"),
-            ("add 0=h:1", "0 is no id"),
-            ("add x=h:1", "x is no id"),
+            ("add 0=h:1", "0 is not a node ID"),
+            ("add x=h:1", "x is not a node ID"),
             ("promote 4=h:1", "without =h:1"),
             ("remove 3 --learner", "--learner is for add only"),
             ("move 3", "write 3=HOST:PORT"),
-            ("remove 1 2", "does not know what to do with 2"),
+            ("remove 1 2", "got the unexpected argument 2"),
         ];
         for (words, part) in table {
             let error = parsed(&format!("member {words}")).unwrap_err();

@@ -1,4 +1,4 @@
-//! A report about the members as people, scripts and programs read it. Pure.
+//! Formats the membership report for `member list`. No I/O.
 
 use std::fmt::Write as _;
 
@@ -11,14 +11,14 @@ use crate::cli::parse::lexer;
 use crate::raft::{Configuration, Member, MemberRole, NodeId};
 use crate::wire::members::{MemberReport, MembersReport};
 
-/// A report about the members, in the forms in which kvcli writes it.
+/// A membership report, ready for output.
 #[derive(Clone, Debug)]
 pub struct Listing {
     report: MembersReport,
     rows: Vec<Row>,
 }
 
-/// One member, or a node that is about to be one or was one until now.
+/// A current, joining or departing member.
 #[derive(Clone, Debug)]
 struct Row {
     id: NodeId,
@@ -26,20 +26,19 @@ struct Row {
     folder: Option<String>,
     /// Its role. In a joint configuration the one before the change.
     role: &'static str,
-    /// In a joint configuration the role after the change, if that is another one.
+    /// In a joint configuration, the new role if it differs.
     becomes: Option<&'static str>,
-    /// How many entries of the leader's log it lacks; `None` if that is not known here.
+    /// Replication lag in entries, if known.
     behind: Option<u64>,
-    /// For how long the leader has heard nothing of it, in milliseconds. `None` if that is not
-    /// known here, and for the leader itself.
+    /// Time since the leader's last contact; `None` if unknown, and for the leader itself.
     silent_ms: Option<u64>,
     note: Option<String>,
 }
 
-/// What can be said of the voters in one half of a configuration.
+/// One voter set of a possibly joint configuration.
 struct Half {
     voters: usize,
-    /// How many of them the leader hears of, itself included.
+    /// Voters in contact with the leader, including the leader.
     live: usize,
 }
 
@@ -53,7 +52,7 @@ impl Listing {
         for member in configuration.members() {
             rows.push(Row::of(&report, member, role_before(configuration, member)));
         }
-        // The voters before the change that are members no longer, or not with this folder.
+        // Outgoing voters that were removed, or whose data directory was replaced.
         for voter in configuration.outgoing() {
             if !configuration
                 .members()
@@ -76,12 +75,12 @@ impl Listing {
         &self.report.configuration.configuration
     }
 
-    /// Whether the report is the leader's, who alone knows how far the others are.
+    /// Whether the report comes from the leader. Only the leader tracks replication progress.
     fn is_of_leader(&self) -> bool {
         self.report.leader == Some(self.report.id)
     }
 
-    /// The voters after the change that is under way, and those before it if there is one.
+    /// The incoming voter set, then the outgoing one if the configuration is joint.
     fn halves(&self) -> Vec<Half> {
         let configuration = self.configuration();
         let half = |voters: Vec<&Member>| Half {
@@ -102,8 +101,8 @@ impl Listing {
         !is_empty_seat && (is_leader || progress_of(&self.report, voter).is_some_and(is_heard))
     }
 
-    /// How many voters may fail before nothing can be decided, whichever they are. Negative if too
-    /// few are left already; `None` if the report is not the leader's.
+    /// How many more voter failures the cluster tolerates. Negative if the quorum is lost; `None`
+    /// without the leader's report.
     fn may_fail(&self) -> Option<i64> {
         let spare = |half: &Half| half.live as i64 - (half.voters / 2 + 1) as i64;
         let halves = self.halves();
@@ -111,7 +110,7 @@ impl Listing {
         least.filter(|_| self.is_of_leader())
     }
 
-    /// The members as a table for people, and below it what is to be known of all of them.
+    /// The member table, followed by a summary.
     pub fn table(&self) -> String {
         let mut table = Table::new();
         table.load_style(presets::UTF8_FULL_CONDENSED);
@@ -138,27 +137,26 @@ impl Listing {
         }
     }
 
-    /// Where the change is that is under way, or that there is none.
+    /// Describes the membership change in progress, if any.
     fn state(&self) -> String {
         let (index, report) = (self.report.configuration.index, &self.report);
         let configuration = self.configuration();
         let what = if configuration.is_empty() {
-            "this node does not know the members yet: it is to join a cluster".into()
+            "this node does not know the members yet: it is waiting to join".into()
         } else if configuration.is_founding() {
-            "the cluster was founded with these members; their folders are not in the log yet"
-                .into()
+            "these are the initial members; their directory IDs are not in the log yet".into()
         } else if configuration.is_joint() {
             format!(
-                "a change of voters is under way since entry {index}: a majority before and one \
-                 after it both have to agree"
+                "a change of voters is in progress since entry {index}: joint consensus needs both \
+                 the old and the new quorum"
             )
         } else if report.committed < index {
-            format!("the change of entry {index} is under way: it is not committed yet")
+            format!("the change of entry {index} is in progress: it is not committed yet")
         } else {
             let joins = |member: &&Member| member.role == MemberRole::Joining;
             let joining = configuration.members().iter().filter(joins);
             match joining.map(|member| member.id).collect::<Vec<_>>() {
-                ids if ids.is_empty() => format!("no change is under way since entry {index}"),
+                ids if ids.is_empty() => format!("no change is in progress since entry {index}"),
                 ids => format!("{} to vote once caught up", listed(&ids, "is", "are")),
             }
         };
@@ -202,10 +200,10 @@ impl Listing {
 
     fn blocked(&self) -> Option<String> {
         let blocker = self.report.blocker.as_ref()?;
-        Some(format!("it waits: {blocker}"))
+        Some(format!("blocked: {blocker}"))
     }
 
-    /// The command, or whatever else, that comes next. `None` if all is well.
+    /// The operator's suggested next step, if any.
     fn next(&self) -> Option<String> {
         if !self.is_of_leader() {
             return match self.report.leader {
@@ -388,7 +386,7 @@ impl Row {
     }
 }
 
-/// What is to be said of a member besides the numbers.
+/// The text of a member's note column.
 fn note(known: &MemberReport, role: MemberRole) -> Option<String> {
     if let Some((received, bytes)) = known.snapshot {
         let percent = percent(received, bytes);
@@ -402,7 +400,7 @@ fn note(known: &MemberReport, role: MemberRole) -> Option<String> {
     }
 }
 
-/// Whether the leader lets a member rest that was too slow to catch up.
+/// Whether the leader has paused the catch-up of a member that was too slow.
 fn rests(known: &MemberReport) -> bool {
     known.round.is_none() && known.snapshot.is_none()
 }
@@ -411,8 +409,7 @@ fn is_same(one: &Member, other: &Member) -> bool {
     one.id == other.id && one.folder == other.folder
 }
 
-/// The role that a member had before the change that is under way. Who votes after it and did not
-/// before was about to: a folder never enters as a voter.
+/// A member's role before the current change. A new voter was joining: none enters as a voter.
 fn role_before(configuration: &Configuration, member: &Member) -> MemberRole {
     let voted = configuration
         .outgoing()

@@ -1,11 +1,8 @@
-//! Shows the members of the cluster and changes them.
+//! `kvcli member`: lists members and changes the membership.
 //!
-//! The leader answers a request for a change as soon as the change is in its log, and the cluster
-//! goes on with it by itself: a new voter catches up first, and the voters before and after the
-//! change agree in a joint configuration. So kvcli asks for a report about the members again and
-//! again, until the report shows that the change is done. [`words`] reads the command,
-//! [`progress`] decides what a report says about the change, and [`list`] writes a report. Those
-//! are pure; this file asks and waits.
+//! The leader replies once a change is in its log; catch-up and joint consensus follow in the
+//! background. This file polls the membership report until the change is complete. `args` parses
+//! the command, `progress` interprets a report, and `list` formats one.
 
 pub mod args;
 pub mod list;
@@ -22,30 +19,25 @@ use crate::client::{Clerk, Error, MembersChanged};
 use crate::wire::members::ChangeRequest;
 use progress::{Goal, Now};
 
-/// The longest pause between two requests for a report. The first pause is a twentieth of it, and
-/// each is twice as long as the one before, up to the longest. An impatient client makes shorter
-/// pauses: it has looked fifty times before it gives up.
+/// The maximum polling interval, reached by doubling. It is at most a fiftieth of the timeout.
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
-/// A change of members that is done.
+/// A completed membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done {
-    /// What is so now, in a sentence.
+    /// A description of the result.
     pub sentence: String,
-    /// The index of the configuration in force.
+    /// The log index of the current configuration.
     pub index: u64,
-    /// Whether this command made the change. If false, it was made already or under way.
+    /// False if the change was already complete or in progress.
     pub is_new: bool,
 }
 
-/// Asks for a change and waits until it is done. The wait goes on as long as there is progress,
-/// because nobody can guess how long a new member takes to catch up. It ends when there has been
-/// none for as long as the Clerk's deadline. If standard error is a terminal, a line shows the
-/// progress.
+/// Requests a change and waits for it, with a spinner at a terminal. Catch-up can take arbitrarily
+/// long, so the timeout restarts whenever there is progress.
 ///
 /// # Errors
-/// [`Failure`]: the cluster refuses the change, the wait ended early, or Ctrl-C ended it. In the
-/// last two cases the change goes on.
+/// If the change is refused, or on timeout or Ctrl-C. In the last two cases it continues.
 pub fn change(
     clerk: &Clerk,
     change: &ChangeRequest,
@@ -84,9 +76,10 @@ pub fn change(
             Err(_) if interrupt.is_set() => None,
             Err(error) => Some(error.to_string()),
         };
-        let text = step.unwrap_or_else(|| "the change begins again".into());
+        let text = step.unwrap_or_else(|| "resubmitting the change".into());
         if interrupt.is_set() {
-            let sentence = "stopped waiting; the change goes on, and `kvcli member list` shows it";
+            let sentence =
+                "stopped waiting; the change continues, and `kvcli member list` shows it";
             break Err((exit::INTERRUPTED, sentence.into()));
         }
         if Instant::now() >= deadline {
@@ -104,15 +97,15 @@ pub fn change(
 fn no_progress(patience: Duration, text: &str) -> String {
     let waited = patience.as_secs_f64();
     format!(
-        "no progress for {waited:.1} s: {text}. The change goes on by itself; `kvcli member list` \
-         shows it, and to wait again repeat the command"
+        "no progress for {waited:.1} s: {text}. The change continues in the background; `kvcli \
+         member list` shows it, and repeating the command resumes waiting"
     )
 }
 
-/// Asks the leader for the change. What its errors say about writes is said about changes here.
+/// Submits the change, rewording client errors that speak of writes.
 fn ask(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersChanged, Failure> {
-    let maybe = "The change may have begun: `kvcli member list` shows it, and to repeat the \
-                 command does no harm";
+    let maybe = "The change may have begun: `kvcli member list` shows it, and the command is safe \
+                 to repeat";
     let open = |code, what: String| Failure::Unfinished {
         sentence: format!("{what}. {maybe}"),
         code,
@@ -127,7 +120,7 @@ fn ask(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersChan
                 let asked: Vec<_> = asked.iter().map(ToString::to_string).collect();
                 let (waited, asked) = (waited.as_secs_f64(), asked.join("; "));
                 let what =
-                    format!("outcome unknown: nobody confirmed it within {waited:.1} s ({asked})");
+                    format!("outcome unknown: no confirmation within {waited:.1} s ({asked})");
                 open(exit::UNKNOWN, what)
             }
             error => Failure::Client(error),

@@ -1,66 +1,61 @@
-//! What a report about the members says about a change that was asked for. Pure.
+//! Derives the state of a membership change from a membership report. No I/O.
 //!
-//! A change is done when the configuration in force is committed, is not joint, and has the member
-//! in the role that it is to have. That the configuration of the change itself is committed is not
-//! enough: a new voter begins as a learner, and a change of voters begins with a joint
-//! configuration.
+//! A change is complete when the current configuration is committed, is not joint, and gives the
+//! member its target role. Committing the change's first entry is not enough: a new voter starts as
+//! a learner, and voter changes go through joint consensus.
 
 use crate::cli::commands::status::{duration, size};
 use crate::raft::{Index, Member, MemberRole, NodeId};
 use crate::wire::members::{ChangeRequest, MemberReport, MembersReport};
 
-/// A member that has not answered for this long is called silent, in milliseconds. It is several
-/// times the time between two heartbeats and the default election timeout.
+/// A member is unresponsive after this long: several default election timeouts.
 pub const SILENT_MS: u64 = 3000;
 
-/// What is to be so when a change is done.
+/// The target state of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// The node votes.
     Votes(NodeId),
     /// The node is a member and does not vote.
     Learns(NodeId),
-    /// The node is no member.
+    /// The node is not a member.
     IsGone(NodeId),
-    /// The node has its new folder, and votes if the former one did.
+    /// The node has its new data directory, and its former role.
     HasPlace(NodeId),
     /// The node is reached at this address.
     IsAt(NodeId, String),
 }
 
-/// Where the change is, according to a report.
+/// The state of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Now {
-    /// It is done.
+    /// Complete.
     Done {
-        /// What is so now, for people.
+        /// A description of the result.
         sentence: String,
-        /// The index of the configuration in force.
+        /// The log index of the current configuration.
         index: Index,
     },
-    /// It goes on.
+    /// In progress.
     Step {
-        /// What it waits for, for people.
+        /// What the change is waiting for.
         text: String,
         /// Numbers that change if and only if there is progress.
         measure: Measure,
     },
-    /// The new voter did not catch up, and the leader lets it rest for a while. The sentence says
-    /// what to do.
+    /// The leader paused the catch-up of a slow new voter. Holds advice for the operator.
     TooSlow(String),
-    /// The leader that had the change in its log failed before the change was committed, and the
-    /// next leader does not have it: it must be asked for again.
+    /// The uncommitted change was lost with its leader, and must be submitted again.
     Lost,
-    /// The change was made, and another one has come since. The sentence says what is so now.
+    /// A later change superseded this one. Holds a description of the current state.
     Undone(String),
 }
 
-/// Numbers by which progress is noticed: the index of the configuration in force, whether it is
-/// committed, how far the member's log is, how many bytes of a snapshot it has, and its round.
+/// Configuration index, whether it is committed, match index, snapshot bytes and catch-up round.
 pub type Measure = (Index, bool, Index, u64, Option<u32>);
 
 impl Goal {
-    /// What is to be so after this change.
+    /// The target state of `change`.
     pub fn of(change: &ChangeRequest) -> Self {
         match change {
             ChangeRequest::Add {
@@ -76,7 +71,6 @@ impl Goal {
         }
     }
 
-    /// The node of which it speaks.
     fn id(&self) -> NodeId {
         match self {
             Goal::Votes(id)
@@ -87,8 +81,7 @@ impl Goal {
         }
     }
 
-    /// Whether it is reached if the node is this member; `None` if a member that is joining is on
-    /// its way there.
+    /// Whether `member` satisfies the goal; `None` while it is catching up.
     fn is_reached(&self, member: Option<&Member>) -> Option<bool> {
         match (self, member.map(|member| member.role)) {
             (Goal::Votes(_) | Goal::HasPlace(_), Some(MemberRole::Joining)) => None,
@@ -101,7 +94,7 @@ impl Goal {
     }
 }
 
-/// Says where a change is that stands in the log at this index.
+/// The state of the change that was appended at `index`.
 pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> Now {
     let newest = &report.configuration;
     let configuration = &newest.configuration;
@@ -116,7 +109,7 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> Now {
     let member = members.find(|member| member.id == goal.id());
     let known = member.and_then(|member| progress_of(report, member));
     if configuration.is_joint() {
-        let text = "the voters before and after the change both have to agree";
+        let text = "joint consensus needs both the old and the new quorum";
         return step(report, known, blocked(report, text));
     }
     if report.committed < newest.index {
@@ -129,22 +122,21 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> Now {
             index: newest.index,
         },
         (Some(false), _) | (None, None) => Now::Undone(format!(
-            "another change has come in between: {}; `kvcli member list` shows the members",
+            "superseded by another change: {}; `kvcli member list` shows the members",
             describe(goal.id(), member)
         )),
         (None, Some(member)) => catching_up(report, member, known),
     }
 }
 
-/// What is so, in a sentence.
 fn describe(id: NodeId, member: Option<&Member>) -> String {
     match member {
-        None => format!("node {id} is no member"),
+        None => format!("node {id} is not a member"),
         Some(member) => {
             let does = match member.role {
-                MemberRole::Voter => "votes",
-                MemberRole::Learner => "learns",
-                MemberRole::Joining => "catches up",
+                MemberRole::Voter => "is a voter",
+                MemberRole::Learner => "is a learner",
+                MemberRole::Joining => "is catching up",
             };
             format!("node {id} {does}, at {}", member.address)
         }
@@ -155,14 +147,14 @@ fn catching_up(report: &MembersReport, member: &Member, known: Option<&MemberRep
     let (id, address) = (member.id, &member.address);
     let Some(known) = known else {
         let why = match report.leader {
-            Some(leader) => format!("leader {leader} does not say how far it is"),
+            Some(leader) => format!("leader {leader} reports no progress for it"),
             None => format!("there is no leader, and node {} answers", report.id),
         };
         return step(report, None, format!("node {id} catches up: {why}"));
     };
     let text = match (known.snapshot, known.round) {
         _ if known.silent_ms >= SILENT_MS => format!(
-            "node {id} has not answered for {}: does it run, with --join, at {address}?",
+            "node {id} has not answered for {}: is it running with --join at {address}?",
             duration(known.silent_ms)
         ),
         (Some((received, bytes)), _) => {
@@ -171,13 +163,13 @@ fn catching_up(report: &MembersReport, member: &Member, known: Option<&MemberRep
         }
         (None, Some(round)) => {
             let behind = grouped(report.last_index.saturating_sub(known.matched));
-            format!("node {id}: {behind} entries to come, round {round}")
+            format!("node {id}: {behind} entries behind, round {round}")
         }
         (None, None) => {
             return Now::TooSlow(format!(
-                "node {id} is too slow: the log grows faster than it can follow. The leader tries \
-                 again by itself; lower the load meanwhile, or give the change up with `kvcli \
-                 member demote {id}` or `kvcli member remove {id}`"
+                "node {id} is too slow: the log grows faster than it can follow. The leader will \
+                 retry; reduce the load, or cancel the change with `kvcli member demote {id}` or \
+                 `kvcli member remove {id}`"
             ));
         }
     };
@@ -193,7 +185,7 @@ fn not_there_yet(report: &MembersReport) -> String {
     }
 }
 
-/// What the change waits for, as the leader says it, or else `otherwise`.
+/// The blocker that the leader reports, or `otherwise`.
 fn blocked(report: &MembersReport, otherwise: &str) -> String {
     report.blocker.clone().unwrap_or_else(|| otherwise.into())
 }
@@ -215,8 +207,7 @@ fn step(report: &MembersReport, known: Option<&MemberReport>, text: String) -> N
     }
 }
 
-/// How far a member is, if the leader knows it. What it knows of another folder with the same id
-/// does not count.
+/// A member's replication progress. Ignores other data directories with the same node ID.
 pub fn progress_of<'a>(report: &'a MembersReport, member: &Member) -> Option<&'a MemberReport> {
     let is_it = |known: &&MemberReport| {
         let same_folder = member.folder.is_none() || known.folder == member.folder;
@@ -225,7 +216,7 @@ pub fn progress_of<'a>(report: &'a MembersReport, member: &Member) -> Option<&'a
     report.members.iter().find(is_it)
 }
 
-/// Writes a number with a comma before each three digits.
+/// Formats a number with thousands separators.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();

@@ -153,8 +153,7 @@ fn while_nodes_run_two_versions_it_is_said_which_commands_may_be_used() {
     newer.newest_level = 2;
     let older = status(2, RoleName::Follower, 5);
     let table = asked([Ok(newer), Ok(older), Err("refused")]).table(false);
-    let line = "\ncommands up to level 1 may be used; the nodes know them up to level: node 1: 2, \
-                node 2: 1\n";
+    let line = "\ncluster version 1; highest supported: node 1: 2, node 2: 1\n";
     assert!(table.contains(line), "{table}");
     assert!(!one_down().table(false).contains("level"));
 }
@@ -274,7 +273,7 @@ fn verbose_shows_where_the_time_of_each_node_goes_and_leaves_out_what_nothing_ha
     ];
     let report = asked([Ok(follower), Ok(leader), Err("connection refused")]);
     let expected = "
-how long batches took in each stage, in the last 10 to 20 seconds:
+batch latency by stage, over the last 10 to 20 seconds:
 ┌────┬───────┬───────┬────────┬────────┬─────────┐
 │ id ┆ stage ┆ count ┆ p50 us ┆ p99 us ┆ max us  │
 ╞════╪═══════╪═══════╪════════╪════════╪═════════╡
@@ -284,7 +283,7 @@ how long batches took in each stage, in the last 10 to 20 seconds:
 │    ┆ apply ┆    11 ┆    3.1 ┆    8.0 ┆     8.1 │
 └────┴───────┴───────┴────────┴────────┴─────────┘
 node 3 at 127.0.0.1:7003 does not answer: connection refused
-commands up to level 1 may be used; the nodes know them up to level: node 1: 1, node 2: 1
+cluster version 1; highest supported: node 1: 1, node 2: 1
 2 of 3 voters answer, leader 2";
     let table = report.table(true);
     assert!(table.ends_with(expected), "{table}");
@@ -338,5 +337,5 @@ fn a_node_that_lets_in_everybody_is_named() {
     };
     assert!(!shown(&open).contains("INSECURE"));
     open.access.is_open = true;
-    assert!(shown(&open).contains("INSECURE: everybody may do everything at: 1\n"));
+    assert!(shown(&open).contains("INSECURE: unauthenticated access is allowed on nodes: 1\n"));
 }

@@ -1,4 +1,4 @@
-//! The words of the command `user`.
+//! Syntax and help of `user`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -11,21 +11,20 @@ use crate::cli::parse::lexer;
 use crate::cli::parse::parser::{Arguments, Command};
 use crate::users::{Change, Grant, Right};
 
-/// The row of the catalogue.
+/// The `user` command.
 pub const SPEC: Spec = Spec {
     name: "user",
     aliases: &["users"],
     usage: "user list|add|passwd|grant|revoke|remove [NAME] [RIGHT [PREFIX]]",
-    summary: "show or change the users",
-    details: "While there are no users, everybody may do everything. The first one must be an \
-              administrator; from then on everybody has to log in, with kvcli --user NAME. The \
-              right read PREFIX is to read and watch all keys that begin with PREFIX, write PREFIX \
-              is to change them as well, and \"\" stands for all keys. The right admin is to do \
-              everything, also to change users and members and to make backups. A change is in \
-              force at once, for those who are connected, too. list shows all users to an \
-              administrator, and only yourself to you. passwd changes your own password, or, as an \
-              administrator, that of NAME. The new password comes from --new-password-file, from \
-              the variable RAFTKV_NEW_PASSWORD, or is asked for; only its hash leaves kvcli.",
+    summary: "manage users and permissions",
+    details: "Until the first user exists, anonymous clients have full access. The first user must \
+              be an administrator; after that, all clients must log in (kvcli --user NAME). read \
+              PREFIX allows reading and watching keys with that prefix, write PREFIX also allows \
+              writing, and \"\" matches all keys. admin allows everything, including users, \
+              membership and backups. Changes apply immediately, even to open connections. list \
+              and passwd cover only your own user unless you are an administrator. A new password \
+              comes from --new-password-file, RAFTKV_NEW_PASSWORD or a prompt; only its hash is \
+              sent.",
     examples: &[
         "user add root --admin",
         "user add ann --read config/ --write jobs/",
@@ -37,17 +36,14 @@ pub const SPEC: Spec = Spec {
         "user remove ann",
     ],
     options: &[
-        Opt::flag("--admin", "add: may do everything"),
-        Opt::repeated("--read", "PREFIX", "add: may read these keys"),
-        Opt::repeated("--write", "PREFIX", "add: may read and change these"),
-        Opt::flag(
-            "--certificate",
-            "add, passwd: no password; a certificate for that name",
-        ),
+        Opt::flag("--admin", "add: grant full access"),
+        Opt::repeated("--read", "PREFIX", "add: grant read access"),
+        Opt::repeated("--write", "PREFIX", "add: grant read and write access"),
+        Opt::flag("--certificate", "add, passwd: log in by client certificate"),
         Opt::taking(
             "--new-password-file",
             "FILE",
-            "add, passwd: its first line; - is standard input",
+            "add, passwd: password file; - is standard input",
         ),
     ],
     operands: &[
@@ -65,7 +61,7 @@ const WORDS: &[&str] = &["list", "add", "passwd", "grant", "revoke", "remove"];
 const RIGHTS: &[&str] = &["admin", "read", "write"];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
-    let word = arguments.required("the word after user")?;
+    let word = arguments.required("the subcommand")?;
     let name = arguments.operand();
     let name = name.as_deref().map(|name| text(name, "NAME"));
     let name = name.transpose()?.map(String::from);
@@ -80,11 +76,11 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let proof = proof.unwrap_or(Proof::Password(None));
     let right = arguments.operand();
     if right.is_some() && !matches!(&*word, b"grant" | b"revoke") {
-        return Err("the right is one word too many".into());
+        return Err("unexpected argument after NAME".into());
     }
     let known = || name.clone().ok_or("NAME is missing");
     Ok(Command::User(match &*word {
-        b"list" if name.is_some() => return Err("user list takes nothing more".into()),
+        b"list" if name.is_some() => return Err("user list takes no arguments".into()),
         b"list" => Order::List,
         b"add" => Order::Add {
             name: known()?,
@@ -102,12 +98,14 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"remove" => Order::Change(Change::Remove { name: known()? }),
         other => {
             let (other, words) = (lexer::word(other), WORDS.join(", "));
-            return Err(format!("user knows no word {other}; there are {words}"));
+            return Err(format!(
+                "user has no subcommand {other}; expected one of {words}"
+            ));
         }
     }))
 }
 
-/// The rights that options give.
+/// The permissions from `--admin`, `--read` and `--write`.
 fn options(arguments: &mut Arguments) -> Vec<Grant> {
     let mut all = Vec::new();
     if arguments.flag("--admin") {
@@ -124,7 +122,9 @@ fn options(arguments: &mut Arguments) -> Vec<Grant> {
 fn proof(arguments: &mut Arguments) -> Result<Option<Proof>, String> {
     let file = arguments.take("--new-password-file");
     match (arguments.flag("--certificate"), file) {
-        (true, Some(_)) => Err("--certificate and --new-password-file: one is too many".into()),
+        (true, Some(_)) => {
+            Err("--certificate and --new-password-file cannot be used together".into())
+        }
         (true, None) => Ok(Some(Proof::Certificate)),
         (false, file) => {
             Ok(file.map(|file| Proof::Password(Some(OsStr::from_bytes(&file).into()))))
@@ -133,18 +133,20 @@ fn proof(arguments: &mut Arguments) -> Result<Option<Proof>, String> {
 }
 
 fn grant(right: Option<Bytes>, prefix: Option<Bytes>) -> Result<Grant, String> {
-    let right = right.ok_or("the right is missing: admin, read PREFIX or write PREFIX")?;
+    let right = right.ok_or("the permission is missing: admin, read PREFIX or write PREFIX")?;
     let right = match (&*right, &prefix) {
         (b"admin", None) => Right::Admin,
-        (b"admin", Some(_)) => return Err("admin takes no PREFIX: it is the right to all".into()),
+        (b"admin", Some(_)) => return Err("admin takes no PREFIX: it covers all keys".into()),
         (b"read" | b"write", None) => {
-            return Err("PREFIX is missing: how the keys begin, \"\" for all keys".into());
+            return Err("PREFIX is missing: use \"\" for all keys".into());
         }
         (b"read", _) => Right::Read,
         (b"write", _) => Right::Write,
         (other, _) => {
             let (other, rights) = (lexer::word(other), RIGHTS.join(", "));
-            return Err(format!("there is no right {other}; there are {rights}"));
+            return Err(format!(
+                "unknown permission {other}; expected one of {rights}"
+            ));
         }
     };
     let prefix = prefix.unwrap_or_default();
@@ -233,20 +235,20 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         let table = [
-            ("", "needs more than its name"),
-            ("frob", "no word frob; there are list, add"),
-            ("list ann", "takes nothing more"),
+            ("", "requires an argument"),
+            ("frob", "no subcommand frob; expected one of list, add"),
+            ("list ann", "takes no arguments"),
             ("add", "NAME is missing"),
-            ("add ann secret", "the right is one word too many"),
-            ("grant ann", "the right is missing"),
+            ("add ann secret", "unexpected argument after NAME"),
+            ("grant ann", "the permission is missing"),
             ("grant ann read", "PREFIX is missing"),
             ("grant ann admin a/", "admin takes no PREFIX"),
-            ("grant ann fly a/", "there is no right fly"),
+            ("grant ann fly a/", "unknown permission fly"),
             ("grant ann read a/ --admin", "are for add only"),
             ("remove ann --certificate", "for add and passwd only"),
             (
                 "passwd --certificate --new-password-file f",
-                "one is too many",
+                "cannot be used together",
             ),
         ];
         for (words, part) in table {

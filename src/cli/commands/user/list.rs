@@ -1,4 +1,4 @@
-//! The users as people, scripts and programs read them.
+//! Formats the result of `user list`.
 
 use comfy_table::{Table, presets};
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ impl Forms for Listing {
 
     fn table(&self) -> String {
         if self.0.is_empty() {
-            return "there are no users: everybody may do everything".into();
+            return "there are no users: anonymous clients have full access".into();
         }
         let right = |grant: &Grant| match (grant.right, &*grant.prefix) {
             (Right::Admin, _) => "administrator".into(),

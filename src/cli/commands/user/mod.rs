@@ -1,4 +1,4 @@
-//! The command `user`: shows and changes the users. [`words`] reads it; this file carries it out.
+//! `kvcli user`: manages users and permissions. `args` parses the command; `list` formats users.
 
 pub mod args;
 pub mod list;
@@ -15,23 +15,23 @@ use crate::cli::output::Answer;
 use crate::client::Clerk;
 use crate::users::{Change, Grant, Right, User, hash};
 
-/// What to do with the users.
+/// A subcommand of `user`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Show them.
+    /// List users.
     List,
-    /// Add one.
+    /// Add a user.
     Add {
         /// The name.
         name: String,
-        /// What the user may do.
+        /// The permissions.
         grants: Vec<Grant>,
         /// How the user logs in.
         proof: Proof,
     },
     /// Change how a user logs in.
     Password {
-        /// The name; `None`: the user who gives the command.
+        /// The name; `None`: the current user.
         name: Option<String>,
         /// How the user logs in from now on.
         proof: Proof,
@@ -49,8 +49,7 @@ pub enum Proof {
     Password(Option<PathBuf>),
 }
 
-/// Shows or changes the users. If `is_piped`, standard input holds commands, and so cannot hold a
-/// new password as well.
+/// Runs a subcommand. If `is_piped`, standard input carries commands and cannot supply a password.
 pub fn execute(clerk: &Clerk, order: &Order, is_piped: bool) -> Result<Answer, Failure> {
     let change = match order {
         Order::List => return Ok(Answer::Of(std::rc::Rc::new(Listing(clerk.users()?)))),
@@ -61,7 +60,7 @@ pub fn execute(clerk: &Clerk, order: &Order, is_piped: bool) -> Result<Answer, F
         } => {
             let users = clerk.users()?;
             if users.iter().any(|user| user.name == *name) {
-                return Err(no(format!("there is a user \"{name}\" already")));
+                return Err(no(format!("user \"{name}\" already exists")));
             }
             if users.is_empty() {
                 begin(clerk, name, grants, proof)?;
@@ -74,9 +73,8 @@ pub fn execute(clerk: &Clerk, order: &Order, is_piped: bool) -> Result<Answer, F
         }
         Order::Password { name, proof } => {
             let name = name.clone().or_else(|| own_name(clerk));
-            let name = name.ok_or_else(|| {
-                Failure::Input("NAME is missing: you are not logged in as anybody".into())
-            })?;
+            let name = name
+                .ok_or_else(|| Failure::Input("NAME is missing: you are not logged in".into()))?;
             let is_it = |user: &User| user.name == name;
             if !clerk.users()?.iter().any(is_it) {
                 return Err(no(format!(
@@ -92,16 +90,14 @@ pub fn execute(clerk: &Clerk, order: &Order, is_piped: bool) -> Result<Answer, F
     Ok(Answer::Done)
 }
 
-/// What somebody has to know who has changed how he logs in, and goes on.
+/// A reminder to log in again, for users who changed their own password.
 pub fn note(clerk: &Clerk, order: &Order) -> Option<String> {
     let Order::Password { name, .. } = order else {
         return None;
     };
     let own = own_name(clerk)?;
     name.as_ref().is_none_or(|name| *name == own).then(|| {
-        "leave kvcli and log in again: here it has the former password, which opens no new \
-         connection"
-            .into()
+        "restart kvcli and log in again: this session cannot reconnect with the old password".into()
     })
 }
 
@@ -110,8 +106,7 @@ fn own_name(clerk: &Clerk) -> Option<String> {
     login.map(|login| login.user.clone())
 }
 
-/// Says what follows from the first user, before anything is asked or done, and refuses one after
-/// whom nobody could do anything any more.
+/// Refuses a first user that would lock everyone out, and warns that it enables authentication.
 fn begin(clerk: &Clerk, name: &str, grants: &[Grant], proof: &Proof) -> Result<(), Failure> {
     if !grants.iter().any(|grant| grant.right == Right::Admin) {
         return Err(no(format!(
@@ -124,14 +119,12 @@ fn begin(clerk: &Clerk, name: &str, grants: &[Grant], proof: &Proof) -> Result<(
     let has_certificate = files.is_some_and(|files| files.own.is_some());
     if *proof == Proof::Certificate && !has_certificate {
         return Err(no(
-            "the first user would be shut out if no certificate fits: show one that does, with \
+            "the first user would be locked out without a matching certificate: pass one with \
              --tls-cert, or give the user a password"
                 .into(),
         ));
     }
-    let text = format!(
-        "\"{name}\" is the first user: from now on everybody has to log in, programs as well"
-    );
+    let text = format!("\"{name}\" is the first user: all clients must now log in");
     say(&mut io::stderr(), &text);
     Ok(())
 }
@@ -141,7 +134,7 @@ fn no(sentence: String) -> Failure {
     Failure::Unfinished { sentence, code }
 }
 
-/// What is to be kept of how a user logs in.
+/// The password hash to store; empty for certificate authentication.
 fn hashed(name: &str, proof: &Proof, is_piped: bool) -> Result<String, Failure> {
     let Proof::Password(file) = proof else {
         return Ok(String::new());
@@ -167,10 +160,12 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
                 .into(),
         )
     };
-    let password = login::ask(&format!("New password of {name}: "))?.ok_or_else(missing)?;
-    let again = login::ask("The same again: ")?.ok_or_else(missing)?;
+    let password = login::ask(&format!("New password for {name}: "))?.ok_or_else(missing)?;
+    let again = login::ask("Retype password: ")?.ok_or_else(missing)?;
     match password == again {
         true => Ok(password),
-        false => Err(Failure::Input("the two passwords differ: try again".into())),
+        false => Err(Failure::Input(
+            "the passwords do not match: try again".into(),
+        )),
     }
 }

@@ -70,7 +70,7 @@ fn a_quiet_cluster_is_listed_with_the_folders_and_how_many_may_fail() {
 │  2 ┆ voter   ┆ 22222222 ┆ 10.0.0.2:7000 ┆      0 ┆        now ┆      │
 │  3 ┆ voter   ┆ 33333333 ┆ 10.0.0.3:7000 ┆  1,234 ┆        now ┆      │
 └────┴─────────┴──────────┴───────────────┴────────┴────────────┴──────┘
-no change is under way since entry 57
+no change is in progress since entry 57
 3 of 3 voters answer, a quorum needs 2: 1 may still fail";
     assert_eq!(Listing::new(report).table(), expected);
 }
@@ -93,11 +93,11 @@ fn a_joint_configuration_shows_what_each_member_was_and_becomes() {
         assert!(table.contains(row), "{row}\n{table}");
     }
     let expected = [
-        "a change of voters is under way since entry 57: a majority before and one after it both \
-         have to agree",
+        "a change of voters is in progress since entry 57: joint consensus needs both the old and \
+         the new quorum",
         "4 of 4 voters before answer, a quorum needs 3; 3 of 3 voters after answer, a quorum needs \
          2: 1 may still fail",
-        "it waits: entry 57 waits for node 3",
+        "blocked: entry 57 waits for node 3",
     ];
     assert_eq!(below(report), expected);
 }
@@ -135,7 +135,7 @@ fn a_silent_voter_counts_as_failed_and_the_next_command_is_named() {
         "{table}"
     );
     let expected = [
-        "no change is under way since entry 57",
+        "no change is in progress since entry 57",
         "2 of 3 voters answer, a quorum needs 2: none may fail now",
         "next: start node 3 at 10.0.0.3:7000; if its machine or its folder is lost: kvcli member \
          replace 3[=HOST:PORT] or kvcli member remove 3",
@@ -196,7 +196,7 @@ fn a_learner_may_be_promoted_when_nothing_else_is_to_be_done() {
     assert_eq!(
         below(report),
         [
-            "the change of entry 57 is under way: it is not committed yet",
+            "the change of entry 57 is in progress: it is not committed yet",
             "3 of 3 voters answer, a quorum needs 2: 1 may still fail",
         ]
     );
@@ -217,7 +217,7 @@ fn a_follower_lists_the_members_and_says_what_it_does_not_know() {
     );
     assert_eq!(listing.json()["may_fail"], Value::Null);
     let expected = [
-        "no change is under way since entry 57 (according to node 2: no leader)",
+        "no change is in progress since entry 57 (according to node 2: no leader)",
         "of 3 voters a quorum needs 2; how many may still fail is not known without the leader",
         "next: start the members that do not run: kvcli status lists them",
     ];
@@ -233,7 +233,7 @@ fn founders_and_a_node_that_is_to_join_are_described_as_such() {
     assert!(below(founding)[0].contains("their folders are not in the log yet"));
     let mut joiner = report(vec![], vec![]);
     (joiner.id, joiner.leader) = (4, None);
-    assert!(below(joiner)[0].contains("it is to join a cluster"));
+    assert!(below(joiner)[0].contains("it is waiting to join"));
 }
 
 #[test]

@@ -112,12 +112,12 @@ fn whoever_is_to_vote_is_waited_for_while_it_catches_up() {
     let mut joining = report(Some(MemberRole::Joining));
     assert_eq!(
         text(now(&joining, &ADD, 20)),
-        "node 4: 12,345 entries to come, round 3"
+        "node 4: 12,345 entries behind, round 3"
     );
     let replace = Goal::HasPlace(4);
     assert_eq!(
         text(now(&joining, &replace, 20)),
-        "node 4: 12,345 entries to come, round 3"
+        "node 4: 12,345 entries behind, round 3"
     );
     joining.members[2].snapshot = Some((34 << 20, 95 << 20));
     assert_eq!(
@@ -155,7 +155,7 @@ fn who_is_too_slow_is_named_with_what_to_do() {
 fn what_the_leader_knows_of_the_former_folder_is_not_taken_for_the_new_one() {
     let mut joining = report(Some(MemberRole::Joining));
     joining.members[2].folder = Some(7);
-    assert!(text(now(&joining, &ADD, 20)).contains("does not say how far it is"));
+    assert!(text(now(&joining, &ADD, 20)).contains("reports no progress for it"));
 }
 
 #[test]
