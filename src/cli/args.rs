@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use super::batch::{self, say};
 use super::commands::backup::contents::Contents;
 use super::commands::help;
-use super::dispatch::{Session, exit};
+use super::dispatch::Session;
+use super::error::{UsageError, exit, write_line};
 use super::interrupt::Interrupt;
 use super::login::Identity;
 use super::parse::duration;
 use super::parse::invocation::Invocation;
 use super::parse::lexer::Word;
-use super::parse::parser::{Command, Format, UsageError};
-use super::{bench, shell};
+use super::parse::request::{Command, Format};
+use super::{batch, bench, shell};
 use crate::client::{Clerk, Options};
 use crate::tls::{Credentials, Settings};
 
@@ -123,7 +123,7 @@ Ctrl-C. A pipe exits with the code of its first failed command.",
 /// Runs `kvcli` with the arguments and the standard streams of the process.
 pub fn main() -> ExitCode {
     ExitCode::from(run(&Args::parse()).unwrap_or_else(|error| {
-        say(&mut io::stderr(), &format!("kvcli: {error}"));
+        write_line(&mut io::stderr(), &format!("kvcli: {error}"));
         exit::USAGE
     }))
 }
@@ -148,17 +148,19 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     let session_clerk = clerk(options.clone())?;
     let (stdin, stdout, mut errors) = (io::stdin(), io::stdout(), io::stderr());
     let interactive = request.is_none() && stdin.is_terminal();
-    let interrupt = Arc::new(match interactive {
-        true => Interrupt::that_stays(),
-        false => Interrupt::that_ends(),
+    let interrupt = Arc::new(if interactive {
+        Interrupt::that_stays()
+    } else {
+        Interrupt::that_ends()
     });
     if let Err(error) = interrupt.handle(session_clerk.canceller()) {
         let text = format!("kvcli: Ctrl-C ends kvcli instead of cancelling a command: {error}");
-        say(&mut errors, &text);
+        write_line(&mut errors, &text);
     }
-    let default = match stdout.is_terminal() && (interactive || request.is_some()) {
-        true => Format::Table,
-        false => Format::Raw,
+    let default = if stdout.is_terminal() && (interactive || request.is_some()) {
+        Format::Table
+    } else {
+        Format::Raw
     };
     let format = args.output.unwrap_or(default);
     let mut session = Session::new(session_clerk, interrupt, format, args.timing);
@@ -166,7 +168,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     if request.is_none()
         && let Err(failure) = session.log_in()
     {
-        say(&mut errors, &format!("kvcli: {failure}"));
+        write_line(&mut errors, &format!("kvcli: {failure}"));
         return Ok(failure.code());
     }
     let mut out = BufWriter::new(&stdout);
@@ -183,7 +185,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         }
     };
     if args.stats {
-        say(&mut errors, &session.stats());
+        write_line(&mut errors, &session.stats());
     }
     Ok(code)
 }
@@ -206,7 +208,7 @@ impl Args {
         let format = self.output.unwrap_or(Format::Table);
         let ended = bench::run(&args, &self.cluster, &options, format);
         Ok(ended.unwrap_or_else(|failure| {
-            say(&mut io::stderr(), &format!("kvcli bench: {failure}"));
+            write_line(&mut io::stderr(), &format!("kvcli bench: {failure}"));
             failure.code()
         }))
     }
@@ -218,9 +220,9 @@ impl Args {
             cluster: self.cluster_name.clone().unwrap_or_default(),
             ..Options::default()
         };
-        let asks_nobody = matches!(command, Some(Command::Help(_) | Command::Tls(_)));
+        let is_local = matches!(command, Some(Command::Help(_) | Command::Tls(_)));
         // Local commands need no password and no certificates, which may not exist yet.
-        if !asks_nobody && self.backup.is_none() {
+        if !is_local && self.backup.is_none() {
             options.tls = self.tls()?;
             let login = self.identity.login(self.tls_cert.is_some());
             options.login = login.map_err(|failure| UsageError(failure.to_string()))?;

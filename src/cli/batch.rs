@@ -3,10 +3,12 @@
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::time::Instant;
 
-use super::dispatch::{Failure, Outcome, Session, exit};
+use super::dispatch::Session;
+use super::error::{Failure, Outcome, UsageError, exit, write_line};
 use super::output::{Printer, Style};
 use super::parse::invocation::Invocation;
-use super::parse::parser::{self, Request, UsageError};
+use super::parse::parser;
+use super::parse::request::Request;
 use crate::wire::frame::MAX_PAYLOAD;
 
 /// The maximum line length in bytes: the largest request, with each byte escaped as `\xNN`.
@@ -33,9 +35,9 @@ pub(super) fn invoke(
     let mut printer = Printer::new(out, Style::Single { terminal }, session.format);
     let start = Instant::now();
     let result = session.invoke(request, &mut printer);
-    let code = tell(&result, "kvcli: ", errors);
+    let code = report(&result, "kvcli: ", errors);
     if session.timing {
-        say(errors, &took(start));
+        write_line(errors, &latency(start));
     }
     code
 }
@@ -66,9 +68,9 @@ pub fn run(
         let Some(result) = result else {
             continue;
         };
-        let code = tell(&result, &format!("line {number}: "), errors);
+        let code = report(&result, &format!("line {number}: "), errors);
         if session.timing {
-            say(errors, &format!("line {number}: {}", took(start)));
+            write_line(errors, &format!("line {number}: {}", latency(start)));
         }
         match result {
             Ok(Outcome { leave: true, .. }) => break,
@@ -155,28 +157,27 @@ fn too_long() -> UsageError {
 }
 
 /// Writes a command's note or error to `errors`. Returns the exit code.
-pub(super) fn tell(result: &Result<Outcome, Failure>, before: &str, errors: &mut dyn Write) -> u8 {
+pub(super) fn report(
+    result: &Result<Outcome, Failure>,
+    before: &str,
+    errors: &mut dyn Write,
+) -> u8 {
     match result {
         Ok(outcome) => {
             if let Some(note) = &outcome.note {
-                say(errors, &format!("{before}{note}"));
+                write_line(errors, &format!("{before}{note}"));
             }
             outcome.code
         }
         Err(failure) => {
             if failure.code() != exit::DONE {
-                say(errors, &format!("{before}{failure}"));
+                write_line(errors, &format!("{before}{failure}"));
             }
             failure.code()
         }
     }
 }
 
-pub(super) fn took(start: Instant) -> String {
+pub(super) fn latency(start: Instant) -> String {
     format!("({:.2} ms)", start.elapsed().as_secs_f64() * 1000.0)
-}
-
-/// Writes a line to standard error. A failure is ignored: there is no other place to report it.
-pub(super) fn say(errors: &mut dyn Write, text: &str) {
-    let _ = writeln!(errors, "{text}");
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
-use super::dispatch::{Failure, exit};
+use super::error::{Failure, exit};
 use super::interrupt::Interrupt;
-use super::parse::parser::Command;
+use super::parse::request::Command;
 use crate::kv::Step;
 
 /// How often the prompt checks for Ctrl-C.

@@ -8,145 +8,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::commands::lease::Order;
 use super::commands::member::list::Listing;
 use super::commands::status::Report;
-use super::commands::verify;
 use super::commands::{
-    backup, doctor, help, lease, lock, member, snapshot, tls, top, txn, user, watch,
+    backup, doctor, help, lease, lock, member, snapshot, tls, top, txn, user, verify, watch,
 };
 use super::confirm;
+use super::error::{Failure, Outcome, exit};
 use super::interrupt::Interrupt;
-use super::output::metadata::{Conditional, Exists, Known, Left};
+use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
 use super::output::{Answer, Forms, Printer};
 use super::parse::invocation::Invocation;
 use super::parse::lexer;
-use super::parse::parser::{Command, Extent, Format, Input, Range, Request, UsageError};
-use crate::client::{CasOutcome, Clerk, Error, Kind};
+use super::parse::request::{Command, Extent, Format, Input, LeaseCommand, Range, Request};
+use crate::client::{CasOutcome, Clerk, Error};
 use crate::kv::{Life, Scan};
 use crate::wire::frame::MAX_PAYLOAD;
 use crate::wire::members::ChangeRequest;
-
-/// The exit codes of kvcli.
-pub mod exit {
-    /// The command was executed, and the answer was not "no".
-    pub const DONE: u8 = 0;
-    /// A negative result: a missing key, a failed comparison or an exceeded limit.
-    pub const NO: u8 = 1;
-    /// The command or an option is wrong; nothing was sent.
-    pub const USAGE: u8 = 2;
-    /// Not executed: no connection, leader, quorum or capacity.
-    pub const UNAVAILABLE: u8 = 3;
-    /// A write may or may not have been executed, or its answer could not be written.
-    pub const UNKNOWN: u8 = 4;
-    /// Cancelled by Ctrl-C before execution. Shells report SIGINT with the same code.
-    pub const INTERRUPTED: u8 = 130;
-}
-
-/// The result of a command, besides the answer that was written.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outcome {
-    /// The exit code if this was the only command.
-    pub code: u8,
-    /// A message for standard error, where scripts cannot mistake it for a result.
-    pub note: Option<String>,
-    /// Whether kvcli is to end after this command.
-    pub leave: bool,
-}
-
-/// Why a command failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    /// A syntax error.
-    #[error(transparent)]
-    Usage(#[from] UsageError),
-    /// An input file cannot be read, or a program cannot be started.
-    #[error("{0}")]
-    Input(String),
-    /// Reading commands from standard input failed, so some may not have run.
-    #[error("cannot read input: {0}")]
-    Unreadable(io::Error),
-    /// The cluster did not execute the command, or it is not known whether it did.
-    #[error(transparent)]
-    Client(#[from] Error),
-    /// A command of several steps failed at one of them.
-    #[error("{done}: {error}")]
-    Partly {
-        /// What was done before.
-        done: String,
-        /// Why the next step failed.
-        error: Error,
-    },
-    /// A failure with its own exit code, such as a lock timeout or a stalled membership change.
-    #[error("{sentence}")]
-    Unfinished {
-        /// The error message.
-        sentence: String,
-        /// The exit code.
-        code: u8,
-    },
-    /// Ctrl-C came between two requests of the command.
-    #[error("cancelled")]
-    Interrupted,
-    /// The answer cannot be written to standard output.
-    #[error("cannot write output: {0}")]
-    Output(#[from] io::Error),
-}
-
-impl Failure {
-    /// The exit code of kvcli for this failure.
-    pub fn code(&self) -> u8 {
-        match self {
-            Failure::Usage(_) | Failure::Input(_) | Failure::Unreadable(_) => exit::USAGE,
-            Failure::Client(Error::Cancelled {
-                maybe_executed: false,
-            })
-            | Failure::Interrupted => exit::INTERRUPTED,
-            Failure::Unfinished { code, .. } => *code,
-            Failure::Client(error) | Failure::Partly { error, .. } => match error.kind() {
-                Kind::No => exit::NO,
-                Kind::Usage => exit::USAGE,
-                Kind::Refused | Kind::Unavailable => exit::UNAVAILABLE,
-                Kind::Unknown => exit::UNKNOWN,
-            },
-            // A closed pipe is no error: its reader has read enough, as in `kvcli scan | head`.
-            Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => exit::DONE,
-            // The command was executed, but its answer could not be written.
-            Failure::Output(_) => exit::UNKNOWN,
-        }
-    }
-
-    /// The name of the exit code, as json output has it.
-    pub fn kind(&self) -> &'static str {
-        match self.code() {
-            exit::DONE => "done",
-            exit::NO => "no",
-            exit::USAGE => "usage",
-            exit::UNAVAILABLE => "unavailable",
-            exit::INTERRUPTED => "interrupted",
-            _ => "unknown",
-        }
-    }
-
-    /// Whether the commands after the failed one must not, or cannot, be executed.
-    pub fn is_final(&self) -> bool {
-        matches!(
-            self,
-            Failure::Output(_)
-                | Failure::Unreadable(_)
-                | Failure::Interrupted
-                | Failure::Unfinished {
-                    code: exit::INTERRUPTED,
-                    ..
-                }
-                | Failure::Client(Error::Cancelled { .. })
-                | Failure::Partly {
-                    error: Error::Cancelled { .. },
-                    ..
-                }
-        )
-    }
-}
 
 /// A client and the settings that persist between commands.
 pub struct Session {
@@ -238,14 +116,14 @@ impl Session {
         }
         match command {
             Command::Scan(range) => return self.scan(range, printer),
-            Command::Watch(wish) => {
-                runs_no_program_in_a_pipe(&wish.program, printer)?;
-                return watch::run(&self.clerk, wish, &self.interrupt, printer);
+            Command::Watch(args) => {
+                refuse_program_in_pipe(&args.program, printer)?;
+                return watch::run(&self.clerk, args, &self.interrupt, printer);
             }
             Command::Top => top::run(&self.clerk, &self.interrupt, printer)?,
-            Command::Hold(wish) => {
-                runs_no_program_in_a_pipe(&wish.program, printer)?;
-                let mut outcome = lock::hold(&self.clerk, wish, &self.interrupt)?;
+            Command::Hold(args) => {
+                refuse_program_in_pipe(&args.program, printer)?;
+                let mut outcome = lock::hold(&self.clerk, args, &self.interrupt)?;
                 // The interactive shell does not show exit codes.
                 if outcome.code != exit::DONE && !printer.is_single() {
                     let ended = format!("exited with code {}", outcome.code);
@@ -272,12 +150,12 @@ impl Session {
             outcome.note = Some("(missing)".into());
         }
         printer.answer(&answer)?;
-        if let Command::User(order) = command
+        if let Command::User(subcommand) = command
             && !printer.is_single()
         {
-            outcome.note = user::note(&self.clerk, order);
+            outcome.note = user::note(&self.clerk, subcommand);
         }
-        if let Command::Lease(Order::Keep { lease, once: false }) = command {
+        if let Command::Lease(LeaseCommand::Keep { lease, once: false }) = command {
             return Err(lease::keep(&self.clerk, *lease, &self.interrupt));
         }
         Ok(outcome)
@@ -287,7 +165,7 @@ impl Session {
         let (clerk, single) = (&self.clerk, printer.is_single());
         Ok(match command {
             Command::Get { key, meta: false } => Answer::Value(clerk.get(key)?),
-            Command::Get { key, meta: true } => of(Known(clerk.get_versioned(key)?)),
+            Command::Get { key, meta: true } => of(KeyMetadata(clerk.get_versioned(key)?)),
             Command::Put {
                 key,
                 value,
@@ -307,11 +185,11 @@ impl Session {
             } => Answer::Swapped(self.cas(key, expected.as_deref(), value)?),
             Command::Transact(transaction) => {
                 let transacted = clerk.transact(transaction.clone())?;
-                of(txn::Answered::new(transaction.clone(), transacted))
+                of(txn::TxnReply::new(transaction.clone(), transacted))
             }
             Command::Expire { key, life } => of(Exists(clerk.expire(key, *life)?)),
-            Command::Ttl { key } => of(Left(clerk.expiry(key)?)),
-            Command::Lease(order) => of(lease::execute(clerk, *order)?),
+            Command::Ttl { key } => of(RemainingTtl(clerk.expiry(key)?)),
+            Command::Lease(subcommand) => of(lease::execute(clerk, *subcommand)?),
             Command::Holder { name } => of(lock::Holder(clerk.lock_holder(name)?)),
             Command::Transfer { to } => {
                 clerk.transfer(*to)?;
@@ -320,7 +198,7 @@ impl Session {
             Command::Snapshot { id } => {
                 Answer::Snapshots(snapshot::take(clerk, *id, &self.interrupt)?)
             }
-            Command::Backup(order) => backup::execute(clerk, order, &self.interrupt)?,
+            Command::Backup(subcommand) => backup::execute(clerk, subcommand, &self.interrupt)?,
             Command::Status { verbose } => Answer::Status {
                 report: Box::new(Report::ask(clerk)?),
                 verbose: *verbose,
@@ -328,8 +206,8 @@ impl Session {
             Command::Doctor => of(doctor::examine(clerk)?),
             Command::Members => Answer::Members(Listing::new(clerk.members()?)),
             Command::ChangeMembers { change, force } => self.change_members(change, *force)?,
-            Command::User(order) => user::execute(clerk, order, printer.is_piped())?,
-            Command::Tls(wanted) => of(tls::init(wanted)?),
+            Command::User(subcommand) => user::execute(clerk, subcommand, printer.is_piped())?,
+            Command::Tls(args) => of(tls::init(args)?),
             Command::Help(name) => help::answer(*name),
             // Handled by `execute`.
             Command::Scan(_)
@@ -405,11 +283,12 @@ impl Session {
     fn delete_range(&self, start: &Bytes, end: Option<&Bytes>) -> Result<Answer, Failure> {
         let (mut removed, mut has_more) = (0, true);
         while has_more {
-            let deleted = match self.interrupt.is_set() {
-                true => Err(Error::Cancelled {
+            let deleted = if self.interrupt.is_set() {
+                Err(Error::Cancelled {
                     maybe_executed: false,
-                }),
-                false => self.clerk.delete_some(start.clone(), end.cloned()),
+                })
+            } else {
+                self.clerk.delete_some(start.clone(), end.cloned())
             };
             let (deleted, more) = deleted.map_err(|error| match removed {
                 0 => Failure::Client(error),
@@ -469,12 +348,13 @@ fn of(answer: impl Forms + 'static) -> Answer {
 
 /// Piped commands must not run programs: their author may be trusted with the store but not with
 /// this machine. A program would also consume the remaining commands as its input.
-fn runs_no_program_in_a_pipe(program: &[Bytes], printer: &Printer) -> Result<(), Failure> {
-    match program.is_empty() || !printer.is_piped() {
-        true => Ok(()),
-        false => Err(Failure::Input(
+fn refuse_program_in_pipe(program: &[Bytes], printer: &Printer) -> Result<(), Failure> {
+    if program.is_empty() || !printer.is_piped() {
+        Ok(())
+    } else {
+        Err(Failure::Input(
             "piped commands cannot run programs: use kvcli lock or kvcli watch".into(),
-        )),
+        ))
     }
 }
 
@@ -504,10 +384,11 @@ fn read(name: &str, from: &mut dyn Read) -> Result<Bytes, Failure> {
     from.take(MAX_PAYLOAD as u64 + 1)
         .read_to_end(&mut value)
         .map_err(|error| Failure::Input(format!("cannot read {name}: {error}")))?;
-    match value.len() > MAX_PAYLOAD {
-        true => Err(Failure::Input(format!(
+    if value.len() > MAX_PAYLOAD {
+        Err(Failure::Input(format!(
             "{name} is larger than {MAX_PAYLOAD} bytes, the request size limit"
-        ))),
-        false => Ok(value.into()),
+        )))
+    } else {
+        Ok(value.into())
     }
 }

@@ -5,11 +5,10 @@
 //! While a [`Program`] runs under a lock, termination signals are forwarded to it. kvcli exits only
 //! after the program does, so the lock is not released early.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use parking_lot::{Condvar, Mutex};
 use rustix::process::Signal;
@@ -17,7 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use super::dispatch::exit;
+use super::error::exit;
 use super::subprocess::Program;
 use crate::client::Canceller;
 
@@ -29,7 +28,7 @@ const INTERRUPTED: u8 = 2;
 #[derive(Debug)]
 pub struct Interrupt {
     state: AtomicU8,
-    stays: bool,
+    is_shell: bool,
     /// The program that gets the signals in place of kvcli.
     program: Mutex<Option<Program>>,
     /// Notified on cancellation; paired with the `program` mutex.
@@ -47,7 +46,7 @@ impl Interrupt {
     pub fn that_ends() -> Self {
         Self {
             state: AtomicU8::new(IDLE),
-            stays: false,
+            is_shell: false,
             program: Mutex::default(),
             cancelled: Condvar::new(),
         }
@@ -56,7 +55,7 @@ impl Interrupt {
     /// For the shell: Ctrl-C cancels commands and never exits.
     pub fn that_stays() -> Self {
         Self {
-            stays: true,
+            is_shell: true,
             ..Self::that_ends()
         }
     }
@@ -74,7 +73,7 @@ impl Interrupt {
             .name("interrupt".into())
             .spawn(move || {
                 for signal in signals.forever() {
-                    if interrupt.passes_on(signal) {
+                    if interrupt.forward(signal) {
                         continue;
                     }
                     if signal != SIGINT {
@@ -96,14 +95,15 @@ impl Interrupt {
         // Taking the lock prevents a lost wake-up between a waiter's check and its wait.
         drop(self.program.lock());
         self.cancelled.notify_all();
-        match set.is_ok() || self.stays {
-            true => Effect::Cancel,
-            false => Effect::End,
+        if set.is_ok() || self.is_shell {
+            Effect::Cancel
+        } else {
+            Effect::End
         }
     }
 
     /// Forwards a signal to the program. Returns whether there is one.
-    fn passes_on(&self, signal: i32) -> bool {
+    fn forward(&self, signal: i32) -> bool {
         let program = self.program.lock();
         let signal = Signal::from_named_raw(signal);
         if let Some((program, signal)) = program.as_ref().zip(signal) {

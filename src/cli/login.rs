@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-use super::dispatch::Failure;
+use super::error::Failure;
 use crate::client::Login;
 use crate::users::MAX_PASSWORD;
 
@@ -36,7 +36,7 @@ impl Identity {
         let password = match given(file, "RAFTKV_PASSWORD")? {
             Some(password) => password,
             None if has_certificate && file.is_none() => String::new(),
-            None => ask(&format!("Password for {user}: "))?.ok_or_else(|| {
+            None => ask(&format!("Password of {user}: "))?.ok_or_else(|| {
                 Failure::Input(format!(
                     "the password of {user} is missing: give --password-file, or set \
                      RAFTKV_PASSWORD"
@@ -60,9 +60,10 @@ pub fn given(file: Option<&Path>, variable: &str) -> Result<Option<String>, Fail
         Some(path) => {
             let read = first_line(path).and_then(|line| {
                 let line = String::from_utf8(line).map_err(io::Error::other)?;
-                match line.is_empty() {
-                    true => Err(io::Error::other("its first line is empty")),
-                    false => Ok(Some(line)),
+                if line.is_empty() {
+                    Err(io::Error::other("its first line is empty"))
+                } else {
+                    Ok(Some(line))
                 }
             });
             read.map_err(|error| {
@@ -82,9 +83,10 @@ pub fn given(file: Option<&Path>, variable: &str) -> Result<Option<String>, Fail
 /// Reads the first line of a file, without its line ending. The function must not read further:
 /// if the file is standard input, the next lines are commands or a value, and would be lost.
 fn first_line(path: &Path) -> io::Result<Vec<u8>> {
-    let file = match path == Path::new("-") {
-        true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
-        false => File::open(path)?,
+    let file = if path == Path::new("-") {
+        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+    } else {
+        File::open(path)?
     };
     let mut line = Vec::new();
     let longest = MAX_PASSWORD as u64 + 2;

@@ -4,7 +4,8 @@ use clap::{Arg, ArgAction, Command, CommandFactory};
 
 use super::args::Args;
 use super::bench;
-use super::commands::catalog::{COMMANDS, COMMON, Opt, Spec};
+use super::commands::catalog::COMMANDS;
+use super::parse::spec::{COMMON, Opt, Spec};
 
 /// Describes `kvcli`.
 pub fn command() -> Command {

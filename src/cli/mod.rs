@@ -18,7 +18,8 @@ mod commands;
 #[doc(hidden)]
 pub mod compat;
 mod confirm;
-pub mod dispatch;
+mod dispatch;
+mod error;
 pub mod interrupt;
 pub mod login;
 pub mod manual;

@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::catalog::{COMMANDS, COMMON, Opt, Spec};
+use super::catalog::COMMANDS;
 use crate::cli::output::Answer;
+use crate::cli::parse::spec::{COMMON, Opt, Spec};
 
 /// The width of the lines of help texts, in characters.
 const WIDTH: usize = 80;
@@ -38,22 +39,22 @@ pub fn list() -> String {
 
 fn explain(spec: &Spec) -> String {
     let mut text = format!("{}: {}\n", spec.usage, spec.summary);
-    let mut say = |part: &str| {
+    let mut write_line = |part: &str| {
         writeln!(text, "{part}").expect("writing into a string does not fail");
     };
     if !spec.aliases.is_empty() {
-        say(&format!("Also called {}.", spec.aliases.join(", ")));
+        write_line(&format!("Also called {}.", spec.aliases.join(", ")));
     }
     if !spec.details.is_empty() {
-        say(&format!("\n{}", wrap(spec.details)));
+        write_line(&format!("\n{}", wrap(spec.details)));
     }
-    say("\nOptions:");
+    write_line("\nOptions:");
     for option in spec.options.iter().chain(COMMON) {
-        say(&format!("  {:<31}{}", written(option), option.summary));
+        write_line(&format!("  {:<31}{}", written(option), option.summary));
     }
-    say("\nExamples:");
+    write_line("\nExamples:");
     for example in spec.examples {
-        say(&format!("  {example}"));
+        write_line(&format!("  {example}"));
     }
     text.trim_end().to_string()
 }

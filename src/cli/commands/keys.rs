@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 
-use super::catalog::{Operand, Opt, Spec, negative, number, prefix_end, text};
 use super::ttl::life;
-use crate::cli::parse::parser::{Arguments, Command, Extent, Input, Range};
+use crate::cli::parse::request::{Command, Extent, Input, Range};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::{negative, number, text};
+use crate::users::prefix_end;
 
 const FILE: Opt = Opt::taking(
     "--file",
@@ -14,7 +16,6 @@ const FILE: Opt = Opt::taking(
 
 pub const GET: Spec = Spec {
     name: "get",
-    aliases: &[],
     usage: "get KEY",
     summary: "read a value",
     details: "The read is linearizable: it sees every write acknowledged before it began. A \
@@ -31,12 +32,12 @@ pub const GET: Spec = Spec {
     options: &[Opt::flag("--meta", "also show version, revisions and TTL")],
     operands: &[Operand::Key],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let meta = arguments.flag("--meta");
         let key = arguments.required("KEY")?;
         Ok(Command::Get { key, meta })
     },
+    ..Spec::BASE
 };
 
 pub const PUT: Spec = Spec {
@@ -70,7 +71,6 @@ pub const PUT: Spec = Spec {
     ],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let version = arguments.take("--if-version");
         let version = version.map(|version| number(&version, "--if-version"));
@@ -82,11 +82,11 @@ pub const PUT: Spec = Spec {
             life: life.unwrap_or_default(),
         })
     },
+    ..Spec::BASE
 };
 
 pub const APPEND: Spec = Spec {
     name: "append",
-    aliases: &[],
     usage: "append KEY VALUE | append KEY --file PATH",
     summary: "append to a value",
     details: "A missing key counts as empty. Prints the new length in bytes.",
@@ -94,47 +94,43 @@ pub const APPEND: Spec = Spec {
     options: &[FILE],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let (key, value) = key_and_input(arguments)?;
         Ok(Command::Append { key, value })
     },
+    ..Spec::BASE
 };
 
 pub const INCR: Spec = Spec {
     name: "incr",
-    aliases: &[],
     usage: "incr KEY [BY]",
     summary: "increment an integer",
     details: "The value must be a decimal 64-bit integer; a missing key counts as 0. Prints the \
               new value. On overflow nothing changes. The TTL is kept.",
     examples: &["incr visits", "incr visits 10"],
-    options: &[],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let (key, amount) = key_and_amount(arguments)?;
         Ok(Command::Add { key, amount })
     },
+    ..Spec::BASE
 };
 
 pub const DECR: Spec = Spec {
     name: "decr",
-    aliases: &[],
     usage: "decr KEY [BY]",
     summary: "decrement an integer",
     details: "Like incr, but subtracts BY.",
     examples: &["decr stock", "decr stock 10"],
-    options: &[],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let (key, amount) = key_and_amount(arguments)?;
         let amount = negative(amount)?;
         Ok(Command::Add { key, amount })
     },
+    ..Spec::BASE
 };
 
 pub const DELETE: Spec = Spec {
@@ -158,14 +154,13 @@ pub const DELETE: Spec = Spec {
         Opt::taking("--to", "KEY", "the end of the range, exclusive"),
     ],
     operands: &[Operand::Key],
-    required: 0,
     repeats: true,
     build: build_delete,
+    ..Spec::BASE
 };
 
 pub const CAS: Spec = Spec {
     name: "cas",
-    aliases: &[],
     usage: "cas KEY EXPECTED NEW | cas KEY --missing NEW",
     summary: "compare and swap a value",
     details: "If the current value is not EXPECTED, changes nothing, prints the current value and \
@@ -174,13 +169,12 @@ pub const CAS: Spec = Spec {
     options: &[Opt::flag("--missing", "the key must not exist yet")],
     operands: &[Operand::Key, Operand::Value, Operand::Value],
     required: 2,
-    repeats: false,
     build: build_cas,
+    ..Spec::BASE
 };
 
 pub const SCAN: Spec = Spec {
     name: "scan",
-    aliases: &[],
     usage: "scan [PREFIX] | scan [--from A] [--to B]",
     summary: "read keys and values in order",
     details: "Reads keys with PREFIX, or from A (inclusive) to B (exclusive), in byte order. \
@@ -201,9 +195,8 @@ pub const SCAN: Spec = Spec {
         Opt::flag("--keys", "print keys only"),
     ],
     operands: &[Operand::Key],
-    required: 0,
-    repeats: false,
     build: build_scan,
+    ..Spec::BASE
 };
 
 fn key_and_input(arguments: &mut Arguments) -> Result<(Bytes, Input), String> {
@@ -220,9 +213,10 @@ fn key_and_input(arguments: &mut Arguments) -> Result<(Bytes, Input), String> {
 fn build_cas(arguments: &mut Arguments) -> Result<Command, String> {
     let missing = arguments.flag("--missing");
     let key = arguments.required("KEY")?;
-    let expected = match missing {
-        true => None,
-        false => Some(arguments.required("EXPECTED")?),
+    let expected = if missing {
+        None
+    } else {
+        Some(arguments.required("EXPECTED")?)
     };
     let value = arguments.required("NEW")?;
     match arguments.operand() {

@@ -3,37 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use comfy_table::{Table, presets};
 use serde_json::{Value, json};
 
-use super::catalog::{Operand, Opt, Spec, duration, lease_id};
-use crate::cli::dispatch::{Failure, exit};
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::{Forms, text};
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::output::Forms;
+use crate::cli::output::format::{new_table, text};
+use crate::cli::parse::request::{Command, LeaseCommand};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::{duration, lease_id};
 use crate::cli::parse::{duration, lexer};
 use crate::client::{Clerk, Error};
 use crate::kv::{Lease, LeaseId};
-
-/// A subcommand of `lease`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// Grant a lease with this TTL.
-    Grant(Duration),
-    /// Keep a lease alive.
-    Keep {
-        /// The lease.
-        lease: LeaseId,
-        /// Whether to renew it only once.
-        once: bool,
-    },
-    /// Revoke a lease and delete its keys.
-    Revoke(LeaseId),
-    /// Show all leases.
-    List,
-    /// Show a lease with its keys.
-    Show(LeaseId),
-}
 
 /// The `lease` command.
 pub const SPEC: Spec = Spec {
@@ -53,13 +34,13 @@ pub const SPEC: Spec = Spec {
         "lease show 812",
     ],
     options: &[Opt::flag("--once", "keep: renew the lease once")],
-    operands: &[Operand::OneOf(WORDS), Operand::Value],
+    operands: &[Operand::OneOf(SUBCOMMANDS), Operand::Value],
     required: 1,
-    repeats: false,
     build,
+    ..Spec::BASE
 };
 
-const WORDS: &[&str] = &["grant", "keep", "revoke", "list", "show"];
+const SUBCOMMANDS: &[&str] = &["grant", "keep", "revoke", "list", "show"];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let word = arguments.required("the subcommand")?;
@@ -71,15 +52,15 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     Ok(Command::Lease(match &*word {
         b"grant" => {
             let ttl = operand.ok_or("TIME is missing: the TTL of the lease")?;
-            Order::Grant(duration(&ttl, "TIME")?)
+            LeaseCommand::Grant(duration(&ttl, "TIME")?)
         }
-        b"keep" => Order::Keep { lease: id()?, once },
-        b"revoke" => Order::Revoke(id()?),
-        b"show" => Order::Show(id()?),
+        b"keep" => LeaseCommand::Keep { lease: id()?, once },
+        b"revoke" => LeaseCommand::Revoke(id()?),
+        b"show" => LeaseCommand::Show(id()?),
         b"list" if operand.is_some() => return Err("lease list takes no arguments".into()),
-        b"list" => Order::List,
+        b"list" => LeaseCommand::List,
         other => {
-            let (other, words) = (lexer::word(other), WORDS.join(", "));
+            let (other, words) = (lexer::word(other), SUBCOMMANDS.join(", "));
             return Err(format!(
                 "lease has no subcommand {other}; expected one of {words}"
             ));
@@ -89,7 +70,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
 
 /// The result of a `lease` subcommand.
 #[derive(Debug)]
-pub enum Told {
+pub enum LeaseReply {
     /// The new lease's ID.
     Granted(LeaseId),
     /// The TTL after the renewal.
@@ -106,13 +87,13 @@ pub enum Told {
 ///
 /// # Errors
 /// [`Error::No`] if there is no such lease.
-pub fn execute(clerk: &Clerk, order: Order) -> Result<Told, Error> {
-    Ok(match order {
-        Order::Grant(ttl) => Told::Granted(clerk.grant(ttl)?),
-        Order::Keep { lease, .. } => Told::Renewed(clerk.renew(lease)?),
-        Order::Revoke(lease) => Told::Revoked(clerk.revoke(lease)?),
-        Order::List => Told::Leases(clerk.leases()?),
-        Order::Show(id) => {
+pub fn execute(clerk: &Clerk, subcommand: LeaseCommand) -> Result<LeaseReply, Error> {
+    Ok(match subcommand {
+        LeaseCommand::Grant(ttl) => LeaseReply::Granted(clerk.grant(ttl)?),
+        LeaseCommand::Keep { lease, .. } => LeaseReply::Renewed(clerk.renew(lease)?),
+        LeaseCommand::Revoke(lease) => LeaseReply::Revoked(clerk.revoke(lease)?),
+        LeaseCommand::List => LeaseReply::Leases(clerk.leases()?),
+        LeaseCommand::Show(id) => {
             let keys = clerk.lease_keys(id)?;
             // The lease may have expired since its keys were read.
             let lease = clerk.find_lease(id)?.unwrap_or(Lease {
@@ -121,13 +102,13 @@ pub fn execute(clerk: &Clerk, order: Order) -> Result<Told, Error> {
                 left_ms: 0,
                 keys: keys.len() as u64,
             });
-            Told::Lease(lease, keys)
+            LeaseReply::Lease(lease, keys)
         }
     })
 }
 
 /// How often `lease keep` checks whether the lease is lost.
-const NOTICE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Renews a lease until Ctrl-C or until it is lost, and returns the reason. If the cluster is
 /// unreachable, this returns before the lease expires.
@@ -137,7 +118,7 @@ pub fn keep(clerk: &Clerk, lease: LeaseId, interrupt: &Interrupt) -> Failure {
         Err(error) => return error.into(),
     };
     while kept.is_held() {
-        if interrupt.wait(NOTICE.min(kept.left())) {
+        if interrupt.wait(POLL_INTERVAL.min(kept.left())) {
             kept.leave();
             return Failure::Interrupted;
         }
@@ -151,15 +132,15 @@ pub fn keep(clerk: &Clerk, lease: LeaseId, interrupt: &Interrupt) -> Failure {
     }
 }
 
-impl Forms for Told {
+impl Forms for LeaseReply {
     fn raw(&self) -> Vec<String> {
         match self {
-            Told::Granted(id) => vec![id.to_string()],
-            Told::Renewed(ttl) => vec![duration::shown(*ttl)],
-            Told::Revoked(keys) => vec![keys.to_string()],
-            Told::Leases(leases) if leases.is_empty() => vec!["(empty)".into()],
-            Told::Leases(leases) => leases.iter().map(line).collect(),
-            Told::Lease(lease, keys) => {
+            LeaseReply::Granted(id) => vec![id.to_string()],
+            LeaseReply::Renewed(ttl) => vec![duration::shown(*ttl)],
+            LeaseReply::Revoked(keys) => vec![keys.to_string()],
+            LeaseReply::Leases(leases) if leases.is_empty() => vec!["(empty)".into()],
+            LeaseReply::Leases(leases) => leases.iter().map(line).collect(),
+            LeaseReply::Lease(lease, keys) => {
                 let keys = keys.iter().map(|key| lexer::word(key).into_owned());
                 std::iter::once(line(lease)).chain(keys).collect()
             }
@@ -168,13 +149,13 @@ impl Forms for Told {
 
     fn json(&self) -> Value {
         match self {
-            Told::Granted(id) => json!({"lease": id}),
-            Told::Renewed(ttl) => json!({"ttl_ms": ttl.as_millis() as u64}),
-            Told::Revoked(keys) => json!({"keys": keys}),
-            Told::Leases(leases) => {
+            LeaseReply::Granted(id) => json!({"lease": id}),
+            LeaseReply::Renewed(ttl) => json!({"ttl_ms": ttl.as_millis() as u64}),
+            LeaseReply::Revoked(keys) => json!({"keys": keys}),
+            LeaseReply::Leases(leases) => {
                 json!({"leases": leases.iter().map(object).collect::<Vec<_>>()})
             }
-            Told::Lease(lease, keys) => {
+            LeaseReply::Lease(lease, keys) => {
                 let mut answer = object(lease);
                 answer["keys"] = keys.iter().map(|key| text(key)).collect();
                 answer
@@ -184,13 +165,12 @@ impl Forms for Told {
 
     fn table(&self) -> String {
         match self {
-            Told::Granted(id) => format!("lease {id}"),
-            Told::Renewed(ttl) => format!("renewed, TTL {}", duration::shown(*ttl)),
-            Told::Revoked(keys) => format!("revoked, {keys} keys removed"),
-            Told::Leases(leases) if leases.is_empty() => "(empty)".into(),
-            Told::Leases(leases) => {
-                let mut table = Table::new();
-                table.load_style(presets::UTF8_FULL_CONDENSED);
+            LeaseReply::Granted(id) => format!("lease {id}"),
+            LeaseReply::Renewed(ttl) => format!("renewed, TTL {}", duration::shown(*ttl)),
+            LeaseReply::Revoked(keys) => format!("revoked, {keys} keys removed"),
+            LeaseReply::Leases(leases) if leases.is_empty() => "(empty)".into(),
+            LeaseReply::Leases(leases) => {
+                let mut table = new_table();
                 table.set_header(["id", "ttl", "remaining", "keys"]);
                 for lease in leases {
                     let [lasts, left] = times(lease);
@@ -198,7 +178,7 @@ impl Forms for Told {
                 }
                 table.to_string()
             }
-            Told::Lease(lease, keys) => {
+            LeaseReply::Lease(lease, keys) => {
                 let [lasts, left] = times(lease);
                 let mut lines = vec![format!("TTL {lasts}, {left} left, {} keys", lease.keys)];
                 lines.extend(keys.iter().map(|key| lexer::word(key).into_owned()));

@@ -4,20 +4,21 @@
 //! terminates the program before the lease expires. If kvcli itself is killed or stopped, a guard
 //! process does so (`subprocess/guard.rs`).
 
-use std::fs;
 use std::process::ExitStatus;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use bytes::Bytes;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::catalog::{Operand, Opt, Spec, duration};
-use crate::cli::dispatch::{Failure, Outcome, exit};
+use crate::cli::error::{Failure, Outcome, exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::{Forms, shown, text};
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::output::Forms;
+use crate::cli::output::format::{shown, text};
+use crate::cli::parse::request::{Command, LockArgs};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::duration;
 use crate::cli::parse::{duration, lexer};
 use crate::cli::subprocess::{self, Program};
 use crate::client::{Clerk, Lock};
@@ -27,39 +28,23 @@ use crate::kv::Revision;
 const TTL: Duration = Duration::from_secs(10);
 
 /// The minimum TTL, which has to outlast a leader election.
-const SHORTEST_TTL: Duration = Duration::from_secs(1);
+const MIN_TTL: Duration = Duration::from_secs(1);
 
 /// SIGTERM is sent when the TTL divided by this remains.
-const WARNING: u32 = 4;
+const SIGTERM_DIVISOR: u32 = 4;
 
 /// SIGKILL follows after the TTL divided by this, before expiry; at once if the lock is lost.
-const MERCY: u32 = 6;
+const SIGKILL_DIVISOR: u32 = 6;
 
 /// The guard kills when the TTL divided by this remains: later than a running kvcli would.
-const LAST_RESORT: u32 = 16;
+const GUARD_DIVISOR: u32 = 16;
 
 /// The initial and maximum interval for polling the program.
-const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
-
-/// A lock, and the program to run while it is held.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holding {
-    /// The name of the lock.
-    pub name: Bytes,
-    /// The value that identifies the holder; `None`: host name and process ID.
-    pub value: Option<Bytes>,
-    /// How long the lock outlives a holder that has died.
-    pub ttl: Duration,
-    /// How long to wait for the lock.
-    pub wait: Duration,
-    /// The program and its arguments.
-    pub program: Vec<Bytes>,
-}
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
 
 /// The `lock` command.
 pub const LOCK: Spec = Spec {
     name: "lock",
-    aliases: &[],
     usage: "lock NAME -- COMMAND...",
     summary: "run a program while holding a lock",
     details: "Acquires the lock in FIFO order, runs COMMAND, releases the lock, and exits with \
@@ -78,17 +63,16 @@ pub const LOCK: Spec = Spec {
     options: OPTIONS,
     operands: &[Operand::Value, Operand::Program],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let name = arguments.required("NAME")?;
         build(name, None, arguments)
     },
+    ..Spec::BASE
 };
 
 /// The `elect` command.
 pub const ELECT: Spec = Spec {
     name: "elect",
-    aliases: &[],
     usage: "elect NAME VALUE -- COMMAND...",
     summary: "run a program as the elected leader",
     details: "Like lock, but publishes VALUE, such as the leader's address, for holder NAME.",
@@ -96,12 +80,12 @@ pub const ELECT: Spec = Spec {
     options: OPTIONS,
     operands: &[Operand::Value, Operand::Value, Operand::Program],
     required: 2,
-    repeats: false,
     build: |arguments| {
         let name = arguments.required("NAME")?;
         let value = arguments.required("VALUE")?;
         build(name, Some(value), arguments)
     },
+    ..Spec::BASE
 };
 
 /// The `holder` command.
@@ -113,14 +97,13 @@ pub const HOLDER: Spec = Spec {
     details: "Prints the holder's value and fencing token. If the lock is not held, prints (free) \
               and exits with 1.",
     examples: &["holder backup", "leader scheduler"],
-    options: &[],
     operands: &[Operand::Value],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let name = arguments.required("NAME")?;
         Ok(Command::Holder { name })
     },
+    ..Spec::BASE
 };
 
 const OPTIONS: &[Opt] = &[
@@ -134,14 +117,14 @@ fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result
         time.map(|time| duration(&time, option)).transpose()
     };
     let (ttl, wait) = (time("--ttl")?.unwrap_or(TTL), time("--wait")?);
-    if ttl < SHORTEST_TTL {
+    if ttl < MIN_TTL {
         return Err("--ttl must be at least 1s".into());
     }
     let program = arguments.program();
     if program.is_empty() {
         return Err("COMMAND is missing: put it after --".into());
     }
-    Ok(Command::Hold(Holding {
+    Ok(Command::Hold(LockArgs {
         name,
         value,
         ttl,
@@ -154,30 +137,30 @@ fn build(name: Bytes, value: Option<Bytes>, arguments: &mut Arguments) -> Result
 ///
 /// # Errors
 /// [`Failure`]: the lock was not free in time, was lost, or the program cannot be started.
-pub fn hold(clerk: &Clerk, wish: &Holding, interrupt: &Interrupt) -> Result<Outcome, Failure> {
-    let value = wish.value.clone().unwrap_or_else(this_process);
-    let Some(lock) = clerk.lock(&wish.name, value, wish.ttl, wish.wait)? else {
-        return Err(taken(clerk, wish));
+pub fn hold(clerk: &Clerk, args: &LockArgs, interrupt: &Interrupt) -> Result<Outcome, Failure> {
+    let value = args.value.clone().unwrap_or_else(this_process);
+    let Some(lock) = clerk.lock(&args.name, value, args.ttl, args.wait)? else {
+        return Err(wait_timed_out(clerk, args));
     };
-    let mut command = subprocess::command(&wish.program, clerk);
-    subprocess::set(&mut command, "RAFTKV_LOCK", &wish.name);
+    let mut command = subprocess::command(&args.program, clerk);
+    subprocess::set(&mut command, "RAFTKV_LOCK", &args.name);
     subprocess::set(&mut command, "RAFTKV_LOCK_KEY", lock.key());
     command.env("RAFTKV_TOKEN", lock.token().to_string());
-    let program = Program::start_guarded(command, guard_deadline(&lock, wish.ttl))?;
-    let (status, is_lost) = attend(program, interrupt, &lock, wish.ttl);
+    let program = Program::start_guarded(command, guard_deadline(&lock, args.ttl))?;
+    let (status, is_lost) = supervise(program, interrupt, &lock, args.ttl);
     let status = status.map_err(|error| {
-        let name = String::from_utf8_lossy(&wish.program[0]);
+        let name = String::from_utf8_lossy(&args.program[0]);
         Failure::Input(format!("cannot start {name}: {error}"))
     })?;
     if is_lost {
-        let (name, program) = (lexer::word(&wish.name), lexer::word(&wish.program[0]));
+        let (name, program) = (lexer::word(&args.name), lexer::word(&args.program[0]));
         return Err(Failure::Unfinished {
             sentence: format!("the lock {name} could not be renewed, so {program} was terminated"),
             code: exit::UNKNOWN,
         });
     }
     let note = lock.release().err().map(|error| {
-        let ttl = duration::shown(wish.ttl);
+        let ttl = duration::shown(args.ttl);
         format!("cannot release the lock; it expires within {ttl}: {error}")
     });
     Ok(Outcome {
@@ -189,13 +172,13 @@ pub fn hold(clerk: &Clerk, wish: &Holding, interrupt: &Interrupt) -> Result<Outc
 
 /// Waits for the program, terminating it before the lock expires. Returns its exit status and
 /// whether it had to be terminated.
-fn attend(
+fn supervise(
     program: Program,
     interrupt: &Interrupt,
     lock: &Lock,
     ttl: Duration,
 ) -> (std::io::Result<ExitStatus>, bool) {
-    let [mut pause, longest] = PAUSES;
+    let [mut pause, longest] = POLL_INTERVALS;
     let mut kill_at = None;
     *interrupt.program().lock() = Some(program);
     loop {
@@ -215,11 +198,11 @@ fn attend(
         }
         running.tend(guard_deadline(lock, ttl));
         match kill_at {
-            None if lock.left() <= ttl / WARNING => {
+            None if lock.left() <= ttl / SIGTERM_DIVISOR => {
                 running.send(Signal::TERM);
                 // A program that is stopped does not see the signal.
                 running.send(Signal::CONT);
-                kill_at = Some(Instant::now() + ttl / MERCY);
+                kill_at = Some(Instant::now() + ttl / SIGKILL_DIVISOR);
             }
             // Another client may already hold a lost lock.
             Some(time) if Instant::now() >= time || !lock.is_held() => {
@@ -236,16 +219,16 @@ fn attend(
 fn guard_deadline(lock: &Lock, ttl: Duration) -> Duration {
     // The clock is read first, so a stop between the two reads cannot postpone the deadline.
     let now = subprocess::now();
-    now.saturating_add(lock.left().saturating_sub(ttl / LAST_RESORT))
+    now.saturating_add(lock.left().saturating_sub(ttl / GUARD_DIVISOR))
 }
 
 /// The error for an expired `--wait`, naming the current holder.
-fn taken(clerk: &Clerk, wish: &Holding) -> Failure {
-    let holder = match clerk.lock_holder(&wish.name) {
+fn wait_timed_out(clerk: &Clerk, args: &LockArgs) -> Failure {
+    let holder = match clerk.lock_holder(&args.name) {
         Ok(Some((value, _))) => format!(": {} holds it", lexer::word(&value)),
         _ => String::new(),
     };
-    let (name, wait) = (lexer::word(&wish.name), duration::shown(wish.wait));
+    let (name, wait) = (lexer::word(&args.name), duration::shown(args.wait));
     Failure::Unfinished {
         sentence: format!("the lock {name} was not acquired within {wait}{holder}"),
         code: exit::NO,

@@ -4,20 +4,19 @@
 //! and an arm in `dispatch`. Commands that only call the client are executed in `dispatch`.
 
 pub mod backup;
-pub(crate) mod builtin;
 pub mod catalog;
 pub mod doctor;
 pub mod help;
-pub(crate) mod keys;
+mod keys;
 pub mod lease;
 pub mod lock;
 pub mod member;
-pub(crate) mod nodes;
+mod nodes;
 pub mod snapshot;
 pub mod status;
 pub mod tls;
 pub mod top;
-pub(crate) mod ttl;
+mod ttl;
 pub mod txn;
 pub mod user;
 pub(crate) mod verify;

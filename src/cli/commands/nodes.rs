@@ -1,11 +1,11 @@
 //! Syntax and help of `status`, `transfer` and `snapshot`.
 
-use super::catalog::{Operand, Opt, Spec, number};
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::number;
 
 pub const STATUS: Spec = Spec {
     name: "status",
-    aliases: &[],
     usage: "status [-v]",
     summary: "show the status of every node",
     details: "Works without a leader or quorum. Unreachable nodes are listed with the error. Exits \
@@ -18,36 +18,30 @@ pub const STATUS: Spec = Spec {
         short: Some("-v"),
         ..Opt::flag("--verbose", "also show gauges and latencies")
     }],
-    operands: &[],
-    required: 0,
-    repeats: false,
     build: |arguments| {
         let verbose = arguments.flag("--verbose");
         Ok(Command::Status { verbose })
     },
+    ..Spec::BASE
 };
 
 pub const TRANSFER: Spec = Spec {
     name: "transfer",
-    aliases: &[],
     usage: "transfer [ID]",
     summary: "transfer leadership to another node",
     details: "Leadership goes to the node with this id, or without an id to the node whose log is \
               most up to date.",
     examples: &["transfer", "transfer 2"],
-    options: &[],
     operands: &[Operand::Value],
-    required: 0,
-    repeats: false,
     build: |arguments| {
         let to = node_id(arguments)?;
         Ok(Command::Transfer { to })
     },
+    ..Spec::BASE
 };
 
 pub const SNAPSHOT: Spec = Spec {
     name: "snapshot",
-    aliases: &[],
     usage: "snapshot [ID]",
     summary: "take a snapshot now",
     details: "Snapshots one node or all, and waits until the snapshots are durable. Works without \
@@ -55,14 +49,12 @@ pub const SNAPSHOT: Spec = Spec {
               is unreachable or cannot write, and with 4 after --timeout without progress; the \
               nodes then keep writing. To get a file, use kvcli backup.",
     examples: &["snapshot", "snapshot 2"],
-    options: &[],
     operands: &[Operand::Value],
-    required: 0,
-    repeats: false,
     build: |arguments| {
         let id = node_id(arguments)?;
         Ok(Command::Snapshot { id })
     },
+    ..Spec::BASE
 };
 
 fn node_id(arguments: &mut Arguments) -> Result<Option<u64>, String> {

@@ -5,38 +5,38 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::status::{self, size};
-use crate::cli::dispatch::{Failure, exit};
+use super::status;
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::output::format::{progress_bar, size};
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Unserved};
 use crate::raft::NodeId;
 use crate::wire::client::Status;
 
 /// The initial and maximum polling interval; it doubles in between.
-const PAUSES: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(200)];
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(200)];
 
 /// The result of a request for a snapshot at one node.
 #[derive(Clone, Debug)]
-pub struct Taken {
+pub struct SnapshotResult {
     /// The node's id, if it is known.
     id: Option<NodeId>,
     /// The node's address; `?` if only its id is known.
     address: String,
-    end: End,
+    state: State,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum End {
+enum State {
     /// A snapshot covers `index`. `new`: it was taken for this request.
-    There { index: u64, bytes: u64, new: bool },
+    Durable { index: u64, bytes: u64, new: bool },
     /// The outcome is not known yet, for this reason.
-    Open(String),
+    Pending(String),
     /// There will be no snapshot, for this reason.
-    None(String),
+    Failed(String),
 }
 
 /// A node that is writing a snapshot.
@@ -58,23 +58,26 @@ pub fn take(
     clerk: &Clerk,
     id: Option<NodeId>,
     interrupt: &Interrupt,
-) -> Result<Vec<Taken>, Failure> {
-    let patience = clerk.options().deadline;
+) -> Result<Vec<SnapshotResult>, Failure> {
+    let timeout = clerk.options().deadline;
     let (mut all, mut writing) = begin(clerk, id)?;
-    let (mut deadline, mut before) = (Instant::now() + patience, 0);
-    let bar = bar(all.len());
-    let mut pause = PAUSES[0];
+    let (mut deadline, mut before) = (Instant::now() + timeout, 0);
+    let bar = progress_bar(
+        "{spinner} writing snapshots [{bar:24}] {pos} of {len} nodes done, {msg}, {elapsed}",
+    );
+    bar.set_length(all.len() as u64);
+    let mut pause = POLL_INTERVALS[0];
     loop {
         writing.retain_mut(|node| {
-            let end = look(clerk, node);
-            let goes_on = matches!(end, End::Open(_));
-            all[node.place].end = end;
-            goes_on
+            let state = poll(clerk, node);
+            let is_pending = matches!(state, State::Pending(_));
+            all[node.place].state = state;
+            is_pending
         });
         bar.set_position((all.len() - writing.len()) as u64);
         let written = writing.iter().map(|node| node.written).sum();
         if written != before {
-            (deadline, before) = (Instant::now() + patience, written);
+            (deadline, before) = (Instant::now() + timeout, written);
         }
         bar.set_message(size(written));
         bar.tick();
@@ -86,26 +89,15 @@ pub fn take(
             return Err(Failure::Interrupted);
         }
         thread::sleep(pause);
-        pause = (2 * pause).min(PAUSES[1]);
+        pause = (2 * pause).min(POLL_INTERVALS[1]);
     }
     bar.finish_and_clear();
     Ok(all)
 }
 
-fn bar(nodes: usize) -> ProgressBar {
-    let bar = ProgressBar::new(nodes as u64);
-    let style = ProgressStyle::with_template(
-        "{spinner} writing snapshots [{bar:24}] {pos} of {len} nodes done, {msg}, {elapsed}",
-    );
-    match style {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
-}
-
 /// Triggers the snapshots, as an administrator. Returns all results and the nodes still writing.
-fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<Taken>, Vec<Writing>), Error> {
-    let (mut all, mut writing) = (Vec::<Taken>::new(), Vec::new());
+fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<Writing>), Error> {
+    let (mut all, mut writing) = (Vec::<SnapshotResult>::new(), Vec::new());
     for server in status::of_all(clerk)? {
         let address = server.address;
         let known = server.result.as_ref().ok().map(|status| status.id);
@@ -118,13 +110,13 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<Taken>, Vec<Writing>)
             let begun = clerk.take_snapshot(&address)?;
             Ok((begun, status.snapshot_bytes))
         });
-        let end = match begun {
+        let state = match begun {
             Err(Unserved::Denied(reason)) => {
                 let server = address;
                 return Err(Error::Denied { server, reason });
             }
-            Err(error) => End::None(error.to_string()),
-            Ok((begun, bytes)) if begun.is_there => End::There {
+            Err(error) => State::Failed(error.to_string()),
+            Ok((begun, bytes)) if begun.is_there => State::Durable {
                 index: begun.up_to,
                 bytes,
                 new: false,
@@ -136,67 +128,67 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<Taken>, Vec<Writing>)
                     up_to: begun.up_to,
                     written: 0,
                 });
-                End::Open("it is still being written".into())
+                State::Pending("it is still being written".into())
             }
         };
-        all.push(Taken {
+        all.push(SnapshotResult {
             id: known,
             address,
-            end,
+            state,
         });
     }
     if let (Some(id), true) = (id, all.is_empty()) {
         let problem = "it does not answer: kvcli status lists the nodes that do";
-        all.push(Taken {
+        all.push(SnapshotResult {
             id: Some(id),
             address: "?".into(),
-            end: End::None(problem.into()),
+            state: State::Failed(problem.into()),
         });
     }
     Ok((all, writing))
 }
 
 /// Polls the state of a node's snapshot.
-fn look(clerk: &Clerk, node: &mut Writing) -> End {
+fn poll(clerk: &Clerk, node: &mut Writing) -> State {
     let status: Status = match clerk.status_of(&node.address) {
         Ok(status) => status,
         Err(error) => {
             let why = format!("the node began to write it and has given no status since: {error}");
-            return End::Open(why);
+            return State::Pending(why);
         }
     };
     node.written = status.snapshot_written;
     if status.snapshot_index >= node.up_to {
-        End::There {
+        State::Durable {
             index: status.snapshot_index,
             bytes: status.snapshot_bytes,
             new: true,
         }
     } else if status.snapshot_pending {
-        End::Open("it is still being written: kvcli status shows it when it is there".into())
+        State::Pending("it is still being written: kvcli status shows it when it is there".into())
     } else {
-        End::None("it could not be written: the node's log says why".into())
+        State::Failed("it could not be written: the node's log says why".into())
     }
 }
 
 /// The exit code: "unavailable" if a snapshot failed, "unknown" if one is pending, else "done".
-pub fn code(all: &[Taken]) -> u8 {
-    let any = |is: fn(&End) -> bool| all.iter().any(|taken| is(&taken.end));
-    if any(|end| matches!(end, End::None(_))) || all.is_empty() {
+pub fn code(all: &[SnapshotResult]) -> u8 {
+    let any = |is: fn(&State) -> bool| all.iter().any(|taken| is(&taken.state));
+    if any(|state| matches!(state, State::Failed(_))) || all.is_empty() {
         exit::UNAVAILABLE
-    } else if any(|end| matches!(end, End::Open(_))) {
+    } else if any(|state| matches!(state, State::Pending(_))) {
         exit::UNKNOWN
     } else {
         exit::DONE
     }
 }
 
-impl Taken {
+impl SnapshotResult {
     /// The last index that the node's snapshot covers, if there is one.
     pub fn index(&self) -> Option<u64> {
-        match &self.end {
-            End::There { index, .. } => Some(*index),
-            End::Open(_) | End::None(_) => None,
+        match &self.state {
+            State::Durable { index, .. } => Some(*index),
+            State::Pending(_) | State::Failed(_) => None,
         }
     }
 
@@ -204,11 +196,11 @@ impl Taken {
     pub fn line(&self) -> String {
         let id = self.id.map_or("?".into(), |id| id.to_string());
         let node = format!("id={id} address={}", self.address);
-        match &self.end {
-            End::There { index, bytes, new } => {
+        match &self.state {
+            State::Durable { index, bytes, new } => {
                 format!("{node} snapshot_index={index} snapshot_bytes={bytes} new={new}")
             }
-            End::Open(why) | End::None(why) => {
+            State::Pending(why) | State::Failed(why) => {
                 format!("{node} error={}", lexer::word(why.as_bytes()))
             }
         }
@@ -220,25 +212,25 @@ impl Taken {
             Some(id) => format!("node {id}"),
             None => format!("the node at {}", self.address),
         };
-        match &self.end {
-            End::There { index: 0, .. } => format!("{node}: it has applied nothing yet"),
-            End::There { index, bytes, new } => {
+        match &self.state {
+            State::Durable { index: 0, .. } => format!("{node}: it has applied nothing yet"),
+            State::Durable { index, bytes, new } => {
                 let nothing = if *new { "" } else { "nothing new since the " };
                 format!("{node}: {nothing}snapshot up to {index}, {}", size(*bytes))
             }
-            End::Open(why) | End::None(why) => format!("{node}: no snapshot: {why}"),
+            State::Pending(why) | State::Failed(why) => format!("{node}: no snapshot: {why}"),
         }
     }
 
     /// One node's result as JSON, for programs.
     pub fn json(&self) -> Value {
         let (id, address) = (self.id, &self.address);
-        match &self.end {
-            End::There { index, bytes, new } => json!({
+        match &self.state {
+            State::Durable { index, bytes, new } => json!({
                 "id": id, "address": address,
                 "snapshot_index": index, "snapshot_bytes": bytes, "new": new,
             }),
-            End::Open(why) | End::None(why) => {
+            State::Pending(why) | State::Failed(why) => {
                 json!({"id": id, "address": address, "error": why})
             }
         }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use comfy_table::{Cell, CellAlignment, Table, presets};
+use comfy_table::{Cell, CellAlignment};
 use serde_json::{Map, Value, json};
 
+use crate::cli::output::format::{duration, new_table, percent, size};
 use crate::cli::output::stages;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, ServerStatus, Unserved};
@@ -167,26 +168,26 @@ impl Report {
             Some(leader) => format!("leader {leader}"),
             None => "no leader".into(),
         };
-        let advice = match self.has_quorum() {
-            true if self.leader.is_none() && answering < voters => {
-                "; an election takes a moment, and a new cluster needs all its initial members: \
-                 start the others"
-                    .into()
-            }
-            true => String::new(),
-            false => format!("; a quorum needs {}: start the others", voters / 2 + 1),
+        let advice = if !self.has_quorum() {
+            format!("; a quorum needs {}: start the others", voters / 2 + 1)
+        } else if self.leader.is_none() && answering < voters {
+            "; an election takes a moment, and a new cluster needs all its initial members: start \
+             the others"
+                .into()
+        } else {
+            String::new()
         };
         format!("{answering} of {voters} voters {verb}, {leader}{advice}")
     }
 
     /// The node table, followed by problems and the summary. `verbose` adds gauges and latencies.
     pub fn table(&self, verbose: bool) -> String {
-        let gauges: BTreeSet<&str> = match verbose {
-            true => self.gauges().filter(|name| has_column(name)).collect(),
-            false => BTreeSet::new(),
+        let gauges: BTreeSet<&str> = if verbose {
+            self.gauges().filter(|name| has_column(name)).collect()
+        } else {
+            BTreeSet::new()
         };
-        let mut table = Table::new();
-        table.load_style(presets::UTF8_FULL_CONDENSED);
+        let mut table = new_table();
         let fixed = [
             "id",
             "address",
@@ -226,13 +227,13 @@ impl Report {
             .expect("writing into a string does not fail");
         }
         text.extend(self.nodes.iter().flat_map(disk_lines));
-        text.extend(self.open_line());
-        text.extend(self.level_line(verbose));
+        text.extend(self.insecure_line());
+        text.extend(self.version_line(verbose));
         text + &self.summary()
     }
 
     /// Warns about nodes that run with `--insecure`.
-    fn open_line(&self) -> Option<String> {
+    fn insecure_line(&self) -> Option<String> {
         let open = self.statuses().filter(|status| status.access.is_open);
         let open: Vec<String> = open.map(|status| status.id.to_string()).collect();
         let line = || {
@@ -245,9 +246,9 @@ impl Report {
     }
 
     /// The cluster version and each node's maximum. Omitted if all are equal, unless `verbose`.
-    fn level_line(&self, verbose: bool) -> Option<String> {
-        let in_force = self.statuses().map(|status| status.level).max()?;
-        let is_same = |status: &Status| status.newest_level == in_force;
+    fn version_line(&self, verbose: bool) -> Option<String> {
+        let active = self.statuses().map(|status| status.level).max()?;
+        let is_same = |status: &Status| status.newest_level == active;
         if !verbose && self.statuses().all(is_same) {
             return None;
         }
@@ -255,7 +256,7 @@ impl Report {
         let newest = newest.map(|status| format!("node {}: {}", status.id, status.newest_level));
         let newest: Vec<String> = newest.collect();
         Some(format!(
-            "cluster version {in_force}; highest supported: {}\n",
+            "cluster version {active}; highest supported: {}\n",
             newest.join(", ")
         ))
     }
@@ -283,7 +284,7 @@ impl Report {
                 // A leader that was cut off may still report that it leads, so only the leader of
                 // the highest term is marked.
                 let mark = if self.leader == node.id { " *" } else { "" };
-                let gauge = |name: &str| find(status, name).map_or("-".into(), |n| n.to_string());
+                let gauge = |name: &str| status.gauge(name).map_or("-".into(), |n| n.to_string());
                 let role = match self.learners.contains(&status.id) {
                     true if status.role == RoleName::Follower => "learner".into(),
                     _ => status.role.to_string(),
@@ -365,13 +366,6 @@ impl Report {
     }
 }
 
-pub(crate) fn find(status: &Status, gauge: &str) -> Option<u64> {
-    let mut gauges = status.gauges.iter();
-    gauges
-        .find(|(name, _)| name == gauge)
-        .map(|(_, number)| *number)
-}
-
 /// A write in flight for this long is reported: a healthy disk is much faster.
 const SLOW_WRITE_MS: u64 = 250;
 
@@ -395,9 +389,10 @@ fn disk_lines(node: &Node) -> Vec<String> {
 
 /// Describes a node's newest snapshot: its last index, its size and its age.
 fn snapshot(status: &Status) -> String {
-    let writing = match status.snapshot_pending {
-        true => format!(" (writing: {})", size(status.snapshot_written)),
-        false => String::new(),
+    let writing = if status.snapshot_pending {
+        format!(" (writing: {})", size(status.snapshot_written))
+    } else {
+        String::new()
     };
     if status.snapshot_index == 0 {
         return format!("-{writing}");
@@ -405,37 +400,6 @@ fn snapshot(status: &Status) -> String {
     let (index, bytes) = (status.snapshot_index, size(status.snapshot_bytes));
     let age = duration(status.snapshot_age_ms);
     format!("{index}, {bytes}, {age} ago{writing}")
-}
-
-/// What percentage of `whole` is `part`, rounded down, so that 100 means all of it.
-pub(crate) fn percent(part: u64, whole: u64) -> u64 {
-    let percent = u128::from(part) * 100 / u128::from(whole.max(1));
-    percent.min(100) as u64
-}
-
-/// Formats a byte count in binary units.
-pub(crate) fn size(bytes: u64) -> String {
-    let mut scaled = bytes as f64;
-    for unit in ["B", "KiB", "MiB", "GiB"] {
-        if scaled < 1024.0 {
-            let decimals = usize::from(unit != "B");
-            return format!("{scaled:.decimals$} {unit}");
-        }
-        scaled /= 1024.0;
-    }
-    format!("{scaled:.1} TiB")
-}
-
-/// Writes a number of milliseconds in its two largest units.
-pub(crate) fn duration(ms: u64) -> String {
-    let seconds = ms / 1000;
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86400);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds}s"),
-        (0, 0, _) => format!("{minutes}m {:02}s", seconds % 60),
-        (0, _, _) => format!("{hours}h {:02}m", minutes % 60),
-        _ => format!("{days}d {:02}h", hours % 24),
-    }
 }
 
 #[cfg(test)]

@@ -10,25 +10,16 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::catalog::{Operand, Opt, Spec, text};
-use crate::cli::dispatch::Failure;
+use crate::cli::error::Failure;
 use crate::cli::output::Forms;
-use crate::cli::parse::parser::Command;
+use crate::cli::parse::request::{Command, TlsArgs};
+use crate::cli::parse::spec::{Operand, Opt, Spec};
+use crate::cli::parse::values::text;
 use crate::tls::{Authority, Pair};
-
-/// The arguments of `tls init`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// The output directory.
-    pub folder: PathBuf,
-    /// Each node's host names and IP addresses.
-    pub hosts: Vec<Vec<String>>,
-}
 
 /// The `tls` command.
 pub const SPEC: Spec = Spec {
     name: "tls",
-    aliases: &[],
     usage: "tls init DIR --hosts HOST,...",
     summary: "generate TLS certificates",
     details: "Creates DIR with a CA (ca.pem), a certificate per host (HOST.pem) and an \
@@ -44,7 +35,6 @@ pub const SPEC: Spec = Spec {
     options: &[Opt::taking("--hosts", "HOST,...", "node host names or IPs")],
     operands: &[Operand::OneOf(&["init"]), Operand::Value],
     required: 2,
-    repeats: false,
     build: |arguments| {
         if &*arguments.required("init")? != b"init" {
             return Err("the only tls subcommand is init".into());
@@ -57,16 +47,17 @@ pub const SPEC: Spec = Spec {
                 .map(|name| name.trim().to_string())
                 .collect()
         };
-        Ok(Command::Tls(Wanted {
+        Ok(Command::Tls(TlsArgs {
             folder: PathBuf::from(std::ffi::OsStr::from_bytes(&folder)),
             hosts: hosts.map(names).collect(),
         }))
     },
+    ..Spec::BASE
 };
 
 /// The certificate files, new and existing.
 #[derive(Debug)]
-pub struct Made {
+pub struct Certificates {
     folder: PathBuf,
     files: Vec<File>,
 }
@@ -79,15 +70,15 @@ struct File {
 }
 
 /// Creates the missing files.
-pub fn init(wanted: &Wanted) -> Result<Made, Failure> {
-    make(wanted).map_err(Failure::Input)
+pub fn init(args: &TlsArgs) -> Result<Certificates, Failure> {
+    make(args).map_err(Failure::Input)
 }
 
-fn make(wanted: &Wanted) -> Result<Made, String> {
-    let folder = &wanted.folder;
-    let made = DirBuilder::new().recursive(true).mode(0o755).create(folder);
-    made.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
-    let mut made = Made {
+fn make(args: &TlsArgs) -> Result<Certificates, String> {
+    let folder = &args.folder;
+    let certificates = DirBuilder::new().recursive(true).mode(0o755).create(folder);
+    certificates.map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
+    let mut certificates = Certificates {
         folder: folder.clone(),
         files: Vec::new(),
     };
@@ -97,25 +88,25 @@ fn make(wanted: &Wanted) -> Result<Made, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => Authority::make()?,
         Err(error) => return Err(format!("cannot read {}: {error}", key.display())),
     };
-    made.keep("ca", "the authority: for all nodes and clients", || {
+    certificates.ensure("ca", "the authority: for all nodes and clients", || {
         authority.pair()
     })?;
-    for hosts in &wanted.hosts {
+    for hosts in &args.hosts {
         let name = hosts.first().map_or("", |host| host);
         // This validates the host name before it is used in a path.
         let pair = authority.node(hosts)?;
         let what = format!("for the node at {name}");
-        made.keep(&name.replace(':', "_"), &what, || Ok(pair))?;
+        certificates.ensure(&name.replace(':', "_"), &what, || Ok(pair))?;
     }
-    made.keep("admin", "for an administrator", || {
+    certificates.ensure("admin", "for an administrator", || {
         authority.client("admin")
     })?;
-    Ok(made)
+    Ok(certificates)
 }
 
-impl Made {
+impl Certificates {
     /// Writes a certificate and its key, unless the certificate exists.
-    fn keep(
+    fn ensure(
         &mut self,
         name: &str,
         what: &str,
@@ -149,7 +140,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     })
 }
 
-impl Forms for Made {
+impl Forms for Certificates {
     fn raw(&self) -> Vec<String> {
         let files = self.files.iter().filter(|file| file.is_new);
         files.map(|file| file.path.display().to_string()).collect()
@@ -188,9 +179,9 @@ mod tests {
     use super::*;
     use crate::tls::{Credentials, Settings};
 
-    fn wanted(folder: &Path, hosts: &[&str]) -> Wanted {
+    fn args(folder: &Path, hosts: &[&str]) -> TlsArgs {
         let hosts = hosts.iter().map(|host| vec![host.to_string()]);
-        Wanted {
+        TlsArgs {
             folder: folder.join("certs"),
             hosts: hosts.collect(),
         }
@@ -199,7 +190,7 @@ mod tests {
     #[test]
     fn keys_are_for_their_owner_and_files_that_are_there_stay() {
         let folder = tempfile::tempdir().unwrap();
-        let first = make(&wanted(folder.path(), &["db1", "::1"])).unwrap();
+        let first = make(&args(folder.path(), &["db1", "::1"])).unwrap();
         assert_eq!(first.raw().len(), 4);
         let folder = folder.path().join("certs");
         let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap();
@@ -213,7 +204,7 @@ mod tests {
             assert_eq!(mode(name) & 0o777, 0o600, "{name}");
         }
         let before = (read("ca.pem"), read("db1.pem"), read("db1-key.pem"));
-        let again = make(&wanted(folder.parent().unwrap(), &["db1", "db4"])).unwrap();
+        let again = make(&args(folder.parent().unwrap(), &["db1", "db4"])).unwrap();
         assert_eq!(again.raw(), [folder.join("db4.pem").display().to_string()]);
         assert_eq!(
             before,
@@ -233,7 +224,7 @@ mod tests {
     fn what_names_no_host_is_refused_and_writes_nothing_outside() {
         let folder = tempfile::tempdir().unwrap();
         for host in ["", "../up", "a b"] {
-            let why = make(&wanted(folder.path(), &[host])).unwrap_err();
+            let why = make(&args(folder.path(), &[host])).unwrap_err();
             assert!(why.contains("names no host"), "{why}");
         }
         assert!(!folder.path().join("up.pem").exists());

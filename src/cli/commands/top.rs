@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use comfy_table::{Cell, CellAlignment, Table, presets};
+use comfy_table::{Cell, CellAlignment};
 use serde_json::{Value, json};
 
-use super::catalog::Spec;
-use super::status::{Report, find, size};
-use crate::cli::dispatch::Failure;
+use super::status::Report;
+use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
+use crate::cli::output::format::{new_table, size};
 use crate::cli::output::{Answer, Forms, Printer};
-use crate::cli::parse::parser::Command;
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::Spec;
 use crate::client::Clerk;
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
@@ -19,18 +20,14 @@ use crate::wire::client::Status;
 /// The `top` command.
 pub const SPEC: Spec = Spec {
     name: "top",
-    aliases: &[],
     usage: "top",
     summary: "show live node statistics",
     details: "Refreshes every second until Ctrl-C. Shows each node's applied entries per second, \
               lag, fsync latency (p50 and p99 over the last 10 to 20 seconds), log size, free disk \
               space, keys and sessions. -o json and -o raw print one line per second.",
     examples: &["top", "top -o json"],
-    options: &[],
-    operands: &[],
-    required: 0,
-    repeats: false,
     build: |_| Ok(Command::Top),
+    ..Spec::BASE
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -39,12 +36,12 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct Frame {
     summary: String,
-    nodes: Vec<Seen>,
+    nodes: Vec<Sample>,
 }
 
 /// One node that answers.
 #[derive(Debug)]
-struct Seen {
+struct Sample {
     status: Status,
     is_leader: bool,
     /// Entries applied per second since the previous sample, if there is one.
@@ -70,27 +67,27 @@ pub fn run(clerk: &Clerk, interrupt: &Interrupt, printer: &mut Printer) -> Resul
 impl Frame {
     /// `last` holds the time and applied index of each node's previous sample.
     fn new(report: &Report, now: Instant, last: &mut BTreeMap<NodeId, (Instant, Index)>) -> Self {
-        let executed = report.statuses().map(|status| status.applied).max();
-        let seen = |status: &Status| {
+        let max_applied = report.statuses().map(|status| status.applied).max();
+        let sample = |status: &Status| {
             let before = last.insert(status.id, (now, status.applied));
-            Seen {
+            Sample {
                 status: status.clone(),
                 is_leader: report.leader == Some(status.id),
                 rate: before.map(|(then, applied)| {
                     let passed = now.duration_since(then).as_secs_f64().max(0.001);
                     (status.applied.saturating_sub(applied) as f64 / passed).round() as u64
                 }),
-                behind: executed.unwrap_or(0) - status.applied,
+                behind: max_applied.unwrap_or(0) - status.applied,
             }
         };
         Self {
-            nodes: report.statuses().map(seen).collect(),
+            nodes: report.statuses().map(sample).collect(),
             summary: report.summary(),
         }
     }
 }
 
-impl Seen {
+impl Sample {
     /// The median and the 99th percentile of the time that a sync takes, in nanoseconds.
     fn sync(&self) -> Option<(u64, u64)> {
         let mut stages = self.status.stages.iter();
@@ -110,8 +107,8 @@ impl Seen {
             "sync_p99_ns": self.sync().map(|(_, p99)| p99),
             "log_bytes": status.log_bytes,
             "free_bytes": status.disk.free_bytes,
-            "keys": find(status, "keys"),
-            "sessions": find(status, "sessions"),
+            "keys": status.gauge("keys"),
+            "sessions": status.gauge("sessions"),
         })
     }
 
@@ -128,8 +125,8 @@ impl Seen {
             ms(self.sync().map(|(_, p99)| p99)),
             size(status.log_bytes),
             status.disk.free_bytes.map_or("-".into(), size),
-            number(find(status, "keys")),
-            number(find(status, "sessions")),
+            number(status.gauge("keys")),
+            number(status.gauge("sessions")),
         ];
         let cell = |text| Cell::new(text).set_alignment(CellAlignment::Right);
         row.into_iter().map(cell).collect()
@@ -142,12 +139,11 @@ impl Forms for Frame {
     }
 
     fn json(&self) -> Value {
-        json!({"nodes": self.nodes.iter().map(Seen::json).collect::<Vec<_>>()})
+        json!({"nodes": self.nodes.iter().map(Sample::json).collect::<Vec<_>>()})
     }
 
     fn table(&self) -> String {
-        let mut table = Table::new();
-        table.load_style(presets::UTF8_FULL_CONDENSED);
+        let mut table = new_table();
         table.set_header([
             "id",
             "entries/s",
@@ -159,7 +155,7 @@ impl Forms for Frame {
             "keys",
             "sessions",
         ]);
-        table.add_rows(self.nodes.iter().map(Seen::row));
+        table.add_rows(self.nodes.iter().map(Sample::row));
         format!("{table}\n{}", self.summary)
     }
 }
@@ -185,7 +181,7 @@ mod tests {
         let first = look(start, [100, 100], &mut last);
         assert!(first.nodes.iter().all(|node| node.rate.is_none()));
         let second = look(start + 2 * SECOND, [1100, 600], &mut last);
-        let seen = second.nodes.iter().map(|node| (node.rate, node.behind));
-        assert!(seen.eq([(Some(500), 0), (Some(250), 500)]));
+        let sample = second.nodes.iter().map(|node| (node.rate, node.behind));
+        assert!(sample.eq([(Some(500), 0), (Some(250), 500)]));
     }
 }

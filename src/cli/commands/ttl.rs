@@ -1,12 +1,12 @@
 //! Syntax and help of `expire`, `persist` and `ttl`.
 
-use super::catalog::{Operand, Opt, Spec, duration, lease_id};
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::{duration, lease_id};
 use crate::kv::Life;
 
 pub const EXPIRE: Spec = Spec {
     name: "expire",
-    aliases: &[],
     usage: "expire KEY TIME | expire KEY --lease ID",
     summary: "set a key's TTL",
     details: "Replaces the TTL, counting from now. A key may expire slightly late, never early. A \
@@ -16,7 +16,6 @@ pub const EXPIRE: Spec = Spec {
     options: &[Opt::taking("--lease", "ID", "attach the key to this lease")],
     operands: &[Operand::Key, Operand::Value],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let key = arguments.required("KEY")?;
         let life = match (arguments.operand(), life(arguments)?) {
@@ -27,42 +26,39 @@ pub const EXPIRE: Spec = Spec {
         };
         Ok(Command::Expire { key, life })
     },
+    ..Spec::BASE
 };
 
 pub const PERSIST: Spec = Spec {
     name: "persist",
-    aliases: &[],
     usage: "persist KEY",
     summary: "remove a key's TTL",
     details: "Removes the TTL or lease set by expire, put --ttl or put --lease.",
     examples: &["persist token"],
-    options: &[],
     operands: &[Operand::Key],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let key = arguments.required("KEY")?;
         let life = Life::UntilDeleted;
         Ok(Command::Expire { key, life })
     },
+    ..Spec::BASE
 };
 
 pub const TTL: Spec = Spec {
     name: "ttl",
-    aliases: &[],
     usage: "ttl KEY",
     summary: "show a key's remaining TTL",
     details: "Prints a duration such as 9.5s, never, or lease:ID. TTLs count down only while the \
               cluster has a leader, so a key may expire late, never early.",
     examples: &["ttl token"],
-    options: &[],
     operands: &[Operand::Key],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let key = arguments.required("KEY")?;
         Ok(Command::Ttl { key })
     },
+    ..Spec::BASE
 };
 
 /// Parses `--ttl` or `--lease`; `None` if neither is given.

@@ -2,18 +2,16 @@
 
 use serde_json::{Value, json};
 
-use super::catalog::{Operand, Spec};
-use crate::cli::output::metadata;
-use crate::cli::output::{Forms, text};
-use crate::cli::parse::duration;
-use crate::cli::parse::lexer;
-use crate::cli::parse::parser::Command;
+use crate::cli::output::format::text;
+use crate::cli::output::{Forms, metadata};
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::{Operand, Spec};
+use crate::cli::parse::{duration, lexer, transaction};
 use crate::kv::{Outcome, Step, StepOf, Transacted, Transaction};
 
 /// The `txn` command.
 pub const SPEC: Spec = Spec {
     name: "txn",
-    aliases: &[],
     usage: "txn [if CONDITION [and ...] then] STEP [and ...] [else STEP [and ...]]",
     summary: "run a transaction",
     details: "Conditions: missing KEY, exists KEY, or value, version, modified or created KEY \
@@ -30,42 +28,42 @@ pub const SPEC: Spec = Spec {
         "txn if value owner = me then put job done and delete owner",
         "txn -o json get a and get b and scan user/",
     ],
-    options: &[],
     operands: &[Operand::Sentence],
     required: 1,
     repeats: true,
-    build: |arguments| {
-        crate::cli::parse::transaction::read(&arguments.operands()).map(Command::Transact)
-    },
+    build: |arguments| transaction::read(&arguments.operands()).map(Command::Transact),
+    ..Spec::BASE
 };
 
 /// The answer to a transaction, with the steps that were taken.
 #[derive(Debug)]
-pub struct Answered {
+pub struct TxnReply {
     steps: Vec<Step>,
     transacted: Transacted,
 }
 
-impl Answered {
+impl TxnReply {
     /// Puts the answer together with the steps of its transaction.
     pub fn new(transaction: Transaction, transacted: Transacted) -> Self {
-        let steps = match transacted.held {
-            true => transaction.then,
-            false => transaction.otherwise,
+        let steps = if transacted.held {
+            transaction.then
+        } else {
+            transaction.otherwise
         };
         Self { steps, transacted }
     }
 }
 
-impl Forms for Answered {
+impl Forms for TxnReply {
     fn is_no(&self) -> bool {
         !self.transacted.held
     }
 
     fn raw(&self) -> Vec<String> {
-        let first = match self.transacted.held {
-            true => "ok",
-            false => "(differs)",
+        let first = if self.transacted.held {
+            "ok"
+        } else {
+            "(differs)"
         };
         let answers = self.transacted.outcomes.iter().map(raw);
         std::iter::once(first.into()).chain(answers).collect()
@@ -81,9 +79,10 @@ impl Forms for Answered {
     }
 
     fn table(&self) -> String {
-        let mut lines = vec![match self.transacted.held {
-            true => "ok".to_string(),
-            false => "a condition does not hold".into(),
+        let mut lines = vec![if self.transacted.held {
+            "ok".to_string()
+        } else {
+            "a condition does not hold".into()
         }];
         let answers = self.steps.iter().zip(&self.transacted.outcomes);
         lines.extend(answers.map(|(step, outcome)| format!("{}: {}", name(step), table(outcome))));
@@ -137,10 +136,13 @@ fn raw(outcome: &Outcome) -> String {
             u8::from(*is_so).to_string()
         }
         Outcome::Decimal(number) => lexer::word(number).into(),
-        Outcome::DeletedRange { deleted, more } => match more {
-            false => deleted.to_string(),
-            true => format!("{deleted} (more)"),
-        },
+        Outcome::DeletedRange { deleted, more } => {
+            if *more {
+                format!("{deleted} (more)")
+            } else {
+                deleted.to_string()
+            }
+        }
         Outcome::Renewed(ms) => duration::shown(std::time::Duration::from_millis(*ms)),
         Outcome::Failed(failure) => format!("(failed) {failure}"),
     }

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::catalog::Spec;
 use super::status::Report;
-use crate::cli::dispatch::{Failure, exit};
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
-use crate::cli::parse::parser::Command;
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::Spec;
 use crate::client::Clerk;
 use crate::kv::Revision;
 use crate::raft::NodeId;
@@ -19,7 +19,6 @@ use crate::wire::replica::{StateDigest, gauge};
 
 pub const SPEC: Spec = Spec {
     name: "verify",
-    aliases: &[],
     usage: "verify",
     summary: "check that all replicas have the same data",
     details: "Every member hashes its state at the same revision, while serving requests. A \
@@ -27,12 +26,9 @@ pub const SPEC: Spec = Spec {
               digests differ, and with 3 if a member gives none within --timeout; a large store \
               needs a longer one. Needs an administrator.",
     examples: &["verify", "verify -o json"],
-    options: &[],
-    operands: &[],
-    required: 0,
-    repeats: false,
     // See `Invocation`: the closest command that the public type has.
     build: |_| Ok(Command::Doctor),
+    ..Spec::BASE
 };
 
 const POLL: Duration = Duration::from_millis(50);

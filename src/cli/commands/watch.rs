@@ -6,36 +6,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::catalog::{Operand, Opt, Spec, number};
-use crate::cli::dispatch::{Failure, Outcome};
+use crate::cli::error::{Failure, Outcome};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::{Answer, Forms, Printer, shortened, text};
+use crate::cli::output::format::{shortened, text};
+use crate::cli::output::{Answer, Forms, Printer};
 use crate::cli::parse::lexer;
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::parse::request::{Command, WatchArgs};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::number;
 use crate::cli::subprocess;
 use crate::client::{Clerk, Ended, Error};
 use crate::kv::{Change, Changed, Outcome as Found, Revision, Scan, Values, Versioned, Watch};
 
 /// Bounds each wait, because a Ctrl-C just before the wait does not cancel it.
-const GLANCE: Duration = Duration::from_secs(1);
-
-/// What to watch, and what to do with the changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Watching {
-    /// The key range and start revision.
-    pub watch: Watch,
-    /// Whether to emit the current values first.
-    pub present: bool,
-    /// After how many changes the watch ends.
-    pub limit: u64,
-    /// The program to run per change, with its arguments; empty to print changes.
-    pub program: Vec<Bytes>,
-}
+const MAX_WAIT: Duration = Duration::from_secs(1);
 
 /// The `watch` command.
 pub const SPEC: Spec = Spec {
     name: "watch",
-    aliases: &[],
     usage: "watch KEY | watch --prefix PREFIX | watch ... -- COMMAND...",
     summary: "watch keys for changes",
     details: "Prints one line per change: REVISION put KEY VALUE, REVISION delete KEY, REVISION \
@@ -63,9 +51,8 @@ pub const SPEC: Spec = Spec {
         Opt::flag("--previous", "also print the previous value"),
     ],
     operands: &[Operand::Key, Operand::Program],
-    required: 0,
-    repeats: false,
     build,
+    ..Spec::BASE
 };
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
@@ -91,7 +78,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     if arguments.flag("--previous") {
         watch.values = Values::NewAndPrevious;
     }
-    Ok(Command::Watch(Watching {
+    Ok(Command::Watch(WatchArgs {
         watch,
         present,
         limit: from_one("--limit", arguments)?.unwrap_or(u64::MAX),
@@ -105,31 +92,32 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
 /// On Ctrl-C, an unreachable cluster, a compacted revision, or a failed program.
 pub fn run(
     clerk: &Clerk,
-    wish: &Watching,
+    args: &WatchArgs,
     interrupt: &Interrupt,
     printer: &mut Printer,
 ) -> Result<Outcome, Failure> {
-    let mut watcher = clerk.watch(wish.watch.clone());
-    let mut teller = Teller {
+    let mut watcher = clerk.watch(args.watch.clone());
+    let mut emitter = Emitter {
         clerk,
-        wish,
+        args,
         printer,
-        left: wish.limit,
+        left: args.limit,
     };
-    let read = match wish.present {
-        true => teller.tell_present(interrupt)?,
-        false => Vec::new(),
+    let read = if args.present {
+        emitter.emit_current(interrupt)?
+    } else {
+        Vec::new()
     };
-    while teller.left > 0 {
-        let next = watcher.next_within(GLANCE);
+    while emitter.left > 0 {
+        let next = watcher.next_within(MAX_WAIT);
         if interrupt.is_set() {
             return Err(Failure::Interrupted);
         }
         match next {
             Ok(changeset) => {
                 for change in changeset.changes {
-                    if !is_told(&read, &change) {
-                        teller.tell(change)?;
+                    if !is_in_initial_scan(&read, &change) {
+                        emitter.emit(change)?;
                     }
                 }
             }
@@ -149,33 +137,33 @@ pub fn run(
 }
 
 /// A page of the initial scan: its exclusive end and the revision at which it was read.
-type Part = (Option<Bytes>, Revision);
+type ScannedPage = (Option<Bytes>, Revision);
 
 /// Whether the initial scan already included this change.
-fn is_told(read: &[Part], change: &Change) -> bool {
+fn is_in_initial_scan(read: &[ScannedPage], change: &Change) -> bool {
     let ends_behind = |next: &Option<Bytes>| next.as_ref().is_none_or(|next| change.key < *next);
     let part = read.iter().find(|(next, _)| ends_behind(next));
     part.is_some_and(|(_, revision)| change.revision <= *revision)
 }
 
 /// Prints or handles changes, up to `--limit`.
-struct Teller<'a, 'b> {
+struct Emitter<'a, 'b> {
     clerk: &'a Clerk,
-    wish: &'a Watching,
+    args: &'a WatchArgs,
     printer: &'a mut Printer<'b>,
     left: u64,
 }
 
-impl Teller<'_, '_> {
-    fn tell(&mut self, change: Change) -> Result<(), Failure> {
+impl Emitter<'_, '_> {
+    fn emit(&mut self, change: Change) -> Result<(), Failure> {
         if self.left == 0 {
             return Ok(());
         }
         self.left -= 1;
-        if !self.wish.program.is_empty() {
-            return handle(self.clerk, &self.wish.program, &change);
+        if !self.args.program.is_empty() {
+            return handle(self.clerk, &self.args.program, &change);
         }
-        let with_previous = self.wish.watch.values == Values::NewAndPrevious;
+        let with_previous = self.args.watch.values == Values::NewAndPrevious;
         let event = Event {
             change,
             with_previous,
@@ -184,9 +172,9 @@ impl Teller<'_, '_> {
     }
 
     /// Emits the current values as puts. Returns the revision of each page.
-    fn tell_present(&mut self, interrupt: &Interrupt) -> Result<Vec<Part>, Failure> {
+    fn emit_current(&mut self, interrupt: &Interrupt) -> Result<Vec<ScannedPage>, Failure> {
         let mut parts = Vec::new();
-        let Watch { start, end, .. } = self.wish.watch.clone();
+        let Watch { start, end, .. } = self.args.watch.clone();
         let mut rest = Some(Scan::range(start, end));
         while let Some(scan) = rest.take() {
             if interrupt.is_set() {
@@ -199,7 +187,7 @@ impl Teller<'_, '_> {
             };
             for (key, found) in records {
                 let Versioned { value, version, .. } = found;
-                self.tell(Change {
+                self.emit(Change {
                     revision: found.modified,
                     key,
                     now: Changed::Put { value, version },

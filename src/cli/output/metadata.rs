@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Forms, shown, text};
+use super::Forms;
+use super::format::{shown, text};
 use crate::cli::parse::{duration, lexer};
 use crate::client::PutOutcome;
 use crate::kv::{Expiry, Versioned};
 
 /// The answer to `get --meta`; `None` if the key is missing.
 #[derive(Debug)]
-pub struct Known(pub Option<Versioned>);
+pub struct KeyMetadata(pub Option<Versioned>);
 
 /// The answer to `put --if-version`.
 #[derive(Debug)]
@@ -19,13 +20,13 @@ pub struct Conditional(pub PutOutcome);
 
 /// The answer to `ttl`; `None` if the key is missing.
 #[derive(Debug)]
-pub struct Left(pub Option<Expiry>);
+pub struct RemainingTtl(pub Option<Expiry>);
 
 /// The answer to `expire` and `persist`: whether the key is there.
 #[derive(Debug)]
 pub struct Exists(pub bool);
 
-impl Forms for Known {
+impl Forms for KeyMetadata {
     fn is_no(&self) -> bool {
         self.0.is_none()
     }
@@ -96,7 +97,7 @@ impl Forms for Conditional {
     }
 }
 
-impl Forms for Left {
+impl Forms for RemainingTtl {
     fn is_no(&self) -> bool {
         self.0.is_none()
     }

@@ -1,14 +1,14 @@
 //! The table of per-stage latencies in `status -v`.
 
-use comfy_table::{Cell, CellAlignment, Table, presets};
+use comfy_table::{Cell, CellAlignment};
 
+use super::format::new_table;
 use crate::raft::NodeId;
 use crate::wire::client::{Stage, Status};
 
 /// One row per node and stage with samples from the last 10 to 20 seconds; `None` if empty.
 pub fn table<'a>(nodes: impl Iterator<Item = &'a Status>) -> Option<String> {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED);
+    let mut table = new_table();
     table.set_header(["id", "stage", "count", "p50 us", "p99 us", "max us"]);
     for status in nodes {
         let passed = status.stages.iter().filter(|stage| stage.count > 0);

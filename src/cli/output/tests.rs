@@ -1,4 +1,12 @@
+use std::io;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::format::{base64, shortened};
 use super::*;
+use crate::cli::parse::request::Format;
+use crate::kv::Item;
 
 fn written(
     style: Style,

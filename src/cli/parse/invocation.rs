@@ -3,8 +3,10 @@
 //! [`Command`] is a released exhaustive enum and cannot grow, so later commands are variants here.
 
 use super::lexer::{self, Word};
-use super::parser::{self, Command, Format, Request, UsageError};
+use super::parser;
+use super::request::{Command, Format, Request};
 use crate::cli::commands::{catalog, verify};
+use crate::cli::error::UsageError;
 
 /// Any command of kvcli, with its output format.
 pub enum Invocation {

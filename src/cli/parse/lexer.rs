@@ -128,9 +128,10 @@ pub fn unfinished(line: &[u8]) -> Option<(Vec<Word>, Unfinished)> {
         Some((words, *closing))
     })?;
     let nothing = (line.len(), Word::bare(""));
-    let (start, word) = match closing.is_empty() && line.last().is_none_or(|byte| is_blank(*byte)) {
-        true => nothing,
-        false => words.pop().unwrap_or(nothing),
+    let (start, word) = if closing.is_empty() && line.last().is_none_or(|byte| is_blank(*byte)) {
+        nothing
+    } else {
+        words.pop().unwrap_or(nothing)
     };
     let words = words.into_iter().map(|(_, word)| word).collect();
     Some((words, Unfinished { start, word }))

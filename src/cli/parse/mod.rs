@@ -7,4 +7,7 @@ pub mod duration;
 pub(crate) mod invocation;
 pub mod lexer;
 pub mod parser;
+pub mod request;
+pub mod spec;
 pub mod transaction;
+pub(crate) mod values;

@@ -10,8 +10,7 @@
 
 use bytes::Bytes;
 
-use super::lexer;
-use crate::cli::commands::catalog;
+use super::{lexer, values};
 use crate::kv::{Comparison, Condition, Life, Scan, Step, Test, Transaction};
 
 const CONDITIONS: &[&str] = &[
@@ -52,27 +51,28 @@ impl Next {
 
 /// Parses a complete transaction. An error names the offending word and the expected tokens.
 pub fn read(words: &[Bytes]) -> Result<Transaction, String> {
-    Reader::new(words).transaction()
+    Parser::new(words).transaction()
 }
 
 /// The tokens that may follow `words`; none after a syntax error.
 pub fn next(words: &[Bytes]) -> Vec<Next> {
-    let mut reader = Reader::new(words);
+    let mut parser = Parser::new(words);
     // The position distinguishes incomplete input from a syntax error.
-    let _ = reader.transaction();
-    match reader.at == words.len() {
-        true => reader.next,
-        false => Vec::new(),
+    let _ = parser.transaction();
+    if parser.at == words.len() {
+        parser.next
+    } else {
+        Vec::new()
     }
 }
 
 /// Whether the expression continues on the next line: it is empty or ends with a connective.
 pub fn goes_on(words: &[Bytes]) -> bool {
-    let mut reader = Reader::new(words);
-    reader.transaction().is_err() && reader.at == words.len() && reader.is_joined
+    let mut parser = Parser::new(words);
+    parser.transaction().is_err() && parser.at == words.len() && parser.is_joined
 }
 
-struct Reader<'a> {
+struct Parser<'a> {
     words: &'a [Bytes],
     /// How many words have been read.
     at: usize,
@@ -82,7 +82,7 @@ struct Reader<'a> {
     is_joined: bool,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> Parser<'a> {
     fn new(words: &'a [Bytes]) -> Self {
         Self {
             words,
@@ -94,19 +94,20 @@ impl<'a> Reader<'a> {
 
     fn transaction(&mut self) -> Result<Transaction, String> {
         let mut transaction = Transaction::default();
-        if self.joins("if") {
+        if self.accept_connective("if") {
             transaction.conditions = self.joined_by_and(Self::condition)?;
-            if !self.joins("then") {
-                return Err(self.problem());
+            if !self.accept_connective("then") {
+                return Err(self.syntax_error());
             }
         }
         transaction.then = self.joined_by_and(Self::step)?;
-        if !transaction.conditions.is_empty() && self.joins("else") {
+        if !transaction.conditions.is_empty() && self.accept_connective("else") {
             transaction.otherwise = self.joined_by_and(Self::step)?;
         }
-        match self.at == self.words.len() {
-            true => Ok(transaction),
-            false => Err(self.problem()),
+        if self.at == self.words.len() {
+            Ok(transaction)
+        } else {
+            Err(self.syntax_error())
         }
     }
 
@@ -115,7 +116,7 @@ impl<'a> Reader<'a> {
         read: fn(&mut Self) -> Result<T, String>,
     ) -> Result<Vec<T>, String> {
         let mut all = vec![read(self)?];
-        while self.joins("and") {
+        while self.accept_connective("and") {
             all.push(read(self)?);
         }
         Ok(all)
@@ -172,12 +173,12 @@ impl<'a> Reader<'a> {
             },
             "decr" => Step::Add {
                 key,
-                amount: catalog::negative(self.amount()?)?,
+                amount: values::negative(self.amount()?)?,
             },
             "delete" => Step::Delete { key },
             "expire" => Step::Expire {
                 key,
-                life: catalog::duration(&self.word("TIME")?, "TIME")?.into(),
+                life: values::duration(&self.word("TIME")?, "TIME")?.into(),
             },
             "persist" => Step::Expire {
                 key,
@@ -202,11 +203,11 @@ impl<'a> Reader<'a> {
 
     /// The optional TTL or lease of a put.
     fn life(&mut self) -> Result<Life, String> {
-        if self.reads("ttl") {
-            return Ok(catalog::duration(&self.word("TIME")?, "TIME")?.into());
+        if self.accept("ttl") {
+            return Ok(values::duration(&self.word("TIME")?, "TIME")?.into());
         }
-        if self.reads("lease") {
-            return Ok(Life::Lease(catalog::lease_id(&self.word("ID")?)?));
+        if self.accept("lease") {
+            return Ok(Life::Lease(values::lease_id(&self.word("ID")?)?));
         }
         Ok(Life::UntilDeleted)
     }
@@ -232,55 +233,56 @@ impl<'a> Reader<'a> {
     }
 
     fn number<N: std::str::FromStr>(&mut self, name: &'static str) -> Result<N, String> {
-        catalog::number(&self.word(name)?, name)
+        values::number(&self.word(name)?, name)
     }
 
     /// Consumes any word.
     fn any(&mut self, next: Next) -> Result<Bytes, String> {
         match self.words.get(self.at) {
             Some(word) => {
-                self.pass();
+                self.advance();
                 Ok(word.clone())
             }
             None => {
                 self.next.push(next);
-                Err(self.problem())
+                Err(self.syntax_error())
             }
         }
     }
 
     fn one_of(&mut self, words: &'static [&'static str]) -> Result<&'static str, String> {
-        match words.iter().find(|word| self.reads(word)) {
+        match words.iter().find(|word| self.accept(word)) {
             Some(word) => Ok(word),
-            None => Err(self.problem()),
+            None => Err(self.syntax_error()),
         }
     }
 
     /// Consumes this connective if it is next.
-    fn joins(&mut self, word: &'static str) -> bool {
-        let reads = self.reads(word);
-        self.is_joined |= reads;
-        reads
+    fn accept_connective(&mut self, word: &'static str) -> bool {
+        let accept = self.accept(word);
+        self.is_joined |= accept;
+        accept
     }
 
     /// Consumes this keyword if it is next.
-    fn reads(&mut self, word: &'static str) -> bool {
+    fn accept(&mut self, word: &'static str) -> bool {
         let comes = self.words.get(self.at).is_some_and(|next| is(next, word));
-        match comes {
-            true => self.pass(),
-            false => self.next.push(Next::Word(word)),
+        if comes {
+            self.advance()
+        } else {
+            self.next.push(Next::Word(word))
         }
         comes
     }
 
-    fn pass(&mut self) {
+    fn advance(&mut self) {
         self.at += 1;
         self.next.clear();
         self.is_joined = false;
     }
 
     /// The syntax error at this position.
-    fn problem(&self) -> String {
+    fn syntax_error(&self) -> String {
         let names: Vec<_> = self.next.iter().map(|next| next.name()).collect();
         let names = match names.split_last() {
             Some((last, [])) => (*last).to_string(),

@@ -2,8 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::cli::commands::catalog::{self, COMMANDS, COMMON, Operand, Spec};
+use crate::cli::commands::catalog::{self, COMMANDS};
 use crate::cli::parse::lexer::{self, Word};
+use crate::cli::parse::request::Format;
+use crate::cli::parse::spec::{COMMON, Operand, Spec};
 use crate::cli::parse::transaction::{self, Next};
 
 /// One possible completion of the unfinished word.
@@ -89,20 +91,20 @@ fn expected(words: &[Word], last: &Word) -> Expected {
         Some(Operand::OneOf(names)) => Expected::OneOf(names.to_vec()),
         Some(Operand::Command) => Expected::OneOf(COMMANDS.iter().map(|spec| spec.name).collect()),
         Some(Operand::Program) => Expected::Nothing,
-        Some(Operand::Sentence) => in_sentence(words),
+        Some(Operand::Sentence) => in_transaction(words),
     }
 }
 
 /// What can come next in a transaction.
-fn in_sentence(words: &[Word]) -> Expected {
-    let next = next_in_sentence(words.iter().skip(1));
+fn in_transaction(words: &[Word]) -> Expected {
+    let next = expected_tokens(words.iter().skip(1));
     match next[..] {
         [Next::Key(_)] => Expected::Key,
         _ => Expected::OneOf(next.iter().filter_map(Next::word).collect()),
     }
 }
 
-fn next_in_sentence<'a>(words: impl Iterator<Item = &'a Word>) -> Vec<Next> {
+fn expected_tokens<'a>(words: impl Iterator<Item = &'a Word>) -> Vec<Next> {
     let words = words.map(|word| Bytes::copy_from_slice(&word.bytes));
     transaction::next(&words.collect::<Vec<_>>())
 }
@@ -123,7 +125,7 @@ fn option_value(spec: &Spec, option: &Word) -> Expected {
         .iter()
         .find(|known| known.name.as_bytes() == option.bytes);
     match &*option.bytes {
-        b"--output" | b"-o" => Expected::OneOf(crate::cli::parse::parser::Format::NAMES.to_vec()),
+        b"--output" | b"-o" => Expected::OneOf(Format::NAMES.to_vec()),
         _ if named.is_some_and(|known| matches!(known.value, Some("KEY" | "PREFIX"))) => {
             Expected::Key
         }
@@ -143,7 +145,7 @@ pub fn hint(line: &str) -> Option<String> {
         return None;
     }
     if spec.operands == [Operand::Sentence] {
-        let next = next_in_sentence(operands.iter().copied());
+        let next = expected_tokens(operands.iter().copied());
         let names: Vec<_> = next.iter().map(|next| next.name()).collect();
         let blank = if typed_blank { "" } else { " " };
         return (!names.is_empty()).then(|| format!("{blank}{}", names.join("|")));

@@ -17,15 +17,15 @@ use rustyline::history::FileHistory;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
-use super::batch::{say, tell, took};
-use super::commands::catalog;
-use super::dispatch::{Failure, Session, exit};
+use super::batch::{latency, report};
+use super::dispatch::Session;
+use super::error::{Failure, exit, write_line};
 use super::output::{Printer, Style};
 use super::parse::invocation::Invocation;
 use super::parse::parser;
 use crate::client::{Clerk, Options};
 use crate::kv::Scan;
-use completion;
+use crate::users::prefix_end;
 
 const PROMPT: &str = "raftkv> ";
 
@@ -52,7 +52,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
     let mut editor = match editor(keys) {
         Ok(editor) => editor,
         Err(error) => {
-            say(
+            write_line(
                 &mut io::stderr(),
                 &format!(
                     "kvcli: cannot use the terminal: {error}; write commands into a pipe instead"
@@ -62,7 +62,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
         }
     };
     let mut history = History::open(&mut editor);
-    say(
+    write_line(
         &mut io::stderr(),
         &format!(
             "raftkv {}: help lists the commands, Tab completes, Ctrl-C cancels, Ctrl-D exits",
@@ -77,7 +77,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
                     Ok(true) => {}
                     Ok(false) => return exit::DONE,
                     Err(error) => {
-                        say(&mut io::stderr(), &format!("kvcli: {error}"));
+                        write_line(&mut io::stderr(), &format!("kvcli: {error}"));
                         return exit::NO;
                     }
                 }
@@ -85,7 +85,7 @@ pub fn run(session: &mut Session, keys: Clerk, out: &mut dyn Write) -> u8 {
             Err(ReadlineError::Interrupted) => {}
             Err(ReadlineError::Eof) => return exit::DONE,
             Err(error) => {
-                say(
+                write_line(
                     &mut io::stderr(),
                     &format!("kvcli: cannot read from the terminal: {error}"),
                 );
@@ -102,7 +102,7 @@ fn execute(session: &mut Session, line: &str, out: &mut dyn Write) -> Result<boo
         Ok(None) => return Ok(true),
         Ok(Some(request)) => request,
         Err(error) => {
-            tell(&Err(error.into()), "error: ", &mut errors);
+            report(&Err(error.into()), "error: ", &mut errors);
             return Ok(true);
         }
     };
@@ -113,16 +113,16 @@ fn execute(session: &mut Session, line: &str, out: &mut dyn Write) -> Result<boo
         result => result,
     };
     let before = if result.is_ok() { "" } else { "error: " };
-    tell(&result, before, &mut errors);
+    report(&result, before, &mut errors);
     let leave = result.is_ok_and(|outcome| outcome.leave);
     if session.timing && !leave {
-        writeln!(out, "{}", took(start))?;
+        writeln!(out, "{}", latency(start))?;
         out.flush()?;
     }
     Ok(!leave)
 }
 
-type Prompt = Editor<Assistant, FileHistory>;
+type Prompt = Editor<ShellHelper, FileHistory>;
 
 fn editor(keys: Clerk) -> rustyline::Result<Prompt> {
     let config = Config::builder()
@@ -132,7 +132,7 @@ fn editor(keys: Clerk) -> rustyline::Result<Prompt> {
         .completion_type(CompletionType::List)
         .build();
     let mut editor = Editor::with_config(config)?;
-    editor.set_helper(Some(Assistant { keys }));
+    editor.set_helper(Some(ShellHelper { keys }));
     Ok(editor)
 }
 
@@ -150,7 +150,7 @@ impl History {
             None => Self(None),
             Some((path, Ok(()))) => Self(Some(path)),
             Some((path, Err(error))) => {
-                say(
+                write_line(
                     &mut io::stderr(),
                     &format!(
                         "kvcli: cannot load the history: {}: {error}",
@@ -170,7 +170,7 @@ impl History {
             return;
         };
         if let Err(error) = editor.append_history(path) {
-            say(
+            write_line(
                 &mut io::stderr(),
                 &format!(
                     "kvcli: cannot save the history: {}: {error}",
@@ -205,16 +205,16 @@ fn history_path(variable: impl Fn(&str) -> Option<std::ffi::OsString>) -> Option
 }
 
 /// Offers completions and hints for the line that is being typed.
-struct Assistant {
+struct ShellHelper {
     keys: Clerk,
 }
 
-impl Assistant {
+impl ShellHelper {
     /// Some keys with this prefix; none on timeout.
     fn keys(&self, prefix: &[u8]) -> Vec<Bytes> {
         let page = self.keys.scan(Scan {
             start: Bytes::copy_from_slice(prefix),
-            end: catalog::prefix_end(prefix),
+            end: prefix_end(prefix),
             limit: COMPLETED_KEYS,
             limit_bytes: 0,
             keys_only: true,
@@ -225,19 +225,20 @@ impl Assistant {
     }
 }
 
-impl Helper for Assistant {}
+impl Helper for ShellHelper {}
 
-impl Validator for Assistant {
+impl Validator for ShellHelper {
     /// A transaction may be typed in several lines.
     fn validate(&self, line: &mut ValidationContext<'_>) -> rustyline::Result<ValidationResult> {
-        Ok(match parser::goes_on(line.input().as_bytes()) {
-            true => ValidationResult::Incomplete,
-            false => ValidationResult::Valid(None),
+        Ok(if parser::goes_on(line.input().as_bytes()) {
+            ValidationResult::Incomplete
+        } else {
+            ValidationResult::Valid(None)
         })
     }
 }
 
-impl Completer for Assistant {
+impl Completer for ShellHelper {
     type Candidate = Pair;
 
     fn complete(
@@ -257,9 +258,9 @@ impl Completer for Assistant {
 }
 
 /// A hint that is shown but cannot be accepted, because it names operands that only the user knows.
-struct Shown(String);
+struct UsageHint(String);
 
-impl Hint for Shown {
+impl Hint for UsageHint {
     fn display(&self) -> &str {
         &self.0
     }
@@ -269,17 +270,17 @@ impl Hint for Shown {
     }
 }
 
-impl Hinter for Assistant {
-    type Hint = Shown;
+impl Hinter for ShellHelper {
+    type Hint = UsageHint;
 
-    fn hint(&self, line: &str, pos: usize, _: &Context<'_>) -> Option<Shown> {
+    fn hint(&self, line: &str, pos: usize, _: &Context<'_>) -> Option<UsageHint> {
         completion::hint(line)
             .filter(|_| pos == line.len())
-            .map(Shown)
+            .map(UsageHint)
     }
 }
 
-impl Highlighter for Assistant {
+impl Highlighter for ShellHelper {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {
         // The escape sequences make the hint grey.
         Cow::Owned(format!("\x1b[90m{hint}\x1b[0m"))

@@ -148,7 +148,7 @@ fn supervise(program: Pid, at_terminal: bool, mut deadline: Duration, events: &R
             // Once the program is reaped, its id may belong to another process.
             Ok(Event::Order(Order::Signal(signal))) if is_running => {
                 if let Some(signal) = Signal::from_named_raw(signal) {
-                    super::signal_program(program, at_terminal, signal);
+                    tree::signal_program(program, at_terminal, signal);
                 }
             }
             _ => {}

@@ -18,13 +18,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 
-pub use guard::run_if_guard;
-use guarded::Guarded;
-pub(super) use link::now;
-
-use super::batch::say;
-use super::dispatch::Failure;
+use super::error::{Failure, write_line};
 use crate::client::Clerk;
+use guarded::Guarded;
+
+pub use guard::run_if_guard;
+pub(super) use link::now;
 
 /// The maximum length of an environment value. Linux allows 128 KiB including the name.
 const LONGEST_VARIABLE: usize = 120 << 10;
@@ -58,9 +57,10 @@ pub fn command(words: &[Bytes], clerk: &Clerk) -> Command {
 
 /// Sets an environment variable, or unsets it if the value would be truncated.
 pub fn set(command: &mut Command, name: &str, value: &[u8]) {
-    match value.contains(&0) || value.len() > LONGEST_VARIABLE {
-        true => command.env_remove(name),
-        false => command.env(name, OsStr::from_bytes(value)),
+    if value.contains(&0) || value.len() > LONGEST_VARIABLE {
+        command.env_remove(name)
+    } else {
+        command.env(name, OsStr::from_bytes(value))
     };
 }
 
@@ -127,7 +127,7 @@ impl Program {
         }
         if !tree::is_visible() {
             let warning = "kvcli: without /proc, the program keeps running if kvcli is killed";
-            say(&mut io::stderr(), warning);
+            write_line(&mut io::stderr(), warning);
             return Self::start(command);
         }
         let started = Guarded::start(&command, deadline);
@@ -165,7 +165,7 @@ impl Program {
     pub fn send(&self, signal: Signal) {
         match &self.guarded {
             Some(guarded) => guarded.send(self.pid, signal),
-            None => signal_program(self.pid, self.at_terminal, signal),
+            None => tree::signal_program(self.pid, self.at_terminal, signal),
         }
     }
 
@@ -185,13 +185,4 @@ impl Program {
             None => Ok(status),
         }
     }
-}
-
-/// Signals a child that has not been reaped yet, so that no other process has its id.
-fn signal_program(pid: Pid, at_terminal: bool, signal: Signal) {
-    let _ = if at_terminal {
-        rustix::process::kill_process(pid, signal)
-    } else {
-        rustix::process::kill_process_group(pid, signal)
-    };
 }

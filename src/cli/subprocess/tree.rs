@@ -46,3 +46,12 @@ pub fn kill(pids: &[Pid]) {
         let _ = process::kill_process(*pid, Signal::KILL);
     }
 }
+
+/// Signals a child that has not been reaped yet, so that no other process has its id.
+pub fn signal_program(pid: Pid, at_terminal: bool, signal: Signal) {
+    let _ = if at_terminal {
+        process::kill_process(pid, signal)
+    } else {
+        process::kill_process_group(pid, signal)
+    };
+}

@@ -1,14 +1,13 @@
 //! Leases, watches, and programs that run under a lock.
 
-use std::fs;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use super::cluster::{StoreCluster, Trouble};
 use super::{clerk, code, pipe, single};
-use crate::cli::dispatch::exit;
-use crate::cli::parse::parser::Format;
+use crate::cli::error::exit;
+use crate::cli::parse::request::Format;
 
 fn text(cluster: &Arc<StoreCluster>, line: &str) -> String {
     let (out, result) = single(cluster, line);

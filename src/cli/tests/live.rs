@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::cli::dispatch::{Session, exit};
+use crate::cli::dispatch::Session;
+use crate::cli::error::exit;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::{Printer, Style};
-use crate::cli::parse::parser::{self, Format};
+use crate::cli::parse::parser;
+use crate::cli::parse::request::Format;
 use crate::raft::MemberRole;
 use crate::testkit::Cluster;
 

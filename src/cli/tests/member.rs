@@ -2,15 +2,18 @@
 //! each report the cluster takes a step of its change.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cli::dispatch::{Failure, Session, exit};
+use crate::cli::dispatch::Session;
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::{Printer, Style};
-use crate::cli::parse::parser::{self, Format};
+use crate::cli::parse::parser;
+use crate::cli::parse::request::Format;
 use crate::client::{Answered, CallError, Canceller, Clerk, Options, Stop, Transport};
 use crate::raft::{
     Change, ChangeError, Changed, Configuration, FolderId, Index, LoggedConfiguration, Member,
@@ -214,9 +217,10 @@ impl Inner {
                 is_departing: false,
             });
         // What is in the log beyond the configurations is committed up to here.
-        let commit = match self.now == self.committed {
-            true => 500.max(self.now.index),
-            false => self.committed.index,
+        let commit = if self.now == self.committed {
+            500.max(self.now.index)
+        } else {
+            self.committed.index
         };
         MembersReport {
             id,
@@ -227,9 +231,10 @@ impl Inner {
             configuration: self.now.clone(),
             committed: self.committed.index,
             blocker: None,
-            members: match id == self.leader {
-                true => known.collect(),
-                false => Vec::new(),
+            members: if id == self.leader {
+                known.collect()
+            } else {
+                Vec::new()
             },
         }
     }

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::batch;
-use super::dispatch::{Failure, Outcome, Session, exit};
+use super::dispatch::Session;
+use super::error::{Failure, Outcome, exit};
 use super::interrupt::Interrupt;
 use super::output::{Printer, Style};
-use super::parse::lexer;
-use super::parse::parser::{self, Format, Request};
+use super::parse::request::{Format, Request};
+use super::parse::{lexer, parser};
 use crate::client::{Clerk, Error, LastWord, Options, Transport, Word};
+use cluster::{StoreCluster, Trouble};
 
 mod cluster;
 mod held;
@@ -21,8 +23,6 @@ mod live;
 mod member;
 mod refused;
 mod transactions;
-
-use cluster::{StoreCluster, Trouble};
 
 fn clerk(cluster: &Arc<StoreCluster>) -> Clerk {
     let options = Options {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::cluster::StoreCluster;
 use super::{code, single};
-use crate::cli::dispatch::exit;
+use crate::cli::error::exit;
 use crate::cli::parse::parser::parse_line;
 
 #[test]

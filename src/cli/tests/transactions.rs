@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::cluster::StoreCluster;
 use super::{code, pipe, single};
-use crate::cli::dispatch::exit;
-use crate::cli::parse::parser::Format;
+use crate::cli::error::exit;
+use crate::cli::parse::request::Format;
 
 /// Executes lines of a pipe, and compares the answer to each.
 fn answers(cluster: &Arc<StoreCluster>, format: Format, table: &[(&str, &str)]) {

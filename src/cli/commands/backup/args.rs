@@ -6,14 +6,14 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::Order;
-use crate::cli::commands::catalog::{Operand, Opt, Spec, number, prefix_end};
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::parse::request::{BackupCommand, Command};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::number;
+use crate::users::prefix_end;
 
 /// The `backup` command.
 pub const BACKUP: Spec = Spec {
     name: "backup",
-    aliases: &[],
     usage: "backup FILE [--node ID]",
     summary: "save a backup to a local file",
     details: "The backup is verified and includes every write acknowledged before the command. It \
@@ -24,19 +24,18 @@ pub const BACKUP: Spec = Spec {
     options: &[Opt::taking("--node", "ID", "back up from this node")],
     operands: &[Operand::Value],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let node = arguments.take("--node");
         let node = node.map(|id| number(&id, "--node")).transpose()?;
         let file = file(arguments)?;
-        Ok(Command::Backup(Order::Make { file, node }))
+        Ok(Command::Backup(BackupCommand::Make { file, node }))
     },
+    ..Spec::BASE
 };
 
 /// The `restore` command.
 pub const RESTORE: Spec = Spec {
     name: "restore",
-    aliases: &[],
     usage: "restore FILE [KEY] | restore FILE --prefix P",
     summary: "restore keys from a backup",
     details: "Restores all keys unless KEY or --prefix is given. Keys not in the backup are \
@@ -47,7 +46,6 @@ pub const RESTORE: Spec = Spec {
     options: &[Opt::taking("--prefix", "P", "only keys with this prefix")],
     operands: &[Operand::Value, Operand::Key],
     required: 1,
-    repeats: false,
     build: |arguments| {
         let file = file(arguments)?;
         let (start, end) = match (arguments.operand(), arguments.take("--prefix")) {
@@ -62,8 +60,9 @@ pub const RESTORE: Spec = Spec {
             }
             (None, None) => (Bytes::new(), None),
         };
-        Ok(Command::Backup(Order::Restore { file, start, end }))
+        Ok(Command::Backup(BackupCommand::Restore { file, start, end }))
     },
+    ..Spec::BASE
 };
 
 fn file(arguments: &mut Arguments) -> Result<PathBuf, String> {

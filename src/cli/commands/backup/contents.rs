@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::cli::error::describe_file_error;
 use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport};
 use crate::kv::Kv;
 use crate::machine::{At, StateMachine};
@@ -30,7 +31,7 @@ impl Contents {
     /// If the file is not a valid backup of the key/value store.
     pub fn open(file: &Path) -> Result<Arc<Self>, String> {
         let store = read(file).map_err(|error| match error.downcast::<StorageError>() {
-            Ok(error) => super::said(&error),
+            Ok(error) => describe_file_error(&error),
             Err(error) => format!("{} is not a valid backup: {error}", file.display()),
         })?;
         let now_ms = store.last().time_ms;

@@ -5,57 +5,38 @@ pub mod args;
 pub mod contents;
 mod restore;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use restore::restore;
-
-use super::snapshot;
-use super::status::{self, size};
-use crate::cli::dispatch::{Failure, exit};
+use super::{snapshot, status};
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::output::format::{progress_bar, size};
 use crate::cli::output::{Answer, Forms};
+use crate::cli::parse::request::BackupCommand;
 use crate::client::{Clerk, Piece};
 use crate::kv::{Revision, Transaction};
 use crate::raft::{NodeId, RoleName};
-use crate::storage::{StorageError, check_absent, gather};
+use crate::storage::{check_absent, gather};
 use crate::wire::client::Status;
+use restore::restore;
 
 /// The retry interval for a node that is unreachable or lagging.
-const PAUSE: Duration = Duration::from_millis(50);
-
-/// The arguments of `backup` or `restore`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// Copy the state of the cluster to a file.
-    Make {
-        /// The file to create.
-        file: PathBuf,
-        /// The source node; `None`: any up-to-date node.
-        node: Option<NodeId>,
-    },
-    /// Put keys of a backup into the cluster.
-    Restore {
-        /// The backup.
-        file: PathBuf,
-        /// The first key to restore, inclusive.
-        start: Bytes,
-        /// The end of the range, exclusive; `None`: unbounded.
-        end: Option<Bytes>,
-    },
-}
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs `backup` or `restore`.
-pub fn execute(clerk: &Clerk, order: &Order, interrupt: &Interrupt) -> Result<Answer, Failure> {
-    Ok(Answer::Of(match order {
-        Order::Make { file, node } => Rc::new(make(clerk, file, *node, interrupt)?),
-        Order::Restore { file, start, end } => {
+pub fn execute(
+    clerk: &Clerk,
+    command: &BackupCommand,
+    interrupt: &Interrupt,
+) -> Result<Answer, Failure> {
+    Ok(Answer::Of(match command {
+        BackupCommand::Make { file, node } => Rc::new(download(clerk, file, *node, interrupt)?),
+        BackupCommand::Restore { file, start, end } => {
             let range = (start, end.as_ref());
             Rc::new(restore(clerk, file, range, interrupt)?)
         }
@@ -64,7 +45,7 @@ pub fn execute(clerk: &Clerk, order: &Order, interrupt: &Interrupt) -> Result<An
 
 /// The answer to `backup`: a file that is complete and verified.
 #[derive(Debug)]
-pub struct Made {
+pub struct BackupFile {
     file: String,
     /// The last revision that is in the file.
     revision: Revision,
@@ -72,7 +53,7 @@ pub struct Made {
     node: NodeId,
 }
 
-impl Forms for Made {
+impl Forms for BackupFile {
     fn raw(&self) -> Vec<String> {
         let (revision, bytes, node) = (self.revision, self.bytes, self.node);
         vec![format!("revision={revision} bytes={bytes} node={node}")]
@@ -95,23 +76,26 @@ impl Forms for Made {
 
 /// Downloads a snapshot to a new file, from `node` or preferably from a follower. It includes every
 /// write acknowledged before this call. A failure leaves no file.
-fn make(
+fn download(
     clerk: &Clerk,
     file: &Path,
     node: Option<NodeId>,
     interrupt: &Interrupt,
-) -> Result<Made, Failure> {
+) -> Result<BackupFile, Failure> {
     check_absent(file)?;
     // An empty transaction returns the current revision, linearizably.
     let revision = clerk.transact(Transaction::default())?.revision;
-    let (node, address) = choose(clerk, node, revision, interrupt)?;
+    let (node, address) = choose_source(clerk, node, revision, interrupt)?;
     let taken = snapshot::take(clerk, Some(node), interrupt)?;
-    let snapshot = taken.iter().find_map(snapshot::Taken::index);
+    let snapshot = taken.iter().find_map(snapshot::SnapshotResult::index);
     let snapshot = snapshot.ok_or_else(|| {
-        let sentences: Vec<_> = taken.iter().map(snapshot::Taken::sentence).collect();
+        let sentences: Vec<_> = taken
+            .iter()
+            .map(snapshot::SnapshotResult::sentence)
+            .collect();
         unavailable(sentences.join("\n"))
     })?;
-    let bar = progress("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
+    let bar = progress_bar("copying [{bar:24}] {bytes} of {total_bytes}, {eta} left");
     let info = gather(file, |offset| {
         let piece = fetch(clerk, &address, (snapshot, offset), interrupt)?;
         if let Some(piece) = &piece {
@@ -122,7 +106,7 @@ fn make(
     });
     bar.finish_and_clear();
     let info = info?;
-    Ok(Made {
+    Ok(BackupFile {
         file: file.display().to_string(),
         revision: snapshot,
         bytes: info.bytes,
@@ -131,7 +115,7 @@ fn make(
 }
 
 /// Waits for a node that has applied `revision`.
-fn choose(
+fn choose_source(
     clerk: &Clerk,
     wanted: Option<NodeId>,
     revision: Revision,
@@ -159,7 +143,7 @@ fn choose(
                 "no answer from {node} with all changes up to revision {revision}: see kvcli status"
             )));
         }
-        thread::sleep(PAUSE);
+        thread::sleep(RETRY_INTERVAL);
     }
 }
 
@@ -177,7 +161,7 @@ fn fetch(
         }
         match clerk.fetch_snapshot(address, snapshot, offset) {
             Ok(piece) => return Ok(piece),
-            Err(_) if Instant::now() < deadline => thread::sleep(PAUSE),
+            Err(_) if Instant::now() < deadline => thread::sleep(RETRY_INTERVAL),
             Err(error) => {
                 return Err(unavailable(format!(
                     "cannot download the snapshot from {address}: {error}"
@@ -190,31 +174,4 @@ fn fetch(
 fn unavailable(sentence: String) -> Failure {
     let code = exit::UNAVAILABLE;
     Failure::Unfinished { sentence, code }
-}
-
-impl From<StorageError> for Failure {
-    fn from(error: StorageError) -> Self {
-        Failure::Input(said(&error))
-    }
-}
-
-/// Describes a local file error without the usual advice, which is meant for a node's operator.
-fn said(error: &StorageError) -> String {
-    match error {
-        StorageError::Io {
-            path,
-            operation,
-            source,
-        } => format!("cannot {operation} {}: {source}", path.display()),
-        _ => error.to_string(),
-    }
-}
-
-/// A bar on a terminal, and nothing elsewhere.
-fn progress(template: &str) -> ProgressBar {
-    let bar = ProgressBar::new(0);
-    match ProgressStyle::with_template(template) {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
 }

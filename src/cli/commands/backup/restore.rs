@@ -7,16 +7,16 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::contents::Contents;
-use super::progress;
-use crate::cli::dispatch::Failure;
+use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::Forms;
+use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options};
 use crate::kv::{Expiry, Life, MAX_STEPS, Outcome, Step, Transaction, Versioned};
 
 /// The maximum size of a batch of puts. A larger value is sent alone.
-const TOGETHER: usize = 256 << 10;
+const BATCH_BYTES: usize = 256 << 10;
 
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
 const MAX_REFUSED: usize = 100;
@@ -102,12 +102,12 @@ pub(super) fn copy(
     (start, end): (&Bytes, Option<&Bytes>),
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
-    let bar = progress("restoring {spinner} {pos} keys, {elapsed}");
+    let bar = progress_bar("restoring {spinner} {pos} keys, {elapsed}");
     let mut restored = Restored::default();
     let (mut start, end) = (start.clone(), end.cloned());
     loop {
         let (records, next) = page(backup, start, end.clone())?;
-        let mut steps = Steps::default();
+        let mut steps = Batch::default();
         for (key, record) in records {
             let life = match record.expiry {
                 Expiry::Never => Life::UntilDeleted,
@@ -154,14 +154,14 @@ pub(super) fn copy(
 
 /// The puts of the next transaction.
 #[derive(Default)]
-struct Steps {
+struct Batch {
     steps: Vec<Step>,
     bytes: usize,
 }
 
-impl Steps {
+impl Batch {
     fn is_full_with(&self, bytes: usize) -> bool {
-        self.steps.len() == MAX_STEPS || !self.steps.is_empty() && self.bytes + bytes > TOGETHER
+        self.steps.len() == MAX_STEPS || !self.steps.is_empty() && self.bytes + bytes > BATCH_BYTES
     }
 
     fn add(&mut self, step: Step, bytes: usize) {

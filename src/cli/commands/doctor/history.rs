@@ -1,6 +1,6 @@
 //! Findings about reachable nodes whose history or state differs from the rest.
 
-use super::{Finding, Weight, finding};
+use super::{Finding, Severity, finding};
 use crate::cli::commands::status::Report;
 use crate::wire::client::Status;
 use crate::wire::replica::{describe_origin, gauge};
@@ -35,7 +35,7 @@ fn unequal_founders(report: &Report) -> Option<Finding> {
         .find(|it| origin(it) != origin(restored))?;
     let states: Vec<String> = report.statuses().map(describe).collect();
     Some(finding(
-        Weight::Bad,
+        Severity::Bad,
         format!(
             "the nodes have different initial data: {}",
             states.join(", ")
@@ -54,7 +54,7 @@ fn foreign(status: &Status, leader: &Status) -> Option<Finding> {
     is_foreign.then(|| {
         let (id, its, ours) = (status.id, describe(status), describe(leader));
         finding(
-            Weight::Danger,
+            Severity::Danger,
             format!("node {id} has a different history than the leader: {its}, {ours}"),
             "it neither replicates nor votes in this cluster",
             "if the leader has the data that you want, start the node on an empty data directory",
@@ -67,7 +67,7 @@ fn mismatch(report: &Report) -> Option<Finding> {
     let witness = report.statuses().find(differs)?;
     let (id, revision) = (witness.id, witness.gauge(gauge::VERIFY_INDEX)?);
     Some(finding(
-        Weight::Danger,
+        Severity::Danger,
         format!(
             "replicas had different data at revision {revision}; the log of node {id} names them"
         ),

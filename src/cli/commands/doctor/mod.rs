@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::catalog::Spec;
-use super::status::{Node, Report, duration, size};
-use crate::cli::dispatch::exit;
+use super::status::{Node, Report};
+use crate::cli::error::exit;
 use crate::cli::output::Forms;
+use crate::cli::output::format::{duration, size};
 use crate::cli::parse::lexer;
-use crate::cli::parse::parser::Command;
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::Spec;
 use crate::client::{Clerk, Error};
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
@@ -20,7 +21,6 @@ use crate::wire::members::MembersReport;
 /// The `doctor` command.
 pub const SPEC: Spec = Spec {
     name: "doctor",
-    aliases: &[],
     usage: "doctor",
     summary: "diagnose problems and suggest fixes",
     details: "Checks every node, even without a leader. Findings are sorted by severity: bad \
@@ -28,31 +28,28 @@ pub const SPEC: Spec = Spec {
               node's data), warning (degraded). Exits with 1 if there are findings, and with 3 if \
               writes are unavailable.",
     examples: &["doctor", "doctor -o json"],
-    options: &[],
-    operands: &[],
-    required: 0,
-    repeats: false,
     build: |_| Ok(Command::Doctor),
+    ..Spec::BASE
 };
 
 /// The apply lag, in entries, from which a node is reported.
-const MANY_ENTRIES: u64 = 10_000;
+const LAG_WARNING_ENTRIES: u64 = 10_000;
 
 /// The p99 fsync latency from which a disk is slow. A good disk needs a hundredth of it.
 const SLOW_SYNC_NS: u64 = 50_000_000;
 
 /// How long a write may be in flight before the disk counts as stalled.
-const HANGING_WRITE_MS: u64 = 250;
+const STALLED_WRITE_MS: u64 = 250;
 
 /// The free bytes a node needs beyond its log and snapshots: two log segments.
-const LEAST_FREE: u64 = 128 << 20;
+const MIN_FREE_BYTES: u64 = 128 << 20;
 
 /// How long before its expiry a certificate is reported.
-const SOON_DAYS: u64 = 30;
+const EXPIRY_WARNING_DAYS: u64 = 30;
 
 /// Ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Weight {
+enum Severity {
     /// The cluster cannot write.
     Bad,
     /// One more failure may stop the cluster, or lose what a node has.
@@ -63,7 +60,7 @@ enum Weight {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Finding {
-    weight: Weight,
+    severity: Severity,
     /// The symptom, with its figures.
     what: String,
     /// The impact on the cluster.
@@ -90,34 +87,39 @@ impl Findings {
         let mut findings = Vec::new();
         findings.extend(history::findings(report));
         findings.extend(quorum(report));
-        findings.extend(report.nodes.iter().filter_map(|node| silent(report, node)));
+        findings.extend(
+            report
+                .nodes
+                .iter()
+                .filter_map(|node| unreachable_node(report, node)),
+        );
         findings.extend(few_voters(report));
-        findings.extend(members.and_then(change_that_waits));
-        let executed = report.statuses().map(|status| status.applied).max();
+        findings.extend(members.and_then(blocked_change));
+        let applied = report.statuses().map(|status| status.applied).max();
         let level = report.statuses().map(|status| status.newest_level).max();
         for status in report.statuses() {
             findings.extend(disk(status));
             findings.extend(space(status));
             findings.extend(slow(status));
-            findings.extend(behind(status, executed.unwrap_or(0)));
-            findings.extend(older(status, level.unwrap_or(0)));
-            findings.extend(open(status));
-            findings.extend(ends(status));
+            findings.extend(behind(status, applied.unwrap_or(0)));
+            findings.extend(old_version(status, level.unwrap_or(0)));
+            findings.extend(insecure(status));
+            findings.extend(certificate_expiry(status));
         }
-        findings.extend(other_members(report));
-        findings.sort_by_key(|finding| finding.weight);
+        findings.extend(stale_membership(report));
+        findings.sort_by_key(|finding| finding.severity);
         Self(findings)
     }
 }
 
 fn finding(
-    weight: Weight,
+    severity: Severity,
     what: impl Into<String>,
     meaning: impl Into<String>,
     advice: impl Into<String>,
 ) -> Finding {
     Finding {
-        weight,
+        severity,
         what: what.into(),
         meaning: meaning.into(),
         advice: advice.into(),
@@ -128,17 +130,16 @@ fn quorum(report: &Report) -> Option<Finding> {
     if report.has_quorum() && report.leader.is_some() {
         return None;
     }
-    let advice = match report.has_quorum() {
-        true => "wait a few seconds for an election, then check why each node's log refuses votes",
-        false => {
-            "start the unreachable nodes. If a majority is permanently lost, see kvnode recover"
-        }
+    let advice = if report.has_quorum() {
+        "wait a few seconds for an election, then check the node logs for refused votes"
+    } else {
+        "start the unreachable nodes. If a majority is permanently lost, see kvnode recover"
     };
     let meaning = "writes and linearizable reads are unavailable";
-    Some(finding(Weight::Bad, report.summary(), meaning, advice))
+    Some(finding(Severity::Bad, report.summary(), meaning, advice))
 }
 
-fn silent(report: &Report, node: &Node) -> Option<Finding> {
+fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
     let (reason, address) = (node.answer.as_ref().err()?, &node.address);
     let name = node.id.map_or("a node".into(), |id| format!("node {id}"));
     let is_voter = node.id.is_some_and(|id| report.voters.contains(&id));
@@ -151,16 +152,17 @@ fn silent(report: &Report, node: &Node) -> Option<Finding> {
         1 => "one more voter may fail".into(),
         spare => format!("{spare} more voters may fail"),
     };
-    let weight = match is_voter && spare <= 0 {
-        true => Weight::Danger,
-        false => Weight::Warning,
+    let severity = if is_voter && spare <= 0 {
+        Severity::Danger
+    } else {
+        Severity::Warning
     };
     let advice = match node.id {
         Some(id) => format!("start it again. If its machine is gone: kvcli member replace {id}"),
         None => "start it again, or remove its address from --cluster".into(),
     };
     let what = format!("{name} at {address} does not answer: {reason}");
-    Some(finding(weight, what, meaning, advice))
+    Some(finding(severity, what, meaning, advice))
 }
 
 fn few_voters(report: &Report) -> Option<Finding> {
@@ -180,15 +182,15 @@ fn few_voters(report: &Report) -> Option<Finding> {
     let more = voters + 1 + usize::from(voters == 1);
     let advice =
         format!("use {more} voters to tolerate one more failure: kvcli member add ID=HOST:PORT");
-    Some(finding(Weight::Warning, what, meaning, advice))
+    Some(finding(Severity::Warning, what, meaning, advice))
 }
 
-fn change_that_waits(members: &MembersReport) -> Option<Finding> {
+fn blocked_change(members: &MembersReport) -> Option<Finding> {
     let blocker = members.blocker.as_ref()?;
     let what = format!("a membership change is blocked: {blocker}");
     let meaning = "no other membership change can start until it completes";
     Some(finding(
-        Weight::Warning,
+        Severity::Warning,
         what,
         meaning,
         "kvcli member list shows its progress",
@@ -201,19 +203,19 @@ fn disk(status: &Status) -> Option<Finding> {
         let meaning = "there is one durable copy fewer until the node repairs it from memory";
         let advice = "corruption tends to recur: plan to replace the disk";
         let what = format!("node {id} detected corruption: {damage}");
-        return Some(finding(Weight::Danger, what, meaning, advice));
+        return Some(finding(Severity::Danger, what, meaning, advice));
     }
     if let Some(reason) = &disk.no_space {
         let meaning = "it cannot accept writes or lead until space is freed";
         let advice = "free disk space";
         let what = format!("node {id} has a full disk: {reason}");
-        return Some(finding(Weight::Danger, what, meaning, advice));
+        return Some(finding(Severity::Danger, what, meaning, advice));
     }
-    let is_hanging = disk.write_ms >= HANGING_WRITE_MS;
+    let is_hanging = disk.write_ms >= STALLED_WRITE_MS;
     is_hanging.then(|| {
         let seconds = disk.write_ms as f64 / 1000.0;
         finding(
-            Weight::Danger,
+            Severity::Danger,
             format!("node {id} has a stalled disk: a write is pending for {seconds:.1} s"),
             "the node acknowledges nothing, and transfers leadership",
             "check that machine's kernel log (dmesg)",
@@ -224,11 +226,11 @@ fn disk(status: &Status) -> Option<Finding> {
 fn space(status: &Status) -> Option<Finding> {
     let free = status.disk.free_bytes?;
     // A snapshot is written beside the two that are there, and a log that grows meanwhile.
-    let needed = 2 * status.snapshot_bytes + status.log_bytes + LEAST_FREE;
+    let needed = 2 * status.snapshot_bytes + status.log_bytes + MIN_FREE_BYTES;
     (free < needed && status.disk.no_space.is_none()).then(|| {
         let (id, free, needed) = (status.id, size(free), size(needed));
         finding(
-            Weight::Warning,
+            Severity::Warning,
             format!("node {id} is low on disk space: {free}"),
             format!("its next snapshots and its log may need {needed}"),
             "free disk space, or use a larger disk",
@@ -245,7 +247,7 @@ fn slow(status: &Status) -> Option<Finding> {
             _ => "writes wait for it whenever a faster node fails",
         };
         finding(
-            Weight::Warning,
+            Severity::Warning,
             format!("node {id} has a slow disk: p99 fsync latency is {ms} ms"),
             meaning,
             "use a dedicated disk with power-loss protection",
@@ -253,12 +255,12 @@ fn slow(status: &Status) -> Option<Finding> {
     })
 }
 
-fn behind(status: &Status, executed: u64) -> Option<Finding> {
-    let missing = executed.saturating_sub(status.applied);
-    (missing >= MANY_ENTRIES).then(|| {
+fn behind(status: &Status, applied: u64) -> Option<Finding> {
+    let missing = applied.saturating_sub(status.applied);
+    (missing >= LAG_WARNING_ENTRIES).then(|| {
         let (id, uptime) = (status.id, duration(status.uptime_ms));
         finding(
-            Weight::Warning,
+            Severity::Warning,
             format!("node {id} is {missing} entries behind, {uptime} after its start"),
             "failover to it is slow until it catches up",
             "if the lag does not shrink, its disk or its network is too slow for the load",
@@ -266,10 +268,10 @@ fn behind(status: &Status, executed: u64) -> Option<Finding> {
     })
 }
 
-fn older(status: &Status, newest: u32) -> Option<Finding> {
+fn old_version(status: &Status, newest: u32) -> Option<Finding> {
     (status.newest_level < newest).then(|| {
         finding(
-            Weight::Warning,
+            Severity::Warning,
             format!("node {} runs an older version than others", status.id),
             "the cluster refuses commands that this node does not support",
             "upgrade it: see docs/upgrading.md",
@@ -277,10 +279,10 @@ fn older(status: &Status, newest: u32) -> Option<Finding> {
     })
 }
 
-fn open(status: &Status) -> Option<Finding> {
+fn insecure(status: &Status) -> Option<Finding> {
     status.access.is_open.then(|| {
         finding(
-            Weight::Warning,
+            Severity::Warning,
             format!(
                 "node {} allows unauthenticated access (--insecure)",
                 status.id
@@ -291,19 +293,20 @@ fn open(status: &Status) -> Option<Finding> {
     })
 }
 
-fn ends(status: &Status) -> Option<Finding> {
+fn certificate_expiry(status: &Status) -> Option<Finding> {
     const DAY: u64 = 24 * 3600;
     let left = status.access.certificate_left_s?;
     let days = left / DAY;
-    (days < SOON_DAYS).then(|| {
+    (days < EXPIRY_WARNING_DAYS).then(|| {
         finding(
-            Weight::Danger,
-            match left > 0 {
-                true => format!(
+            Severity::Danger,
+            if left > 0 {
+                format!(
                     "the certificate of node {} expires in {days} days",
                     status.id
-                ),
-                false => format!("the certificate of node {} has expired", status.id),
+                )
+            } else {
+                format!("the certificate of node {} has expired", status.id)
             },
             "peers and clients reject an expired certificate",
             "issue a new one (kvcli tls init), copy it to the node, and send it SIGHUP",
@@ -312,7 +315,7 @@ fn ends(status: &Status) -> Option<Finding> {
 }
 
 /// Nodes whose member list differs from the leader's.
-fn other_members(report: &Report) -> Vec<Finding> {
+fn stale_membership(report: &Report) -> Vec<Finding> {
     let leader = |status: &&Status| Some(status.id) == report.leader;
     let Some(leader) = report.statuses().find(leader) else {
         return Vec::new();
@@ -323,7 +326,7 @@ fn other_members(report: &Report) -> Vec<Finding> {
     let others = report.statuses().filter(|it| addresses(it) != right);
     let findings = others.map(|status| {
         finding(
-            Weight::Warning,
+            Severity::Warning,
             format!(
                 "node {} has a different member list than the leader",
                 status.id
@@ -335,7 +338,7 @@ fn other_members(report: &Report) -> Vec<Finding> {
     findings.collect()
 }
 
-impl Weight {
+impl Severity {
     fn name(self) -> &'static str {
         match self {
             Self::Bad => "bad",
@@ -349,7 +352,7 @@ impl Forms for Findings {
     fn code(&self) -> u8 {
         match self.0.first() {
             None => exit::DONE,
-            Some(worst) if worst.weight == Weight::Bad => exit::UNAVAILABLE,
+            Some(worst) if worst.severity == Severity::Bad => exit::UNAVAILABLE,
             Some(_) => exit::NO,
         }
     }
@@ -359,21 +362,22 @@ impl Forms for Findings {
             let word = |text: &str| lexer::word(text.as_bytes()).into_owned();
             format!(
                 "{} {} {}",
-                it.weight.name(),
+                it.severity.name(),
                 word(&it.what),
                 word(&it.advice)
             )
         };
-        match self.0.is_empty() {
-            true => vec!["ok".into()],
-            false => self.0.iter().map(line).collect(),
+        if self.0.is_empty() {
+            vec!["ok".into()]
+        } else {
+            self.0.iter().map(line).collect()
         }
     }
 
     fn json(&self) -> Value {
         let one = |it: &Finding| {
             json!({
-                "weight": it.weight.name(), "what": it.what, "meaning": it.meaning,
+                "weight": it.severity.name(), "what": it.what, "meaning": it.meaning,
                 "advice": it.advice,
             })
         };
@@ -386,14 +390,14 @@ impl Forms for Findings {
         }
         let one = |it: &Finding| {
             let Finding {
-                weight,
+                severity,
                 what,
                 meaning,
                 advice,
             } = it;
             format!(
                 "{}: {what}\n  means: {meaning}\n  do: {advice}",
-                weight.name()
+                severity.name()
             )
         };
         let all: Vec<_> = self.0.iter().map(one).collect();

@@ -29,8 +29,8 @@ fn with(change: impl FnOnce(&mut Status)) -> Findings {
 }
 
 #[track_caller]
-fn check(findings: &Findings, expected: &[(Weight, &str)]) {
-    let found = findings.0.iter().map(|it| (it.weight, it.what.as_str()));
+fn check(findings: &Findings, expected: &[(Severity, &str)]) {
+    let found = findings.0.iter().map(|it| (it.severity, it.what.as_str()));
     assert_eq!(found.collect::<Vec<_>>(), expected, "{}", findings.table());
 }
 
@@ -48,7 +48,7 @@ fn a_node_that_does_not_answer_leaves_none_to_spare() {
     answers[2] = Err("connection refused".into());
     let findings = found(answers);
     let what = "node 3 at 127.0.0.1:7003 does not answer: connection refused";
-    check(&findings, &[(Weight::Danger, what)]);
+    check(&findings, &[(Severity::Danger, what)]);
     assert_eq!(findings.code(), exit::NO);
     let expected = format!(
         "danger: {what}\n  means: no other voter may fail now\n  do: start it again. If its \
@@ -65,13 +65,13 @@ fn without_a_majority_that_comes_first() {
     let findings = found(answers);
     assert_eq!(findings.code(), exit::UNAVAILABLE);
     let summary = "1 of 3 voters answers, no leader; a quorum needs 2: start the others";
-    let silent = |id| format!("node {id} at 127.0.0.1:700{id} does not answer: no route");
+    let unreachable_node = |id| format!("node {id} at 127.0.0.1:700{id} does not answer: no route");
     check(
         &findings,
         &[
-            (Weight::Bad, summary),
-            (Weight::Danger, &silent(2)),
-            (Weight::Danger, &silent(3)),
+            (Severity::Bad, summary),
+            (Severity::Danger, &unreachable_node(2)),
+            (Severity::Danger, &unreachable_node(3)),
         ],
     );
 }
@@ -83,7 +83,7 @@ fn a_majority_without_a_leader_cannot_write() {
     let findings = found(answers);
     check(
         &findings,
-        &[(Weight::Bad, "3 of 3 voters answer, no leader")],
+        &[(Severity::Bad, "3 of 3 voters answer, no leader")],
     );
 }
 
@@ -96,15 +96,15 @@ fn two_voters_are_no_better_than_one() {
     });
     check(
         &found(both.collect()),
-        &[(Weight::Warning, "there are 2 voters")],
+        &[(Severity::Warning, "there are 2 voters")],
     );
 }
 
 /// It took the two addresses that it had asked for two voters.
 #[test]
 fn if_no_node_answers_nothing_is_said_of_how_many_vote() {
-    let silent = || Err("no route".to_string());
-    let findings = found(vec![silent(), silent()]);
+    let unreachable_node = || Err("no route".to_string());
+    let findings = found(vec![unreachable_node(), unreachable_node()]);
     assert!(!findings.table().contains("there are 2 voters"));
     assert_eq!(findings.0.len(), 3, "{}", findings.table());
 }
@@ -117,25 +117,25 @@ fn what_is_wrong_with_a_disk_is_told_with_its_figure() {
         ..DiskStatus::default()
     });
     let sentence = "node 1 has a stalled disk: a write is pending for 2.1 s";
-    check(&hangs, &[(Weight::Danger, sentence)]);
+    check(&hangs, &[(Severity::Danger, sentence)]);
     let full = disk(DiskStatus {
         no_space: Some("cannot make a segment".into()),
         ..DiskStatus::default()
     });
     let sentence = "node 1 has a full disk: cannot make a segment";
-    check(&full, &[(Weight::Danger, sentence)]);
+    check(&full, &[(Severity::Danger, sentence)]);
     let damaged = disk(DiskStatus {
         damage: Some("log-3 is damaged at offset 9".into()),
         ..DiskStatus::default()
     });
     let sentence = "node 1 detected corruption: log-3 is damaged at offset 9";
-    check(&damaged, &[(Weight::Danger, sentence)]);
+    check(&damaged, &[(Severity::Danger, sentence)]);
     let nearly_full = disk(DiskStatus {
         free_bytes: Some(100 << 20),
         ..DiskStatus::default()
     });
     let sentence = "node 1 is low on disk space: 100.0 MiB";
-    check(&nearly_full, &[(Weight::Warning, sentence)]);
+    check(&nearly_full, &[(Severity::Warning, sentence)]);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn a_disk_that_syncs_slowly_is_told() {
         }];
     });
     let sentence = "node 1 has a slow disk: p99 fsync latency is 80 ms";
-    check(&findings, &[(Weight::Warning, sentence)]);
+    check(&findings, &[(Severity::Warning, sentence)]);
 }
 
 #[test]
@@ -160,17 +160,17 @@ fn a_node_that_lags_or_is_older_is_told() {
         answer.as_mut().expect("it answers").applied = 50_040;
     }
     let sentence = "node 1 is 50000 entries behind, 1h 02m after its start";
-    check(&found(answers), &[(Weight::Warning, sentence)]);
-    let older = with(|status| status.newest_level = 0);
+    check(&found(answers), &[(Severity::Warning, sentence)]);
+    let old_version = with(|status| status.newest_level = 0);
     let sentence = "node 1 runs an older version than others";
-    check(&older, &[(Weight::Warning, sentence)]);
+    check(&old_version, &[(Severity::Warning, sentence)]);
 }
 
 #[test]
 fn a_node_that_lets_in_everybody_is_told() {
     let findings = with(|status| status.access.is_open = true);
     let sentence = "node 1 allows unauthenticated access (--insecure)";
-    check(&findings, &[(Weight::Warning, sentence)]);
+    check(&findings, &[(Severity::Warning, sentence)]);
 }
 
 #[test]
@@ -179,16 +179,16 @@ fn a_certificate_is_told_of_a_month_before_its_end() {
     let day = 24 * 3600;
     check(&left(30 * day), &[]);
     let soon = "the certificate of node 1 expires in 29 days";
-    check(&left(30 * day - 1), &[(Weight::Danger, soon)]);
+    check(&left(30 * day - 1), &[(Severity::Danger, soon)]);
     let over = "the certificate of node 1 has expired";
-    check(&left(0), &[(Weight::Danger, over)]);
+    check(&left(0), &[(Severity::Danger, over)]);
 }
 
 #[test]
 fn a_node_that_knows_other_members_is_told() {
     let findings = with(|status| status.members[2].1 = "127.0.0.1:9".into());
     let sentence = "node 1 has a different member list than the leader";
-    check(&findings, &[(Weight::Warning, sentence)]);
+    check(&findings, &[(Severity::Warning, sentence)]);
 }
 
 #[test]
@@ -208,5 +208,5 @@ fn a_change_of_members_that_waits_is_told_with_its_reason() {
     };
     let findings = Findings::of(&Report::new(answers.collect()), Some(&members));
     let sentence = "a membership change is blocked: node 4 catches up";
-    check(&findings, &[(Weight::Warning, sentence)]);
+    check(&findings, &[(Severity::Warning, sentence)]);
 }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::cli::commands::catalog::{Operand, Opt, Spec};
 use crate::cli::parse::lexer;
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::Routes;
 use crate::raft::{MemberRole, NodeId};
 use crate::wire::members::ChangeRequest;
@@ -38,13 +38,13 @@ pub const SPEC: Spec = Spec {
         Opt::flag("--learner", "add: the node does not vote"),
         Opt::flag("--force", "even if the new quorum is unreachable"),
     ],
-    operands: &[Operand::OneOf(WORDS), Operand::Value],
+    operands: &[Operand::OneOf(SUBCOMMANDS), Operand::Value],
     required: 1,
-    repeats: false,
     build,
+    ..Spec::BASE
 };
 
-const WORDS: &[&str] = &[
+const SUBCOMMANDS: &[&str] = &[
     "list", "add", "promote", "demote", "remove", "replace", "move",
 ];
 
@@ -59,9 +59,10 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"list" if node.is_some() || force => return Err("member list takes no arguments".into()),
         b"list" => return Ok(Command::Members),
         b"add" => {
-            let role = match learner {
-                true => MemberRole::Learner,
-                false => MemberRole::Voter,
+            let role = if learner {
+                MemberRole::Learner
+            } else {
+                MemberRole::Voter
             };
             let (id, address) = id_and_address(node)?;
             ChangeRequest::Add { id, address, role }
@@ -78,7 +79,7 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
             ChangeRequest::Move { id, address }
         }
         other => {
-            let words = WORDS.join(", ");
+            let words = SUBCOMMANDS.join(", ");
             let other = lexer::word(other);
             return Err(format!(
                 "member has no subcommand {other}; expected one of {words}"

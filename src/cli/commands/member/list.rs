@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use comfy_table::{Cell, CellAlignment, Table, presets};
+use comfy_table::{Cell, CellAlignment};
 use serde_json::{Value, json};
 
 use super::progress::{SILENT_MS, grouped, progress_of};
-use crate::cli::commands::status::{duration, percent, size};
+use crate::cli::output::format::{duration, new_table, percent, size};
 use crate::cli::parse::lexer;
 use crate::raft::{Configuration, Member, MemberRole, NodeId};
 use crate::wire::members::{MemberReport, MembersReport};
@@ -36,7 +36,7 @@ struct Row {
 }
 
 /// One voter set of a possibly joint configuration.
-struct Half {
+struct VoterSet {
     voters: usize,
     /// Voters in contact with the leader, including the leader.
     live: usize,
@@ -81,17 +81,17 @@ impl Listing {
     }
 
     /// The incoming voter set, then the outgoing one if the configuration is joint.
-    fn halves(&self) -> Vec<Half> {
+    fn voter_sets(&self) -> Vec<VoterSet> {
         let configuration = self.configuration();
-        let half = |voters: Vec<&Member>| Half {
+        let set = |voters: Vec<&Member>| VoterSet {
             voters: voters.len(),
             live: voters.iter().filter(|voter| self.is_live(voter)).count(),
         };
-        let mut halves = vec![half(configuration.voters().collect())];
+        let mut voter_sets = vec![set(configuration.voters().collect())];
         if configuration.is_joint() {
-            halves.push(half(configuration.outgoing().iter().collect()));
+            voter_sets.push(set(configuration.outgoing().iter().collect()));
         }
-        halves
+        voter_sets
     }
 
     fn is_live(&self, voter: &Member) -> bool {
@@ -104,16 +104,15 @@ impl Listing {
     /// How many more voter failures the cluster tolerates. Negative if the quorum is lost; `None`
     /// without the leader's report.
     fn may_fail(&self) -> Option<i64> {
-        let spare = |half: &Half| half.live as i64 - (half.voters / 2 + 1) as i64;
-        let halves = self.halves();
-        let least = halves.iter().map(spare).min();
+        let spare = |set: &VoterSet| set.live as i64 - (set.voters / 2 + 1) as i64;
+        let voter_sets = self.voter_sets();
+        let least = voter_sets.iter().map(spare).min();
         least.filter(|_| self.is_of_leader())
     }
 
     /// The member table, followed by a summary.
     pub fn table(&self) -> String {
-        let mut table = Table::new();
-        table.load_style(presets::UTF8_FULL_CONDENSED);
+        let mut table = new_table();
         table.set_header([
             "id",
             "role",
@@ -172,21 +171,22 @@ impl Listing {
 
     /// How many voters answer, how many have to, and how many may still fail.
     fn majority(&self) -> String {
-        let halves = self.halves();
-        let half = |half: &Half, when: &str| {
-            let (voters, quorum) = (half.voters, half.voters / 2 + 1);
-            match self.is_of_leader() {
-                true => format!(
+        let voter_sets = self.voter_sets();
+        let set = |set: &VoterSet, when: &str| {
+            let (voters, quorum) = (set.voters, set.voters / 2 + 1);
+            if self.is_of_leader() {
+                format!(
                     "{} of {voters} voters{when} answer, a quorum needs {quorum}",
-                    half.live
-                ),
-                false => format!("of {voters} voters{when} a quorum needs {quorum}"),
+                    set.live
+                )
+            } else {
+                format!("of {voters} voters{when} a quorum needs {quorum}")
             }
         };
-        let text = match &halves[..] {
-            [now] => half(now, ""),
+        let text = match &voter_sets[..] {
+            [now] => set(now, ""),
             [after, before, ..] => {
-                format!("{}; {}", half(before, " before"), half(after, " after"))
+                format!("{}; {}", set(before, " before"), set(after, " after"))
             }
             [] => String::new(),
         };
@@ -240,11 +240,11 @@ impl Listing {
                 ),
             });
         }
-        let rests = |member: &&Member| {
+        let is_paused = |member: &&Member| {
             let known = progress_of(&self.report, member);
-            member.role == MemberRole::Joining && known.is_some_and(rests)
+            member.role == MemberRole::Joining && known.is_some_and(is_paused)
         };
-        if let Some(Member { id, .. }) = members().find(rests) {
+        if let Some(Member { id, .. }) = members().find(is_paused) {
             return Some(format!(
                 "lower the load until node {id} has caught up, or kvcli member demote {id}"
             ));
@@ -262,10 +262,10 @@ impl Listing {
     /// The whole report as JSON, for programs.
     pub fn json(&self) -> Value {
         let (report, configuration) = (&self.report, self.configuration());
-        let halves: Vec<_> = self
-            .halves()
+        let voter_sets: Vec<_> = self
+            .voter_sets()
             .iter()
-            .map(|half| half.voters / 2 + 1)
+            .map(|set| set.voters / 2 + 1)
             .collect();
         json!({
             "node": report.id,
@@ -275,8 +275,8 @@ impl Listing {
             "index": report.configuration.index,
             "committed": report.committed,
             "joint": configuration.is_joint(),
-            "quorum": halves[0],
-            "quorum_before": halves.get(1),
+            "quorum": voter_sets[0],
+            "quorum_before": voter_sets.get(1),
             "may_fail": self.may_fail(),
             "blocker": report.blocker,
             "next": self.next(),
@@ -298,9 +298,10 @@ impl Row {
             becomes: (before != member.role).then(|| name(member.role)),
             behind: if leads { Some(0) } else { behind },
             silent_ms: known.map(|known| known.silent_ms),
-            note: match report.configuration.configuration.is_empty_seat(member) {
-                true => Some("nobody counts here: its folder is not known".into()),
-                false => known.and_then(|known| note(known, member.role)),
+            note: if report.configuration.configuration.is_empty_seat(member) {
+                Some("nobody counts here: its folder is not known".into())
+            } else {
+                known.and_then(|known| note(known, member.role))
             },
         }
     }
@@ -401,7 +402,7 @@ fn note(known: &MemberReport, role: MemberRole) -> Option<String> {
 }
 
 /// Whether the leader has paused the catch-up of a member that was too slow.
-fn rests(known: &MemberReport) -> bool {
+fn is_paused(known: &MemberReport) -> bool {
     known.round.is_none() && known.snapshot.is_none()
 }
 

@@ -11,16 +11,15 @@ pub mod progress;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
-
-use crate::cli::dispatch::{Failure, exit};
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::output::format::progress_bar;
 use crate::client::{Clerk, Error, MembersChanged};
 use crate::wire::members::ChangeRequest;
-use progress::{Goal, Now};
+use progress::{ChangeState, Goal};
 
 /// The maximum polling interval, reached by doubling. It is at most a fiftieth of the timeout.
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A completed membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,16 +43,16 @@ pub fn change(
     force: bool,
     interrupt: &Interrupt,
 ) -> Result<Done, Failure> {
-    let patience = clerk.options().deadline;
+    let timeout = clerk.options().deadline;
     let goal = Goal::of(change);
-    let mut changed = ask(clerk, change, force)?;
-    let bar = bar();
-    let (mut deadline, mut before) = (Instant::now() + patience, None);
-    let longest = LONGEST_PAUSE.min(patience / 50);
+    let mut changed = submit(clerk, change, force)?;
+    let bar = progress_bar("{spinner} {msg}, {elapsed}");
+    let (mut deadline, mut before) = (Instant::now() + timeout, None);
+    let longest = MAX_POLL_INTERVAL.min(timeout / 50);
     let mut pause = longest / 20;
     let result = loop {
-        let step = match look(clerk, &goal, &changed) {
-            Ok(Now::Done { sentence, index }) => {
+        let step = match poll(clerk, &goal, &changed) {
+            Ok(ChangeState::Done { sentence, index }) => {
                 let is_new = changed.is_new;
                 break Ok(Done {
                     sentence,
@@ -61,15 +60,15 @@ pub fn change(
                     is_new,
                 });
             }
-            Ok(Now::Undone(sentence)) => break Err((exit::NO, sentence)),
-            Ok(Now::TooSlow(sentence)) => break Err((exit::UNKNOWN, sentence)),
-            Ok(Now::Lost) => {
-                changed = ask(clerk, change, force)?;
+            Ok(ChangeState::Undone(sentence)) => break Err((exit::NO, sentence)),
+            Ok(ChangeState::TooSlow(sentence)) => break Err((exit::UNKNOWN, sentence)),
+            Ok(ChangeState::Lost) => {
+                changed = submit(clerk, change, force)?;
                 None
             }
-            Ok(Now::Step { text, measure }) => {
+            Ok(ChangeState::Step { text, measure }) => {
                 if before.replace(measure) != Some(measure) {
-                    deadline = Instant::now() + patience;
+                    deadline = Instant::now() + timeout;
                 }
                 Some(text)
             }
@@ -83,7 +82,7 @@ pub fn change(
             break Err((exit::INTERRUPTED, sentence.into()));
         }
         if Instant::now() >= deadline {
-            break Err((exit::UNKNOWN, no_progress(patience, &text)));
+            break Err((exit::UNKNOWN, no_progress(timeout, &text)));
         }
         bar.set_message(text);
         bar.tick();
@@ -94,8 +93,8 @@ pub fn change(
     result.map_err(|(code, sentence)| Failure::Unfinished { sentence, code })
 }
 
-fn no_progress(patience: Duration, text: &str) -> String {
-    let waited = patience.as_secs_f64();
+fn no_progress(timeout: Duration, text: &str) -> String {
+    let waited = timeout.as_secs_f64();
     format!(
         "no progress for {waited:.1} s: {text}. The change continues in the background; `kvcli \
          member list` shows it, and repeating the command resumes waiting"
@@ -103,7 +102,7 @@ fn no_progress(patience: Duration, text: &str) -> String {
 }
 
 /// Submits the change, rewording client errors that speak of writes.
-fn ask(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersChanged, Failure> {
+fn submit(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersChanged, Failure> {
     let maybe = "The change may have begun: `kvcli member list` shows it, and the command is safe \
                  to repeat";
     let open = |code, what: String| Failure::Unfinished {
@@ -127,15 +126,7 @@ fn ask(clerk: &Clerk, change: &ChangeRequest, force: bool) -> Result<MembersChan
         })
 }
 
-fn look(clerk: &Clerk, goal: &Goal, changed: &MembersChanged) -> Result<Now, Error> {
+fn poll(clerk: &Clerk, goal: &Goal, changed: &MembersChanged) -> Result<ChangeState, Error> {
     let report = clerk.members()?;
     Ok(progress::now(&report, goal, changed.index))
-}
-
-fn bar() -> ProgressBar {
-    let bar = ProgressBar::new_spinner();
-    match ProgressStyle::with_template("{spinner} {msg}, {elapsed}") {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
 }

@@ -4,7 +4,7 @@
 //! member its target role. Committing the change's first entry is not enough: a new voter starts as
 //! a learner, and voter changes go through joint consensus.
 
-use crate::cli::commands::status::{duration, size};
+use crate::cli::output::format::{duration, size};
 use crate::raft::{Index, Member, MemberRole, NodeId};
 use crate::wire::members::{ChangeRequest, MemberReport, MembersReport};
 
@@ -28,7 +28,7 @@ pub enum Goal {
 
 /// The state of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Now {
+pub enum ChangeState {
     /// Complete.
     Done {
         /// A description of the result.
@@ -95,14 +95,15 @@ impl Goal {
 }
 
 /// The state of the change that was appended at `index`.
-pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> Now {
+pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> ChangeState {
     let newest = &report.configuration;
     let configuration = &newest.configuration;
     if newest.index < index {
-        return match report.commit >= index {
+        return if report.commit >= index {
             // The entry at this index is committed, and is not the configuration.
-            true => Now::Lost,
-            false => step(report, None, not_there_yet(report)),
+            ChangeState::Lost
+        } else {
+            step(report, None, not_there_yet(report))
         };
     }
     let mut members = configuration.members().iter();
@@ -117,11 +118,11 @@ pub fn now(report: &MembersReport, goal: &Goal, index: Index) -> Now {
         return step(report, known, blocked(report, &text));
     }
     match (goal.is_reached(member), member) {
-        (Some(true), _) => Now::Done {
+        (Some(true), _) => ChangeState::Done {
             sentence: describe(goal.id(), member),
             index: newest.index,
         },
-        (Some(false), _) | (None, None) => Now::Undone(format!(
+        (Some(false), _) | (None, None) => ChangeState::Undone(format!(
             "superseded by another change: {}; `kvcli member list` shows the members",
             describe(goal.id(), member)
         )),
@@ -143,7 +144,11 @@ fn describe(id: NodeId, member: Option<&Member>) -> String {
     }
 }
 
-fn catching_up(report: &MembersReport, member: &Member, known: Option<&MemberReport>) -> Now {
+fn catching_up(
+    report: &MembersReport,
+    member: &Member,
+    known: Option<&MemberReport>,
+) -> ChangeState {
     let (id, address) = (member.id, &member.address);
     let Some(known) = known else {
         let why = match report.leader {
@@ -166,7 +171,7 @@ fn catching_up(report: &MembersReport, member: &Member, known: Option<&MemberRep
             format!("node {id}: {behind} entries behind, round {round}")
         }
         (None, None) => {
-            return Now::TooSlow(format!(
+            return ChangeState::TooSlow(format!(
                 "node {id} is too slow: the log grows faster than it can follow. The leader will \
                  retry; reduce the load, or cancel the change with `kvcli member demote {id}` or \
                  `kvcli member remove {id}`"
@@ -190,12 +195,12 @@ fn blocked(report: &MembersReport, otherwise: &str) -> String {
     report.blocker.clone().unwrap_or_else(|| otherwise.into())
 }
 
-fn step(report: &MembersReport, known: Option<&MemberReport>, text: String) -> Now {
+fn step(report: &MembersReport, known: Option<&MemberReport>, text: String) -> ChangeState {
     let index = report.configuration.index;
     let matched = known.map_or(0, |known| known.matched);
     let received = known.and_then(|known| known.snapshot);
     let round = known.and_then(|known| known.round);
-    Now::Step {
+    ChangeState::Step {
         text,
         measure: (
             index,

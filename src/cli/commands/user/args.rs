@@ -5,10 +5,10 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 
-use super::{Order, Proof};
-use crate::cli::commands::catalog::{Operand, Opt, Spec, text};
 use crate::cli::parse::lexer;
-use crate::cli::parse::parser::{Arguments, Command};
+use crate::cli::parse::request::{Command, Credential, UserCommand};
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::text;
 use crate::users::{Change, Grant, Right};
 
 /// The `user` command.
@@ -47,17 +47,17 @@ pub const SPEC: Spec = Spec {
         ),
     ],
     operands: &[
-        Operand::OneOf(WORDS),
+        Operand::OneOf(SUBCOMMANDS),
         Operand::Value,
         Operand::OneOf(RIGHTS),
         Operand::Key,
     ],
     required: 1,
-    repeats: false,
     build,
+    ..Spec::BASE
 };
 
-const WORDS: &[&str] = &["list", "add", "passwd", "grant", "revoke", "remove"];
+const SUBCOMMANDS: &[&str] = &["list", "add", "passwd", "grant", "revoke", "remove"];
 const RIGHTS: &[&str] = &["admin", "read", "write"];
 
 fn build(arguments: &mut Arguments) -> Result<Command, String> {
@@ -69,11 +69,11 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     if !granted.is_empty() && *word != *b"add" {
         return Err("--admin, --read and --write are for add only".into());
     }
-    let proof = proof(arguments)?;
-    if proof.is_some() && !matches!(&*word, b"add" | b"passwd") {
+    let credential = credential(arguments)?;
+    if credential.is_some() && !matches!(&*word, b"add" | b"passwd") {
         return Err("--certificate and --new-password-file are for add and passwd only".into());
     }
-    let proof = proof.unwrap_or(Proof::Password(None));
+    let credential = credential.unwrap_or(Credential::Password(None));
     let right = arguments.operand();
     if right.is_some() && !matches!(&*word, b"grant" | b"revoke") {
         return Err("unexpected argument after NAME".into());
@@ -81,23 +81,23 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     let known = || name.clone().ok_or("NAME is missing");
     Ok(Command::User(match &*word {
         b"list" if name.is_some() => return Err("user list takes no arguments".into()),
-        b"list" => Order::List,
-        b"add" => Order::Add {
+        b"list" => UserCommand::List,
+        b"add" => UserCommand::Add {
             name: known()?,
             grants: granted,
-            proof,
+            credential,
         },
-        b"passwd" => Order::Password { name, proof },
+        b"passwd" => UserCommand::Password { name, credential },
         b"grant" | b"revoke" => {
             let (name, grant) = (known()?, grant(right, arguments.operand())?);
-            Order::Change(match &*word {
+            UserCommand::Change(match &*word {
                 b"grant" => Change::Grant { name, grant },
                 _ => Change::Revoke { name, grant },
             })
         }
-        b"remove" => Order::Change(Change::Remove { name: known()? }),
+        b"remove" => UserCommand::Change(Change::Remove { name: known()? }),
         other => {
-            let (other, words) = (lexer::word(other), WORDS.join(", "));
+            let (other, words) = (lexer::word(other), SUBCOMMANDS.join(", "));
             return Err(format!(
                 "user has no subcommand {other}; expected one of {words}"
             ));
@@ -119,15 +119,15 @@ fn options(arguments: &mut Arguments) -> Vec<Grant> {
     all
 }
 
-fn proof(arguments: &mut Arguments) -> Result<Option<Proof>, String> {
+fn credential(arguments: &mut Arguments) -> Result<Option<Credential>, String> {
     let file = arguments.take("--new-password-file");
     match (arguments.flag("--certificate"), file) {
         (true, Some(_)) => {
             Err("--certificate and --new-password-file cannot be used together".into())
         }
-        (true, None) => Ok(Some(Proof::Certificate)),
+        (true, None) => Ok(Some(Credential::Certificate)),
         (false, file) => {
-            Ok(file.map(|file| Proof::Password(Some(OsStr::from_bytes(&file).into()))))
+            Ok(file.map(|file| Credential::Password(Some(OsStr::from_bytes(&file).into()))))
         }
     }
 }
@@ -173,17 +173,17 @@ mod tests {
     #[test]
     fn each_word_is_the_change_that_it_names() {
         let name = || "ann".to_string();
-        let add = |grants: &[Grant], proof| Order::Add {
+        let add = |grants: &[Grant], credential| UserCommand::Add {
             name: name(),
             grants: grants.to_vec(),
-            proof,
+            credential,
         };
-        let asked = || Proof::Password(None);
+        let asked = || Credential::Password(None);
         let table = [
-            ("list", Order::List),
+            ("list", UserCommand::List),
             (
                 "add ann --admin --certificate",
-                add(&[grant(Right::Admin, "")], Proof::Certificate),
+                add(&[grant(Right::Admin, "")], Credential::Certificate),
             ),
             (
                 "add ann --read a/ --write b/ --read ''",
@@ -198,36 +198,39 @@ mod tests {
             ),
             (
                 "passwd",
-                Order::Password {
+                UserCommand::Password {
                     name: None,
-                    proof: asked(),
+                    credential: asked(),
                 },
             ),
             (
                 "passwd ann --new-password-file -",
-                Order::Password {
+                UserCommand::Password {
                     name: Some(name()),
-                    proof: Proof::Password(Some("-".into())),
+                    credential: Credential::Password(Some("-".into())),
                 },
             ),
             (
                 "grant ann admin",
-                Order::Change(Change::Grant {
+                UserCommand::Change(Change::Grant {
                     name: name(),
                     grant: grant(Right::Admin, ""),
                 }),
             ),
             (
                 "revoke ann write a/",
-                Order::Change(Change::Revoke {
+                UserCommand::Change(Change::Revoke {
                     name: name(),
                     grant: grant(Right::Write, "a/"),
                 }),
             ),
-            ("remove ann", Order::Change(Change::Remove { name: name() })),
+            (
+                "remove ann",
+                UserCommand::Change(Change::Remove { name: name() }),
+            ),
         ];
-        for (words, order) in table {
-            let command = Command::User(order);
+        for (words, command) in table {
+            let command = Command::User(command);
             assert_eq!(parsed(&format!("user {words}")), Ok(command), "{words}");
         }
     }

@@ -1,9 +1,9 @@
 //! Formats the result of `user list`.
 
-use comfy_table::{Table, presets};
 use serde_json::{Value, json};
 
-use crate::cli::output::{Forms, text};
+use crate::cli::output::Forms;
+use crate::cli::output::format::{new_table, text};
 use crate::cli::parse::lexer;
 use crate::users::{Grant, Right, User};
 
@@ -21,9 +21,10 @@ impl Forms for Listing {
             let grants: String = grants.collect();
             format!("name={} login={}{grants}", user.name, login(user))
         };
-        match self.0.is_empty() {
-            true => vec!["(empty)".into()],
-            false => self.0.iter().map(line).collect(),
+        if self.0.is_empty() {
+            vec!["(empty)".into()]
+        } else {
+            self.0.iter().map(line).collect()
         }
     }
 
@@ -48,8 +49,7 @@ impl Forms for Listing {
             (right, b"") => format!("{right} all keys"),
             (right, prefix) => format!("{right} {}", lexer::word(prefix)),
         };
-        let mut table = Table::new();
-        table.load_style(presets::UTF8_FULL_CONDENSED);
+        let mut table = new_table();
         table.set_header(["name", "logs in with", "rights"]);
         for user in &self.0 {
             let rights: Vec<_> = user.grants.iter().map(right).collect();
@@ -60,9 +60,10 @@ impl Forms for Listing {
 }
 
 fn login(user: &User) -> &'static str {
-    match user.password.is_empty() {
-        true => "certificate",
-        false => "password",
+    if user.password.is_empty() {
+        "certificate"
+    } else {
+        "password"
     }
 }
 

@@ -4,95 +4,60 @@ pub mod args;
 pub mod list;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use list::Listing;
-
-use crate::cli::batch::say;
-use crate::cli::dispatch::{Failure, exit};
+use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::login;
 use crate::cli::output::Answer;
+use crate::cli::parse::request::{Credential, UserCommand};
 use crate::client::Clerk;
 use crate::users::{Change, Grant, Right, User, hash};
-
-/// A subcommand of `user`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// List users.
-    List,
-    /// Add a user.
-    Add {
-        /// The name.
-        name: String,
-        /// The permissions.
-        grants: Vec<Grant>,
-        /// How the user logs in.
-        proof: Proof,
-    },
-    /// Change how a user logs in.
-    Password {
-        /// The name; `None`: the current user.
-        name: Option<String>,
-        /// How the user logs in from now on.
-        proof: Proof,
-    },
-    /// Another change.
-    Change(Change),
-}
-
-/// How a user logs in.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proof {
-    /// With a certificate for the user's name.
-    Certificate,
-    /// With a password: the first line of this file if there is one.
-    Password(Option<PathBuf>),
-}
+use list::Listing;
 
 /// Runs a subcommand. If `is_piped`, standard input carries commands and cannot supply a password.
-pub fn execute(clerk: &Clerk, order: &Order, is_piped: bool) -> Result<Answer, Failure> {
-    let change = match order {
-        Order::List => return Ok(Answer::Of(std::rc::Rc::new(Listing(clerk.users()?)))),
-        Order::Add {
+pub fn execute(clerk: &Clerk, command: &UserCommand, is_piped: bool) -> Result<Answer, Failure> {
+    let change = match command {
+        UserCommand::List => return Ok(Answer::Of(std::rc::Rc::new(Listing(clerk.users()?)))),
+        UserCommand::Add {
             name,
             grants,
-            proof,
+            credential,
         } => {
             let users = clerk.users()?;
             if users.iter().any(|user| user.name == *name) {
-                return Err(no(format!("user \"{name}\" already exists")));
+                return Err(refusal(format!("user \"{name}\" already exists")));
             }
             if users.is_empty() {
-                begin(clerk, name, grants, proof)?;
+                check_first_user(clerk, name, grants, credential)?;
             }
             Change::Add {
                 name: name.clone(),
-                password: hashed(name, proof, is_piped)?,
+                password: hashed(name, credential, is_piped)?,
                 grants: grants.clone(),
             }
         }
-        Order::Password { name, proof } => {
+        UserCommand::Password { name, credential } => {
             let name = name.clone().or_else(|| own_name(clerk));
             let name = name
                 .ok_or_else(|| Failure::Input("NAME is missing: you are not logged in".into()))?;
             let is_it = |user: &User| user.name == name;
             if !clerk.users()?.iter().any(is_it) {
-                return Err(no(format!(
+                return Err(refusal(format!(
                     "there is no user \"{name}\" that you may change"
                 )));
             }
-            let password = hashed(&name, proof, is_piped)?;
+            let password = hashed(&name, credential, is_piped)?;
             Change::Password { name, password }
         }
-        Order::Change(change) => change.clone(),
+        UserCommand::Change(change) => change.clone(),
     };
     clerk.change_user(change)?;
     Ok(Answer::Done)
 }
 
 /// A reminder to log in again, for users who changed their own password.
-pub fn note(clerk: &Clerk, order: &Order) -> Option<String> {
-    let Order::Password { name, .. } = order else {
+pub fn note(clerk: &Clerk, command: &UserCommand) -> Option<String> {
+    let UserCommand::Password { name, .. } = command else {
         return None;
     };
     let own = own_name(clerk)?;
@@ -107,9 +72,14 @@ fn own_name(clerk: &Clerk) -> Option<String> {
 }
 
 /// Refuses a first user that would lock everyone out, and warns that it enables authentication.
-fn begin(clerk: &Clerk, name: &str, grants: &[Grant], proof: &Proof) -> Result<(), Failure> {
+fn check_first_user(
+    clerk: &Clerk,
+    name: &str,
+    grants: &[Grant],
+    credential: &Credential,
+) -> Result<(), Failure> {
     if !grants.iter().any(|grant| grant.right == Right::Admin) {
-        return Err(no(format!(
+        return Err(refusal(format!(
             "there are no users yet, and the first one must be an administrator: user add {name} \
              --admin"
         )));
@@ -117,26 +87,26 @@ fn begin(clerk: &Clerk, name: &str, grants: &[Grant], proof: &Proof) -> Result<(
     let tls = clerk.options().tls.as_ref();
     let files = tls.and_then(|tls| tls.settings());
     let has_certificate = files.is_some_and(|files| files.own.is_some());
-    if *proof == Proof::Certificate && !has_certificate {
-        return Err(no(
+    if *credential == Credential::Certificate && !has_certificate {
+        return Err(refusal(
             "the first user would be locked out without a matching certificate: pass one with \
              --tls-cert, or give the user a password"
                 .into(),
         ));
     }
     let text = format!("\"{name}\" is the first user: all clients must now log in");
-    say(&mut io::stderr(), &text);
+    write_line(&mut io::stderr(), &text);
     Ok(())
 }
 
-fn no(sentence: String) -> Failure {
+fn refusal(sentence: String) -> Failure {
     let code = exit::NO;
     Failure::Unfinished { sentence, code }
 }
 
 /// The password hash to store; empty for certificate authentication.
-fn hashed(name: &str, proof: &Proof, is_piped: bool) -> Result<String, Failure> {
-    let Proof::Password(file) = proof else {
+fn hashed(name: &str, credential: &Credential, is_piped: bool) -> Result<String, Failure> {
+    let Credential::Password(file) = credential else {
         return Ok(String::new());
     };
     if is_piped && file.as_deref() == Some(Path::new("-")) {
@@ -160,12 +130,13 @@ fn ask_twice(name: &str) -> Result<String, Failure> {
                 .into(),
         )
     };
-    let password = login::ask(&format!("New password for {name}: "))?.ok_or_else(missing)?;
-    let again = login::ask("Retype password: ")?.ok_or_else(missing)?;
-    match password == again {
-        true => Ok(password),
-        false => Err(Failure::Input(
+    let password = login::ask(&format!("New password of {name}: "))?.ok_or_else(missing)?;
+    let again = login::ask("Enter it again: ")?.ok_or_else(missing)?;
+    if password == again {
+        Ok(password)
+    } else {
+        Err(Failure::Input(
             "the passwords do not match: try again".into(),
-        )),
+        ))
     }
 }

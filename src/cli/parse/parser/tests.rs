@@ -1,6 +1,11 @@
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::cli::parse::request::{Extent, Input, Range};
+use crate::cli::parse::spec::COMMON;
+use crate::kv::Life;
+use crate::users::prefix_end;
 
 fn parsed(line: &str) -> Command {
     match parse_line(line.as_bytes()) {
@@ -214,7 +219,7 @@ fn a_mistake_is_answered_with_what_to_write() {
 
 #[test]
 fn a_prefix_ends_before_the_first_key_that_does_not_start_with_it() {
-    let end = |prefix: &[u8]| catalog::prefix_end(prefix).map(|end| end.to_vec());
+    let end = |prefix: &[u8]| prefix_end(prefix).map(|end| end.to_vec());
     assert_eq!(end(b"a"), Some(b"b".to_vec()));
     assert_eq!(end(b"a\xff\xff"), Some(b"b".to_vec()));
     assert_eq!(end(b"\xff"), None);

@@ -49,9 +49,9 @@ fn joint(mut report: MembersReport, before: &[NodeId]) -> MembersReport {
     report
 }
 
-fn text(now: Now) -> String {
+fn text(now: ChangeState) -> String {
     match now {
-        Now::Step { text, .. } => text,
+        ChangeState::Step { text, .. } => text,
         other => panic!("{other:?} instead of a step"),
     }
 }
@@ -93,11 +93,15 @@ fn each_change_is_done_when_the_member_has_its_role() {
     ];
     for (change, done, undone) in table {
         let goal = Goal::of(&change);
-        let is_done = |report: &MembersReport| matches!(now(report, &goal, 20), Now::Done { .. });
+        let is_done =
+            |report: &MembersReport| matches!(now(report, &goal, 20), ChangeState::Done { .. });
         assert!(is_done(&report(done)), "{change:?}");
         for role in undone {
             let after = now(&report(role), &goal, 20);
-            assert!(matches!(after, Now::Undone(_)), "{change:?}: {after:?}");
+            assert!(
+                matches!(after, ChangeState::Undone(_)),
+                "{change:?}: {after:?}"
+            );
         }
         // Neither a joint configuration nor one that is not committed is the end.
         assert!(!is_done(&joint(report(done), &[1, 2, 3])), "{change:?}");
@@ -144,7 +148,7 @@ fn who_is_too_slow_is_named_with_what_to_do() {
     let mut joining = report(Some(MemberRole::Joining));
     joining.members[2].round = None;
     match now(&joining, &ADD, 20) {
-        Now::TooSlow(why) => {
+        ChangeState::TooSlow(why) => {
             assert!(why.contains("node 4 is too slow") && why.contains("demote 4"))
         }
         other => panic!("{other:?}"),
@@ -161,7 +165,7 @@ fn what_the_leader_knows_of_the_former_folder_is_not_taken_for_the_new_one() {
 #[test]
 fn a_change_that_its_leader_took_into_the_grave_is_asked_for_again() {
     // The change was appended at entry 30, and the next leader has another entry there.
-    assert_eq!(now(&report(None), &ADD, 30), Now::Lost);
+    assert_eq!(now(&report(None), &ADD, 30), ChangeState::Lost);
     let mut behind = report(None);
     behind.commit = 29;
     assert_eq!(
@@ -186,7 +190,7 @@ fn what_the_leader_says_about_a_change_that_waits_is_passed_on() {
 #[test]
 fn progress_is_what_changes_the_numbers_and_new_entries_are_none() {
     let measure = |report: &MembersReport| match now(report, &ADD, 20) {
-        Now::Step { measure, .. } => measure,
+        ChangeState::Step { measure, .. } => measure,
         other => panic!("{other:?}"),
     };
     let joining = report(Some(MemberRole::Joining));

@@ -1,0 +1,343 @@
+//! Writes results to standard output in the selected format.
+
+use std::io::{self, Write};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::Forms;
+use super::format::{new_table, shortened, shown, text};
+use crate::cli::commands::member::Done;
+use crate::cli::commands::member::list::Listing;
+use crate::cli::commands::snapshot::{self, SnapshotResult};
+use crate::cli::commands::status::Report;
+use crate::cli::error::exit;
+use crate::cli::parse::lexer;
+use crate::cli::parse::request::Format;
+use crate::kv::Item;
+
+/// The answer to one command. There is none for a scan, whose items are written as they arrive.
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// The command was executed, and has no other result.
+    Done,
+    /// The answer of `get`: the value, or `None` if the key is missing.
+    Value(Option<Bytes>),
+    /// The answer of `append`: the length of the value after it, in bytes.
+    Length(u64),
+    /// The answer of `incr` and `decr`: the sum.
+    Number(i64),
+    /// The answer of `delete`, which may name several keys.
+    Deleted {
+        /// How many of the named keys existed and were removed.
+        removed: u64,
+        /// How many keys the command named; `None`: it named a range.
+        named: Option<u64>,
+    },
+    /// The answer of `cas`: `Ok` if the value was replaced, else the value that the key has, or
+    /// `None` if the key is missing.
+    Swapped(Result<(), Option<Bytes>>),
+    /// The answer of `status`.
+    Status {
+        /// The state of the cluster, made from the answers of its nodes.
+        report: Box<Report>,
+        /// Whether a table also shows the gauges of each node's state machine.
+        verbose: bool,
+    },
+    /// The answer of `snapshot`: the result at each node that was asked to take a snapshot.
+    Snapshots(Vec<SnapshotResult>),
+    /// The answer of `member list`.
+    Members(Listing),
+    /// The answer of the other `member` commands, when the change is done.
+    MembersChanged(Done),
+    /// The answer of another command.
+    Of(Rc<dyn Forms>),
+    /// The answer of `help`: an explanation, in a long and in a short form.
+    Help {
+        /// The whole explanation: several lines, without the last newline.
+        long: String,
+        /// The explanation in one line, for a pipe.
+        short: String,
+    },
+}
+
+impl Answer {
+    /// The exit code of kvcli after this answer.
+    pub fn code(&self) -> u8 {
+        match self {
+            Answer::Value(None) | Answer::Swapped(Err(_)) => exit::NO,
+            Answer::Status { report, .. } if !report.has_quorum() => exit::UNAVAILABLE,
+            Answer::Snapshots(taken) => snapshot::code(taken),
+            Answer::Of(forms) => forms.code(),
+            _ => exit::DONE,
+        }
+    }
+}
+
+/// How kvcli was invoked. This decides about trailing newlines and how a missing value is printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Style {
+    /// One command on the command line.
+    Single {
+        /// Whether standard output is a terminal.
+        terminal: bool,
+    },
+    /// Commands from a pipe, with one output line each.
+    Piped,
+    /// The interactive shell.
+    Shell,
+}
+
+/// Writes answers in one of the formats.
+pub struct Printer<'a> {
+    out: &'a mut dyn Write,
+    style: Style,
+    /// The format in which the next answer is written.
+    pub format: Format,
+    /// Whether the output is in the middle of the answer to a scan.
+    scanning: bool,
+    /// Whether the current scan has printed an item.
+    begun: bool,
+}
+
+impl<'a> Printer<'a> {
+    /// Makes a printer that writes to `out`.
+    pub fn new(out: &'a mut dyn Write, style: Style, format: Format) -> Self {
+        Self {
+            out,
+            style,
+            format,
+            scanning: false,
+            begun: false,
+        }
+    }
+
+    /// Whether kvcli was called with a single command.
+    pub fn is_single(&self) -> bool {
+        matches!(self.style, Style::Single { .. })
+    }
+
+    /// Whether the commands come from a pipe or a file.
+    pub fn is_piped(&self) -> bool {
+        self.style == Style::Piped
+    }
+
+    /// Whether a missing key prints nothing, and so needs a note on standard error.
+    pub fn hides_missing(&self) -> bool {
+        self.is_single() && self.format == Format::Raw
+    }
+
+    /// Clears the screen for table output at a terminal.
+    pub fn clear(&mut self) -> io::Result<()> {
+        let is_screen = matches!(self.style, Style::Shell | Style::Single { terminal: true });
+        if is_screen && self.format == Format::Table {
+            self.out.write_all(b"\x1b[H\x1b[J")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Writes one answer.
+    pub fn answer(&mut self, answer: &Answer) -> io::Result<()> {
+        match self.format {
+            Format::Json => self.line(&to_json(answer).to_string()),
+            Format::Raw => self.raw(answer),
+            Format::Table => self.line(&to_table(answer)),
+        }
+    }
+
+    fn raw(&mut self, answer: &Answer) -> io::Result<()> {
+        let piped = self.style == Style::Piped;
+        match (answer, self.style) {
+            (Answer::Value(value), Style::Single { terminal }) => {
+                self.out.write_all(value.as_deref().unwrap_or_default())?;
+                if terminal && value.is_some() {
+                    self.out.write_all(b"\n")?;
+                }
+                self.out.flush()
+            }
+            (Answer::Deleted { removed, .. }, _) => self.line(&removed.to_string()),
+            (Answer::Length(length), _) => self.line(&length.to_string()),
+            (Answer::Swapped(Err(present)), _) => {
+                self.line(&format!("(differs) {}", shown(present.as_ref())))
+            }
+            (Answer::Status { report, .. }, _) => {
+                let separator = if piped { " " } else { "\n" };
+                self.line(&report.lines().join(separator))
+            }
+            (Answer::Snapshots(all), _) => {
+                let lines: Vec<_> = all.iter().map(SnapshotResult::line).collect();
+                self.line(&lines.join(if piped { " " } else { "\n" }))
+            }
+            (Answer::Members(listing), _) => {
+                let separator = if piped { " " } else { "\n" };
+                self.line(&listing.lines().join(separator))
+            }
+            (Answer::MembersChanged(_), _) => self.line("ok"),
+            (Answer::Of(forms), _) => {
+                let separator = if piped { " " } else { "\n" };
+                self.line(&forms.raw().join(separator))
+            }
+            (Answer::Help { short, .. }, _) if piped => self.line(short),
+            _ => self.line(&to_table(answer)),
+        }
+    }
+
+    fn line(&mut self, text: &str) -> io::Result<()> {
+        writeln!(self.out, "{text}")?;
+        self.out.flush()
+    }
+
+    /// Begins the answer to a scan.
+    pub fn scan_begins(&mut self) -> io::Result<()> {
+        (self.scanning, self.begun) = (true, false);
+        match self.format {
+            Format::Json => self.out.write_all(b"{\"items\":["),
+            Format::Raw | Format::Table => Ok(()),
+        }
+    }
+
+    /// Writes some items of a scan.
+    pub fn scan_items(&mut self, items: &[Item], keys_only: bool) -> io::Result<()> {
+        if self.format == Format::Table {
+            self.begun |= !items.is_empty();
+            return match items {
+                [] => Ok(()),
+                items => self.line(&item_table(items, keys_only)),
+            };
+        }
+        for item in items {
+            let separator = match (self.format, self.style) {
+                _ if !self.begun => "",
+                (Format::Json, _) => ",",
+                (_, Style::Piped) => " ",
+                _ => "\n",
+            };
+            self.begun = true;
+            write!(self.out, "{separator}")?;
+            match (self.format, keys_only) {
+                (Format::Json, true) => write!(self.out, "{}", json!({"key": text(&item.key)})),
+                (Format::Json, false) => {
+                    let (key, value) = (text(&item.key), text(&item.value));
+                    write!(self.out, "{}", json!({"key": key, "value": value}))
+                }
+                (_, true) => write!(self.out, "{}", lexer::word(&item.key)),
+                (_, false) => {
+                    let (key, value) = (lexer::word(&item.key), lexer::word(&item.value));
+                    write!(self.out, "{key} {value}")
+                }
+            }?;
+        }
+        Ok(())
+    }
+
+    /// Ends the answer to a scan; `next` is the key at which another scan can go on.
+    pub fn scan_ends(&mut self, next: Option<&Bytes>) -> io::Result<()> {
+        let begun = self.begun;
+        (self.scanning, self.begun) = (false, false);
+        match (self.format, begun) {
+            (Format::Json, _) => {
+                let next = next.map_or(Value::Null, |next| text(next));
+                self.line(&format!("],\"next\":{next}}}"))
+            }
+            (Format::Table, true) => Ok(()),
+            (Format::Raw, true) => self.line(""),
+            // Scripts expect one line per key, but a pipe expects one line per command.
+            (Format::Raw, false) if self.style != Style::Piped => self.out.flush(),
+            (Format::Raw | Format::Table, false) => self.line("(empty)"),
+        }
+    }
+
+    /// Terminates or replaces the output of a failed command, so that even a partial scan is one
+    /// line in a pipe and valid JSON. The caller prints the error to standard error.
+    pub fn failed(&mut self, kind: &str, message: &str) -> io::Result<()> {
+        let error = json!({"kind": kind, "message": message});
+        let piped = self.style == Style::Piped;
+        let (scanning, begun) = (self.scanning, self.begun);
+        (self.scanning, self.begun) = (false, false);
+        match self.format {
+            Format::Json if scanning => self.line(&format!("],\"error\":{error}}}")),
+            Format::Json if piped => self.line(&json!({"error": error}).to_string()),
+            Format::Raw if begun && piped => self.line(" (error)"),
+            Format::Raw if begun => self.line(""),
+            Format::Raw | Format::Table if piped => self.line("(error)"),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn to_table(answer: &Answer) -> String {
+    match answer {
+        Answer::Done | Answer::Swapped(Ok(())) => "ok".into(),
+        Answer::Value(value) => shown(value.as_ref()),
+        Answer::Length(1) => "1 byte".into(),
+        Answer::Length(length) => format!("{length} bytes"),
+        Answer::Number(number) => number.to_string(),
+        Answer::Deleted {
+            removed,
+            named: Some(1),
+        } => match removed {
+            0 => "(missing)".into(),
+            _ => "ok".into(),
+        },
+        Answer::Deleted {
+            removed,
+            named: Some(named),
+        } => format!("{removed} of {named} keys removed"),
+        Answer::Deleted { removed, .. } => format!("{removed} keys removed"),
+        Answer::Swapped(Err(None)) => "not set: the key is missing".into(),
+        Answer::Swapped(Err(present)) => {
+            format!("not set: the value is {}", shown(present.as_ref()))
+        }
+        Answer::Status { report, verbose } => report.table(*verbose),
+        Answer::Snapshots(all) => {
+            let lines: Vec<_> = all.iter().map(SnapshotResult::sentence).collect();
+            lines.join("\n")
+        }
+        Answer::Members(listing) => listing.table(),
+        Answer::MembersChanged(done) => done.sentence.clone(),
+        Answer::Of(forms) => forms.table(),
+        Answer::Help { long, .. } => long.clone(),
+    }
+}
+
+fn item_table(items: &[Item], keys_only: bool) -> String {
+    let mut table = new_table();
+    if keys_only {
+        table.set_header(["key"])
+    } else {
+        table.set_header(["key", "value"])
+    };
+    for item in items {
+        if keys_only {
+            table.add_row([lexer::word(&item.key).into_owned()])
+        } else {
+            table.add_row([lexer::word(&item.key).into_owned(), shortened(&item.value)])
+        };
+    }
+    table.to_string()
+}
+
+fn to_json(answer: &Answer) -> Value {
+    let value = |value: &Option<Bytes>| value.as_deref().map_or(Value::Null, text);
+    match answer {
+        Answer::Done => json!({"ok": true}),
+        Answer::Value(found) => json!({"value": value(found)}),
+        Answer::Length(length) => json!({"length": length}),
+        Answer::Number(number) => json!({"number": number}),
+        Answer::Deleted { removed, .. } => json!({"deleted": removed}),
+        Answer::Swapped(Ok(())) => json!({"swapped": true}),
+        Answer::Swapped(Err(present)) => json!({"swapped": false, "value": value(present)}),
+        Answer::Status { report, .. } => report.json(),
+        Answer::Snapshots(all) => {
+            json!({"snapshots": all.iter().map(SnapshotResult::json).collect::<Vec<_>>()})
+        }
+        Answer::Members(listing) => listing.json(),
+        Answer::MembersChanged(done) => {
+            json!({"ok": true, "index": done.index, "new": done.is_new})
+        }
+        Answer::Of(forms) => forms.json(),
+        Answer::Help { long, .. } => json!({"help": long}),
+    }
+}

@@ -1,0 +1,306 @@
+//! Describes a command's syntax, and sorts its words into options and operands.
+
+use bytes::Bytes;
+
+use super::lexer::Word;
+use super::request::Command;
+
+/// The syntax and help of a command.
+#[derive(Debug)]
+pub struct Spec {
+    /// The command's name.
+    pub name: &'static str,
+    /// Other names for the same command.
+    pub aliases: &'static [&'static str],
+    /// One usage line; ` | ` separates alternative forms.
+    pub usage: &'static str,
+    /// What the command does, on one line.
+    pub summary: &'static str,
+    /// More about the command, for `help COMMAND`; may be empty.
+    pub details: &'static str,
+    /// Examples that a user can type as they are.
+    pub examples: &'static [&'static str],
+    /// The options of the command, in addition to [`COMMON`].
+    pub options: &'static [Opt],
+    /// The kind of each operand of the command, in order.
+    pub operands: &'static [Operand],
+    /// How many operands the command needs at least.
+    pub required: usize,
+    /// Whether the last operand may be repeated.
+    pub repeats: bool,
+    /// Builds the command. The parser has already checked the number of operands.
+    pub build: fn(&mut Arguments) -> Result<Command, String>,
+}
+
+impl Spec {
+    /// Defaults for `..Spec::BASE`: no aliases, options or operands.
+    pub(crate) const BASE: Self = Self {
+        name: "",
+        aliases: &[],
+        usage: "",
+        summary: "",
+        details: "",
+        examples: &[],
+        options: &[],
+        operands: &[],
+        required: 0,
+        repeats: false,
+        build: |_| Ok(Command::Help(None)),
+    };
+
+    /// All names of the command: the name and the aliases.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> + use<> {
+        std::iter::once(self.name).chain(self.aliases.iter().copied())
+    }
+
+    /// The kind of the operand at this zero-based position, if there is one.
+    pub fn operand(&self, place: usize) -> Option<Operand> {
+        match self.operands.get(place) {
+            None if self.repeats => self.operands.last().copied(),
+            found => found.copied(),
+        }
+    }
+
+    /// Whether the command can run a program.
+    pub fn runs_program(&self) -> bool {
+        self.operands.last() == Some(&Operand::Program)
+    }
+
+    /// The maximum number of operands; `None` if the last one repeats.
+    pub fn most(&self) -> Option<usize> {
+        let most = self.operands.len() - usize::from(self.runs_program());
+        (!self.repeats).then_some(most)
+    }
+}
+
+/// An option of a command of kvcli.
+#[derive(Debug)]
+pub struct Opt {
+    /// The long name, including `--`.
+    pub name: &'static str,
+    /// The short name, including `-`.
+    pub short: Option<&'static str>,
+    /// The name of the option's value in help, if the option has a value.
+    pub value: Option<&'static str>,
+    /// Whether the option may be given several times.
+    pub repeats: bool,
+    /// What the option does, on one line.
+    pub summary: &'static str,
+}
+
+impl Opt {
+    /// An option without a short name and without a value.
+    pub const fn flag(name: &'static str, summary: &'static str) -> Self {
+        Opt {
+            name,
+            short: None,
+            value: None,
+            repeats: false,
+            summary,
+        }
+    }
+
+    /// A long option with a value, which help calls `value`.
+    pub const fn taking(name: &'static str, value: &'static str, summary: &'static str) -> Self {
+        Opt {
+            value: Some(value),
+            ..Self::flag(name, summary)
+        }
+    }
+
+    /// As [`taking`](Self::taking), for an option that may be given several times.
+    pub const fn repeated(name: &'static str, value: &'static str, summary: &'static str) -> Self {
+        Opt {
+            repeats: true,
+            ..Self::taking(name, value, summary)
+        }
+    }
+}
+
+/// The kind of an operand, by which completion finds candidates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operand {
+    /// A key or key prefix.
+    Key,
+    /// A free-form value, without completion.
+    Value,
+    /// The name of a command.
+    Command,
+    /// One word of a given list, which completion offers.
+    OneOf(&'static [&'static str]),
+    /// A transaction expression. Option parsing ends at its first word.
+    Sentence,
+    /// A local program and its arguments, after `--`. Read with [`Arguments::program`].
+    Program,
+}
+
+/// The options that every command has.
+pub static COMMON: &[Opt] = &[
+    Opt {
+        short: Some("-o"),
+        ..Opt::taking(
+            "--output",
+            "raw|json|table",
+            "output format for this command",
+        )
+    },
+    Opt {
+        short: Some("-h"),
+        ..Opt::flag("--help", "show help for the command")
+    },
+];
+
+/// A command's operands and options. `Spec::build` consumes them.
+#[derive(Debug, Default)]
+pub struct Arguments {
+    pub(super) operands: Vec<Bytes>,
+    options: Vec<(&'static str, Bytes)>,
+    /// The program and its arguments after `--`, for commands that run one.
+    program: Vec<Bytes>,
+}
+
+impl Arguments {
+    pub(super) fn collect(spec: &'static Spec, words: &[Word]) -> Result<Self, String> {
+        let mut arguments = Self::default();
+        let mut words = words.iter();
+        let mut options_end = false;
+        let is_sentence = spec.operands == [Operand::Sentence];
+        while let Some(word) = words.next() {
+            if options_end || word.quoted || !is_option(&word.bytes) {
+                let operand = Bytes::copy_from_slice(&word.bytes);
+                arguments.operands.push(operand);
+                options_end |= is_sentence;
+                continue;
+            }
+            if word.bytes == b"--" && spec.runs_program() {
+                let program = words.map(|word| Bytes::copy_from_slice(&word.bytes));
+                arguments.program = program.collect();
+                break;
+            }
+            if word.bytes == b"--" {
+                options_end = true;
+                continue;
+            }
+            let (name, inline) = match word.bytes.iter().position(|&byte| byte == b'=') {
+                Some(at) => (&word.bytes[..at], Some(&word.bytes[at + 1..])),
+                None => (&word.bytes[..], None),
+            };
+            let option = find_option(spec, name)?;
+            let value = match (option.value, inline) {
+                (None, None) => Bytes::new(),
+                (None, Some(_)) => return Err(format!("{} takes no value", option.name)),
+                (Some(_), Some(value)) => Bytes::copy_from_slice(value),
+                (Some(what), None) => match words.next() {
+                    Some(value) => Bytes::copy_from_slice(&value.bytes),
+                    None => return Err(format!("{} requires a value: {what}", option.name)),
+                },
+            };
+            let mut given = arguments.options.iter();
+            if !option.repeats && given.any(|(name, _)| *name == option.name) {
+                return Err(format!("{} is given twice", option.name));
+            }
+            arguments.options.push((option.name, value));
+        }
+        Ok(arguments)
+    }
+
+    /// Takes out the value of the option with this name, if the option was given.
+    pub fn take(&mut self, name: &str) -> Option<Bytes> {
+        let at = self.options.iter().position(|(given, _)| *given == name)?;
+        Some(self.options.swap_remove(at).1)
+    }
+
+    /// Takes out the values of an option that may be given several times, in their order.
+    pub fn take_all(&mut self, name: &str) -> Vec<Bytes> {
+        let taken = self.options.extract_if(.., |(given, _)| *given == name);
+        taken.map(|(_, value)| value).collect()
+    }
+
+    /// Takes out an option that has no value. Returns whether it was given.
+    pub fn flag(&mut self, name: &str) -> bool {
+        self.take(name).is_some()
+    }
+
+    /// Takes out the first operand, if there is one.
+    pub fn operand(&mut self) -> Option<Bytes> {
+        (!self.operands.is_empty()).then(|| self.operands.remove(0))
+    }
+
+    /// Takes out the first operand. If there is none, returns an error that calls it `what`.
+    pub fn required(&mut self, what: &str) -> Result<Bytes, String> {
+        self.operand().ok_or_else(|| format!("{what} is missing"))
+    }
+
+    /// Takes out the program to run, with its arguments.
+    pub fn program(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.program)
+    }
+
+    /// Takes all operands out.
+    pub fn operands(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.operands)
+    }
+}
+
+/// Whether the word starts with `--`, or with `-` and a letter. `-5` and `-` are data.
+fn is_option(word: &[u8]) -> bool {
+    matches!(word, [b'-', b'-', ..]) || matches!(word, [b'-', c, ..] if c.is_ascii_alphabetic())
+}
+
+fn find_option(spec: &'static Spec, name: &[u8]) -> Result<&'static Opt, String> {
+    let mut all = spec.options.iter().chain(COMMON);
+    let found = all.find(|option| {
+        option.name.as_bytes() == name || option.short.is_some_and(|short| short.as_bytes() == name)
+    });
+    found.ok_or_else(|| {
+        let name = String::from_utf8_lossy(name);
+        let names = spec.options.iter().chain(COMMON).map(|option| option.name);
+        let hint = match nearest(&name, names) {
+            Some(near) => format!("did you mean {near}?"),
+            None => {
+                "put -- before it if it is data; kvcli's own options, such as --cluster, go before \
+                     the command"
+                    .into()
+            }
+        };
+        format!(
+            "{} has no option {}: {hint}",
+            spec.name,
+            name.escape_debug()
+        )
+    })
+}
+
+/// The closest candidate by edit distance, if any is close enough to suggest.
+pub(super) fn nearest<'a>(
+    typed: &str,
+    candidates: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let typed: Vec<char> = typed.to_lowercase().chars().take(32).collect();
+    candidates
+        .map(|candidate| (distance(&typed, candidate), candidate))
+        .filter(|(distance, candidate)| {
+            *distance <= 1 + candidate.len() / 4 && *distance < typed.len()
+        })
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, candidate)| candidate)
+}
+
+/// The Damerau-Levenshtein distance: insertions, deletions, substitutions and transpositions.
+fn distance(typed: &[char], candidate: &str) -> usize {
+    let candidate: Vec<char> = candidate.chars().collect();
+    let mut rows: Vec<Vec<usize>> = vec![(0..=typed.len()).collect()];
+    for (i, c) in candidate.iter().enumerate() {
+        let mut row = vec![i + 1];
+        for (j, t) in typed.iter().enumerate() {
+            let mut best = rows[i][j] + usize::from(t != c);
+            best = best.min(rows[i][j + 1] + 1).min(row[j] + 1);
+            if i > 0 && j > 0 && *t == candidate[i - 1] && typed[j - 1] == *c {
+                best = best.min(rows[i - 1][j - 1] + 1);
+            }
+            row.push(best);
+        }
+        rows.push(row);
+    }
+    rows[candidate.len()][typed.len()]
+}

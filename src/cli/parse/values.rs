@@ -1,0 +1,44 @@
+//! Parsers for operand and option values.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use super::{duration, lexer};
+use crate::kv::LeaseId;
+
+/// Parses UTF-8 text. Here and below, `what` names the argument in errors.
+pub(crate) fn text<'a>(bytes: &'a [u8], what: &str) -> Result<&'a str, String> {
+    std::str::from_utf8(bytes).map_err(|_| format!("{what} is not UTF-8"))
+}
+
+/// Parses an integer.
+pub(crate) fn number<N: FromStr>(bytes: &[u8], what: &str) -> Result<N, String> {
+    let shown = lexer::word(bytes);
+    let number = text(bytes, what)?.parse();
+    number.map_err(|_| {
+        if bytes.iter().all(u8::is_ascii_digit) && !bytes.is_empty() {
+            format!("{what} is out of range: {shown}")
+        } else {
+            format!("{what} must be an integer, not {shown}")
+        }
+    })
+}
+
+/// Parses a duration.
+pub(crate) fn duration(bytes: &[u8], what: &str) -> Result<Duration, String> {
+    duration::parse(text(bytes, what)?).map_err(|problem| format!("{what}: {problem}"))
+}
+
+/// Parses a lease ID.
+pub(crate) fn lease_id(bytes: &[u8]) -> Result<LeaseId, String> {
+    match number(bytes, "the lease ID")? {
+        0 => Err("no lease has the id 0".into()),
+        id => Ok(id),
+    }
+}
+
+/// Negates the amount of a `decr`.
+pub(crate) fn negative(amount: i64) -> Result<i64, String> {
+    let negative = amount.checked_neg();
+    negative.ok_or_else(|| format!("{amount} is out of range for a decrement"))
+}
