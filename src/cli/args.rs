@@ -19,7 +19,7 @@ use super::parse::duration;
 use super::parse::invocation::Invocation;
 use super::parse::lexer::Word;
 use super::parse::request::{Command, Format};
-use super::{batch, bench, shell};
+use super::{batch, bench, defaults, shell};
 use crate::client::{Clerk, Options};
 use crate::tls::{Credentials, Settings};
 
@@ -35,7 +35,7 @@ pub struct Args {
         env = "RAFTKV_CLUSTER",
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
-        default_value = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
+        default_value = defaults::SERVERS
     )]
     cluster: Vec<String>,
 

@@ -13,7 +13,6 @@ use super::commands::status::Report;
 use super::commands::{
     backup, doctor, help, lease, lock, member, snapshot, tls, top, txn, user, verify, watch,
 };
-use super::confirm;
 use super::error::{Failure, Outcome, exit};
 use super::interrupt::Interrupt;
 use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
@@ -21,6 +20,7 @@ use super::output::{Answer, Forms, Printer};
 use super::parse::invocation::Invocation;
 use super::parse::lexer;
 use super::parse::request::{Command, Extent, Format, Input, LeaseCommand, Range, Request};
+use super::{confirm, defaults};
 use crate::client::{CasOutcome, Clerk, Error};
 use crate::kv::{Life, Scan};
 use crate::wire::frame::MAX_PAYLOAD;
@@ -93,6 +93,7 @@ impl Session {
         match result {
             Err(Failure::Output(error)) => Err(Failure::Output(error)),
             Err(failure) => {
+                let failure = defaults::add_hint(&self.clerk, failure);
                 printer.failed(failure.kind(), &failure.to_string())?;
                 Err(failure)
             }
@@ -148,6 +149,12 @@ impl Session {
         };
         if matches!(answer, Answer::Value(None)) && printer.hides_missing() {
             outcome.note = Some("(missing)".into());
+        }
+        if let Answer::Status { report, .. } = &answer
+            && report.statuses().next().is_none()
+            && defaults::are_used(&self.clerk)
+        {
+            outcome.note = Some(defaults::HINT.into());
         }
         printer.answer(&answer)?;
         if let Command::User(subcommand) = command

@@ -18,6 +18,7 @@ mod commands;
 #[doc(hidden)]
 pub mod compat;
 mod confirm;
+mod defaults;
 mod dispatch;
 mod error;
 pub mod interrupt;

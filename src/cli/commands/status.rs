@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use comfy_table::{Cell, CellAlignment};
 use serde_json::{Map, Value, json};
 
+use crate::cli::defaults;
 use crate::cli::output::format::{duration, new_table, percent, size};
 use crate::cli::output::stages;
 use crate::cli::parse::lexer;
@@ -51,7 +52,12 @@ fn has_column(name: &str) -> bool {
 /// # Errors
 /// [`Error::Denied`] if a node denies access and none returns a status.
 pub fn of_all(clerk: &Clerk) -> Result<Vec<ServerStatus>, Error> {
-    let all = clerk.status();
+    let mut all = clerk.status();
+    let mut statuses = all.iter().flat_map(|server| &server.result);
+    if statuses.any(|status| defaults::is_dev_node(clerk, status)) {
+        // The other default addresses are not missing members.
+        all.retain(|server| server.result.is_ok());
+    }
     let denied = all.iter().find_map(|server| match &server.result {
         Err(Unserved::Denied(reason)) => Some(Error::Denied {
             server: server.address.clone(),

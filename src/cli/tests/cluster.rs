@@ -21,6 +21,9 @@ const PAGE: usize = 3;
 /// How long a watch that waits does so without a look at whether it is to end.
 const GLANCE: Duration = Duration::from_millis(5);
 
+/// The client timeout in tests that wait for it to expire.
+pub const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// What the server does instead of executing a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
@@ -32,6 +35,8 @@ pub enum Trouble {
 /// One server.
 pub struct StoreCluster {
     store: Mutex<Store>,
+    /// The timeout for new clients. The default is too long for a busy machine to reach.
+    pub timeout: Mutex<Duration>,
     /// Notified when something was executed.
     executed: Condvar,
     /// The last index applied, and the last index in the newest snapshot.
@@ -98,6 +103,7 @@ impl StoreCluster {
     }
 
     pub fn trouble_after(&self, operations: u64, trouble: Trouble) {
+        *self.timeout.lock() = SHORT_TIMEOUT;
         *self.trouble.lock() = Some((operations, trouble));
     }
 
@@ -260,6 +266,7 @@ impl Default for StoreCluster {
         store.apply(&Command::Raise { level: 2 });
         Self {
             store: Mutex::new(store),
+            timeout: Mutex::new(Duration::from_secs(30)),
             executed: Condvar::new(),
             applied: AtomicU64::default(),
             snapshot: AtomicU64::default(),

@@ -18,8 +18,10 @@ fn text(cluster: &Arc<StoreCluster>, line: &str) -> String {
 }
 
 /// Waits until this holds.
-fn wait_until(holds: impl Fn() -> bool) {
+fn wait_until(mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
     while !holds() {
+        assert!(Instant::now() < deadline, "the condition never held");
         let _ = crossbeam::channel::after(Duration::from_millis(1)).recv();
     }
 }
@@ -116,9 +118,10 @@ fn a_watch_from_now_on_waits_for_what_comes() {
         thread::spawn(move || text(&cluster, "watch a --limit 1"))
     };
     // The watch may begin behind the first of these, so there are some until it has ended.
-    while !watch.is_finished() {
+    wait_until(|| {
         cluster.put(&[("b", "other"), ("a", "new")]);
-    }
+        watch.is_finished()
+    });
     assert!(watch.join().unwrap().ends_with(" put a new"));
 }
 
@@ -138,10 +141,11 @@ fn a_watch_can_begin_with_the_present_values_and_tells_none_of_them_again() {
         thread::spawn(move || text(&cluster, "watch --prefix a --present --limit 6"))
     };
     let mut last = 0;
-    while !watch.is_finished() {
+    wait_until(|| {
         last += 1;
         cluster.put(&[("a4", &last.to_string())]);
-    }
+        watch.is_finished()
+    });
     let all = watch.join().unwrap();
     let lines: Vec<Vec<&str>> = all.lines().map(|line| line.split(' ').collect()).collect();
     let keys: Vec<_> = lines.iter().map(|words| words[2]).collect();
@@ -258,7 +262,7 @@ fn a_program_is_ended_when_its_lock_is_lost() {
     let runs = folder.path().join("runs");
     let holder = {
         let script = format!("echo > {}; exec sleep 20", runs.display());
-        let line = format!("lock l --ttl 1s -- sh -c '{script}'");
+        let line = format!("lock l --ttl 4s -- sh -c '{script}'");
         let cluster = Arc::clone(&cluster);
         thread::spawn(move || single(&cluster, &line).1)
     };

@@ -15,9 +15,10 @@ use super::output::{Printer, Style};
 use super::parse::request::{Format, Request};
 use super::parse::{lexer, parser};
 use crate::client::{Clerk, Error, LastWord, Options, Transport, Word};
-use cluster::{StoreCluster, Trouble};
+use cluster::{SHORT_TIMEOUT, StoreCluster, Trouble};
 
 mod cluster;
+mod defaults;
 mod held;
 mod live;
 mod member;
@@ -26,7 +27,7 @@ mod transactions;
 
 fn clerk(cluster: &Arc<StoreCluster>) -> Clerk {
     let options = Options {
-        deadline: Duration::from_millis(60),
+        deadline: *cluster.timeout.lock(),
         attempt_timeout: Duration::from_millis(20),
         ..Options::default()
     };
@@ -435,9 +436,9 @@ fn a_snapshot_is_waited_for_until_it_is_durable() {
 
 #[test]
 fn a_snapshot_of_which_there_is_ever_more_is_waited_for_longer_than_the_timeout() {
-    // Together, three pauses are longer than the timeout of these tests, and there are more than
-    // three.
-    let cluster = snapshotting(6);
+    // The pauses between these polls add up to more than the timeout.
+    let cluster = snapshotting(9);
+    *cluster.timeout.lock() = SHORT_TIMEOUT;
     cluster.written[1].store(1, SeqCst);
     let (out, result) = single(&cluster, "snapshot");
     let out = String::from_utf8(out).unwrap();
@@ -457,7 +458,9 @@ fn a_snapshot_that_cannot_be_written_or_takes_too_long_or_has_no_node_is_reporte
     );
     assert_eq!(code(&result), exit::UNAVAILABLE);
 
-    let (out, result) = single(&snapshotting(1 << 40), "snapshot -o table");
+    let cluster = snapshotting(1 << 40);
+    *cluster.timeout.lock() = SHORT_TIMEOUT;
+    let (out, result) = single(&cluster, "snapshot -o table");
     let out = String::from_utf8(out).unwrap();
     assert!(out.contains("still being written"), "{out}");
     assert_eq!(code(&result), exit::UNKNOWN);

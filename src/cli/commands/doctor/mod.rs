@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::status::{Node, Report};
+use crate::cli::defaults;
 use crate::cli::error::exit;
 use crate::cli::output::Forms;
 use crate::cli::output::format::{duration, size};
@@ -78,7 +79,18 @@ pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
         Err(error @ Error::Denied { .. }) => return Err(error),
         members => members.ok(),
     };
-    Ok(Findings::of(&Report::ask(clerk)?, members.as_ref()))
+    let report = Report::ask(clerk)?;
+    let Findings(mut findings) = Findings::of(&report, members.as_ref());
+    match report.statuses().next() {
+        // A development node is a single voter on purpose.
+        Some(status) if defaults::is_dev_node(clerk, status) => {
+            findings.retain(|finding| Some(finding) != few_voters(&report).as_ref());
+        }
+        // Without any status, the first finding is the lost quorum.
+        None if defaults::are_used(clerk) => findings[0].advice = defaults::HINT.into(),
+        _ => {}
+    }
+    Ok(Findings(findings))
 }
 
 impl Findings {

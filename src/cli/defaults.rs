@@ -1,0 +1,37 @@
+//! The default server addresses: three local nodes, or `kvnode --dev` alone on the first.
+
+use super::error::{Failure, exit};
+use crate::client::{Clerk, Error, LastWord, Word};
+use crate::wire::client::Status;
+
+/// The default of `--cluster`.
+pub const SERVERS: &str = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
+
+/// The advice for when no default address is reachable.
+pub const HINT: &str =
+    "start a local server with kvnode --dev, or name your servers with --cluster";
+
+/// Whether the client knows exactly the default addresses. Comparing by value also covers a kvcli
+/// under `lock` or `watch`, which inherits them in `RAFTKV_CLUSTER`.
+pub fn are_used(clerk: &Clerk) -> bool {
+    clerk.servers().join(",") == SERVERS
+}
+
+/// Whether `status` is from a one-node cluster that was found at the first default address.
+pub fn is_dev_node(clerk: &Clerk, status: &Status) -> bool {
+    let members = status.members.iter().map(|(_, address)| address.as_str());
+    are_used(clerk) && members.eq(SERVERS.split(',').take(1))
+}
+
+/// Appends [`HINT`] if the command failed because no default address was reachable.
+pub fn add_hint(clerk: &Clerk, failure: Failure) -> Failure {
+    let is_unreached = |last: &LastWord| matches!(last.word, Word::NotSent(_));
+    if let Failure::Client(error) | Failure::Partly { error, .. } = &failure
+        && matches!(error, Error::Unavailable { asked, .. } if asked.iter().all(is_unreached))
+        && are_used(clerk)
+    {
+        let (sentence, code) = (format!("{failure} (hint: {HINT})"), exit::UNAVAILABLE);
+        return Failure::Unfinished { sentence, code };
+    }
+    failure
+}

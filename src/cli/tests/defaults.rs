@@ -1,0 +1,66 @@
+//! kvcli with its default addresses, over an in-memory transport.
+
+use super::*;
+use crate::cli::commands::status::tests::status;
+use crate::cli::defaults::SERVERS;
+use crate::client::{Answered, CallError, Stop};
+use crate::raft::{Index, RoleName};
+use crate::wire::client::{Answer, Ask};
+
+/// A cluster with this many members, of which only the first responds.
+struct Members(usize);
+
+impl Transport for Members {
+    fn call(
+        &self,
+        server: &str,
+        ask: &Ask,
+        _: Index,
+        _: Duration,
+        _: &Stop,
+    ) -> Result<Answered, CallError> {
+        if self.0 == 0 || !SERVERS.starts_with(server) || !matches!(ask, Ask::Status) {
+            return Err(CallError::NotSent("connection refused".into()));
+        }
+        let mut status = status(1, RoleName::Leader, 1);
+        status.members.truncate(self.0);
+        Ok(Answer::Status(Box::new(status)).into())
+    }
+}
+
+/// Returns the exit code, and standard output followed by standard error.
+fn run(members: usize, servers: &str, line: &str) -> (u8, String) {
+    let options = Options {
+        deadline: SHORT_TIMEOUT,
+        ..Options::default()
+    };
+    let clerk = Clerk::over(Arc::new(Members(members)), servers.split(','), options).unwrap();
+    let mut session = Session::new(clerk, Interrupt::that_ends().into(), Format::Table, false);
+    let (mut out, mut errors) = (Vec::new(), Vec::new());
+    let code = batch::one(&mut session, &request(line), &mut out, &mut errors);
+    (code, String::from_utf8([out, errors].concat()).unwrap())
+}
+
+#[test]
+fn only_unreachable_default_addresses_suggest_a_dev_node() {
+    for line in ["get k", "put k v", "member list", "status", "doctor"] {
+        for servers in [SERVERS, "one:1"] {
+            let (code, text) = run(0, servers, line);
+            assert_eq!(code, exit::UNAVAILABLE, "{line}: {text}");
+            assert_eq!(text.contains("kvnode --dev"), servers == SERVERS, "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_dev_node_is_healthy_but_one_node_of_three_is_not() {
+    for line in ["status", "doctor"] {
+        let (code, text) = run(1, SERVERS, line);
+        assert!(code == exit::DONE && !text.contains("7002"), "{text}");
+        let (code, text) = run(3, SERVERS, line);
+        assert!(code == exit::UNAVAILABLE && text.contains("7002"), "{text}");
+        assert!(!text.contains("kvnode --dev"), "{text}");
+    }
+    let (code, text) = run(1, "127.0.0.1:7001", "doctor");
+    assert!(code == exit::NO && text.contains("one voter"), "{text}");
+}
