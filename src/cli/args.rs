@@ -157,11 +157,8 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         let text = format!("kvcli: Ctrl-C ends kvcli instead of cancelling a command: {error}");
         write_line(&mut errors, &text);
     }
-    let default = if stdout.is_terminal() && (interactive || request.is_some()) {
-        Format::Table
-    } else {
-        Format::Raw
-    };
+    let is_human = stdout.is_terminal() && (interactive || request.is_some());
+    let default = if is_human { Format::Table } else { Format::Raw };
     let format = args.output.unwrap_or(default);
     let mut session = Session::new(session_clerk, interrupt, format, args.timing);
     session.confirms = stdin.is_terminal() && backup.is_none();

@@ -24,7 +24,7 @@ pub fn deletes_everything(command: &Command) -> bool {
     match command {
         Command::DeleteRange { start, end } => is_all(start, end.as_deref()),
         Command::Transact(txn) => txn.then.iter().chain(&txn.otherwise).any(
-            |step| matches!(step, Step::DeleteRange { start, end } if is_all(start, end.as_deref())),
+            |it| matches!(it, Step::DeleteRange { start, end } if is_all(start, end.as_deref())),
         ),
         _ => false,
     }

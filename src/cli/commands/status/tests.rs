@@ -97,7 +97,7 @@ fn without_a_quorum_the_summary_says_what_to_do() {
         summary.starts_with("2 of 3 voters answer, no leader;"),
         "{summary}"
     );
-    assert!(summary.contains("a new cluster waits"), "{summary}");
+    assert!(summary.contains("a new cluster needs all"), "{summary}");
     let report = asked([Err("refused"), Err("refused"), Err("refused")]);
     assert!(report.summary().starts_with("0 of 3 servers answer: check"));
     assert!(report.table(false).contains('?'));

@@ -178,6 +178,7 @@ mod tests {
             grants: grants.to_vec(),
             credential,
         };
+        let change = UserCommand::Change;
         let asked = || Credential::Password(None);
         let table = [
             ("list", UserCommand::List),
@@ -224,13 +225,9 @@ mod tests {
                     grant: grant(Right::Write, "a/"),
                 }),
             ),
-            (
-                "remove ann",
-                UserCommand::Change(Change::Remove { name: name() }),
-            ),
+            ("remove ann", change(Change::Remove { name: name() })),
         ];
-        for (words, command) in table {
-            let command = Command::User(command);
+        for (words, command) in table.map(|(words, it)| (words, Command::User(it))) {
             assert_eq!(parsed(&format!("user {words}")), Ok(command), "{words}");
         }
     }

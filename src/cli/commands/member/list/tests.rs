@@ -230,7 +230,7 @@ fn founders_and_a_node_that_is_to_join_are_described_as_such() {
     let founders = (1..=3).map(|id| (id, format!("10.0.0.{id}:7000")));
     founding.configuration = LoggedConfiguration::founding(Configuration::founding(founders));
     founding.committed = 0;
-    assert!(below(founding)[0].contains("their folders are not in the log yet"));
+    assert!(below(founding)[0].contains("their directory IDs are not in the log yet"));
     let mut joiner = report(vec![], vec![]);
     (joiner.id, joiner.leader) = (4, None);
     assert!(below(joiner)[0].contains("it is waiting to join"));

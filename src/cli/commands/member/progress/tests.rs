@@ -182,7 +182,7 @@ fn a_change_that_its_leader_took_into_the_grave_is_asked_for_again() {
 #[test]
 fn what_the_leader_says_about_a_change_that_waits_is_passed_on() {
     let mut waits = joint(report(Some(MemberRole::Voter)), &[1, 2, 3]);
-    assert!(text(now(&waits, &ADD, 20)).contains("both have to agree"));
+    assert!(text(now(&waits, &ADD, 20)).contains("both the old and the new quorum"));
     waits.blocker = Some("entry 20 waits for node 3".into());
     assert_eq!(text(now(&waits, &ADD, 20)), "entry 20 waits for node 3");
 }
