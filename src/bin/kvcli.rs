@@ -1,5 +1,4 @@
-//! The program `kvcli`, a client of the store for terminals, scripts and pipes: see
-//! [`raftkv::cli`].
+//! The command-line client.
 
 fn main() -> std::process::ExitCode {
     raftkv::cli::program::run_if_guard().unwrap_or_else(raftkv::cli::main)

@@ -1,4 +1,4 @@
-//! The program `kvnode`, one node of a cluster, on the real disk: see [`raftkv::kvnode`].
+//! The server.
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Who is let in: the first administrator, and where a node listens without users.
+//! Authentication options: the first administrator, and the refusal to expose an unprotected port.
 
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
@@ -10,43 +10,37 @@ use crate::node::{Config, Danger, Handle};
 use crate::raft::RoleName;
 use crate::users::{self, hash};
 
-/// The name of the first administrator.
 const ADMIN: &str = "admin";
 
-/// The variable with the first administrator's password, if it stands in no file.
+/// Alternative to `--admin-password-file`.
 const PASSWORD: &str = "RAFTKV_ADMIN_PASSWORD";
 
-/// How long the first administrator may take into the log, before the node tries again.
+/// Timeout of one attempt to create the first administrator.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The options of `kvnode` that say who is let in.
 #[derive(clap::Args)]
 pub(super) struct AccessArgs {
-    /// Serve nobody who has not logged in. The administrator `admin` gets the password in the first
-    /// line of this file, if the cluster has no users yet; `kvcli user` adds others. The variable
-    /// RAFTKV_ADMIN_PASSWORD can have the password itself.
+    /// Require authentication. If the cluster has no users yet, create the administrator `admin`
+    /// with the password in the first line of this file (or in RAFTKV_ADMIN_PASSWORD). `kvcli user`
+    /// adds others.
     #[arg(long, env = "RAFTKV_ADMIN_PASSWORD_FILE", value_name = "FILE")]
     admin_password_file: Option<PathBuf>,
-    /// Serve nobody who has not logged in: for a cluster that has users already. A new one needs
+    /// Require authentication, in a cluster that already has users. A new cluster needs
     /// --admin-password-file.
     #[arg(long, env = "RAFTKV_REQUIRE_LOGIN")]
     require_login: bool,
-    /// Let other machines reach this node although anybody there may do everything, read passwords,
-    /// or pretend to be a node.
+    /// Allow a non-loopback address even if anyone on the network can then access all data, read
+    /// passwords or impersonate a node.
     #[arg(long, env = "RAFTKV_INSECURE")]
     insecure: bool,
 }
 
 impl AccessArgs {
-    /// Whether nobody is served who has not logged in.
     pub fn requires_login(&self) -> bool {
         self.require_login || self.admin_password_file.is_some() || password_in_variable().is_some()
     }
 
-    /// The command that adds the first administrator, if this node has the password.
-    ///
-    /// # Errors
-    /// A sentence, if there is a file and no password in it.
+    /// The command that creates the first administrator, if a password is configured.
     pub fn first_administrator(&self) -> Result<Option<Command>, String> {
         let password = match &self.admin_password_file {
             None => password_in_variable(),
@@ -67,7 +61,7 @@ impl AccessArgs {
         password.map(begin).transpose()
     }
 
-    /// What strangers could do whom the network lets through, and what helps; `None` if nothing.
+    /// What an attacker who reaches the port could do, and the remedy.
     pub fn danger(&self, config: &Config) -> Option<Danger> {
         let tls = config.tls.as_ref();
         let certificates = tls.and_then(|tls| tls.settings());
@@ -90,7 +84,6 @@ impl AccessArgs {
         })
     }
 
-    /// Whether the node was told to listen for others all the same.
     pub fn is_insecure(&self) -> bool {
         self.insecure
     }
@@ -100,14 +93,11 @@ fn password_in_variable() -> Option<String> {
     std::env::var(PASSWORD).ok().filter(|it| !it.is_empty())
 }
 
-/// Refuses a node that would let in everybody, before its folder is touched. An address that only
-/// the log knows is looked at when the node listens there.
-///
-/// # Errors
-/// A sentence that says what to do.
+/// Refuses an unprotected public address before the data directory is touched. An address from the
+/// log is checked later, when the node binds it.
 pub(super) fn check(config: &Config) -> Result<(), String> {
     let listens = config.listens_at(None).into_iter();
-    // One that cannot be looked up is refused when the node listens there.
+    // An address that does not resolve fails when the node binds it.
     for listens in listens.chain(config.admin_listen.clone()) {
         for address in listens.to_socket_addrs().into_iter().flatten() {
             config.danger_at(address)?;
@@ -131,7 +121,7 @@ pub(super) fn begin(node: &Handle<Kv>, begin: &Command) {
         }
         match node.start(begin.to_bytes(), PATIENCE) {
             Ok(pending) => drop(pending.wait(PATIENCE)),
-            // The level may not be in force yet, or leadership was lost: it goes on in a while.
+            // The cluster version is still too low, or leadership was lost. Retry.
             Err(_) => drop(node.wait_until(Duration::from_millis(200), |_| false)),
         }
     }

@@ -1,17 +1,12 @@
-//! A node whose data folder is damaged: if the others can let it begin anew, the folder is set
-//! aside and the node starts with a new one.
+//! Self-repair: sets a damaged data directory aside, so that the node can rejoin with a new one.
 
 use super::{Exit, of_storage};
 use crate::node::{Config, can_begin_anew};
 use crate::raft::Configuration;
 use crate::storage::{DamagedFolder, Identity, StorageError};
 
-/// Sets the folder aside, if the other nodes are there to give this one what it needs. `error` is
-/// why the node did not start.
-///
-/// # Errors
-/// How the program ends, with a sentence: nothing has been changed, unless renaming the folder has
-/// failed.
+/// Sets the directory aside if the other nodes can rebuild this replica. `error` is why the node
+/// did not start. A failure changes nothing, unless it is in the renaming itself.
 pub(super) fn begin_anew(
     config: &Config,
     machine: &str,

@@ -1,4 +1,4 @@
-//! What a node writes to standard error.
+//! Logging to standard error.
 
 use std::io::{self, Write};
 use std::thread;
@@ -9,16 +9,15 @@ use serde_json::json;
 
 use super::throttle::Throttled;
 
-/// The form of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
-    /// A line for people
+    /// Human-readable lines
     Text,
-    /// A JSON object on each line, for programs that gather logs
+    /// One JSON object per line
     Json,
 }
 
-/// Writes the log from now on: what `RUST_LOG` says, or everything from `info` on.
+/// Installs the logger. `RUST_LOG` sets the filter; the default is `info`.
 pub fn begin(format: LogFormat, node: u64) {
     let mut builder = Builder::from_env(Env::default().default_filter_or("info"));
     match format {
@@ -31,7 +30,6 @@ pub fn begin(format: LogFormat, node: u64) {
     let logger = builder.build();
     log::set_max_level(logger.filter());
     let (logger, woken) = Throttled::new(logger);
-    // The program has one logger, and it stays until the end.
     let logger: &'static Throttled = Box::leak(Box::new(logger));
     log::set_logger(logger).expect("the program sets one logger, here");
     let tell = move || logger.tell(&woken);

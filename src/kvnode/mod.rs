@@ -1,7 +1,10 @@
-//! The program `kvnode`: one node of a cluster, and the commands for data folders.
+//! The `kvnode` server and its offline commands.
 //!
-//! It is a function of the library, so that the same program can be built on another disk: the
-//! tests run it on a disk that loses everything that was not synced when the process is killed.
+//! `args` declares the options, with `auth` and `tls`; `settings` merges flags, environment and
+//! config file; `dev` adds the defaults of `--dev`. This file starts the node and handles signals.
+//! `offline` and `recover` work on data directories without a node.
+//!
+//! The program is a library function so that tests can run it on a disk that loses unsynced writes.
 
 mod access;
 mod healing;
@@ -44,45 +47,41 @@ use settings::Asked;
 
 /// One node of a replicated key/value store.
 ///
-/// To found a cluster, start one on each machine with the same --cluster list and its own --id. It
-/// serves as soon as a majority of the list is up.
+/// To try it out, run `kvnode --dev`, then `kvcli` in another terminal.
 ///
-/// To join a cluster that exists, start it with a new --id, with --listen and with --join, the
-/// addresses of some nodes of the cluster. It receives what the others have, and votes once it has
-/// caught up. A node that lost its data folder comes back in the same way, with its old --id.
+/// To bootstrap a cluster, start one node per machine with the same --cluster list and its own
+/// --id. The first start needs 3 of 3 nodes, or 4 of 5; after that a majority is enough.
 ///
-/// Each option can also be an environment variable, or stand in the file that --config names. An
-/// option counts before its variable, and that before the file.
+/// To join an existing cluster, start a node with a new --id, --listen and --join. It votes once it
+/// has caught up. A node that lost its data directory rejoins the same way, with its old --id.
+/// After the first start the membership is in the log, and `kvcli member` shows and changes it.
 ///
-/// Once the cluster is founded, the members are in its log: --cluster and --join count only for a
-/// data folder that has none. `kvcli member` shows and changes them.
+/// Flags override environment variables, which override the --config file.
 ///
-/// Other commands, each with its own --help:
-///   kvnode inspect DIR          show what a data folder holds, and verify all of it
-///   kvnode backup DIR FILE      write a backup of a data folder
-///   kvnode restore FILE ...     make a data folder for a new cluster from a backup
-///   kvnode recover DIR...       make a cluster of one, after a majority was lost
+/// Offline commands, each with its own --help:
+///   kvnode inspect DIR          show and verify the contents of a data directory
+///   kvnode backup DIR FILE      back up a data directory
+///   kvnode restore FILE ...     create a data directory for a new cluster from a backup
+///   kvnode recover DIR...       force a one-node cluster after permanent quorum loss
 ///
-/// Exit codes: 0 stopped cleanly, 1 stopped by a failure, 2 wrong usage, 3 another process uses
-/// the data folder, 4 the data folder is damaged, quarantined, another node's, or replaced by
-/// another one, 5 cannot listen.
+/// Exit codes: 0 clean shutdown, 1 failure, 2 usage error, 3 data directory in use, 4 data
+/// directory damaged, quarantined, replaced or another node's, 5 cannot listen.
 #[derive(Parser)]
 #[command(name = "kvnode", version, about, long_about, verbatim_doc_comment)]
 struct Args {
-    /// Read settings from this file: TOML, with the names of the options.
+    /// Read settings from this TOML file. Its keys are the option names.
     #[arg(long, env = "RAFTKV_CONFIG", value_name = "FILE")]
     config: Option<std::path::PathBuf>,
-    /// Say whether the settings can be used, and end.
+    /// Validate the configuration and exit.
     #[arg(long)]
     check_config: bool,
-    /// Print all settings with their explanations, as the text of a file, and end.
+    /// Print the effective configuration as a commented TOML file and exit.
     #[arg(long)]
     print_config: bool,
-    /// This node's id: a number from 1 on, its own for good.
+    /// This node's permanent, unique id: 1 or higher.
     #[arg(long, env = "RAFTKV_ID")]
     id: NodeId,
-    /// Found a cluster of these nodes, this one included: ID=HOST:PORT,...; the same list on every
-    /// one.
+    /// Initial members of a new cluster, including this node. Must be the same on all nodes.
     #[arg(
         long,
         env = "RAFTKV_MEMBERS",
@@ -90,7 +89,7 @@ struct Args {
         conflicts_with = "join"
     )]
     cluster: Option<String>,
-    /// Join a cluster that exists: the addresses of some of its nodes, which let this one in.
+    /// Join an existing cluster through these nodes.
     #[arg(
         long,
         env = "RAFTKV_JOIN",
@@ -98,16 +97,17 @@ struct Args {
         value_delimiter = ','
     )]
     join: Vec<String>,
-    /// With --join: receive the log and never vote.
+    /// With --join: replicate the log as a non-voting learner.
     #[arg(long, env = "RAFTKV_LEARNER")]
     learner: bool,
-    /// With a new data folder, do not ask to be let in: wait for `kvcli member add` or `replace`.
+    /// Do not rejoin automatically with a new data directory: wait for `kvcli member add` or
+    /// `replace`.
     #[arg(long, env = "RAFTKV_NO_REJOIN")]
     no_rejoin: bool,
-    /// The folder for everything that must survive a crash. It is made if it is missing.
+    /// Data directory, created if missing.
     #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
     data: std::path::PathBuf,
-    /// The cluster's name: keeps nodes and clients of other clusters out.
+    /// Cluster name. Nodes and clients that give another name are refused.
     #[arg(
         long,
         env = "RAFTKV_CLUSTER_NAME",
@@ -115,15 +115,15 @@ struct Args {
         value_name = "NAME"
     )]
     cluster_name: String,
-    /// Where to listen, if not at this node's own address.
+    /// Listen address, if it differs from the advertised address.
     #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// Serve HTTP (metrics, health, the page in a browser) at this address, and not with everything
-    /// else. With the same port on all nodes, the page finds the others.
+    /// Serve HTTP (metrics, health, web page) here instead of on the main port. Use the same port
+    /// on all nodes, so that the web page finds them.
     #[arg(long, env = "RAFTKV_ADMIN_LISTEN", value_name = "HOST:PORT")]
     admin_listen: Option<String>,
-    /// Host names by which this node may be asked over HTTP, besides IP addresses, this machine's
-    /// name, and those of the members: for instance that of a load balancer.
+    /// Extra names to accept in the HTTP Host header, such as a load balancer's. IP addresses, this
+    /// machine's name and the members' names are always accepted.
     #[arg(
         long,
         env = "RAFTKV_HTTP_HOST",
@@ -131,15 +131,13 @@ struct Args {
         value_delimiter = ','
     )]
     http_host: Vec<String>,
-    /// Where the others and clients reach this node, if that is neither its address in the
-    /// --cluster list nor --listen.
+    /// Address advertised to peers and clients, if it differs from --cluster and --listen.
     #[arg(long, env = "RAFTKV_ADDRESS", value_name = "HOST:PORT")]
     address: Option<String>,
-    /// Where this node dials other nodes, if not at their addresses in the --cluster list, for
-    /// instance through a tunnel. Only this node uses these addresses.
+    /// Override the addresses at which this node dials its peers, for example to use a tunnel.
     #[arg(long, env = "RAFTKV_REACH", value_name = "ID=HOST:PORT,...")]
     reach: Option<String>,
-    /// How often the leader sends heartbeats, in milliseconds.
+    /// Heartbeat interval in milliseconds.
     #[arg(
         long,
         env = "RAFTKV_HEARTBEAT_MS",
@@ -147,8 +145,7 @@ struct Args {
         value_name = "MS"
     )]
     heartbeat_ms: u64,
-    /// The shortest election timeout in milliseconds; each timeout is drawn between this and twice
-    /// this.
+    /// Minimum election timeout in milliseconds. Each timeout is randomized up to twice this.
     #[arg(
         long,
         env = "RAFTKV_ELECTION_MS",
@@ -156,28 +153,26 @@ struct Args {
         value_name = "MS"
     )]
     election_ms: u64,
-    /// The largest key in bytes; the same on every node, and for good.
+    /// Maximum key size. Must be the same on all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_MAX_KEY_BYTES", default_value_t = Limits::default().max_key_bytes,
           value_name = "BYTES")]
     max_key_bytes: usize,
-    /// The largest value in bytes; the same on every node, and for good.
+    /// Maximum value size. Must be the same on all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES",
           default_value_t = Limits::default().max_value_bytes, value_name = "BYTES")]
     max_value_bytes: usize,
-    /// How many bytes of the latest changes are kept for clients that watch keys: one that was away
-    /// for longer has to read the keys anew. The same on every node, and for good.
+    /// Size of the watch history. A watcher that falls further behind must read its keys again.
+    /// Must be the same on all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_HISTORY_BYTES",
           default_value_t = Limits::default().history_bytes, value_name = "BYTES")]
     history_bytes: usize,
     /// Take a snapshot when the log has grown by this many bytes, or by the size of the last
-    /// snapshot, if that is larger. -1: take snapshots only when asked to (kvcli snapshot); the log
-    /// grows until then.
+    /// snapshot if that is larger. -1: only on request (kvcli snapshot); the log grows until then.
     #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", default_value_t = 64 << 20,
           value_parser = clap::value_parser!(i64).range(-1..), allow_hyphen_values = true,
           value_name = "BYTES")]
     snapshot_log_bytes: i64,
-    /// Read all of the log and all snapshots again, and verify them, once in so many seconds: a day
-    /// by default. 0: never.
+    /// Interval in seconds for verifying the checksums of the log and snapshots. 0: never.
     #[arg(
         long,
         env = "RAFTKV_SCRUB",
@@ -185,13 +180,12 @@ struct Args {
         value_name = "SECONDS"
     )]
     scrub: u64,
-    /// Compare the state of all replicas once in so many seconds; the leader's setting counts. 0:
-    /// only on request (kvcli verify).
+    /// Interval in seconds for comparing the state of all replicas; the leader's setting applies.
+    /// 0: only on request (kvcli verify).
     #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
           value_name = "SECONDS")]
     verify_interval: u64,
-    /// Name requests in the log that take so many milliseconds or longer, and writes to the disk
-    /// that do. 0: never.
+    /// Log requests and disk writes that take at least this many milliseconds. 0: never.
     #[arg(
         long,
         env = "RAFTKV_SLOW_REQUEST",
@@ -199,7 +193,7 @@ struct Args {
         value_name = "MS"
     )]
     slow_request: u64,
-    /// The form of the log on standard error.
+    /// Format of the log on standard error.
     #[arg(long, env = "RAFTKV_LOG_FORMAT", value_enum, default_value = "text")]
     log_format: LogFormat,
     #[command(flatten)]
@@ -208,12 +202,11 @@ struct Args {
     access: access::AccessArgs,
 }
 
-/// Describes the options of `kvnode`, for its manual page and the completion of shells.
+/// The command line of `kvnode`, for its manual page and shell completions.
 pub fn described() -> clap::Command {
     <Args as clap::CommandFactory>::command()
 }
 
-/// The exit codes of the program; its help text explains them.
 #[derive(Clone, Copy)]
 enum Exit {
     Stopped = 0,
@@ -230,8 +223,8 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Runs the whole program. The node uses the disk that `open_disk` makes of the data folder's path.
-/// The commands that work without a node use the real folder.
+/// Runs the program. The node opens its data directory with `open_disk`; the offline commands
+/// always use the real disk.
 pub fn main(open_disk: impl Fn(&Path) -> Result<Arc<dyn Disk>, StorageError>) -> ExitCode {
     if let Some(command) = offline::Command::from_args() {
         return offline::run(command).into();
@@ -248,9 +241,8 @@ pub fn main(open_disk: impl Fn(&Path) -> Result<Arc<dyn Disk>, StorageError>) ->
             return Exit::Usage.into();
         }
     };
-    // A write beyond the limit on the size of files (ulimit -f) raises SIGXFSZ, which would end the
-    // process without a message. With a handler for the signal, the write fails instead, and the
-    // node stops and says why.
+    // Exceeding `ulimit -f` raises SIGXFSZ, which kills the process silently. With a handler, the
+    // write fails instead and the node reports it.
     let too_large = Arc::new(AtomicBool::new(false));
     if let Err(error) = flag::register(SIGXFSZ, too_large) {
         eprintln!("kvnode: cannot catch a signal: {error}");
@@ -268,8 +260,7 @@ pub fn main(open_disk: impl Fn(&Path) -> Result<Arc<dyn Disk>, StorageError>) ->
         .into()
 }
 
-/// Lets this process have as many files open as it is allowed to: by default systems give a program
-/// fewer, for the sake of old ones that cannot have more.
+/// Raises the soft limit on open files to the hard limit.
 fn allow_files() {
     let limit = getrlimit(Resource::Nofile);
     let most = Rlimit {
@@ -292,8 +283,7 @@ fn run(
     let begin = begin.map_err(|sentence| (Exit::Usage, sentence))?;
     let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
     let (config, limits) = configured(args).map_err(|sentence| (Exit::Usage, sentence))?;
-    // Register the signals before the node starts. So a signal that comes during the start is kept,
-    // and the node stops cleanly once it runs.
+    // Registered first, so that a signal during startup still leads to a clean shutdown.
     let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
     let node = start(
@@ -326,7 +316,7 @@ fn restart() -> (Exit, String) {
     )
 }
 
-/// Says whether a node could be started with these settings, as far as the settings tell.
+/// `--check-config`.
 fn checked(args: Args) -> Exit {
     let checked = configured(args).and_then(|(config, _)| {
         let core = config.raft(0);
@@ -344,12 +334,9 @@ fn checked(args: Args) -> Exit {
     }
 }
 
-/// The configuration of the node and the limits of its store.
-///
-/// # Errors
-/// A sentence that names the option to change.
+/// Validates the options and builds the node's configuration. Errors name the option to change.
 fn configured(args: Args) -> Result<(Config, Limits), String> {
-    // On the command line clap refuses both; one of them may come from a file.
+    // clap does not see the conflict if one of the two comes from the config file.
     if args.cluster.is_some() && !args.join.is_empty() {
         return Err("--cluster founds a cluster, and --join joins one: give one of them".into());
     }
@@ -389,8 +376,7 @@ fn configured(args: Args) -> Result<(Config, Limits), String> {
     if let Some(list) = args.reach {
         config.reach = parse_members(&list).map_err(|why| format!("--reach: {why}"))?;
     }
-    // The only negative number that the option allows is -1, which becomes `None`: no snapshot
-    // unless a client asks for one.
+    // -1 becomes `None`: snapshots only on request.
     config.snapshot_log_bytes = u64::try_from(args.snapshot_log_bytes).ok();
     config.hosts = vec![http::host, redis::host];
     config.tls = args.tls.credentials(&config.cluster)?;
@@ -409,7 +395,7 @@ fn configured(args: Args) -> Result<(Config, Limits), String> {
     Ok((config, limits))
 }
 
-/// Starts the node. If its data folder is damaged and the others are there, it begins anew.
+/// Starts the node, after a self-repair if its data directory is damaged.
 fn start(
     config: &Config,
     store: &Kv,
@@ -465,8 +451,7 @@ fn serve(
                     }
                 });
                 supervisor::stopping();
-                // If no other node has become the leader within a second, stop all the same: the
-                // others elect a leader when their election timeouts end.
+                // If the transfer fails, the others elect a leader after their election timeout.
                 node.resign(Duration::from_secs(1));
                 node.shutdown();
             }

@@ -1,7 +1,6 @@
-//! The commands of `kvnode` that work on data folders without running a node.
+//! The offline commands: `inspect`, `backup`, `restore` and `recover`.
 //!
-//! The first word alone decides whether one of these commands is meant, before any option is read.
-//! So options of the node that are set in the environment do not matter.
+//! The first argument alone selects them, so server options in the environment do not interfere.
 
 use std::fmt::{self, Display, Write as _};
 use std::io::{self, Write as _};
@@ -19,19 +18,18 @@ use crate::storage::{InspectedCommand, Inspection, Judge, ReadOnlyDisk, Snapshot
 use crate::storage::{QuarantineCause, Quarantined, StorageError, StoredState};
 use crate::storage::{back_up, check_absent, inspect_with, origin_of, quarantine_of, restore};
 
-/// Work on data folders without running a node.
+/// Work on data directories without running a node.
 #[derive(Parser)]
 #[command(name = "kvnode", version, about, disable_help_subcommand = true)]
 pub enum Command {
-    /// Show what a data folder holds, and verify all of its checksums. Nothing is changed, so a
-    /// node may use the folder meanwhile; in that case the end of the log may look unfinished.
-    /// Commands in the log that this version cannot execute are shown, with the reason.
+    /// Show the contents of a data directory, verify all checksums, and list log entries that this
+    /// version cannot execute. Read-only. If a node is running, the log's tail may look incomplete.
     ///
-    /// Exit codes: 0 sound, 1 an error of the operating system, 2 there is no such folder, 4 the
-    /// folder is damaged, holds a command that cannot be executed, or is no data folder.
+    /// Exit codes: 0 intact, 1 I/O error, 2 no such directory, 4 damaged, not a data directory, or
+    /// holds a command that cannot be executed.
     #[command(verbatim_doc_comment)]
     Inspect {
-        /// The data folder to inspect.
+        /// The data directory to inspect.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
@@ -42,13 +40,13 @@ pub enum Command {
         /// The data directory to back up.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// The file to make; it must not be there yet.
+        /// The backup file, which must not exist yet.
         file: PathBuf,
     },
-    /// Make a new data folder whose state is that of a backup, for a node of a new cluster. Do so
-    /// for every node of the list, each from the same file, before any of them is started.
+    /// Create the data directory of a new cluster's node from a backup. Restore every node from the
+    /// same file before starting any of them.
     Restore {
-        /// The file that kvcli backup or kvnode backup made.
+        /// A file written by kvcli backup or kvnode backup.
         file: PathBuf,
         /// The node's data directory, as in its settings: empty, a fresh volume, or missing.
         #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
@@ -68,35 +66,33 @@ pub enum Command {
         )]
         cluster_name: String,
     },
-    /// Make a cluster of one node from the data folder of a node that has survived, after a
-    /// majority of its cluster was lost for good. What only the lost nodes had is lost with them;
-    /// this command says what it knows of that, and asks before it changes anything.
+    /// Force a one-node cluster from a surviving node's data directory, after permanent quorum
+    /// loss. Writes that only the lost nodes had are lost. Shows its plan and asks for
+    /// confirmation.
     ///
-    /// The new cluster has the name of the old one, but another identity: nodes of the old one that
-    /// come back are refused by it, and refuse it. The folder stays, as DIR.before-recover,
-    /// or as DIR/before-recover if DIR cannot be renamed.
+    /// The new cluster keeps the name but gets a new identity, so it and the old nodes refuse each
+    /// other. The old files are kept in DIR.before-recover, or in DIR/before-recover if DIR cannot
+    /// be renamed.
     ///
-    /// Exit codes: 0 done, 1 not confirmed or an error of the operating system, 2 there is no such
-    /// folder, 3 a node runs on it, 4 it is damaged or no data folder. Unless it is 0, nothing has
-    /// changed.
+    /// Exit codes: 0 done, 1 not confirmed or I/O error, 2 no such directory, 3 directory in use, 4
+    /// damaged or not a data directory. Unless it is 0, nothing has changed.
     #[command(verbatim_doc_comment)]
     Recover {
         /// The data directories of the surviving nodes. The one whose last entry has the highest
         /// term, then the highest index, is recovered; the others are only read.
         #[arg(value_name = "DIR", required = true)]
         folders: Vec<PathBuf>,
-        /// Where the node is reached from now on, if not at the address that it has had.
+        /// The node's new advertised address, if it changes.
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<String>,
-        /// Do not ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
 }
 
 impl Command {
-    /// Reads the command from the process's arguments; `None` if their first word is not one of
-    /// these commands.
+    /// Parses the process's arguments if they start with an offline command.
     pub fn from_args() -> Option<Self> {
         let word = std::env::args_os().nth(1)?;
         let known = Self::command().find_subcommand(&word).is_some();
@@ -104,7 +100,6 @@ impl Command {
     }
 }
 
-/// Executes a command that works without a node. If it fails, writes the reason to standard error.
 pub fn run(command: Command) -> Exit {
     let done = match command {
         Command::Inspect { folder } => look(&folder),
@@ -155,9 +150,8 @@ fn look(folder: &Path) -> Done {
     }
 }
 
-/// Returns a function that checks whether the store of a data folder can execute a command;
-/// `machine` is the identity of the folder's state machine. If this is not the store's identity,
-/// every command passes, because this program does not know the commands of other machines.
+/// The command validator for the state machine with this identity. For any machine but the
+/// key/value store, every command passes.
 fn judge(machine: &str) -> Judge {
     match Kv::of_identity(machine) {
         Some(store) => {
@@ -264,10 +258,10 @@ pub(super) fn say(text: &str) {
     let _ = io::stdout().write_all(text.as_bytes());
 }
 
-/// How many of the commands that cannot be executed are shown at most.
+/// Maximum number of invalid commands shown.
 const MOST_COMMANDS: usize = 20;
 
-/// How many bytes of such a command are shown at most.
+/// Maximum bytes shown of each.
 const SHOWN: usize = 64;
 
 fn describe_command(command: &InspectedCommand, out: &mut String) -> fmt::Result {
@@ -383,8 +377,7 @@ fn describe_history(
     Ok(())
 }
 
-/// Describes the snapshot and the log that a node would start with, or says that it would not
-/// start.
+/// Describes the snapshot and log that a node would start from.
 fn describe_start(inspection: &Inspection, out: &mut String) -> fmt::Result {
     let start = inspection.start;
     match start.filter(|_| inspection.inadmissible.is_empty()) {

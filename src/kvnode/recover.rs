@@ -1,4 +1,4 @@
-//! `kvnode recover`: a cluster of one node, made from the folder of one that has survived.
+//! `kvnode recover`: forces a one-node cluster from a surviving node's data directory.
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead};
@@ -14,7 +14,6 @@ use crate::storage::{
     SnapshotReader, StorageError, Survivor, finish_recovery, interrupted_recovery,
 };
 
-/// Executes the command.
 pub(super) fn recover(folders: &[PathBuf], address: Option<String>, yes: bool) -> Done {
     for folder in folders {
         if finish(folder, || yes || is_confirmed())? {
@@ -75,8 +74,8 @@ fn choose(named: &[PathBuf]) -> Result<(&Path, Survivor), (Exit, String)> {
     Ok((folders[best], survivors.swap_remove(best)))
 }
 
-/// Finishes a recovery that was interrupted before its last step, if the person agrees again: the
-/// node may have gone on with its former folder since. Returns whether there was such a recovery.
+/// Finishes an interrupted recovery, and returns whether there was one. Asks for confirmation
+/// again, because the node may have run on its old directory since.
 fn finish(folder: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, String)> {
     if let Some(complete) = interrupted_recovery(folder).map_err(failed)? {
         describe_interrupted(folder, &complete)?;
@@ -114,7 +113,7 @@ fn not_confirmed() -> (Exit, String) {
     (Exit::Failed, sentence.into())
 }
 
-/// Of a damaged folder no cluster can be made: it is not known what is missing.
+/// Adds advice for a damaged directory, which cannot be recovered: what it lacks is unknown.
 fn refused(error: StorageError) -> (Exit, String) {
     let damaged = matches!(error, StorageError::Damaged { .. });
     let (exit, sentence) = failed(error);
@@ -129,7 +128,7 @@ fn refused(error: StorageError) -> (Exit, String) {
     }
 }
 
-/// Where the node is to be reached: as the operator says, or as its own log says.
+/// The advertised address: from `--address`, or else from the log.
 fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exit, String)> {
     let id = survivor.identity().node;
     if let Some(given) = given {
@@ -191,7 +190,7 @@ pub(super) fn execute(
     Ok(state)
 }
 
-/// What is there, what may be lost, and what is about to be done.
+/// The plan that the operator has to confirm.
 fn describe(folder: &Path, survivor: &Survivor, address: &str) -> String {
     let (identity, last) = (survivor.identity(), survivor.last());
     let id = identity.node;
@@ -235,7 +234,7 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str) -> String {
     text
 }
 
-/// The members as the folder knows them last, this node among them.
+/// The last known members.
 fn members(known: Option<&LoggedConfiguration>, id: NodeId) -> String {
     let Some(known) = known else {
         return "not known: none are in the log".into();
@@ -248,7 +247,7 @@ fn members(known: Option<&LoggedConfiguration>, id: NodeId) -> String {
     names.join(", ")
 }
 
-/// Asks the person at the terminal. The end of the input counts as no.
+/// Prompts for confirmation. End of input means no.
 fn is_confirmed() -> bool {
     eprint!("Type yes to go on: ");
     let mut line = String::new();
@@ -266,7 +265,7 @@ mod tests {
     use crate::raft::{EntryId, HardState, Write};
     use crate::storage::{Identity, Options, RealDisk, Storage};
 
-    /// A data folder with one entry.
+    /// A data directory with one entry.
     fn make(folder: &Path) {
         let identity = Identity {
             cluster: "raftkv".into(),
@@ -292,7 +291,7 @@ mod tests {
         storage.write(&write).unwrap();
     }
 
-    /// The node may have gone on for weeks with the folder that the recovery was made from.
+    /// The node may have gone on for weeks with the directory that the recovery was made from.
     #[test]
     fn a_recovery_that_was_interrupted_is_finished_only_if_a_person_agrees() {
         let above = tempfile::TempDir::new().unwrap();

@@ -1,9 +1,7 @@
-//! Where the settings of a node come from. A flag counts before its environment variable, that
-//! before the file that `--config` names, and that before the default.
+//! Merges the settings: flags override environment variables, which override the config file.
 //!
-//! The names in the file are those of the options. So the file needs no description of its own:
-//! what stands in it takes the place of the options' defaults, and everything else is as without a
-//! file.
+//! The file's keys are the option names, and its values replace the options' defaults. So it needs
+//! no schema of its own.
 
 use std::ffi::OsString;
 use std::ops::Range;
@@ -16,23 +14,16 @@ use toml::de::DeTable;
 
 use super::Args;
 
-/// The options that say what to do with the others, and cannot stand in a file.
+/// Options that are not allowed in the config file.
 const ABOUT_THE_FILE: [&str; 3] = ["config", "check_config", "print_config"];
 
-/// What the program is asked for.
 pub(super) enum Asked {
-    /// To run a node.
     Run(Args),
-    /// To say that the settings are good, and nothing else.
     Check(Args),
-    /// To print the settings, as the text of a file.
     Print(String),
 }
 
-/// Reads the settings of this process. Ends the process if clap finds a mistake, or prints help.
-///
-/// # Errors
-/// A sentence, if the file cannot be read, or has something in it that is no setting.
+/// Reads this process's settings. Exits on a usage error or after printing help.
 pub(super) fn read() -> Result<Asked, String> {
     let words: Vec<OsString> = env::args_os().collect();
     let mut command = Args::command();
@@ -41,7 +32,6 @@ pub(super) fn read() -> Result<Asked, String> {
         command = with_file(command, path)?;
     }
     if is_asked_to_print(&command, &words) {
-        // What is missing is left out, and not asked for.
         command = command.mut_args(|arg| arg.required(false));
         let matches = command.clone().get_matches_from(words);
         return Ok(Asked::Print(printed(&command, &matches, file.is_some())));
@@ -61,7 +51,7 @@ pub(super) fn read() -> Result<Asked, String> {
     })
 }
 
-/// The file that a flag or the environment names. Other mistakes on the command line are for later.
+/// The config file, if any. Usage errors are reported later.
 fn file_of(command: &Command, words: &[OsString]) -> Option<PathBuf> {
     let matches = leniently(command, words)?;
     matches.get_one::<PathBuf>("config").cloned()
@@ -86,7 +76,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         let line = text[..place.start].matches('\n').count() + 1;
         format!("{shown}, line {line}")
     };
-    // The first one says where each name stands, the second one has the values.
+    // Parsed twice: once for the keys' positions, once for the values.
     let mistake = |error: toml::de::Error| format!("{shown} is no TOML: {error}");
     let places = DeTable::parse(&text).map_err(mistake)?;
     let mut values: toml::Table = text.parse().map_err(mistake)?;
@@ -118,7 +108,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
     Ok(command)
 }
 
-/// The options that can stand in a file.
+/// The options that are allowed in the config file.
 fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let id = arg.get_id().as_str();
@@ -130,8 +120,7 @@ fn takes_no_value(option: &Arg) -> bool {
     matches!(option.get_action(), ArgAction::SetTrue)
 }
 
-/// The words that would stand behind the option on a command line; `None` if the value is of a kind
-/// that it does not take.
+/// Converts a TOML value to command-line values; `None` if its type does not fit the option.
 fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
     let word = |value: &toml::Value| match value {
         toml::Value::String(text) => Some(text.clone()),
@@ -155,8 +144,7 @@ fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
     })
 }
 
-/// The settings as the text of a file, each with its explanation. What has its default stands there
-/// as a comment.
+/// Renders a commented config file. Defaults are commented out.
 fn printed(command: &Command, matches: &ArgMatches, has_file: bool) -> String {
     let mut out = String::from("# Settings of a node, for kvnode --config FILE.\n");
     for option in settings(command) {
@@ -175,7 +163,7 @@ fn printed(command: &Command, matches: &ArgMatches, has_file: bool) -> String {
             .flatten()
             .map(|value| value.to_string_lossy().into_owned())
             .collect();
-        // A file's settings are defaults, too: those that differ are told by their values.
+        // clap sees a file's settings as defaults too, so compare with the built-in ones.
         let is_default = match matches.value_source(id) {
             None => true,
             Some(ValueSource::DefaultValue) => !has_file || values == defaults(id),

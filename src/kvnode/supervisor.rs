@@ -1,8 +1,7 @@
-//! What the program tells systemd, if that has started it (`Type=notify`): that the node serves,
-//! that it is alive, and that it stops.
+//! systemd notifications (`Type=notify`): readiness, watchdog and shutdown.
 //!
-//! Alive means that time passes for the node: its ticker and whoever holds the locks that the
-//! ticker needs are at work. A node without a leader is alive. To start it anew would not help.
+//! The watchdog is fed while the ticker advances, which also shows that its locks are not stuck. A
+//! node without a leader counts as alive, because a restart would not help.
 
 use std::time::Duration;
 
@@ -13,21 +12,19 @@ use crate::kv::Kv;
 use crate::node::Handle;
 use crate::raft::Raft;
 
-/// How often the node is looked at until it serves.
+/// Polling interval until the node is ready.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// How often the line is renewed that `systemctl status` shows, if there is no watchdog.
+/// Refresh interval of the `systemctl status` line if there is no watchdog.
 const STATUS: Duration = Duration::from_secs(10);
 
-/// Reports until the other end of `ended` is dropped. Returns at once if nobody has asked for
-/// reports.
+/// Reports until the sender of `ended` is dropped. Does nothing outside systemd.
 pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
     let mut serves = false;
     let mut ticks = 0;
-    // Half of the time after which systemd gives the node up.
     let interval = sd_notify::watchdog_enabled().map_or(STATUS, |time| time / 2);
     loop {
         let (is_served, line) = node.with_raft(|raft| (raft.leader().is_some(), described(raft)));
@@ -49,7 +46,6 @@ pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
     }
 }
 
-/// The node begins to stop.
 pub(super) fn stopping() {
     tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
 }

@@ -1,9 +1,7 @@
-//! Keeps warnings that repeat from filling the log: strangers that connect without end, a disk that
-//! is slow for hours.
+//! Rate-limits repeated warnings, such as those from a port scan or a slow disk.
 //!
-//! Warnings are alike if they come from the same line of code. In [`WINDOW`] the first [`MOST`] of
-//! them are written. Of the further ones the first is written when the window ends, with their
-//! number: "... (and 312 more like this within 10s)".
+//! Each call site may log [`BURST`] warnings per [`WINDOW`]. When the window ends, the first
+//! suppressed one is logged with a count: "... (and 312 more like this within 10s)".
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,21 +11,19 @@ use env_logger::Logger;
 use log::{Level, Log, Metadata, Record};
 use parking_lot::Mutex;
 
-/// For how long warnings that are alike are counted together.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// How many of them are written in that time.
 const MOST: u32 = 20;
 
-/// A place in the code that writes warnings. There are only so many, so the map of them is bounded.
+/// A call site. Their number is fixed, which bounds the map.
 type Site = (Option<&'static str>, Option<u32>);
 
-/// The warnings of one site in the present window.
+/// The warnings of one site in the current window.
 struct Repeats {
     since: Instant,
     written: u32,
     left_out: u64,
-    /// The first one that was left out.
+    /// The first suppressed warning.
     first: Option<Warning>,
 }
 
@@ -58,8 +54,8 @@ impl Throttle {
         false
     }
 
-    /// What was left out in windows that are over by `now`; without `now`, in all. Each warning has
-    /// the number of those like it.
+    /// Takes the first suppressed warning, and the count of further ones, from each window that has
+    /// ended by `now`. `None` takes from all windows.
     fn take_left_out(&mut self, now: Option<Instant>) -> Vec<(Warning, u64)> {
         let is_over = |repeats: &&mut Repeats| {
             now.is_none_or(|now| now.saturating_duration_since(repeats.since) >= WINDOW)
@@ -94,12 +90,12 @@ impl Repeats {
 pub(super) struct Throttled {
     inner: Logger,
     throttle: Mutex<Throttle>,
-    /// Wakes the thread that tells what was left out.
+    /// Wakes the thread that reports suppressed warnings.
     wake: Sender<()>,
 }
 
 impl Throttled {
-    /// The logger, and what [`tell`](Self::tell) waits for.
+    /// Also returns the channel for [`report`](Self::report).
     pub fn new(inner: Logger) -> (Self, Receiver<()>) {
         let (wake, woken) = bounded(1);
         let throttled = Self {
@@ -110,7 +106,7 @@ impl Throttled {
         (throttled, woken)
     }
 
-    /// Tells what was left out, whenever a window with such warnings ends. Never returns.
+    /// Reports suppressed warnings as their windows end. Never returns.
     pub fn tell(&self, woken: &Receiver<()>) {
         while woken.recv().is_ok() {
             while self.throttle.lock().has_left_out() {
@@ -149,7 +145,7 @@ impl Log for Throttled {
         if !self.inner.matches(record) {
             return;
         }
-        // What is no warning tells what has happened to the cluster, and is rare.
+        // Lower levels record cluster events, which are rare.
         if record.level() <= Level::Warn {
             let site = (record.file_static(), record.line());
             let warning = || Warning {
@@ -158,7 +154,7 @@ impl Log for Throttled {
                 text: record.args().to_string(),
             };
             if !self.throttle.lock().admits(site, Instant::now(), warning) {
-                // If the channel is full, the thread is about to look.
+                // A full channel already holds a wake-up.
                 let _ = self.wake.try_send(());
                 return;
             }
@@ -166,7 +162,7 @@ impl Log for Throttled {
         self.inner.log(record);
     }
 
-    /// Tells what was left out so far: the program ends.
+    /// Reports all suppressed warnings, at exit.
     fn flush(&self) {
         self.tell_left_out(None);
     }

@@ -1,5 +1,4 @@
-//! The settings for TLS and for the cluster's secret, and how both are read again while the node
-//! runs.
+//! TLS and cluster secret options, and their reload on SIGHUP.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,39 +7,33 @@ use signal_hook::consts::SIGHUP;
 
 use crate::tls::{ClusterSecret, Credentials, Settings};
 
-/// The options of `kvnode` for TLS.
 #[derive(clap::Args)]
 pub(super) struct TlsArgs {
-    /// Speak TLS, and show this certificate (PEM). It must name the host at which the others reach
-    /// this node. `kvcli tls init` makes one. SIGHUP has it read again.
+    /// Enable TLS with this certificate (PEM), which must name the node's advertised host. `kvcli
+    /// tls init` creates one. Reloaded on SIGHUP.
     #[arg(long, env = "RAFTKV_TLS_CERT", value_name = "FILE")]
     tls_cert: Option<PathBuf>,
     /// The private key of that certificate.
     #[arg(long, env = "RAFTKV_TLS_KEY", value_name = "FILE")]
     tls_key: Option<PathBuf>,
-    /// The certificate of the authority that must have signed those of the other nodes, and of
-    /// clients that show one.
+    /// CA certificate for verifying peers and client certificates.
     #[arg(long, env = "RAFTKV_TLS_CA", value_name = "FILE")]
     tls_ca: Option<PathBuf>,
-    /// Refuse clients that show no certificate.
+    /// Require client certificates (mutual TLS).
     #[arg(long, env = "RAFTKV_TLS_CLIENT_AUTH")]
     tls_client_auth: bool,
-    /// Take connections without TLS as well, and call nodes without it that do not speak it: for as
-    /// long as a running cluster is changed over to TLS, or to a secret.
+    /// Also accept plaintext connections, and dial peers without TLS if they lack it. Only for
+    /// migrating a running cluster to TLS or a cluster secret.
     #[arg(long, env = "RAFTKV_TLS_OPTIONAL")]
     tls_optional: bool,
-    /// Without certificates: let in only nodes that have the same secret in such a file, and speak
-    /// TLS with them. Clients need neither. `head -c 32 /dev/urandom | base64` makes a secret.
-    /// SIGHUP has it read again.
+    /// Authenticate and encrypt peer traffic with a shared secret instead of certificates. Clients
+    /// are not affected. Create one with `head -c 32 /dev/urandom | base64`. Reloaded on SIGHUP.
     #[arg(long, env = "RAFTKV_CLUSTER_SECRET_FILE", value_name = "FILE")]
     cluster_secret_file: Option<PathBuf>,
 }
 
 impl TlsArgs {
-    /// What the node shows of itself, if it speaks TLS.
-    ///
-    /// # Errors
-    /// A sentence that names the option or the file to change.
+    /// Loads the node's credentials; `None` without TLS.
     pub(super) fn credentials(self, cluster: &str) -> Result<Option<Arc<Credentials>>, String> {
         if let Some(path) = self.cluster_secret_file {
             let files = [&self.tls_ca, &self.tls_cert, &self.tls_key];
@@ -75,7 +68,7 @@ impl TlsArgs {
     }
 }
 
-/// Reads the certificates or the secret again if the signal asks for it. Returns whether it did.
+/// Reloads the certificates or the secret on SIGHUP. Returns false for other signals.
 pub(super) fn is_to_read_again(signal: i32, tls: Option<&Credentials>) -> bool {
     if signal != SIGHUP {
         return false;

@@ -1,16 +1,17 @@
-//! Backups: copies of a snapshot's file outside of any data folder, and new data folders made from
-//! them.
+//! Backups: copies of a snapshot's file outside of any data directory, and new data directories
+//! made from them.
 //!
-//! A restored folder looks like that of a node that has a snapshot and has lost its log: the vote
-//! file holds the snapshot's term and no vote, and the log is empty. At the node's first start, the
-//! log starts anew after the snapshot's last entry, which is the second case in `recovery.rs`.
+//! A restored directory looks like that of a node that has a snapshot and has lost its log: the
+//! vote file holds the snapshot's term and no vote, and the log is empty. At the node's first
+//! start, the log is reset after the snapshot's last entry, which is the second case in
+//! `recovery.rs`.
 //!
 //! # What a crash may leave on disk
 //!
 //! - *While a backup is made:* an unfinished file, whose name is that of the backup and `.new`. A
 //!   file that has the backup's own name is complete and verified.
-//! - *While a folder is restored:* see [`in_place`]. Earlier versions left a directory named like
-//!   the data directory and `.new`, which [`check_not_half_restored`] looks for.
+//! - *While a directory is restored:* see [`in_place`]. Earlier versions left a directory named
+//!   like the data directory and `.new`, which [`check_not_half_restored`] looks for.
 
 use std::ffi::OsString;
 use std::fs;
@@ -32,8 +33,7 @@ use super::voter::origin::OriginWriter;
 use super::voter::quarantine;
 use super::{Options, Storage, layout};
 
-/// How many times a backup tries to copy a snapshot. A running node may remove a snapshot while the
-/// backup copies it; then the next try copies a newer snapshot.
+/// A running node may remove a snapshot while it is copied; the next attempt takes a newer one.
 const ATTEMPTS: usize = 3;
 
 /// How many bytes a backup copies at a time.
@@ -44,24 +44,23 @@ const COPIED_BYTES: u64 = 1 << 20;
 pub struct Backup {
     /// The snapshot that is in the backup.
     pub info: SnapshotInfo,
-    /// Why the backup is not of a newer snapshot: one error for each newer snapshot, which is
-    /// damaged.
+    /// One error for each newer snapshot that was skipped as damaged.
     pub passed_over: Vec<StorageError>,
 }
 
-/// Copies the newest valid snapshot of a data folder to the file `to`, and verifies the copy. The
-/// folder is only read, so a node may run on it. Writes after the snapshot are left out:
+/// Copies the newest valid snapshot of a data directory to the file `to`, and verifies the copy.
+/// The directory is only read, so a node may run on it. Writes after the snapshot are left out:
 /// [`StoredState`](super::StoredState) includes them.
 ///
 /// # Errors
-/// [`StorageError::Unusable`] if the folder holds no valid snapshot, or if `to` exists already;
-/// [`StorageError::Io`] if copying fails; as [`inspect`](super::inspect) if the folder cannot be
+/// [`StorageError::Unusable`] if the directory holds no valid snapshot, or if `to` exists already;
+/// [`StorageError::Io`] if copying fails; as [`inspect`](super::inspect) if the directory cannot be
 /// read; [`StorageError::WrongFolder`] if it is quarantined as diverged.
 pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
     check_absent(to)?;
     let source = Folder::new(Arc::new(ReadOnlyDisk::new(folder)));
-    // List the folder before reading any file in it: if the folder is missing, the error then names
-    // the folder and not a file.
+    // List the directory before reading any file in it: if the directory is missing, the error then
+    // names the directory and not a file.
     in_place::check_complete(&source, &source.list()?)?;
     quarantine::check_not_diverged(&source)?;
     let (_, identity) = identity::look(&source)?;
@@ -92,8 +91,8 @@ pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
     Err(unusable(folder, problem, advice))
 }
 
-/// Makes a backup of pieces that come from elsewhere, such as over the network, and verifies it.
-/// `next` gets the offset of the piece that it is to return; without one, the backup is complete.
+/// Writes and verifies a backup from downloaded chunks. `next` returns the chunk at an offset, or
+/// `None` at the end.
 ///
 /// # Errors
 /// [`StorageError::Unusable`] if `to` exists already; [`StorageError::Damaged`] if the pieces are
@@ -106,7 +105,7 @@ pub fn gather<E: From<StorageError>>(
     gather_into(&beside(to, Owner::default())?, file_name(to)?, next)
 }
 
-/// Refuses the name of a new backup if there is a file with this name.
+/// Checks that a new backup would not overwrite a file.
 ///
 /// # Errors
 /// [`StorageError::Unusable`].
@@ -191,8 +190,7 @@ fn gather_into<E: From<StorageError>>(
         Ok(info)
     });
     if gathered.is_err() {
-        // Remove the incomplete backup, which is of no use. If removing it fails, the next backup
-        // reports its name.
+        // If this fails, the next backup reports the leftover file.
         let _ = folder.remove(&temp);
     }
     let info = gathered?;
@@ -220,15 +218,15 @@ fn write_pieces<E: From<StorageError>>(
 /// that can read it.
 ///
 /// # Errors
-/// [`StorageError::Damaged`] if the file is no snapshot; [`StorageError::Io`].
+/// [`StorageError::Damaged`] if the file is not a snapshot; [`StorageError::Io`].
 pub fn open_backup(file: &Path) -> Result<(String, SnapshotReader), StorageError> {
     let (owner, reader) = open(file)?;
     Ok((owner.machine, reader))
 }
 
-/// Makes a new data folder for one node of a new cluster, with the state of the snapshot in `from`.
-/// Every member of the new cluster is to be made from the same file. Terms and indexes continue
-/// those of the snapshot, and the directory records its [`Origin`](super::Origin).
+/// Makes a new data directory for one node of a new cluster, with the state of the snapshot in
+/// `from`. Every member of the new cluster is to be made from the same file. Terms and indexes
+/// continue those of the snapshot, and the directory records its [`Origin`](super::Origin).
 /// `members` is what the new cluster is founded with: whatever configuration the file holds, it is
 /// that of another cluster.
 ///
@@ -236,8 +234,8 @@ pub fn open_backup(file: &Path) -> Result<(String, SnapshotReader), StorageError
 /// directory, or else to the owner of the closest directory above it.
 ///
 /// # Errors
-/// [`StorageError::Unusable`] if the folder is not empty; [`StorageError::Damaged`] if `from` is
-/// not a valid snapshot; [`StorageError::Io`]. After an error the folder has no state, or the
+/// [`StorageError::Unusable`] if the directory is not empty; [`StorageError::Damaged`] if `from` is
+/// not a valid snapshot; [`StorageError::Io`]. After an error the directory has no state, or the
 /// next start finishes the restore.
 pub fn restore(
     from: &Path,
@@ -315,8 +313,8 @@ pub fn restore_in(
     })
 }
 
-/// Makes the files of a data folder that is restored from a snapshot; all of them are durable when
-/// this returns.
+/// Makes the files of a data directory that is restored from a snapshot; all of them are durable
+/// when this returns.
 pub(super) fn fill(
     disk: Arc<dyn Disk>,
     options: Options,
@@ -351,8 +349,8 @@ pub(super) fn fill(
     writer.finish(&storage.folder, &storage.owner)?.finish()
 }
 
-/// Refuses a data folder whose restore was interrupted. A node that started there would begin with
-/// an empty state, without anything from the backup.
+/// Refuses a data directory whose restore was interrupted. A node that started there would begin
+/// with an empty state, without anything from the backup.
 pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError> {
     let is_there = names_in(folder).is_ok_and(|names| !names.is_empty());
     let Ok(temp) = sibling(folder) else {
@@ -387,8 +385,7 @@ fn file_name(path: &Path) -> Result<&str, StorageError> {
     })
 }
 
-/// Replaces the advice to the operator in an error about a damaged backup. The usual advice is
-/// about a node that starts from the damaged snapshot, and no node starts from a backup.
+/// Replaces the usual advice for a damaged snapshot, which does not apply to a backup.
 fn for_backup(error: StorageError) -> StorageError {
     match error {
         StorageError::Damaged {
@@ -423,7 +420,7 @@ fn at(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> Storage
     }
 }
 
-/// The name that a file or folder has until it is complete: its final name and `.new`.
+/// The name that a file or directory has until it is complete: its final name and `.new`.
 fn sibling(path: &Path) -> Result<PathBuf, StorageError> {
     let Some(name) = path.file_name() else {
         let advice = "Give it a name of its own";

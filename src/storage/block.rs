@@ -5,14 +5,14 @@
 //! | offset | bytes | what |
 //! | --- | --- | --- |
 //! | 0 | 8 | magic: which kind of block it is |
-//! | 8 | 4 | version of the folder's format, [`FORMAT`] |
+//! | 8 | 4 | version of the directory's format, [`FORMAT`] |
 //! | 12 | 4 | length of the body, at most 4076 |
 //! | 16 | | the body, in the encoding of [`codec`] |
 //! | | | zeros |
 //! | 4092 | 4 | CRC-32C of all that precedes it |
 //!
 //! Only the body differs between versions of the format. So an older version can tell that a newer
-//! version wrote the folder.
+//! version wrote the directory.
 //!
 //! A crash in the middle of writing a block leaves some of its sectors as they were. Then the
 //! checksum does not match, and the block is not valid. Each source file that writes blocks says
@@ -26,7 +26,7 @@ use crate::wire::codec::{self, DecodeError};
 /// The size of a block in bytes.
 pub(super) const BLOCK: usize = 4096;
 
-/// The version of the data folder's format that this code writes.
+/// The version of the data directory's format that this code writes.
 pub(super) const FORMAT: u32 = 3;
 
 /// The oldest version that it reads.
@@ -64,7 +64,7 @@ pub(super) trait Body: Serialize + DeserializeOwned {
     }
 }
 
-/// Encodes a value as a block of the present format.
+/// Encodes a value as a block of the current format.
 ///
 /// # Panics
 /// As [`with_body`].

@@ -1,4 +1,4 @@
-//! The errors of a data folder, in words for the operator of the node.
+//! Storage errors, each with advice for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,40 +7,40 @@ use crate::raft::EntryId;
 
 use super::voter::quarantine;
 
-/// Why a data folder cannot be opened, or why a write did not become durable.
+/// Why a data directory cannot be opened, or why a write did not become durable.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// Another process has the folder open.
+    /// Another process has the directory open.
     #[error(
         "the data folder {} is in use: another kvnode{} runs on it. \
          Stop that one first, or give this node a folder of its own",
         folder.display(), owner.as_ref().map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
     Locked {
-        /// The path of the data folder.
+        /// The path of the data directory.
         folder: PathBuf,
-        /// The id of the process that has the folder open, as the lock file names it.
+        /// The id of the process that has the directory open, as the lock file names it.
         owner: Option<String>,
     },
-    /// The folder is intact, but belongs to something else or has a format that this version cannot
-    /// read.
+    /// The directory is intact, but belongs to something else or has a format that this version
+    /// cannot read.
     #[error("the data folder {} cannot be used: {problem}. {advice}", folder.display())]
     WrongFolder {
-        /// The path of the data folder.
+        /// The path of the data directory.
         folder: PathBuf,
         /// What does not fit: the value that was found and the value that was wanted.
         problem: String,
-        /// What the operator can do about a folder that does not fit.
+        /// What the operator can do about a directory that does not fit.
         advice: &'static str,
     },
-    /// A file or folder cannot be used for a backup or for restoring one.
+    /// A file or directory cannot be used for a backup or for restoring one.
     #[error("{} cannot be used: {problem}. {advice}", path.display())]
     Unusable {
-        /// The path of the file or folder.
+        /// The path of the file or directory.
         path: PathBuf,
-        /// What is wrong with the file or folder.
+        /// What is wrong with the file or directory.
         problem: String,
-        /// What the operator can do about the unusable file or folder.
+        /// What the operator can do about the unusable file or directory.
         advice: &'static str,
     },
     /// A file no longer holds what was made durable in it, and no crash explains that. Nothing has
@@ -92,10 +92,10 @@ pub enum StorageError {
         /// The path of the incomplete file.
         path: PathBuf,
     },
-    /// The operating system refused an operation on a file or folder.
+    /// The operating system refused an operation on a file or directory.
     #[error("cannot {operation} {}: {source}. {}", path.display(), io_advice(source.kind()))]
     Io {
-        /// The path of the file or folder on which the operation failed.
+        /// The path of the file or directory on which the operation failed.
         path: PathBuf,
         /// The operation that failed, in words that follow "cannot", such as "write to".
         operation: &'static str,
@@ -116,8 +116,7 @@ pub enum StorageError {
         /// The error that the operating system returned.
         source: io::Error,
     },
-    /// An earlier write failed. Nobody knows what the disk holds until the folder is opened again,
-    /// so nothing more is written.
+    /// An earlier write failed, so the disk's contents are unknown until the directory is reopened.
     #[error("the node writes nothing more, as an earlier write failed ({reason}). Restart it")]
     Stopped {
         /// The error of the write that failed.
@@ -126,7 +125,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Whether the file or folder does not exist.
+    /// Whether the file or directory does not exist.
     pub(super) fn is_not_found(&self) -> bool {
         matches!(self, StorageError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
@@ -151,7 +150,7 @@ impl StorageError {
         }
     }
 
-    /// The same error, for a node that runs and repairs what is damaged.
+    /// Adapts the advice to a running node, which repairs damage itself.
     pub(super) fn while_running(mut self) -> Self {
         if let StorageError::Damaged { advice, .. } = &mut self {
             *advice = SCRUB_ADVICE;
@@ -159,7 +158,7 @@ impl StorageError {
         self
     }
 
-    /// The same error, for a node that does not run yet: it tries nothing again by itself.
+    /// Adapts the error to startup, where a full disk is not retried.
     pub(super) fn at_start(self) -> Self {
         match self {
             StorageError::NoSpace {
@@ -186,7 +185,7 @@ fn is_lack_of_space(kind: io::ErrorKind) -> bool {
     matches!(kind, StorageFull | QuotaExceeded | FileTooLarge)
 }
 
-/// What the operator can do about a lack of space for the log, while the node runs.
+/// What the operator can do about a full disk for the log, while the node runs.
 fn space_advice(kind: io::ErrorKind) -> &'static str {
     match kind {
         io::ErrorKind::FileTooLarge => {
@@ -197,7 +196,7 @@ fn space_advice(kind: io::ErrorKind) -> &'static str {
 }
 
 impl StorageError {
-    /// What is damaged and where, without what follows from it; `None` if nothing is.
+    /// The damage and its location, without advice; `None` for other errors.
     pub fn damage(&self) -> Option<String> {
         let Self::Damaged {
             path,
@@ -243,33 +242,26 @@ fn io_advice(kind: io::ErrorKind) -> &'static str {
     }
 }
 
-/// What the operator can do about a damaged log.
-///
-/// If the other nodes can let the node begin anew, `kvnode` does that by itself. So this is for
-/// when they cannot.
+/// Advice for a damaged log, shown only if automatic self-repair is impossible.
 pub(super) const LOG_ADVICE: &str = "The node does not start with it, because it could vote and \
     answer without entries that it has acknowledged. Check the disk, and start the node again once \
     a majority of the others runs: it begins anew then, with what they have. If that majority is \
     lost, restore the folder from a copy that was made since the node last ran, or make a cluster \
     of a node that is sound (kvnode recover)";
 
-/// What the operator can do about damage that a running node has found in its files.
 pub(super) const SCRUB_ADVICE: &str = "The node goes on: its state is in memory, and it takes \
     snapshots of that until nothing depends on the damaged file. Check the disk";
 
-/// What the operator can do about a damaged vote file.
 pub(super) const VOTE_ADVICE: &str = "The node must not vote, because it may have voted in its \
     present term already: a second vote in one term can elect two leaders. Do not delete the file. \
     Check the disk, and start the node again once a majority of the others runs: it begins anew \
     then, with what they have. If that majority is lost, restore the folder from a copy that was \
     made since the node last ran, or make a cluster of a node that is sound (kvnode recover)";
 
-/// What the operator can do about one damaged snapshot.
 pub(super) const SNAPSHOT_ADVICE: &str = "Check the disk. The node uses the snapshot before it, if \
     the log reaches back to that one";
 
-/// What the operator can do if the log reaches back to no valid snapshot, so that the node cannot
-/// start.
+/// Advice for a log that continues no valid snapshot.
 pub(super) const NO_START_ADVICE: &str = "The node does not start with it, because a part of what \
     it has acknowledged could not be recovered. Check the disk, and start the node again once a \
     majority of the others runs: it begins anew then, with what they have. If that majority is \

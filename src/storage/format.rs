@@ -1,20 +1,20 @@
-//! In which format a data folder is written.
+//! The on-disk format version, and its upgrade.
 //!
-//! A folder that version 0.1.0 has made is in format 2. It stays so, and that version can open it
-//! again, as long as nothing is written in it that format 2 cannot hold. So an upgrade can be taken
-//! back until the cluster uses what is new: members in the log, which come first, and all else.
+//! A directory that version 0.1.0 has made is in format 2. It stays so, and that version can open
+//! it again, as long as nothing is written in it that format 2 cannot hold. So an upgrade can be
+//! rolled back until the cluster uses a new feature, the first being membership in the log.
 //!
-//! - Each block is written in the format that the folder has ([`Folder::seal`]).
-//! - Before anything is written that only the newer format can hold, the folder is *raised*: its
+//! - Each block is written in the format that the directory has ([`Folder::seal`]).
+//! - Before anything is written that only the newer format can hold, the directory is upgraded: its
 //!   file `identity` is replaced, in one step and durably, by one of the newer format
-//!   ([`Folder::raise`]). Version 0.1.0 reads that file first, and refuses the folder.
+//!   ([`Folder::raise`]). Version 0.1.0 reads that file first, and refuses the directory.
 //!
 //! So at any moment, and after any crash, either all files are of format 2, or the `identity` is of
-//! a newer one. The other files of a raised folder stay as they are until they are replaced.
+//! a newer one. The other files of an upgraded directory stay as they are until they are replaced.
 //!
-//! A vote is the one thing of which format 2 holds less: the candidate's id without its folder.
-//! Only the cluster's founders get votes while their folders are not in the log, and of each of
-//! them no two folders are ever admitted (see `voter/peers.rs`): so the id says enough.
+//! Only votes lose information in format 2, which stores the candidate's id without its directory.
+//! Only the cluster's founders get votes while their directories are not in the log, and of each of
+//! them no two directories are ever admitted (see `voter/peers.rs`): so the id is sufficient.
 
 use std::sync::Arc;
 
@@ -25,11 +25,11 @@ use super::disk::Folder;
 use super::error::StorageError;
 use super::voter::identity;
 
-/// The format of a folder, which all that write in it have in common.
+/// The format of a directory, which all that write in it have in common.
 #[derive(Clone)]
 pub(in crate::storage) struct Format(Arc<Mutex<u32>>);
 
-/// The format of a new folder.
+/// The format of a new directory.
 impl Default for Format {
     fn default() -> Self {
         Self(Arc::new(Mutex::new(FORMAT)))
@@ -37,18 +37,17 @@ impl Default for Format {
 }
 
 impl Folder {
-    /// The folder was found in this format.
+    /// Records the format found on disk.
     pub(in crate::storage) fn is_of(&self, format: u32) {
         *self.format.0.lock() = format;
     }
 
-    /// Whether version 0.1.0 can open the folder.
+    /// Whether version 0.1.0 can open the directory.
     pub(in crate::storage) fn is_older(&self) -> bool {
         *self.format.0.lock() < FORMAT
     }
 
-    /// A value as a block of the folder's format. If that cannot hold the value, the folder is
-    /// raised first.
+    /// Encodes a block, first upgrading the directory if its format cannot hold the value.
     pub(in crate::storage) fn seal<T: Body>(
         &self,
         magic: &[u8; 8],
@@ -63,7 +62,7 @@ impl Folder {
         Ok(block::seal(magic, value))
     }
 
-    /// Raises a folder of an older format to the present one, durably: see the top of this file.
+    /// Durably upgrades the directory to the current format.
     pub(in crate::storage) fn raise(&self) -> Result<(), StorageError> {
         let mut format = self.format.0.lock();
         if *format == FORMAT {
@@ -71,7 +70,7 @@ impl Folder {
         }
         let mut bytes = Vec::new();
         self.open(identity::NAME)?.read_all(&mut bytes)?;
-        // What it says is the same in both formats.
+        // The body is the same in both formats.
         let raised = block::with_format(bytes, FORMAT);
         self.create(identity::NAME, |file| file.write(&raised, 0))?;
         *format = FORMAT;

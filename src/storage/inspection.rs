@@ -1,5 +1,4 @@
-//! Reports what a data folder holds, for a person (`kvnode inspect`). The files are read as at a
-//! start of the node, and nothing is changed.
+//! Reads and verifies a data directory without changing it, for `kvnode inspect`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -22,12 +21,12 @@ use super::voter::peers::Peers;
 use super::voter::quarantine::{self, Quarantined};
 use super::voter::vote;
 
-/// What a data folder contains, and what is damaged in it.
+/// What a data directory contains, and what is damaged in it.
 #[derive(Clone, Debug)]
 pub struct Inspection {
-    /// The cluster, node and state machine that the folder belongs to.
+    /// The cluster, node and state machine that the directory belongs to.
     pub identity: Identity,
-    /// The random number of the folder, by which other nodes recognise it.
+    /// The random id of the directory, by which other nodes recognise it.
     pub folder: u128,
     /// The node's term and vote; `None` if the vote file cannot be read.
     pub hard_state: Option<HardState>,
@@ -45,10 +44,10 @@ pub struct Inspection {
     /// The names of files that the node does not use: unfinished ones, and snapshots set aside as
     /// damaged.
     pub unused: Vec<String>,
-    /// What the next start would repair, one sentence for each repair. A crash can be the cause of
+    /// What the next start would repair, one message for each repair. A crash can be the cause of
     /// each, so none is counted as damage.
     pub notes: Vec<String>,
-    /// One sentence for each damage that was found in the folder.
+    /// One message for each damage that was found in the directory.
     pub damage: Vec<String>,
 }
 
@@ -77,11 +76,11 @@ pub struct InspectedCommand {
     pub id: EntryId,
     /// The encoded command, as the state machine would get it.
     pub bytes: Bytes,
-    /// Why the state machine cannot execute the command, as a sentence.
+    /// Why the state machine cannot execute the command, as a message.
     pub reason: String,
 }
 
-/// A snapshot's file in a data folder.
+/// A snapshot's file in a data directory.
 #[derive(Clone, Debug)]
 pub struct InspectedSnapshot {
     /// The name of the snapshot's file.
@@ -91,13 +90,13 @@ pub struct InspectedSnapshot {
     pub info: Option<SnapshotInfo>,
 }
 
-/// Reads the data folder of any node and verifies all of its checksums.
+/// Reads the data directory of any node and verifies all of its checksums.
 ///
-/// A node may run on the folder meanwhile. Then the end of the log may look torn or damaged, and
+/// A node may run on the directory meanwhile. Then the end of the log may look torn or damaged, and
 /// files may appear or vanish.
 ///
 /// # Errors
-/// If the folder or its file `identity` cannot be read: [`StorageError::Io`],
+/// If the directory or its file `identity` cannot be read: [`StorageError::Io`],
 /// [`StorageError::WrongFolder`], [`StorageError::Damaged`]. All other damage is reported in the
 /// [`Inspection`].
 pub fn inspect(disk: Arc<dyn Disk>) -> Result<Inspection, StorageError> {

@@ -1,29 +1,29 @@
-//! What a node keeps on disk, in its data folder: the log, snapshots, term and vote, and the
-//! identity of the node that the folder belongs to.
+//! A node's data directory (`Folder` in identifiers): write-ahead log, snapshots, term and vote.
 //!
-//! One thread, the replicator, owns a [`Storage`] and passes it the writes of the Raft core, one
-//! after the other. Each write is durable when [`Storage::write`] returns.
+//! One thread, the log writer, owns a `Storage` and passes it the writes of the Raft core, one
+//! after the other. Each write is durable when `Storage::write` returns.
 //!
-//! | module | what is in it | its files in the folder |
+//! | module | what is in it | its files in the directory |
 //! | --- | --- | --- |
 //! | `log/` | writes, replays and cuts the log | `log-` and a number |
-//! | `snapshot/` | states that take the place of a part of the log | `snapshot-`, an index and a term |
-//! | `voter/` | who votes, how it voted, whether its vote counts | `identity`, `vote`, `peers`, `members`, `origin`, `quarantine` |
+//! | `snapshot/` | writes, receives and reads snapshots | `snapshot-`, an index and a term |
+//! | `voter/` | node identity, hard state and bootstrap admission | `identity`, `vote`, `peers`, `members`, `origin`, `quarantine` |
 //! | `disk/` | reads and writes any disk, real or simulated | `lock` |
+//! | `store.rs` | opens the directory and orders its writes | |
 //! | `recovery.rs` | chooses the snapshot to start from, and fits the log to it | |
-//! | `archive.rs` | makes backups, and data folders from backups | |
+//! | `backup.rs` | makes backups, and data directories from backups | |
 //! | `stored_state.rs` | reads snapshot and log for a backup, also of a running or damaged node | |
 //! | `layout.rs` | which names are the node's; refuses nested data directories | |
-//! | `repair/` | puts a new folder in the place of one that is damaged, or has lost its cluster | |
+//! | `repair/` | replaces a directory after damage or quorum loss | |
 //! | `scrub.rs` | reads the files of a running node again, and verifies them | |
-//! | `inspection.rs` | reports what a folder holds, for `kvnode inspect` | |
+//! | `inspection.rs` | reports what a directory holds, for `kvnode inspect` | |
 //! | `block.rs` | the format of the small files, and of the heads of segments and snapshots | |
 //! | `error.rs` | the errors, each with advice for the operator | |
 //!
 //! The format of each file is specified at the top of the source file that writes it. A file whose
 //! name ends in `.new` is either incomplete or a spare for the log's next segment; the next start
 //! removes it. A snapshot that is found damaged is renamed, so that its name ends in `.damaged`,
-//! and is never removed. A read that fails is no damage: nothing is changed because of it.
+//! and is never removed. A read that fails is not damage: nothing is changed because of it.
 //!
 //! # Invariants
 //!
@@ -31,7 +31,7 @@
 //!    becomes one record, appended to the records that are there. If the log already has an entry
 //!    at the index of the record's first entry, the record's entries replace the log's from that
 //!    index on; recovery reads the records in order and replaces in the same way. A record is valid
-//!    as a whole or not at all. See `log/mod.rs`.
+//!    entirely or not at all. See `log/mod.rs`.
 //! 2. **An acknowledged write survives a crash; a write without an acknowledgement may survive.**
 //!    The second is safe either way, because other nodes rely only on what was acknowledged. Term
 //!    and vote are durable before the entries of the same write, so no entry on disk is of a later
@@ -41,33 +41,33 @@
 //!    acknowledged. A record counts as torn only if one of its sectors was never written: see
 //!    `torn_bytes` in `log/segment.rs`. The operator is told of each cut. If the log is damaged,
 //!    recovery changes nothing and the node does not start.
-//! 4. **After the first write or sync that fails, the storage writes nothing more.** Nobody knows
+//! 4. **After the first write or sync that fails, the storage writes nothing more.** It is unknown
 //!    what the disk holds after such a failure, and a later sync that succeeds proves nothing. A
-//!    lack of space is no such failure if it shows when space is made for a record, before any byte
-//!    of it is written: then nothing that a record is in was touched, and the same write is tried
-//!    again when there is space. A sync that fails is one, whatever its reason. The
-//!    process that wrote the files may have ended after such a failure, so a start does not trust
-//!    that what it can read is on the disk: it writes the log's last record and the vote file once
-//!    more, and syncs them.
+//!    full disk is no such failure if it shows when space is made for a record, before any byte of
+//!    it is written: then nothing that a record is in was touched, and the same write is tried
+//!    again when there is space. A sync that fails is one, whatever its reason. The process that
+//!    wrote the files may have ended after such a failure, so a start does not trust that what it
+//!    can read is on the disk: it writes the log's last record and the vote file once more, and
+//!    syncs them.
 //! 5. **The log fits the snapshot from which the node starts.** A snapshot is durable under its own
 //!    name before the log changes on account of it. The log changes in one of two ways: the entries
-//!    that the snapshot covers are removed, or the log *starts anew*, which means that all of its
+//!    that the snapshot covers are removed, or the log *is reset*, which means that all of its
 //!    entries are discarded and the next entry is the one after the snapshot's last. A crash
 //!    between snapshot and change leaves a log that is longer than needed, or a log that does not
-//!    fit the snapshot and that recovery starts anew. `recovery.rs` says why both are safe, and
-//!    when an older snapshot can replace a damaged one.
-//! 6. **A folder belongs to one node.** The segments and the files `identity`, `vote` and `peers`
-//!    name that node. A snapshot names only the cluster and the state machine, because nodes send
-//!    snapshots to each other.
+//!    fit the snapshot and that recovery resets. `recovery.rs` says why both are safe, and when an
+//!    older snapshot can replace a damaged one.
+//! 6. **A directory belongs to one node.** The segments and the files `identity`, `vote` and
+//!    `peers` name that node. A snapshot names only the cluster and the state machine, because
+//!    nodes send snapshots to each other.
 //!
-//! # What it cannot notice
+//! # Undetectable faults
 //!
 //! - The disk loses synced sectors of the last record and returns what was there before. Recovery
 //!   takes such a record for a torn one and cuts it off.
 //! - The first sector of the last record is changed in two places: in the record's header, and in
 //!   the number at the sector's end that tells that the sector was written (its *mark*, see
 //!   `log/sectors.rs`). Recovery takes such a record for one that was never written.
-//! - The folder is replaced by an older copy of itself.
+//! - The directory is replaced by an older copy of itself.
 
 mod archive;
 mod block;
@@ -155,7 +155,7 @@ impl Options {
     }
 }
 
-/// The node's state, as recovery read it from the data folder. All of it is durable when
+/// The node's state, as recovery read it from the data directory. All of it is durable when
 /// [`Storage::open`] returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
@@ -168,11 +168,11 @@ pub struct Recovered {
     pub base: EntryId,
     /// The log's entries after `base`, in order and without a gap.
     pub entries: Vec<Entry>,
-    /// One sentence for the operator about each thing that recovery repaired or passed over.
+    /// One message for the operator about each thing that recovery repaired or skipped.
     pub notes: Vec<String>,
 }
 
-/// The data folder of a running node, open for writing.
+/// The data directory of a running node, open for writing.
 pub struct Storage {
     folder: Folder,
     owner: FolderOwner,
@@ -186,17 +186,17 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Opens the data folder of a node, or makes a new one in an empty folder. The state that is
-    /// returned is durable.
+    /// Opens the data directory of a node, or makes a new one in an empty directory. The state that
+    /// is returned is durable.
     ///
     /// Recovery reads and checks every file before it changes any of them. So after an error about
-    /// what the folder holds, the folder is unchanged. Only then recovery writes the last record
-    /// and the vote again, cuts off a torn record, starts the log anew if it does not fit the
+    /// what the directory holds, the directory is unchanged. Only then recovery writes the last
+    /// record and the vote again, cuts off a torn record, resets the log if it does not fit the
     /// snapshot, and renames or removes files that nothing depends on. A crash during these changes
-    /// leaves a folder from which the next start recovers the same state.
+    /// leaves a directory from which the next start recovers the same state.
     ///
     /// # Errors
-    /// [`StorageError::WrongFolder`] if the folder belongs to another node, cluster or state
+    /// [`StorageError::WrongFolder`] if the directory belongs to another node, cluster or state
     /// machine, or is of another format; [`StorageError::Damaged`] if something that was durable is
     /// missing or changed; [`StorageError::Io`].
     pub fn open(
@@ -272,7 +272,7 @@ impl Storage {
     /// # Panics
     /// If the write breaks the order that recovery relies on: the term goes back, the vote in a
     /// term changes, an entry is of a later term than the node's, the entries do not continue the
-    /// log, or the log would start anew after an entry that no snapshot covers.
+    /// log, or the log would be reset after an entry that no snapshot covers.
     pub fn write(&mut self, write: &Write) -> Result<(), StorageError> {
         self.write_and_tell(write, || ())
     }
@@ -320,22 +320,20 @@ impl Storage {
         self.log.let_go(up_to)
     }
 
-    /// As [`let_go`](Self::let_go), but at most up to where
-    /// [`log_needed_behind`](Snapshots::log_needed_behind) allows now. Since the courier or the
-    /// taker of snapshots asked that, another thread may have found a snapshot damaged: then the
-    /// next start needs the log that this snapshot covers.
+    /// Like [`let_go`](Self::let_go), but capped at [`Snapshots::log_needed_behind`]. A snapshot
+    /// may have been found damaged since the caller chose `up_to`; the next start then needs the
+    /// log that it covers.
     pub fn let_go_if_covered(&mut self, up_to: Index) -> Unneeded {
         let covered = self.snapshots.log_needed_behind();
         self.log.let_go(up_to.min(covered))
     }
 
-    /// Whether version 0.1.0 can open this folder, which it has made: nothing is in it yet that
-    /// only later versions know.
+    /// Whether the directory is still in the format of version 0.1.0.
     pub fn is_older(&self) -> bool {
         self.folder.is_older()
     }
 
-    /// The number of this folder.
+    /// The id of this directory.
     pub fn own_folder(&self) -> FolderId {
         self.owner.folder
     }
@@ -351,8 +349,8 @@ impl Storage {
         Quarantine(self.folder.clone())
     }
 
-    /// Reads the file `peers`: the folders of the nodes that this node has met, and whether this
-    /// node's own folder is admitted, so that its votes count.
+    /// Reads the file `peers`: the directories of the nodes that this node has met, and whether
+    /// this node's own directory is admitted, so that its votes count.
     ///
     /// # Errors
     /// [`StorageError::Damaged`], [`StorageError::Io`].
@@ -360,7 +358,7 @@ impl Storage {
         Peers::open(&self.folder, &self.owner)
     }
 
-    /// Reads the file `members`, in which the node writes down who the members are.
+    /// Reads the file `members`, the last known committed membership.
     ///
     /// # Errors
     /// [`StorageError::Io`].
@@ -368,7 +366,7 @@ impl Storage {
         AddressBook::open(&self.folder, &self.owner)
     }
 
-    /// A handle of the snapshots in this data folder. Any thread may use it, also while another
+    /// A handle of the snapshots in this data directory. Any thread may use it, also while another
     /// thread writes the log.
     pub fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
@@ -380,7 +378,7 @@ impl Storage {
         self.log.spares()
     }
 
-    /// A reader of this folder that verifies the log and the snapshots while they are written.
+    /// A reader of this directory that verifies the log and the snapshots while they are written.
     pub fn scrub(&self) -> Scrub {
         let (log, snapshots) = (self.log.files(), self.snapshots());
         Scrub::new(&self.folder, &self.owner, log, snapshots)
@@ -391,7 +389,7 @@ impl Storage {
         newest.map_or(EntryId::ZERO, |info| info.meta.last)
     }
 
-    /// Runs `act`, unless an earlier write has failed. Nobody knows which part of a failed write
+    /// Runs `act`, unless an earlier write has failed. It is unknown which part of a failed write
     /// the disk holds. Recovery ends at the first invalid record, so a record that was written
     /// after the failed one might never be read.
     fn unless_stopped<T>(
@@ -448,7 +446,7 @@ impl Storage {
     }
 }
 
-/// Makes the files of a new data folder. [`identity`] explains the order of the steps.
+/// Makes the files of a new data directory. [`identity`] explains the order of the steps.
 fn create(
     folder: &Folder,
     identity: &Identity,

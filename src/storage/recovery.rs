@@ -1,39 +1,38 @@
 //! Chooses the snapshot from which a node starts, and fits the log to the snapshot.
 //!
-//! The node starts from the newest valid snapshot. A damaged snapshot is passed over and reported;
-//! its file is renamed, so that its name ends in `.damaged`, and is never removed. A snapshot that
-//! the disk refuses to read is passed over and reported, too, but keeps its name: it may be whole,
-//! and the next start may be able to read it. The snapshot is chosen before the log is read, so
-//! that the entries which the snapshot covers need not be kept in memory. Then one of three cases
-//! holds:
+//! The node starts from the newest valid snapshot. A damaged snapshot is skipped and reported; its
+//! file is renamed, so that its name ends in `.damaged`, and is never removed. A snapshot that the
+//! disk refuses to read is skipped and reported, too, but keeps its name: it may be intact, and the
+//! next start may be able to read it. The snapshot is chosen before the log is read, so that the
+//! entries which the snapshot covers need not be kept in memory. Then one of three cases holds:
 //!
 //! 1. **The log continues the snapshot.** The log holds the snapshot's last entry, or its first
 //!    entry is the next one. Entries that the snapshot covers stay in the log on disk, for the
 //!    older snapshot.
-//! 2. **The log has to start anew.** The log ends before the snapshot's last entry, or has an entry
+//! 2. **The log has to be reset.** The log ends before the snapshot's last entry, or has an entry
 //!    of another term at that index. A crash can be the cause in two ways. In the first, a snapshot
-//!    from the leader was durable, but the record with which the log starts anew after it was not.
-//!    In the second, the node executed committed entries before its own disk had them and took a
+//!    from the leader was durable, but the record with which the log is reset after it was not. In
+//!    the second, the node executed committed entries before its own disk had them and took a
 //!    snapshot, and the crash came before the sync of these entries. Nothing is lost in either case
-//!    when recovery starts the log anew: the snapshot holds all committed entries up to its last
-//!    one, and a log entry that conflicts with the snapshot was never committed.
-//! 3. **The log starts too late.** A part of the log, or the snapshot that took its place, is
-//!    missing, damaged or cannot be read. The node does not start. If a snapshot could not be read,
-//!    the error is that of the disk, and not one that says that the node has to be replaced.
+//!    when recovery resets the log: the snapshot holds all committed entries up to its last one,
+//!    and a log entry that conflicts with the snapshot was never committed.
+//! 3. **The log starts too late.** A part of the log, or the snapshot that replaced it, is missing,
+//!    damaged or cannot be read. The node does not start. If a snapshot could not be read, the
+//!    error is that of the disk, and not one that says that the node has to be replaced.
 //!
 //! # When an older snapshot can replace a damaged one
 //!
 //! An older snapshot can replace a damaged one if the log has all entries after the older one. The
 //! log is cut only up to the older of the newest two snapshots. So it has these entries, unless the
-//! log started anew after the newer snapshot.
+//! log was reset after the newer snapshot.
 //!
-//! If the log started anew, this disk has no entries that continue the older snapshot. (A snapshot
+//! If the log was reset, this disk has no entries that continue the older snapshot. (A snapshot
 //! from the leader covers entries that were never in this log.) The node must not start from the
 //! older snapshot without these entries: it has acknowledged them, and some of them may be
 //! committed only because of this acknowledgement. So until the node has taken the next snapshot
 //! itself, damage to the newer snapshot is case 3, and the node has to be replaced.
 //!
-//! There is one exception: before the record with which the log starts anew is durable, the older
+//! There is one exception: before the record with which the log is reset is durable, the older
 //! snapshot and the old log can still replace a snapshot from the leader. That is safe, because the
 //! acknowledgement of the leader's snapshot waits for that record, so the node has acknowledged
 //! nothing of it. The entries that the snapshot covers beyond this node's log were committed by a
@@ -52,7 +51,7 @@ use super::voter::peers::Peers;
 use super::voter::quarantine;
 use super::voter::vote::{self, FoundVote};
 
-/// What a data folder holds, as a start reads it.
+/// What a data directory holds, as a start reads it.
 pub(super) struct Contents {
     pub(super) vote: FoundVote,
     pub(super) snapshots: FoundSnapshots,
@@ -77,7 +76,7 @@ pub(super) fn read(
     check_term(folder, vote.state(), "the log", replay.outline.last())?;
     check_term(folder, vote.state(), "a snapshot", base)?;
     let fit = snapshots.fit(folder, &mut replay)?;
-    // Nothing of it is used here, but a damaged one must be noticed before anything is changed.
+    // Only verified here: damage must be detected before anything is changed.
     Peers::open(folder, owner)?;
     Ok(Contents {
         vote,
@@ -91,8 +90,7 @@ pub(super) fn read(
 
 /// Checks that the node's term is at least that of the last entry in the log or in a snapshot
 /// (`what`). A term is durable before any entry of that term is written. So a lower term means that
-/// an older vote file has taken the place of the right one, and the node could vote twice in a
-/// term.
+/// an older vote file has replaced the right one, and the node could vote twice in a term.
 pub(super) fn check_term(
     folder: &Folder,
     state: HardState,
@@ -113,7 +111,7 @@ pub(super) fn check_term(
     })
 }
 
-/// The snapshots that recovery finds in a data folder.
+/// The snapshots that recovery finds in a data directory.
 pub(super) struct FoundSnapshots {
     /// The newest valid snapshot, from which the node starts. Its whole file has been read and
     /// verified.
@@ -142,11 +140,11 @@ struct BadSnapshot {
 pub(super) enum Fit {
     /// The log continues the snapshot, so the entries after the snapshot's last one are used.
     GoesOn,
-    /// The log has to start anew after the snapshot's last entry, and none of its entries is used.
+    /// The log has to be reset after the snapshot's last entry, and none of its entries is used.
     StartsAnew,
 }
 
-/// Looks in the folder for the newest valid snapshot, from which the node will start. Changes
+/// Looks in the directory for the newest valid snapshot, from which the node will start. Changes
 /// nothing.
 pub(super) fn find(folder: &Folder, owner: &SnapshotOwner) -> Result<FoundSnapshots, StorageError> {
     let names = folder.list()?;
@@ -195,7 +193,7 @@ impl FoundSnapshots {
         newest.map_or(EntryId::ZERO, |info| info.meta.last)
     }
 
-    /// One sentence for the operator about each damaged snapshot that is passed over.
+    /// One message for the operator about each damaged snapshot that is skipped.
     pub(super) fn notes(&self) -> impl Iterator<Item = String> {
         let instead = match &self.newest {
             Some(info) => format!("the one of entry {}", info.meta.last),
@@ -214,7 +212,7 @@ impl FoundSnapshots {
         })
     }
 
-    /// What is wrong with each snapshot that is passed over.
+    /// What is wrong with each snapshot that is skipped.
     pub(super) fn problems(&self) -> impl Iterator<Item = String> {
         let bad = self.bad.iter();
         bad.map(|bad| format!("{}: {}", snapshot::name(bad.last), bad.problem))
@@ -247,7 +245,7 @@ impl FoundSnapshots {
             return Ok(Fit::GoesOn);
         }
         // Leave the outline alone: it describes the records on disk until the record with which the
-        // log starts anew is appended.
+        // log is reset is appended.
         replay.entries.clear();
         Ok(Fit::StartsAnew)
     }
@@ -259,7 +257,7 @@ impl FoundSnapshots {
         let first = replay.extents.front().map_or(1, |extent| extent.number);
         let Some(bad) = self.bad.first() else {
             // No snapshot is damaged, so a snapshot or a segment is missing. If segment 1 is there,
-            // no segment is missing: the log started anew after a snapshot that is gone.
+            // no segment is missing: the log was reset after a snapshot that is gone.
             return match first {
                 1 => self.no_snapshot(folder, base),
                 _ => replay::missing(folder, first - 1),
@@ -299,13 +297,13 @@ impl FoundSnapshots {
         }
     }
 
-    /// Renames the damaged snapshots, and returns the valid ones, oldest first. The folder has to
-    /// be synced afterwards. After a crash before that, the next start may find the damaged
+    /// Renames the damaged snapshots, and returns the valid ones, oldest first. The directory has
+    /// to be synced afterwards. After a crash before that, the next start may find the damaged
     /// snapshots under their old names, and renames them again.
     ///
     /// A snapshot that could not be read keeps its name. If the next start can read it, that start
     /// may use it, whatever happened in between: it covers committed entries only, and the log fits
-    /// it or starts anew after it, as with any other snapshot.
+    /// it or is reset after it, as with any other snapshot.
     pub(super) fn settle(self, folder: &Folder) -> Result<Vec<SnapshotInfo>, StorageError> {
         for bad in self.bad.iter().filter(|bad| bad.is_damaged) {
             snapshot::set_aside(folder, bad.last)?;

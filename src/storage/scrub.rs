@@ -1,15 +1,11 @@
-//! Reads the log and the snapshots of a running node again, a little at a time, and verifies them.
+//! Incrementally verifies the log and snapshots of a running node, without changing them.
 //!
-//! A node reads its log only when it starts, and a snapshot only to send it or to take its state
-//! over. So a bit that flips in a file that was written long ago would show when the node needs the
-//! file: when it is too late to make another one. A [`Scrub`] reads all files again and again. It
-//! changes nothing.
+//! A running node rarely reads its files, so bit rot would otherwise show only when a file is
+//! needed and can no longer be rewritten from memory.
 //!
-//! It may run on any thread beside the one that writes the log. What it reads is durable: of the
-//! segment that is being written, it reads up to the end of the last durable record. The file of a
-//! segment that was cut off the log may be overwritten at any time. So bytes count as damaged only
-//! if their segment is still a part of the log after they were read, and if they are bad again when
-//! they are read a second time, past what the kernel remembers of the file.
+//! A [`Scrub`] runs concurrently with the log writer, and reads only durable records. A compacted
+//! segment's file may be reused at any time. So bytes count as damaged only if a second read that
+//! bypasses the page cache agrees, and the segment is still in the log afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +25,7 @@ use super::voter::identity::FolderOwner;
 /// How many bytes of a segment are read at a time, if no record is longer.
 const CHUNK: u64 = 64 << 10;
 
-/// The segments of a log that is being written, by their numbers. The writer of the log keeps it up
-/// to date, and whoever reads the log meanwhile looks here what to read.
+/// The segments by number. The log writer updates them; the scrubber reads them.
 #[derive(Default)]
 pub(super) struct LogFiles(Mutex<BTreeMap<u64, LogFile>>);
 
@@ -38,7 +33,7 @@ pub(super) struct LogFiles(Mutex<BTreeMap<u64, LogFile>>);
 struct LogFile {
     /// Up to here, in bytes from the start of the file, there are durable records.
     end: u64,
-    /// The segment holds damage: the log goes on in the next one, so that this one can be cut.
+    /// The segment is damaged. The writer must roll over, so that it can be compacted.
     is_given_up: bool,
 }
 
@@ -48,12 +43,12 @@ impl LogFiles {
         self.0.lock().entry(number).or_default().end = end;
     }
 
-    /// The segment is no part of the log any more. To be called before its file is changed.
+    /// The segment is not part of the log any more. To be called before its file is changed.
     pub(super) fn remove(&self, number: u64) {
         self.0.lock().remove(&number);
     }
 
-    /// Whether the log has to go on in another segment than this one.
+    /// Whether the writer must roll over from this segment.
     pub(super) fn is_given_up(&self, number: u64) -> bool {
         let files = self.0.lock();
         files.get(&number).is_some_and(|file| file.is_given_up)
@@ -83,13 +78,13 @@ impl LogFiles {
 /// What a step of a [`Scrub`] has found.
 #[derive(Debug)]
 pub enum Scrubbed {
-    /// So many bytes were read, and they are whole.
+    /// This many bytes were verified.
     Whole(u64),
     /// All of the log and all snapshots have been read. The next step begins again.
     All,
-    /// Something is damaged. The next step goes on behind it.
+    /// Damage was found. The next step skips it.
     Damaged(DamagedPart, StorageError),
-    /// A file cannot be read. The next step goes on behind it.
+    /// A file cannot be read. The next step skips it.
     Unread(StorageError),
 }
 
@@ -102,7 +97,7 @@ pub enum DamagedPart {
     Snapshot(EntryId),
 }
 
-/// Reads the log and the snapshots of a data folder, and verifies them.
+/// Reads the log and the snapshots of a data directory, and verifies them.
 pub struct Scrub {
     folder: Folder,
     owner: FolderOwner,
@@ -114,10 +109,10 @@ pub struct Scrub {
 
 /// How far a pass has come.
 enum Place {
-    /// It goes on with the first segment from this number on.
+    /// Next is the first segment with at least this number.
     BeforeSegment(u64),
     InSegment(OpenSegment),
-    /// It goes on with the first snapshot behind this one.
+    /// Next is the first snapshot after this entry.
     BehindSnapshot(EntryId),
     InSnapshot(EntryId, Box<SnapshotReader>),
 }
@@ -148,7 +143,7 @@ impl Scrub {
         }
     }
 
-    /// How many bytes there are to read at present, from the start to the end.
+    /// How many bytes there are to read currently, from the start to the end.
     pub fn bytes(&self) -> u64 {
         let snapshots = self.snapshots.list();
         self.log.bytes() + snapshots.iter().map(|info| info.bytes).sum::<u64>()
@@ -159,8 +154,7 @@ impl Scrub {
         self.log.end(number).is_some()
     }
 
-    /// Has the log go on in another segment than this one, so that this one can be cut off as soon
-    /// as snapshots cover it.
+    /// Makes the writer roll over from this segment, so that snapshots can replace it.
     pub fn give_up(&self, number: u64) {
         self.log.give_up(number);
     }
@@ -205,7 +199,7 @@ impl Scrub {
         }
     }
 
-    /// Judges an error in a segment, and goes on with the next one.
+    /// Judges an error in a segment, and continues with the next one.
     fn bad_segment(&mut self, number: u64, error: StorageError) -> Scrubbed {
         self.at = Place::BeforeSegment(number + 1);
         match error {
@@ -241,12 +235,12 @@ impl Scrub {
     }
 
     /// Reads some records of the `left` bytes that follow. Returns how many bytes and records are
-    /// whole.
+    /// intact.
     fn read_records(&mut self, open: &OpenSegment, left: u64) -> Result<(u64, u64), StorageError> {
         let mut len = left.min(CHUNK);
         loop {
-            // What the kernel remembers of the file is not what the disk has. And other files shall
-            // not be forgotten because of this one.
+            // Evict before reading, to reach the disk, and after, to leave the cache to other
+            // files.
             open.file.forget(open.at, len);
             self.buffer.resize(len as usize, 0);
             open.file.read(&mut self.buffer, open.at)?;

@@ -1,7 +1,7 @@
 //! Reads the newest snapshot of a data directory and the log after it, for a backup.
 //!
 //! No lock is taken, so a node may run meanwhile. Its writes can look like damage, and it may
-//! remove a file that was just listed. So damage is believed only if a second reading agrees.
+//! remove a file that was just listed. So damage is trusted only if a second reading agrees.
 //!
 //! The commit index is not on disk. The end of the log may hold entries that were never committed;
 //! no client was told that they succeeded. Leaving the end out would drop acknowledged writes.
@@ -148,7 +148,7 @@ impl StoredState {
         known.index.max(self.base().index)
     }
 
-    /// One sentence for each damage. If there is any, acknowledged writes may be missing.
+    /// One message for each damage. If there is any, acknowledged writes may be missing.
     pub fn damage(&self) -> &[String] {
         &self.damage
     }

@@ -20,8 +20,7 @@ use crate::storage::{Disk, SimDisk};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::ChangeRequest;
 
-/// How long a test waits for the cluster at the most. It is far longer than the cluster ever needs,
-/// so a wait that takes this long has failed.
+/// Timeout of every wait; far longer than a healthy cluster needs.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The pause before a condition is checked again.
@@ -41,7 +40,7 @@ pub struct Cluster<S: StateMachine = Kv> {
     machine: Box<dyn Fn() -> S + Send + Sync>,
     nodes: Nodes<S>,
     disks: RwLock<BTreeMap<NodeId, SimDisk>>,
-    /// The disk that a node gets, made of its simulated one.
+    /// Wraps a node's simulated disk.
     disk_for: DiskFor,
     network: Network,
     /// The seed of the next disk.
@@ -178,7 +177,7 @@ impl<S: StateMachine> Cluster<S> {
         self.disks.read()[&id].clone()
     }
 
-    /// The power of a node fails: writes that it has not synced are lost, torn or kept, by chance.
+    /// Simulates a power failure: unsynced writes are randomly lost, torn or kept.
     pub fn crash(&self, id: NodeId) {
         // The disk stops first. While the threads end after that, nothing more becomes durable, so
         // they cannot acknowledge anything that is not on the disk which the node restarts from.
@@ -216,8 +215,8 @@ impl<S: StateMachine> Cluster<S> {
         );
     }
 
-    /// Starts a new node, which knows only the addresses of the others and asks them to let it in.
-    /// What it becomes is in `role`; as a [`MemberRole::Joining`] it votes once it has caught up.
+    /// Starts a new node that joins with `role`. As [`MemberRole::Joining`] it votes once caught
+    /// up.
     ///
     /// # Panics
     /// If there is such a node already, or it does not start.
@@ -226,8 +225,7 @@ impl<S: StateMachine> Cluster<S> {
         self.start_blank(id, role);
     }
 
-    /// A node loses its data folder. It comes back with a new one, knows only the addresses of the
-    /// others, and asks them for its place.
+    /// Erases a node's data directory and restarts the node, which rejoins the cluster.
     ///
     /// # Panics
     /// If there is no such node, or it does not start.
@@ -254,18 +252,17 @@ impl<S: StateMachine> Cluster<S> {
             },
         );
         drop(configs);
-        // The numbers of folders are drawn from the seed of the disk: each disk has its own.
+        // The directory ids are drawn from the seed of the disk: each disk has its own.
         let seed = self.blanks.fetch_add(1, Ordering::Relaxed);
         self.disks.write().insert(id, SimDisk::new(seed));
         self.restart(id);
     }
 
-    /// Asks the leader to change the members, again and again until it does, and returns the index
-    /// of the configuration with the change. It is done when
-    /// [`wait_for_members`](Self::wait_for_members) returns.
+    /// Retries a membership change until the leader logs it, and returns its index.
+    /// [`wait_for_members`](Self::wait_for_members) waits for completion.
     ///
     /// # Panics
-    /// If the leader refuses the change for a reason that does not pass.
+    /// If the leader rejects the change permanently.
     pub fn change(&self, change: &ChangeRequest) -> Index {
         let force = false;
         let ask = Ask::Change {
@@ -284,7 +281,7 @@ impl<S: StateMachine> Cluster<S> {
     }
 
     /// Waits until the committed configuration of each of these voters has these voters and these
-    /// learners, and no change is under way there.
+    /// learners, and no change is in progress there.
     ///
     /// # Panics
     /// If that takes a long time.
@@ -309,7 +306,7 @@ impl<S: StateMachine> Cluster<S> {
         });
     }
 
-    /// Ends the faults of all links.
+    /// Clears all link faults.
     pub fn heal(&self) {
         self.set_all_links(Link::default());
     }
@@ -372,7 +369,7 @@ impl<S: StateMachine> Cluster<S> {
         self.nodes.read().values().cloned().collect()
     }
 
-    /// Of the nodes that are up and lead, the one in the highest term.
+    /// The running leader with the highest term.
     pub fn leader(&self) -> Option<NodeId> {
         let statuses = self.up().into_iter().map(|node| node.status());
         let leaders = statuses.filter(|status| status.role == RoleName::Leader);
@@ -429,7 +426,7 @@ impl<S: StateMachine> Cluster<S> {
         statuses.map(|status| status.applied).collect()
     }
 
-    /// Calls `find` again and again until it returns something.
+    /// Polls `find` until it returns a value.
     ///
     /// # Panics
     /// If it returns nothing for a long time; the message says `what` was waited for.
@@ -443,8 +440,7 @@ impl<S: StateMachine> Cluster<S> {
         found.expect("it was found")
     }
 
-    /// Calls `holds` again and again until it returns true or the time is up. Returns whether it
-    /// returned true.
+    /// Polls `holds` until it is true or `timeout` passes. Returns its last result.
     pub fn wait_until(&self, timeout: Duration, mut holds: impl FnMut(&Self) -> bool) -> bool {
         let deadline = Instant::now() + timeout;
         loop {

@@ -1,4 +1,4 @@
-//! A disk in memory that calls a test before each access to a file.
+//! An in-memory disk that calls a hook before each file access.
 
 use std::io;
 use std::path::Path;
@@ -9,13 +9,13 @@ use crate::storage::{Disk, DiskFile, SimDisk};
 /// What is about to be done with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// It is opened. To create it is no access.
+    /// Opening a file. Creation is not reported.
     Open,
-    /// So many of its bytes are read.
+    /// Reading this many bytes.
     Read(usize),
-    /// Bytes are written to it.
+    /// Writing.
     Write,
-    /// Its bytes are made durable.
+    /// Syncing.
     Sync,
 }
 
@@ -44,8 +44,7 @@ impl HookedDisk {
         Self { disk, hook, lean }
     }
 
-    /// Has the disk ignore requests to allocate space ahead of the writes. In a test that starts a
-    /// node some thousand times, filling that space would take most of the time.
+    /// Skips preallocation, which would dominate a test that starts thousands of nodes.
     pub fn lean(self) -> Self {
         Self { lean: true, ..self }
     }

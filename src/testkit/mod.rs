@@ -1,12 +1,11 @@
-//! Whole clusters, for tests of this store and of any other replicated state machine.
+//! Test clusters and fault injection, for this store or any other state machine.
 //!
-//! A [`Cluster`] lives within one process. It has real nodes with their threads, disks in memory
-//! that lose power, and a network whose links can be cut, delayed and made lossy, each direction
-//! apart. A [`ProcessCluster`] runs `kvnode`, or another program with its options, once for each
-//! node, and can kill, freeze and stop these processes. A [`Proxy`] does to TCP connections what
-//! the network of a [`Cluster`] does to messages. A [`HookedDisk`] lets a test count or delay the
-//! accesses to files. A [`Model`] says what the store must answer. A [`RedisNode`] answers clients
-//! of Redis in the thread of the test.
+//! - [`Cluster`]: real nodes in one process, with simulated disks and a lossy network.
+//! - [`ProcessCluster`]: one `kvnode` process per node, to kill, freeze or stop.
+//! - [`Proxy`]: injects faults into TCP connections.
+//! - [`HookedDisk`]: counts or delays file accesses.
+//! - [`Model`]: a reference implementation of the store.
+//! - [`RedisNode`]: serves Redis clients on the test's thread.
 //!
 //! ```
 //! use raftkv::testkit::Cluster;

@@ -1,6 +1,4 @@
-//! What the store must do, written a second time: as plain maps that are searched as a whole for
-//! each question. Nothing in it is fast, and nothing is taken from the store that it is compared
-//! with, so a fault of the store is not a fault of the model.
+//! A naive reference implementation of the store. It shares no logic, and so no bugs, with it.
 
 use std::collections::BTreeMap;
 
@@ -37,9 +35,9 @@ struct Lease {
 /// An independent model of the store. Give it the commands that the store executes, each at the
 /// same index and cluster time, and compare the replies.
 ///
-/// It knows neither sessions nor limits, so leave out repeated and refused commands. It removes all
-/// that is over with one command, and the store no more than some thousand keys. It keeps every
-/// change, and the store one of each key if a transaction is heavy.
+/// It knows neither sessions nor limits, so leave out repeated and refused commands. It expires all
+/// due keys in one command; the store, a few thousand. It keeps every change; the store keeps one
+/// per key for a large transaction.
 ///
 /// ```
 /// use raftkv::kv::{Op, Reply};
@@ -57,12 +55,11 @@ pub struct Model {
     keys: BTreeMap<Bytes, Record>,
     leases: BTreeMap<LeaseId, Lease>,
     changes: Vec<Change>,
-    /// The revision that put level 2 in force; 0 before.
     raised: Revision,
 }
 
 impl Model {
-    /// Level 2 is put in force. Keys that are there count as made by it.
+    /// Activates cluster version 2. Existing keys count as created at this revision.
     pub fn raise(&mut self, at: At) {
         if self.raised > 0 {
             return;
@@ -75,19 +72,19 @@ impl Model {
         }
     }
 
-    /// The revision that put level 2 in force; 0 if none has.
+    /// The revision that activated cluster version 2; 0 before.
     pub fn raised(&self) -> Revision {
         self.raised
     }
 
-    /// All changes since level 2 is in force, in the order of their revisions, each with the value
-    /// before it. What expires at one revision stands in the order of the keys.
+    /// All changes since cluster version 2, with previous values, by revision. Expirations within a
+    /// revision are in key order.
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// The changes that the store tells, in the order in which [`changes`](Self::changes) has them:
-    /// what expires at one revision expires in any order.
+    /// Sorts the store's changes like [`changes`](Self::changes). The store expires the keys of one
+    /// revision in any order.
     pub fn in_order(mut told: Vec<Change>) -> Vec<Change> {
         told.sort_by_key(|change| {
             let expired = change.now == Changed::Expired;
@@ -101,7 +98,7 @@ impl Model {
         self.keys.keys()
     }
 
-    /// The cluster time of the first end of a key or a lease, if one will end by itself.
+    /// The cluster time of the next key or lease expiry.
     pub fn first_end_ms(&self) -> Option<u64> {
         let keys = self.keys.values().filter_map(|record| match record.until {
             Until::Time(end) => Some(end),
@@ -111,7 +108,7 @@ impl Model {
             .min()
     }
 
-    /// Removes all that is over.
+    /// Removes all expired keys and leases.
     pub fn expire(&mut self, at: At) {
         let over = |end: u64| end < at.time_ms;
         let leases = self.leases.iter().filter(|(_, lease)| over(lease.ends_ms));
@@ -238,7 +235,7 @@ impl Model {
         Ok(sum)
     }
 
-    /// Knows only numbers without an exponent and with up to 17 digits behind the point.
+    /// Knows only numbers without an exponent and with up to 17 digits after the point.
     fn add_decimal(&mut self, at: At, key: &Bytes, amount: &Bytes) -> Result<Bytes, Failure> {
         const PLACES: usize = 17;
         let units = |text: &[u8]| -> Option<i128> {

@@ -51,7 +51,7 @@ type Deliver = Arc<dyn Fn(Envelope) + Send + Sync>;
 /// A function that sees every message that is sent, and returns whether the message gets through.
 pub type Filter = Box<dyn FnMut(&Envelope) -> bool + Send>;
 
-/// How many messages may be on their way. Further ones are lost, as a real network loses them.
+/// How many messages may be in flight. Further ones are lost, as a real network loses them.
 const CAPACITY: usize = 100_000;
 
 /// The network between the nodes of a cluster. All clones are the same network.

@@ -17,7 +17,7 @@ pub type Executed = (Index, Bytes);
 /// The history of commands that the replicas of one cluster have executed. All clones are the same
 /// history.
 ///
-/// The first replica that executes an `n`-th command writes it down. Every other replica, and every
+/// The first replica that executes an `n`-th command records it. Every other replica, and every
 /// replica that starts again, must execute the same command at the same index as its `n`-th one.
 #[derive(Clone, Default)]
 pub struct Journal {
@@ -44,7 +44,7 @@ impl Journal {
         self.shared.lock().executed.clone()
     }
 
-    /// A sentence that names the first difference between two replicas, if there was ever one.
+    /// A message that names the first difference between two replicas, if there was ever one.
     pub fn contradiction(&self) -> Option<String> {
         self.shared.lock().contradiction.clone()
     }

@@ -1,4 +1,4 @@
-//! A node that speaks the protocol of Redis, alone and in one thread.
+//! A single-threaded Redis front end on an in-memory store.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,17 +18,13 @@ use crate::wire::handshake::{Hello, PeerWelcome, Welcome};
 /// Where the node says that it is.
 const ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 7001);
 
-/// How many requests the commands that have come may make of the store before they count as
-/// endless.
+/// More store requests than this in one run count as an infinite loop.
 const ENDLESS: usize = 1_000_000;
 
-/// A store in memory with clients of Redis: bytes in, bytes out.
+/// An in-memory store that serves the Redis protocol on the caller's thread, without consensus.
 ///
-/// All that a node does for such clients is done here, from the parser to the transactions of the
-/// store, but in the thread of the caller and without consensus. The same calls give the same
-/// answers, except to commands that name the time of day, draw a random key, or tell how long
-/// something took. Time passes only in [`pass`](Self::pass). Clients that subscribe are told of no
-/// changes, and there are no users.
+/// It is deterministic, except for commands that use the wall clock, random keys or timings. Time
+/// advances only in [`pass`](Self::pass). It has no keyspace notifications and no users.
 ///
 /// ```
 /// use raftkv::kv::Limits;
@@ -93,7 +89,7 @@ impl RedisNode {
         })
     }
 
-    /// A client connects. Returns its number.
+    /// Connects a client and returns its number.
     ///
     /// # Errors
     /// If the system refuses a file descriptor.
@@ -103,7 +99,7 @@ impl RedisNode {
         Ok(self.clients.len() - 1)
     }
 
-    /// A client sends these bytes. Nothing comes of them before the node [runs](Self::run).
+    /// Queues a client's bytes until the next [`run`](Self::run).
     pub fn send(&mut self, client: usize, bytes: &[u8]) {
         self.clients[client].send(bytes);
     }
@@ -134,12 +130,12 @@ impl RedisNode {
         self.clients[client].receive()
     }
 
-    /// Whether a client has not received yet that its connection has ended.
+    /// Whether the client still sees its connection as open.
     pub fn is_connected(&self, client: usize) -> bool {
         self.clients[client].is_open()
     }
 
-    /// Time passes. What is over by then is removed.
+    /// Advances time and removes expired keys.
     pub fn pass(&mut self, ms: u64) {
         self.leader.now_ms = self.leader.now_ms.saturating_add(ms);
         while let Some((due_ms, command)) = self.leader.kv.due()

@@ -1,5 +1,4 @@
-//! How clients reach the nodes of a cluster in their own process, and how requests get lost on the
-//! way.
+//! In-process client transports, with optional loss and delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +53,7 @@ impl<S: StateMachine> Transport for InProcess<S> {
     }
 }
 
-/// How a client's way to the nodes behaves. The default is without fault or delay.
+/// Faults on a client's link to the nodes. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientLink {
     /// The longest delay of a request. The delay of each is drawn between zero and this.

@@ -1,4 +1,4 @@
-//! How a node of a cluster in one process reaches the others.
+//! The peer transport of an in-process cluster.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,13 +12,12 @@ use crate::node::{Handle, ProbeEnd, Transport};
 use crate::raft::{Envelope, NodeId};
 use crate::wire::client::{Answer, Ask};
 
-/// One node's way to the others: messages over the network, questions to an address straight to the
-/// node there, if the network lets them through in both directions. Each node has its host for
-/// itself, and answers at every port.
+/// Sends Raft messages through the [`Network`]. Probes and requests call the target directly, if
+/// neither direction is cut. Only the host of an address is compared.
 pub(super) struct Way<S: StateMachine> {
     from: NodeId,
     network: Network,
-    /// Weak, for each node has its way.
+    /// Weak, because each node owns its transport.
     nodes: Weak<RwLock<NodeMap<S>>>,
 }
 

@@ -1,7 +1,7 @@
-//! Makes an authority and the certificates that it signs, for people who have none.
+//! A small certificate authority (CA), for clusters without a PKI.
 //!
-//! All keys that are drawn here are for ECDSA on the curve P-256: a signature takes some 20 µs, and
-//! one of RSA many times that, which a node would spend on its event loop.
+//! Generated keys are ECDSA P-256. A signature takes about 20 µs on the event loop; RSA would take
+//! many times that.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use rcgen::{
 };
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName, UnixTime};
 
-/// The name of each authority that is made here. So its key alone is enough to sign once more.
+/// The CA's name is fixed, so its key alone is enough to issue more certificates.
 const NAME: &str = "raftkv authority";
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// How long an authority is valid, and how long what it signs.
+/// Validity of the CA and of the certificates that it issues.
 const DAYS: [u32; 2] = [3650, 730];
 
-/// What stands before the 32 bytes of a key for Ed25519 in PKCS #8 (RFC 8410).
+/// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410).
 const BEFORE_SEED: [u8; 16] = [
     0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
 ];
@@ -26,7 +26,7 @@ const BEFORE_SEED: [u8; 16] = [
 /// A certificate and its private key, both as PEM.
 #[derive(Clone)]
 pub struct Pair {
-    /// The certificate, which anybody may see.
+    /// The public certificate.
     pub certificate: String,
     /// The private key.
     pub key: String,
@@ -54,16 +54,16 @@ impl Authority {
         Ok(Self(Issuer::new(own_params(), key)))
     }
 
-    /// The authority that was made with this key, in PEM.
+    /// Loads a CA from its PEM private key.
     ///
     /// # Errors
-    /// If it is no private key.
+    /// If the key is invalid.
     pub fn of(key: &str) -> Result<Self, String> {
         let key = KeyPair::from_pem(key).map_err(said)?;
         Ok(Self(Issuer::new(own_params(), key)))
     }
 
-    /// The authority whose key for Ed25519 these bytes are. Any 32 bytes are such a key.
+    /// Derives a CA from an Ed25519 seed.
     pub(super) fn of_seed(seed: &[u8; 32]) -> Result<Self, String> {
         let key = PrivatePkcs8KeyDer::from([&BEFORE_SEED[..], seed].concat());
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(said)?;
@@ -82,10 +82,10 @@ impl Authority {
         })
     }
 
-    /// A certificate for a node that is reached by these names and addresses.
+    /// Issues a node certificate for these host names and IP addresses.
     ///
     /// # Errors
-    /// If one of them is no name of a host, and no IP address.
+    /// If one of them is invalid.
     pub fn node(&self, hosts: &[String]) -> Result<Pair, String> {
         for host in hosts {
             ServerName::try_from(&**host).map_err(|_| format!("\"{host}\" names no host"))?;
@@ -94,7 +94,7 @@ impl Authority {
         self.sign(params, hosts.first().map_or("", |host| host))
     }
 
-    /// A certificate for a node that is valid whatever the clocks say.
+    /// Issues a node certificate that never expires.
     pub(super) fn lasting_node(&self, host: &str) -> Result<Pair, String> {
         let mut params = node_params(&[host.to_string()])?;
         params.not_before = rcgen::date_time_ymd(1970, 1, 1);
@@ -102,11 +102,11 @@ impl Authority {
         self.sign_as_it_is(&params)
     }
 
-    /// A certificate for a client of this name: it is good for the user of that name, who needs no
-    /// password then. It cannot be used by a node.
+    /// Issues a client certificate, which authenticates the user `name` without a password. A node
+    /// cannot use it.
     ///
     /// # Errors
-    /// If no certificate can have this name, because it is none that a host could have.
+    /// If a certificate cannot hold `name` as a DNS name.
     pub fn client(&self, name: &str) -> Result<Pair, String> {
         let mut params = CertificateParams::new([name.to_string()]).map_err(said)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -148,7 +148,7 @@ fn own_params() -> CertificateParams {
     params
 }
 
-/// From yesterday on, because clocks differ.
+/// Backdated by a day, to tolerate clock skew.
 fn valid_for(mut params: CertificateParams, days: u32, name: &str) -> CertificateParams {
     let today = Duration::from_secs(UnixTime::now().as_secs());
     let since_1970 = |time: Duration| rcgen::date_time_ymd(1970, 1, 1) + time;

@@ -1,4 +1,4 @@
-//! Certificates and keys, as they are read from files, and what follows from them.
+//! Loads certificates and keys, and builds the TLS client and server configurations.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,30 +21,27 @@ use super::secret::{self, ClusterSecret};
 use super::session::{Session, sentence};
 use super::trust::Trust;
 
-/// For how long a server that did not answer in TLS is called without it, if that is allowed.
+/// With optional TLS: how long a server that failed the handshake is dialled in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(2);
 
 /// How many such servers are remembered.
 const MAX_PLAIN: usize = 64;
 
-/// The files with certificates and keys, all in PEM, and how strict a program is.
+/// PEM files and TLS policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The certificates of the authorities whose signatures are believed.
+    /// The trusted CA certificates.
     pub authority: PathBuf,
-    /// The program's own certificate, with those between it and the authority, and its private key.
-    /// A node needs both. A client needs them if the nodes ask for them.
+    /// The certificate chain and private key. Required for nodes, and for clients with mutual TLS.
     pub own: Option<(PathBuf, PathBuf)>,
     /// Whether a node refuses clients without a certificate.
     pub asks_clients: bool,
-    /// Whether the program also accepts connections without TLS, and calls a server without TLS if
-    /// the server does not speak it. A running cluster needs this while its nodes are changed over
-    /// to TLS one by one. Meanwhile an attacker on the network can make all nodes speak without
-    /// TLS, so the setting must not stay.
+    /// Whether to accept plaintext connections and fall back to them. Only for a rolling migration
+    /// to TLS, because it allows downgrade attacks.
     pub is_optional: bool,
 }
 
-/// What a program shows of itself, and whom it believes.
+/// A program's certificate and trusted CAs.
 ///
 /// ```no_run
 /// use raftkv::client::{Clerk, Options};
@@ -64,7 +61,7 @@ pub struct Settings {
 pub struct Credentials {
     source: Source,
     loaded: RwLock<Arc<Loaded>>,
-    /// The servers that lately did not answer in TLS, and when that was.
+    /// Servers that recently did not answer in TLS, and when.
     plain: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -81,7 +78,7 @@ struct Loaded {
     client: Arc<ClientConfig>,
     /// `None` without an own certificate.
     server: Option<Arc<ServerConfig>>,
-    /// When the own certificate ends, in seconds after 1970.
+    /// The certificate's expiry, in Unix seconds.
     ends: Option<u64>,
 }
 
@@ -89,17 +86,15 @@ impl Credentials {
     /// Reads the files.
     ///
     /// # Errors
-    /// A sentence that names the file which cannot be used.
+    /// A message that names the file which cannot be used.
     pub fn read(settings: Settings) -> Result<Arc<Self>, String> {
         Self::of(Source::Files(settings))
     }
 
-    /// Makes what a node needs from the secret of its cluster. That takes a fifth of a second.
-    ///
-    /// Clients may speak to such a node without TLS. Other nodes may not.
+    /// Derives node credentials from the cluster secret, in about 0.2 s. Only peers must use TLS.
     ///
     /// # Errors
-    /// A sentence that names the file, and does not tell what is in it.
+    /// A message that names the file, without revealing its contents.
     pub fn of_secret(secret: ClusterSecret) -> Result<Arc<Self>, String> {
         Self::of(Source::Secret(secret))
     }
@@ -113,7 +108,7 @@ impl Credentials {
         }))
     }
 
-    /// Reads the files again. Connections that are open go on as they are.
+    /// Reloads the files. Open connections are not affected.
     ///
     /// # Errors
     /// As [`read`](Self::read). Then nothing has changed.
@@ -123,7 +118,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Where the files are; `None` if the certificates follow from a secret.
+    /// Where the files are; `None` if the certificates are derived from a secret.
     pub fn settings(&self) -> Option<&Settings> {
         match &self.source {
             Source::Files(settings) => Some(settings),
@@ -136,7 +131,7 @@ impl Credentials {
         self.is_optional() || (is_client && self.settings().is_none())
     }
 
-    /// Whether servers that speak no TLS are called without it.
+    /// Whether plaintext fallback is allowed.
     fn is_optional(&self) -> bool {
         match &self.source {
             Source::Files(settings) => settings.is_optional,
@@ -144,18 +139,13 @@ impl Credentials {
         }
     }
 
-    /// For how long the program's own certificate is still good, in seconds; `None` if it has none,
-    /// or one that lasts.
+    /// Seconds until the certificate expires; `None` if there is none or it never does.
     pub fn left_s(&self) -> Option<u64> {
         let ends = self.loaded.read().ends?;
         Some(ends.saturating_sub(UnixTime::now().as_secs()))
     }
 
-    /// Begins a session with the server at this address, `host:port`. `None`: it is to be called
-    /// without TLS.
-    ///
-    /// # Errors
-    /// A sentence, if no certificate can name such a host.
+    /// Starts a client session for `host:port`; `None` means plaintext. Fails on an invalid host.
     pub(crate) fn call(self: &Arc<Self>, address: &str) -> Result<Option<Session>, String> {
         if self.is_optional() && self.is_plain(address) {
             return Ok(None);
@@ -166,21 +156,15 @@ impl Credentials {
         Ok(Some(session.explaining(self.explains())))
     }
 
-    /// Begins a session with a client or node that has connected.
-    ///
-    /// # Errors
-    /// A sentence, if this program has no certificate.
+    /// Starts a server session. Fails without a certificate.
     pub(crate) fn answer(&self) -> Result<Session, String> {
         let config = self.loaded.read().server.clone();
         let session = Session::answer(config.ok_or("this node has no certificate")?)?;
         Ok(session.explaining(self.explains()))
     }
 
-    /// Checks that the caller has the certificate of the server at this address. Otherwise a client
-    /// with a certificate of the same authority could pretend to be a node.
-    ///
-    /// # Errors
-    /// Why not, as a sentence.
+    /// Checks that a connecting peer's certificate is valid for a server at `address`. Otherwise
+    /// any client certificate from the same CA could impersonate a node.
     pub(crate) fn check_server(&self, session: &Session, address: &str) -> Result<(), String> {
         let Some((own, between)) = session.shown().split_first() else {
             return Err("it shows no certificate, and a node needs one".into());
@@ -206,11 +190,7 @@ impl Credentials {
         }
     }
 
-    /// Checks that the caller has a certificate for a user of this name. That an authority has
-    /// signed it was verified when the session began.
-    ///
-    /// # Errors
-    /// Why not, as a sentence.
+    /// Checks that the client certificate names this user. The handshake has verified its chain.
     pub(crate) fn check_user(&self, session: &Session, name: &str) -> Result<(), String> {
         let no_such = |_| format!("no certificate can name the user \"{name}\"");
         let wanted = ServerName::try_from(name).map_err(no_such)?;
@@ -239,7 +219,7 @@ impl Credentials {
     }
 }
 
-/// Without the key.
+/// Omits the private key.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Credentials").field(&self.source).finish()
@@ -247,7 +227,7 @@ impl fmt::Debug for Credentials {
 }
 
 impl Source {
-    /// The certificates of the authorities that are believed, and the program's own, with its key.
+    /// The trusted CA certificates, and this program's chain and key.
     fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Option<Own>), String> {
         let settings = match self {
             Self::Secret(secret) => return secret.read().map(|(all, own)| (all, Some(own))),
@@ -330,7 +310,7 @@ fn client(
 ) -> Result<ClientConfig, Error> {
     let config = ClientConfig::builder_with_provider(provider.clone());
     let config = config.with_protocol_versions(&[&TLS13])?;
-    // The name is a warning to those who verify less than the library does: `Trust` has it verify.
+    // `Trust` delegates to the standard verifier; see there for its one exception.
     let config = config.dangerous();
     let config = config.with_custom_certificate_verifier(trust.clone());
     let mut config = match own {

@@ -1,20 +1,14 @@
-//! TLS 1.3 for the connections of nodes and clients.
+//! TLS 1.3 for peer and client connections.
 //!
-//! - [`Credentials`] are what a program shows of itself, and whom it believes. A node reads them
-//!   again while it runs.
-//! - A `Session` turns bytes into encrypted ones and back. It knows no socket, so it fits into
-//!   the event loop of a node, where one thread reads from a socket and others write to it.
-//! - A `Stream` is a blocking socket with a session on it, or without one.
+//! - [`Credentials`] hold a certificate and the trusted CAs, and can be reloaded at run time.
+//! - A `Session` encrypts buffers without I/O, so one thread can read a socket while others write.
+//! - A `Stream` is a blocking socket with an optional session.
+//! - An [`Authority`] issues certificates. Nodes can also derive them from a [`ClusterSecret`].
 //!
-//! A node shows the same certificate as a server and as a client. Who calls as a node has to show a
-//! certificate with which it could answer at the address that it gives: so the certificate of a
-//! client, which can serve nowhere, opens nothing that is for nodes only.
+//! A node uses one certificate as server and as client. A connecting peer must present a server
+//! certificate for the address that it claims, so a client certificate cannot impersonate a node.
 //!
-//! A cluster whose operator has no certificates can have a [secret](ClusterSecret) instead, from
-//! which its nodes make themselves some.
-//!
-//! Sessions are never resumed. A client that resumes one shows no certificate, and would be served
-//! on after its authority was taken out.
+//! Session resumption is disabled: it would let a client reconnect after its CA was removed.
 
 mod authority;
 mod credentials;
@@ -31,9 +25,9 @@ pub use secret::ClusterSecret;
 pub(crate) use session::Session;
 pub(crate) use stream::Stream;
 
-/// The first byte of a connection that speaks TLS: the type of the record with the greeting.
+/// The first byte of a TLS connection: the handshake record type.
 pub(crate) const FIRST_BYTE: u8 = 0x16;
 
-/// Why there is no session, if the other side ended the connection instead of an answer.
+/// The error for a connection that closes during the handshake.
 pub(crate) const HUNG_UP: &str =
     "it hung up in the middle of the TLS handshake: it may speak no TLS";

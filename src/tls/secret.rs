@@ -1,15 +1,11 @@
-//! Certificates that follow from a secret, for clusters whose operators make none.
+//! Derives peer certificates from a shared secret.
 //!
-//! Each node makes from the secret the key of an authority, always the same one, and signs itself a
-//! certificate at each start. So whoever can show a certificate of that authority knows the secret,
-//! and the secret itself is never sent. All of it stays in memory.
+//! Every node derives the same CA key, and issues itself an in-memory certificate at each start.
+//! Such a certificate proves knowledge of the secret, which is never sent. It names no host,
+//! because any holder of the secret could issue one for any host.
 //!
-//! The certificates name no host. Who has the secret could sign one for any host, so a name would
-//! prove nothing, and a node may be called by any address that leads to it.
-//!
-//! Everybody who connects to a node can see its certificate, and then try out secrets on a machine
-//! of their own: each one whose authority has signed the certificate is right. So a short secret is
-//! refused, and each attempt is made to take time and memory.
+//! Anyone who connects sees the certificate and can guess secrets offline. So short secrets are
+//! refused, and the derivation is memory-hard.
 
 use std::fs::File;
 use std::io::Read;
@@ -25,40 +21,37 @@ use super::authority::{Authority, Pair};
 use super::credentials::{Own, unusable};
 use super::session::{is_of_another_authority, sentence};
 
-/// The name in all certificates that follow from a secret.
+/// The name in all certificates that are derived from a secret.
 pub(super) const NAME: &str = "raftkv-node";
 
-/// What the key of the authority is made for. Keys for another purpose, or made in another way, get
-/// another text here.
+/// Domain separation: another purpose or derivation needs another string.
 const PURPOSE: &str = "raftkv: authority of the cluster ";
 
-/// The memory of one derivation in KiB, and how often it is gone through: a fifth of a second.
-/// Nodes with other numbers have other authorities, so these stay as they are.
+/// Argon2 memory in KiB, and passes: about 0.2 s. Changing them changes the CA.
 const COST: (u32, u32) = (64 << 10, 3);
 
 /// The shortest secret, in characters.
 const SHORTEST: usize = 24;
 
-/// No file with secrets is longer, in bytes.
+/// Maximum size of the secret file, in bytes.
 const LONGEST: u64 = 4096;
 
 const HOW_TO_MAKE: &str = "make one with: head -c 32 /dev/urandom | base64";
 
-/// The secret by which the nodes of a cluster know each other.
+/// A shared secret with which nodes authenticate each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSecret {
-    /// The file with the secret: a line of at least 24 characters. Further lines are secrets that
-    /// are believed as well, for as long as the nodes are changed over to another one.
+    /// The secret file: one line of at least 24 characters. Secrets on further lines are also
+    /// trusted, for rotation.
     pub path: PathBuf,
     /// The name of the cluster. Clusters of other names that have the same secret stay apart.
     pub cluster: String,
-    /// Whether nodes without the secret are accepted as well, and called without TLS. A running
-    /// cluster needs this while its nodes get their secret one by one.
+    /// Whether to allow plaintext peers without the secret, during a rolling migration.
     pub is_optional: bool,
 }
 
 impl ClusterSecret {
-    /// The authorities that are believed, and a new certificate of the first one.
+    /// The authorities that are trusted, and a new certificate of the first one.
     pub(super) fn read(&self) -> Result<(Vec<CertificateDer<'static>>, Own), String> {
         let failed = |why: String| unusable(&self.path, &why);
         let text = text_of(&self.path)?;
@@ -104,8 +97,7 @@ fn decoded(pair: Pair) -> Result<Own, String> {
     Ok((vec![certificate], key.map_err(|error| error.to_string())?))
 }
 
-/// Reads the file, if it is kept from the other users of the machine. Its group may read it: so
-/// root can own it, and the node need not.
+/// Reads the file, unless it is world-accessible. Group access is allowed, so that root can own it.
 fn text_of(path: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| unusable(path, &error);
     let file = File::open(path).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! One connection's encryption: bytes in, bytes out.
+//! The TLS state of one connection, without I/O.
 
 use std::io::{BufRead, Write};
 use std::sync::Arc;
@@ -24,12 +24,11 @@ pub(crate) struct Session {
     /// What waits to be encrypted, of which the first `sealed` bytes have been.
     plain: Vec<u8>,
     sealed: usize,
-    /// Whether this side has said that it sends nothing more.
+    /// Whether `close_notify` was sent.
     has_ended: bool,
-    /// The credentials with which a server was called, and its address, until the server has
-    /// answered in TLS. If it never does, they remember that it speaks no TLS.
+    /// Called on drop if the server never answered in TLS, to enable the plaintext fallback.
     unanswered: Option<(Arc<Credentials>, String)>,
-    /// Says why the connection cannot go on.
+    /// Formats errors.
     explains: fn(&Error) -> String,
 }
 
@@ -65,7 +64,7 @@ impl Session {
         }
     }
 
-    /// The session, which says with these words why it cannot go on.
+    /// Sets the error formatter.
     pub(super) fn explaining(mut self, explains: fn(&Error) -> String) -> Self {
         self.explains = explains;
         self
@@ -81,9 +80,8 @@ impl Session {
         self.plain.len() - self.sealed
     }
 
-    /// Appends encrypted bytes to `out`, which are to be sent in this order. If it appends none,
-    /// there is nothing to send now: before the handshake is done, what is in the queue waits.
-    /// `is_last`: nothing is put into the queue any more, and the other side is told so.
+    /// Appends the next ciphertext to `out`, if any. Queued plaintext waits for the handshake. With
+    /// `is_last`, `close_notify` follows once the queue is empty.
     pub fn seal(&mut self, out: &mut Vec<u8>, is_last: bool) {
         if !self.connection.is_handshaking() {
             let end = self.plain.len().min(self.sealed + PIECE);
@@ -112,12 +110,8 @@ impl Session {
         }
     }
 
-    /// Takes bytes that were received, and appends what they mean to `plain`. Returns whether the
-    /// other side says that it sends nothing more. Afterwards [`seal`](Self::seal) may have
-    /// something to send, even after an error: it tells the other side.
-    ///
-    /// # Errors
-    /// Why the connection cannot go on, as a sentence.
+    /// Decrypts received bytes into `plain`, and returns whether the peer has closed the session.
+    /// Call [`seal`](Self::seal) afterwards, even on an error, which queues an alert.
     pub fn open(&mut self, mut received: &[u8], plain: &mut Vec<u8>) -> Result<bool, String> {
         let mut is_end = false;
         while !received.is_empty() && !is_end {
@@ -139,13 +133,12 @@ impl Session {
         Ok(is_end)
     }
 
-    /// Whether the two sides do not know each other yet.
+    /// Whether the handshake is in progress.
     pub fn is_opening(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// The certificates that the other side has shown: its own, and those between it and the
-    /// authority.
+    /// The peer's certificate chain, leaf first.
     pub(super) fn shown(&self) -> &[CertificateDer<'static>] {
         self.connection.peer_certificates().unwrap_or_default()
     }
@@ -159,7 +152,7 @@ impl Drop for Session {
     }
 }
 
-/// Says what is wrong, to a person who may have to change a certificate.
+/// Explains a TLS error to the operator.
 pub(super) fn sentence(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(why) => certificate(why),
@@ -205,8 +198,7 @@ fn certificate(why: &CertificateError) -> String {
     }
 }
 
-/// Whether the certificate is not signed by any authority that is believed. One of the same name
-/// may have another key, even one of another kind.
+/// Whether no trusted CA signed the certificate. A CA of the same name may have another key type.
 pub(super) fn is_of_another_authority(why: &CertificateError) -> bool {
     use CertificateError::*;
     matches!(

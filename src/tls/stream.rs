@@ -21,12 +21,12 @@ pub(crate) struct Stream {
 
 struct Secret {
     session: Session,
-    /// Decrypted bytes that nobody has read yet.
+    /// Decrypted bytes not yet read.
     read: Vec<u8>,
 }
 
 impl Stream {
-    /// A socket with this session on it. Its handshake goes on with each [`write`](Write) and
+    /// A socket with this session on it. Its handshake continues with each [`write`](Write) and
     /// [`read`](Read).
     pub fn new(socket: TcpStream, session: Option<Session>) -> Self {
         let secret = session.map(|session| {
@@ -71,8 +71,8 @@ impl Stream {
 }
 
 impl Read for &Stream {
-    /// Reads from the socket once at the most. [`ErrorKind::Interrupted`] means that something
-    /// came, but nothing that a reader has to know.
+    /// Reads the socket at most once. [`ErrorKind::Interrupted`] means that no plaintext came of
+    /// it.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(secret) = &self.secret else {
             return (&self.socket).read(buffer);
@@ -91,7 +91,7 @@ impl Read for &Stream {
         let was_opening = session.is_opening();
         let opened = session.open(&received[..count], read);
         if was_opening {
-            // Nobody else writes before the handshake is done.
+            // No other thread writes during the handshake.
             drop(locked);
             let _ = self.say(&[]);
             locked = secret.lock();

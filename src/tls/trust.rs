@@ -1,4 +1,4 @@
-//! Whose certificates a program believes, and until when its own one is good.
+//! Server certificate verification, and the expiry of this program's own certificate.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,17 +13,16 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 use super::credentials::unusable;
 use super::session::sentence;
 
-/// How long before its end a certificate is warned of.
+/// How long before expiry a warning is logged.
 const WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// An end that is further away is none, in seconds: 20 years.
+/// An expiry more than this many seconds away counts as never.
 const FAR: u64 = 20 * 365 * 24 * 3600;
 
-/// Verifies servers: their certificate is signed by an authority, is valid now, and names the host
-/// that was called.
+/// Verifies a server certificate's chain, validity period and host name.
 ///
-/// One other host is believed: the one that has this program's own certificate, and its key. A node
-/// calls itself at the address where it listens, which its certificate need not name.
+/// This program's own certificate is exempt from the name check: a node dials itself at its listen
+/// address, which the certificate need not name.
 #[derive(Debug)]
 pub(super) struct Trust {
     verifier: Arc<WebPkiServerVerifier>,
@@ -43,8 +42,8 @@ impl Trust {
         })
     }
 
-    /// Whether the program's own certificate will be believed by others that have the same
-    /// authority. Warns if it will not be for long.
+    /// Checks that peers with the same CA accept this program's certificate. Warns if it expires
+    /// soon.
     pub fn check_own(&self, path: &Path) -> Result<(), String> {
         if self.own.is_empty() {
             return Err(unusable(path, &"there is no certificate in it"));
@@ -59,7 +58,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Why others would not believe the program's own certificate, so many seconds after 1970.
+    /// Why peers would reject this program's certificate at the Unix time `at`.
     fn fault(&self, at: u64) -> Option<Error> {
         let (own, between) = self.own.split_first()?;
         let name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
@@ -68,7 +67,7 @@ impl Trust {
             .verifier
             .verify_server_cert(own, between, &name, &[], at);
         verified.err().filter(|error| {
-            // A client's certificate names no host and can serve nowhere.
+            // A client certificate has no host name and no server usage.
             use CertificateError::{InvalidPurpose, InvalidPurposeContext};
             let Error::InvalidCertificate(why) = error else {
                 return true;
@@ -77,13 +76,13 @@ impl Trust {
         })
     }
 
-    /// When the program's own certificate ends, or one of those that it follows from, in seconds
-    /// after 1970. `None` without one, and if that is further away than anybody plans.
+    /// The earliest expiry in this program's chain, in Unix seconds; `None` if absent or beyond
+    /// [`FAR`].
     pub fn ends(&self) -> Option<u64> {
         if self.own.is_empty() {
             return None;
         }
-        // The library says of a moment whether the certificate is valid then, and not when it ends.
+        // rustls only reports validity at a given time, so bisect.
         let now = UnixTime::now().as_secs();
         let (mut valid, mut over) = (now, now + FAR);
         self.fault(over)?;
@@ -111,7 +110,7 @@ impl ServerCertVerifier for Trust {
             .verifier
             .verify_server_cert(shown, between, name, ocsp, now);
         match &verified {
-            // The name is the last thing that is looked at.
+            // The name is checked last, so all other checks have passed.
             Err(Error::InvalidCertificate(why))
                 if is_other_name(why) && self.own.first() == Some(shown) =>
             {

@@ -1,10 +1,10 @@
-//! A data folder and its files. Errors name the file and the operation, and a file is created as a
-//! whole or not at all.
+//! A data directory and its files. Errors name the file and the operation, and a file is created
+//! entirely or not at all.
 //!
 //! A file is created under a name that ends in `.new`, written, synced, and renamed; then the
-//! folder is synced. After a crash before the rename, the next start removes the file. After a
-//! crash before the sync of the folder, the file may have either name. So a file without `.new` is
-//! always complete.
+//! directory is synced. After a crash before the rename, the next start removes the file. After a
+//! crash before the sync of the directory, the file may have either name. So a file without `.new`
+//! is always complete.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use super::{Disk, DiskFile};
 /// The ending of an incomplete file's name.
 const UNFINISHED: &str = ".new";
 
-/// The data folder of a node: creates, reads, replaces and removes files in it by name.
+/// The data directory of a node: creates, reads, replaces and removes files in it by name.
 #[derive(Clone)]
 pub(in crate::storage) struct Folder {
     disk: Arc<dyn Disk>,
-    /// In which format the files are written.
+    /// The format version in which files are written, shared by all clones.
     pub(in crate::storage) format: Format,
 }
 
@@ -126,7 +126,7 @@ impl Folder {
         self.sync()
     }
 
-    /// Like [`finish`](Self::finish), for an open file, whose present name need not be `name` and
+    /// Like [`finish`](Self::finish), for an open file, whose current name need not be `name` and
     /// `.new`.
     pub(in crate::storage) fn finish_file(
         &self,
@@ -151,8 +151,8 @@ impl Folder {
         self.finish_file(file, name)
     }
 
-    /// Removes all files whose names end in `.new`. The folder has to be synced afterwards. After a
-    /// crash before that, some of the files may be back, and the next start removes them.
+    /// Removes all files whose names end in `.new`. The directory has to be synced afterwards.
+    /// After a crash before that, some of the files may be back, and the next start removes them.
     pub(in crate::storage) fn remove_unfinished(&self) -> Result<(), StorageError> {
         for name in self.list()? {
             if is_unfinished(&name) {
@@ -223,7 +223,7 @@ impl NamedFile {
         self.file.expect_whole_sectors();
     }
 
-    /// Lets the kernel forget what it remembers of a range: see [`DiskFile::forget`].
+    /// Evicts a range from the page cache.
     pub(in crate::storage) fn forget(&self, from: u64, len: u64) {
         self.file.forget(from, len);
     }

@@ -1,15 +1,15 @@
-//! All access to files: [`Disk`] is a folder, [`DiskFile`] is a file in it.
+//! All access to files: [`Disk`] is a directory, [`DiskFile`] is a file in it.
 //!
 //! | file | what |
 //! | --- | --- |
 //! | `mod.rs` | what is assumed of a disk, and the traits |
-//! | [`real_disk`], [`real_file`] | the machine's file system, with the file `lock` in the folder |
-//! | [`read_only_disk`] | a folder that can be read but not changed |
-//! | [`sim_disk`], [`sim_contents`], [`sim_names`] | a disk in memory, for tests: the contents of its files, and their names |
+//! | [`real_disk`], [`real_file`] | the machine's file system, with the file `lock` in the directory |
+//! | [`read_only_disk`] | a directory that can be read but not changed |
+//! | [`sim`] | an in-memory disk with fault injection |
 //! | [`folder`] | adds the file's name to errors, and creates files as a whole |
 //! | [`ownership`] | the owners and modes of real files |
 //! | [`prefixed`] | a second set of files in one directory |
-//! | [`parent`] | the folder above, in which a data folder is put in the place of another one |
+//! | [`parent`] | the parent directory, for replacing a data directory |
 //!
 //! # Assumptions
 //!
@@ -26,8 +26,7 @@
 //!    good sync. A later sync that succeeds proves nothing about them.
 //!
 //! `SimDisk` is for tests. It is here, and not in `testkit`, because it is this list as a program:
-//! whoever changes the list has to change `SimDisk`. Tests of the storage alone need no other
-//! module.
+//! the two must change together. Tests of the storage alone need no other module.
 
 mod folder;
 mod ownership;
@@ -56,33 +55,33 @@ pub(super) use prefixed::Prefixed;
 /// The unit in bytes that a disk writes as a whole. The log's memory and files are aligned to it.
 pub(super) const SECTOR: usize = 512;
 
-/// The folder of one node. File names contain no path.
+/// The directory of one node. File names contain no path.
 pub trait Disk: Send + Sync {
-    /// The folder's path, for error messages.
+    /// The directory's path, for error messages.
     fn folder(&self) -> &Path;
 
-    /// The names of the files in the folder, in no particular order.
+    /// The names of the files in the directory, in no particular order.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
     /// Creates an empty file, and replaces any file of that name.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound` if there is no such file, else the error of the operating system.
+    /// `NotFound` if there is no such file, else any I/O error.
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>>;
 
     /// Renames a file, and replaces any file of the new name in the same step.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Moves files into a subdirectory, which is created if it is missing. Each move is atomic, and
@@ -90,7 +89,7 @@ pub trait Disk: Send + Sync {
     /// needs this, to set its files aside.
     ///
     /// # Errors
-    /// The error of the operating system; by default `Unsupported`.
+    /// Any I/O error; by default `Unsupported`.
     fn move_into(&self, subdirectory: &str, names: &[String]) -> io::Result<()> {
         let _ = (subdirectory, names);
         Err(io::ErrorKind::Unsupported.into())
@@ -99,43 +98,42 @@ pub trait Disk: Send + Sync {
     /// Removes a file.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes the names in the folder durable, so that no crash undoes earlier calls of `create`,
+    /// Makes the names in the directory durable, so that no crash undoes earlier calls of `create`,
     /// `rename` and `remove`.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// Returns a random number, different at each call on any disk. It comes from the disk, so that
-    /// a simulated disk can draw it from its seed and tests with the same seed run alike.
+    /// A fresh random number. It comes from the disk so that a simulation can derive it from its
+    /// seed.
     fn unique_id(&self) -> u64;
 
-    /// The time of day in milliseconds since 1970. It is shown to people, and decides for how long
-    /// a snapshot stays that a client copies. The first leader after a restore or a recovery logs
-    /// it, to move revisions forward.
+    /// Unix time in milliseconds. Used for display, for retaining a snapshot during a download, and
+    /// for moving revisions forward after a restore or a recovery.
     fn now_ms(&self) -> u64;
 
-    /// How many bytes are free; `None` if that cannot be told.
+    /// How many bytes are free; `None` if that is unknown.
     fn free_bytes(&self) -> Option<u64> {
         None
     }
 }
 
-/// An open file in a data folder.
+/// An open file in a data directory.
 pub trait DiskFile: Send + Sync {
     /// The file's length in bytes.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn len(&self) -> io::Result<u64>;
 
     /// Whether the file has no bytes.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -143,20 +141,20 @@ pub trait DiskFile: Send + Sync {
     /// Fills the buffer with the file's bytes from `offset` on.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file ends before that, else the error of the operating system.
+    /// `UnexpectedEof` if the file ends before that, else any I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
     /// Writes all the bytes at `offset`; the file grows as needed.
     ///
     /// # Errors
-    /// The error of the operating system. Any part of the bytes may have been written then.
+    /// Any I/O error. Any part of the bytes may have been written then.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes all bytes written to this file durable, and the file's length.
     ///
     /// # Errors
-    /// The error of the operating system. The file must not be written to after that: see the
-    /// fourth assumption at the head of this file.
+    /// Any I/O error. The file must not be written to after that: see the fourth assumption at the
+    /// head of this file.
     fn sync_data(&self) -> io::Result<()>;
 
     /// Announces that most writes from now on are whole sectors of 512 bytes, from memory that is
@@ -164,8 +162,7 @@ pub trait DiskFile: Send + Sync {
     /// without the kernel's page cache, which changes only the speed.
     fn expect_whole_sectors(&mut self) {}
 
-    /// Announces that `len` bytes from offset `from` on are not needed in memory, so that the next
-    /// read of them asks the disk. This is a hint: nothing depends on it but what a scrub can find.
+    /// Hints that a range should be evicted from the page cache, so that a scrub reads the disk.
     fn forget(&self, from: u64, len: u64) {
         let _ = (from, len);
     }

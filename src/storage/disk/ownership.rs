@@ -1,6 +1,6 @@
 //! Keeps files private, and gives what root creates to the user who runs the node.
 //!
-//! A failure to change an owner or a mode is no error: some file systems have neither, and an
+//! A failure to change an owner or a mode is not an error: some file systems have neither, and an
 //! existing installation on one must still open.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};

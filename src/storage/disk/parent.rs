@@ -1,5 +1,4 @@
-//! The folder above a data folder, for the steps that put another folder in the data folder's
-//! place.
+//! The parent of a data directory, in which self-repair and recovery swap directories.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,26 +16,26 @@ use super::sim_disk::failure;
 use super::sim_names::Names;
 use super::{Disk, Owner, ReadOnlyDisk, RealDisk, SimDisk};
 
-/// A folder that data folders lie in, each under a name. A crash may undo what changes a name until
-/// [`sync`](Self::sync) has returned, and a rename is atomic, as in a data folder.
+/// A directory that contains data directories. Renames are atomic, and durable only after
+/// [`sync`](Self::sync).
 pub trait Parent: Send + Sync {
-    /// The folder's path, for error messages.
+    /// The directory's path, for error messages.
     fn path(&self) -> &Path;
 
-    /// Whether there is a folder, or anything else, of this name.
+    /// Whether there is a directory, or anything else, of this name.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn has(&self, name: &str) -> io::Result<bool>;
 
-    /// Opens the data folder of this name, and makes it if it is missing; the name is durable then.
+    /// Opens the data directory of this name, and makes it if it is missing; the name is durable
+    /// then.
     ///
     /// # Errors
     /// As [`RealDisk::open`].
     fn open(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError>;
 
-    /// Opens the data folder of this name for reading only. No other process opens it meanwhile.
-    /// Nothing is changed.
+    /// Locks a data directory and opens it read-only.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Io`].
@@ -66,32 +65,32 @@ pub trait Parent: Send + Sync {
         false
     }
 
-    /// Renames a folder. There must be nothing of the new name.
+    /// Renames a directory. There must be nothing of the new name.
     ///
     /// # Errors
-    /// `AlreadyExists` if there is, else the error of the operating system.
+    /// `AlreadyExists` if there is, else any I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a folder and all files in it. A crash may leave some of them.
+    /// Removes a directory and all files in it. A crash may leave some of them.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes the names in this folder durable.
+    /// Makes the names in this directory durable.
     ///
     /// # Errors
-    /// The error of the operating system.
+    /// Any I/O error.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A folder in the machine's file system.
+/// A directory in the machine's file system.
 pub(in crate::storage) struct RealParent {
     folder: PathBuf,
 }
 
 impl RealParent {
-    /// The folder at this path; an empty path is the working folder.
+    /// The directory at this path; an empty path is the working directory.
     pub(in crate::storage) fn new(folder: &Path) -> Self {
         let folder = match folder == Path::new("") {
             true => Path::new("."),
@@ -146,7 +145,7 @@ impl Parent for RealParent {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        // The operating system would put the folder in the place of one that is empty.
+        // rename(2) would replace an empty directory.
         if self.has(to)? {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -237,7 +236,7 @@ impl Parent for SimDisk {
 }
 
 impl SimDisk {
-    /// The data folder of this name that lies in this folder, if there is one.
+    /// The data directory of this name that lies in this directory, if there is one.
     pub fn folder_named(&self, name: &str) -> Option<SimDisk> {
         let at = *self.state().lock().folder_names.now.get(name)?;
         Some(self.folder_at(at, name))

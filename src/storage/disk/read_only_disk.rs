@@ -1,4 +1,4 @@
-//! A data folder in the machine's file system that can be read but not changed.
+//! A data directory in the machine's file system that can be read but not changed.
 
 use std::fs::File;
 use std::io;
@@ -11,10 +11,10 @@ use super::real_disk::{self, names_in};
 use super::real_file::RealFile;
 use super::{Disk, DiskFile};
 
-/// A data folder that can only be read: every operation that would change it fails.
+/// A data directory that can only be read: every operation that would change it fails.
 ///
-/// Reading needs no lock and no right to write, so a node may run on the folder meanwhile. A file
-/// that is read while the node writes it may look damaged.
+/// Reading needs no lock and no right to write, so a node may run on the directory meanwhile. A
+/// file that is read while the node writes it may look damaged.
 #[derive(Debug)]
 pub struct ReadOnlyDisk {
     folder: PathBuf,
@@ -22,7 +22,7 @@ pub struct ReadOnlyDisk {
 }
 
 impl ReadOnlyDisk {
-    /// Wraps the folder at this path, which need not exist.
+    /// Wraps the directory at this path, which need not exist.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
         Self {
             folder: folder.into(),
@@ -30,8 +30,8 @@ impl ReadOnlyDisk {
         }
     }
 
-    /// Like [`new`](Self::new), but no other process opens the folder meanwhile. If the folder has
-    /// no file to lock, no process has it open.
+    /// Like [`new`](Self::new), but no other process opens the directory meanwhile. If the
+    /// directory has no file to lock, no process has it open.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Io`].

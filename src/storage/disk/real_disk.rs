@@ -1,4 +1,4 @@
-//! A data folder in the machine's file system, locked against other processes.
+//! A data directory in the machine's file system, locked against other processes.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::hash::{BuildHasher, RandomState};
@@ -18,31 +18,31 @@ use super::ownership::{Owner, PRIVATE};
 use super::real_file::RealFile;
 use super::{Disk, DiskFile, Folder};
 
-/// The name of the file that is locked while a node runs. It holds the node's process id, which is
-/// shown to a person who starts a second node on the folder.
+/// The lock file. It holds the process id, for the error that a second node reports.
 const LOCK: &str = "lock";
 /// The directory at the root of an ext4 volume, which only root may read.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// How long to wait for a lock that another process has, and how long to pause between two attempts
-/// to get it.
+/// How long to wait for another process's lock, and the retry interval.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// A folder in the machine's file system, locked against other processes.
+/// A directory in the machine's file system, locked against other processes.
 ///
 /// The operating system releases the lock when the process ends, however that happens.
 #[derive(Debug)]
 pub struct RealDisk {
     folder: PathBuf,
-    /// A handle of the folder, for syncing it. `None` after a sync has failed: the kernel reports a
-    /// failure only once, but every thread that syncs the folder later must get an error, too.
+    /// A handle of the directory, for syncing it. `None` after a sync has failed: the kernel
+    /// reports a failure only once, but every thread that syncs the directory later must get an
+    /// error, too.
     handle: Mutex<Option<File>>,
     owner: Owner,
     _lock: Option<File>,
 }
 
 impl RealDisk {
-    /// Opens a folder without a lock, because it is no data directory or the caller has the lock.
+    /// Opens a directory without a lock, because it is not a data directory or the caller has the
+    /// lock.
     pub(in crate::storage) fn unlocked(folder: &Path, owner: Owner) -> io::Result<Self> {
         Ok(Self {
             handle: Mutex::new(Some(File::open(folder)?)),
@@ -52,8 +52,8 @@ impl RealDisk {
         })
     }
 
-    /// Opens and locks a data folder, and creates it if it does not exist. Its files are private to
-    /// their owner. Files that root creates in another user's directory belong to that user.
+    /// Opens and locks a data directory, and creates it if it does not exist. Its files are private
+    /// to their owner. Files that root creates in another user's directory belong to that user.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Unusable`] if
@@ -127,7 +127,7 @@ fn failed_in(
     }
 }
 
-/// Locks a data folder without changing it. `None` if nobody ever had it open where it lies.
+/// Locks a data directory without changing it; `None` if it has no lock file.
 pub(super) fn lock_as_it_is(folder: &Path) -> Result<Option<File>, StorageError> {
     let failed = |operation| failed_in(folder, operation);
     File::open(folder).map_err(failed("open the data folder"))?;
@@ -140,7 +140,7 @@ pub(super) fn lock_as_it_is(folder: &Path) -> Result<Option<File>, StorageError>
     Ok(Some(lock))
 }
 
-/// Locks the lock file of a data folder, or says who has locked it.
+/// Takes the lock, or reports the process that holds it.
 fn lock_for_us(folder: &Path, lock: &mut File) -> Result<(), StorageError> {
     match lock_soon(lock) {
         Ok(()) => Ok(()),
@@ -165,7 +165,7 @@ fn lock_soon(lock: &File) -> Result<(), TryLockError> {
     }
 }
 
-/// The names of the files in a data folder, without the lock file and `lost+found`.
+/// The names of the files in a data directory, without the lock file and `lost+found`.
 pub(in crate::storage) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {

@@ -1,5 +1,4 @@
-//! A file in the machine's file system. If possible, whole sectors are written to the disk without
-//! the kernel's page cache.
+//! A real file. Whole sectors are written with direct I/O where possible.
 
 use std::fs::File;
 use std::io;
@@ -7,9 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use super::{DiskFile, SECTOR};
 
-/// An open file. `direct` is a second handle of the same file, which writes to the disk without the
-/// kernel's page cache; `None` if the file system cannot write that way, or nobody has asked for
-/// it.
+/// An open file. `direct` is a second handle with `O_DIRECT`, if requested and supported.
 pub(in crate::storage) struct RealFile {
     file: File,
     direct: Option<File>,
@@ -46,7 +43,7 @@ impl DiskFile for RealFile {
     }
 
     fn forget(&self, from: u64, len: u64) {
-        // The kernel may refuse it; then what it remembers is read.
+        // If this fails, the next read comes from the page cache.
         let _ = advise_forgetting(&self.file, from, len);
     }
 
@@ -73,8 +70,7 @@ fn is_aligned(bytes: &[u8], offset: u64) -> bool {
     numbers.iter().all(|number| number.is_multiple_of(sector))
 }
 
-/// Opens the same file again, to write to it without the kernel's page cache. `None` if the file
-/// system cannot write single sectors without the page cache, or does not say whether it can.
+/// Reopens the file with `O_DIRECT`, if the file system reports support for single sectors.
 #[cfg(target_os = "linux")]
 fn open_direct(file: &File) -> Option<File> {
     use std::fs::OpenOptions;

@@ -1,5 +1,4 @@
-//! What a file of a simulated disk holds: the bytes that were written, those that are durable, and
-//! which of their bits have flipped.
+//! The contents of a simulated file: written bytes, durable bytes and flipped bits.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -54,7 +53,7 @@ impl Contents {
         self.pending.push((offset, bytes.to_vec()));
     }
 
-    /// What is left of it after a power failure.
+    /// The contents after a power failure.
     pub(super) fn after_crash(&self, outcome: Outcome, random: &mut u64) -> Self {
         let (mut bytes, mut flipped) = (self.durable.clone(), self.durably_flipped.clone());
         for (offset, written) in &self.pending {
@@ -101,7 +100,7 @@ fn overwrite(file: &mut Vec<u8>, bytes: &[u8], offset: usize) {
     file[offset..end].copy_from_slice(bytes);
 }
 
-/// These bytes were written: no bit in them is a flipped one any more.
+/// Forgets the flipped bits in an overwritten range.
 fn mend(flipped: &mut FlippedBits, written: Range<usize>) {
     flipped.retain(|(offset, _)| !written.contains(offset));
 }

@@ -2,9 +2,9 @@
 //! the same seed it does so in the same way.
 //!
 //! The disk keeps written data apart from durable data, both for the bytes of files and for the
-//! names in the folder. It promises only the assumptions at the head of `disk/mod.rs`. To simulate
-//! a crash of the process alone, open the same disk again: everything written is still there,
-//! durable or not.
+//! names in the directory. It promises only the assumptions at the head of `disk/mod.rs`. To
+//! simulate a crash of the process alone, open the same disk again: everything written is still
+//! there, durable or not.
 //!
 //! The disk never loses what was synced successfully, and never tears a write within a sector.
 
@@ -21,12 +21,12 @@ use super::{Disk, DiskFile};
 
 /// A simulated disk. Clones are the same disk.
 ///
-/// It is the data folder of a node. As a [`Parent`](super::Parent) it is the folder above other
-/// data folders, each of which is a `SimDisk`, too: they crash together.
+/// It is the data directory of a node. As a [`Parent`](super::Parent) it is the parent directory
+/// other data directories, each of which is a `SimDisk`, too: they crash together.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     folder: Arc<PathBuf>,
-    /// Which of the disk's folders this is, as an index into [`DiskState::folders`].
+    /// Which of the disk's directories this is, as an index into [`DiskState::folders`].
     at: usize,
     state: Arc<Mutex<DiskState>>,
 }
@@ -48,11 +48,11 @@ pub enum Unreadable {
     /// None.
     #[default]
     Nothing,
-    /// All of the file that has this name.
+    /// Every read of this file.
     File(String),
-    /// All: of every file, and of the names in the folder.
+    /// Every read and directory listing.
     Everything,
-    /// A single one, after so many that succeed.
+    /// One read, after this many successful ones.
     Once(u64),
 }
 
@@ -60,9 +60,9 @@ pub enum Unreadable {
 pub(super) struct DiskState {
     random: u64,
     files: Vec<Contents>,
-    /// The names of the files in each folder. The first is the one that the disk is made with.
+    /// The names of the files in each directory. The first is the one that the disk is made with.
     pub(super) folders: Vec<Names>,
-    /// The names of folders; the first folder has none.
+    /// The names of directories; the first directory has none.
     pub(super) folder_names: Names,
     /// How many operations have changed the disk or tried to, since it was made.
     operations: u64,
@@ -70,7 +70,7 @@ pub(super) struct DiskState {
     fail_at: Option<u64>,
     capacity: Option<u64>,
     unreadable: Unreadable,
-    /// The names of the files of which a read has failed; that of the folder is empty.
+    /// The names of the files of which a read has failed; that of the directory is empty.
     failed_reads: BTreeSet<String>,
 }
 
@@ -96,7 +96,7 @@ impl SimDisk {
         }
     }
 
-    /// The same folder on a disk in this state.
+    /// The same directory on a disk in this state.
     fn with(&self, state: DiskState) -> Self {
         Self {
             folder: self.folder.clone(),
@@ -105,7 +105,7 @@ impl SimDisk {
         }
     }
 
-    /// The folder of this number, called `name`, on the same disk.
+    /// The directory of this number, called `name`, on the same disk.
     pub(super) fn folder_at(&self, at: usize, name: &str) -> Self {
         Self {
             folder: Arc::new(self.folder.join(name)),
@@ -152,7 +152,7 @@ impl SimDisk {
     }
 
     /// How many operations have changed the disk so far, or tried to: writes, syncs of files,
-    /// changes of names, and syncs of the folder.
+    /// changes of names, and syncs of the directory.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
     }
@@ -166,7 +166,7 @@ impl SimDisk {
     /// Makes the operation with this number fail, counted from 0; later ones succeed. If it is a
     /// write, half of the bytes are written. If it is a sync of a file, the unsynced bytes can
     /// still be read, but become durable only if they are written again, as on Linux file systems.
-    /// If it is a change or a sync of the folder, nothing changes.
+    /// If it is a change or a sync of the directory, nothing changes.
     pub fn fail_at(&self, operation: u64) {
         self.state.lock().fail_at = Some(operation);
     }
@@ -189,13 +189,13 @@ impl SimDisk {
     }
 
     /// Makes reads fail from now on: to open a file, to ask for its length, to read from it, and to
-    /// list the folder. Returns which ones failed before.
+    /// list the directory. Returns which ones failed before.
     pub fn fail_reads(&self, which: Unreadable) -> Unreadable {
         std::mem::replace(&mut self.state.lock().unreadable, which)
     }
 
-    /// The names of the files of which a read has failed since the last call. That of the folder is
-    /// empty, and so is that of a file that has no name any more.
+    /// The names of the files of which a read has failed since the last call. That of the directory
+    /// is empty, and so is that of a file that has no name any more.
     pub fn take_failed_reads(&self) -> BTreeSet<String> {
         std::mem::take(&mut self.state.lock().failed_reads)
     }
@@ -260,7 +260,7 @@ impl DiskState {
         Ok(self.fail_at == Some(number))
     }
 
-    /// Fails if a read of this file, or of the folder, is to fail now.
+    /// Fails if a read of this file, or of the directory, is to fail now.
     fn read(&mut self, file: Option<usize>) -> io::Result<()> {
         let fails = match &mut self.unreadable {
             Unreadable::Nothing => false,

@@ -1,6 +1,4 @@
-//! The names of the files in a folder of a simulated disk, twice: as programs see the names now,
-//! and as a power failure would leave them. A program sees a new or changed name at once, but the
-//! name survives a power failure only if the folder was synced after the change.
+//! Simulated directory entries. Changes are visible at once, but durable only after a sync.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +8,7 @@ use super::sim_disk::{Outcome, kept};
 /// One atomic change of names: for each name, what it refers to afterwards, or `None`.
 pub(super) type Renaming = Vec<(String, Option<usize>)>;
 
-/// The names in a folder, each with the number of what it refers to.
+/// The names in a directory, each with the number of what it refers to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     pub(super) now: BTreeMap<String, usize>,
@@ -36,7 +34,7 @@ impl Names {
         self.durable = self.now.clone();
     }
 
-    /// What is left of it after a power failure.
+    /// The entries after a power failure.
     pub(super) fn after_crash(&self, outcome: Outcome, random: &mut u64) -> Self {
         let mut names = self.durable.clone();
         for renaming in &self.pending {

@@ -10,8 +10,8 @@
 //!    the log can be torn. Every record before it may have been acknowledged.
 //! 2. No record is ever overwritten. If the log already has an entry at the index of a record's
 //!    first entry, replay lets the record's entries replace the log's from that index on. A record
-//!    is valid as a whole or not at all. So after any crash, the records up to the last valid one
-//!    are a log that the node once had.
+//!    is valid entirely or not at all. So after any crash, the records up to the last valid one are
+//!    a log that the node once had.
 //! 3. A segment gets its name only when its header is durable. The oldest segment is removed first,
 //!    and its removal is durable before the next one is removed. So the numbers of the segments
 //!    have no gap.

@@ -86,7 +86,7 @@ impl Outline {
     /// index, with a base whose term is unknown.
     ///
     /// # Errors
-    /// A sentence if the entries cannot follow this log, because there would be a gap or a term
+    /// A message if the entries cannot follow this log, because there would be a gap or a term
     /// would go down. The outline is unchanged then.
     pub(super) fn append(&mut self, entries: &[Entry]) -> Result<usize, String> {
         let Some(first) = entries.first() else {

@@ -5,9 +5,9 @@
 //!
 //! | offset | bytes | what |
 //! | --- | --- | --- |
-//! | 0 | 4 | magic: `rkvR`, or `rkvS` where the log starts anew |
+//! | 0 | 4 | magic: `rkvR`, or `rkvS` where the log is reset |
 //! | 4 | 4 | length of the payload, without the zeros after it |
-//! | 8 | 8 | sequence number: 1 for the first record of the folder's life, then one more each |
+//! | 8 | 8 | sequence number: 1 for the first record of the directory, then one more each |
 //! | 16 | 8 | salt: the mark of the sectors |
 //! | 24 | 4 | CRC-32C of all that follows the header |
 //! | 28 | 4 | CRC-32C of the 28 bytes before it |
@@ -19,14 +19,14 @@
 //! the entries replace the log from that index on.
 //!
 //! With the magic `rkvS` the payload begins with term and index of an entry, 8 bytes each. A
-//! snapshot that ends with this entry has taken the place of the whole log. Replay ignores all
-//! records before this one, and the log starts anew: its first entry is the one after that entry.
-//! The record may hold the first entries of the new log, too. The new start and these entries share
-//! one record, so a crash keeps both or neither.
+//! snapshot that ends with this entry has replaced the whole log. Replay ignores all records before
+//! this one, and the log is reset: its first entry is the one after that entry. The record may hold
+//! the first entries of the new log, too. The new start and these entries share one record, so a
+//! crash keeps both or neither.
 //!
 //! Salt and sequence number let recovery tell a record from bytes that only look like one. Bytes
-//! from another file, or from an earlier life of this file, have another salt. A copy of an older
-//! record, for example inside a value that a client has stored, has a lower sequence number.
+//! from another file, or from an earlier generation of this file, have another salt. A copy of an
+//! older record, for example inside a value that a client has stored, has a lower sequence number.
 //!
 //! # What a crash may leave on disk
 //!
@@ -49,7 +49,7 @@ pub(super) const HEADER: usize = 32;
 /// The first bytes of a record that continues the log.
 const MAGIC: [u8; 4] = *b"rkvR";
 
-/// The first bytes of a record with which the log starts anew after a snapshot.
+/// The first bytes of a record with which the log is reset after a snapshot.
 const RESTART_MAGIC: [u8; 4] = *b"rkvS";
 
 /// The largest encoding of one entry, in bytes. A decoded entry takes more memory than its
@@ -67,10 +67,10 @@ pub(super) struct RecordHeader {
 
 /// The decoded payload of a record: a new start of the log, entries, or both.
 pub(super) struct RecordContents {
-    /// If the log starts anew with this record: the last entry of the snapshot that takes the place
-    /// of all earlier entries. `None` if the record continues the log.
+    /// If the log is reset with this record: the last entry of the snapshot that replaces all
+    /// earlier entries. `None` if the record continues the log.
     pub(super) restart: Option<EntryId>,
-    /// The entries in the record. There is at least one, unless the log starts anew.
+    /// The entries in the record. There is at least one, unless the log is reset.
     pub(super) entries: Vec<Entry>,
 }
 
@@ -118,7 +118,7 @@ pub(super) fn stamp(record: &mut [u8], sequence: u64, marks: Marks) {
 
 /// Verifies the records at the start of `bytes`, of which the first one has this sequence number.
 /// `left` is how many bytes of records the file has from there on. Returns how many bytes and
-/// records are whole, and, if that is none because `bytes` end within the first record, how many
+/// records are intact, and, if that is none because `bytes` end within the first record, how many
 /// bytes are needed.
 pub(in crate::storage) fn check_records(
     bytes: &[u8],

@@ -55,7 +55,7 @@ pub(in crate::storage) struct LastSegment {
     pub(in crate::storage) torn: usize,
 }
 
-/// The numbers of the segments in the folder, in ascending order.
+/// The numbers of the segments in the directory, in ascending order.
 fn numbers(folder: &Folder) -> Result<Vec<u64>, StorageError> {
     let names = folder.list()?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment::number(n)).collect();
@@ -161,8 +161,7 @@ pub(in crate::storage) fn salvage(
 }
 
 impl LastSegment {
-    /// A sentence that tells the operator that a torn record will be cut off; `None` if there is no
-    /// torn record.
+    /// The warning about a torn record, if there is one.
     pub(in crate::storage) fn note(&self) -> Option<String> {
         let Self {
             file, end, torn, ..

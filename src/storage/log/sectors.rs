@@ -1,23 +1,23 @@
 //! Sectors, and the marks by which recovery tells sectors that a crash left unwritten from sectors
 //! that were changed later.
 //!
-//! A disk writes a sector of 512 bytes as a whole or not at all. A crash in the middle of a write
+//! A disk writes a sector of 512 bytes entirely or not at all. A crash in the middle of a write
 //! leaves some of the sectors written and the others as they were before. To tell the two apart,
 //!
 //! - no sector holds parts of two records, and
 //! - each sector consists of 504 bytes of the record and a mark, a number of 8 bytes.
 //!
 //! A file may become a segment more than once: the file of a segment that is no longer needed
-//! becomes a new segment, without being overwritten first. Each use is a *life* of the file. All
-//! sectors that are written in one life have the same mark, and each life has another mark. So the
-//! mark of a sector says what happened to the sector:
+//! becomes a new segment, without being overwritten first. Each use is a *generation* of the file.
+//! All sectors that are written in one generation have the same mark, and each generation has
+//! another mark. So the mark of a sector says what happened to the sector:
 //!
 //! | mark | what it means |
 //! | --- | --- |
-//! | that of the present life | the sector was written since the file became this segment |
+//! | that of the current generation | the sector was written since the file became this segment |
 //! | zero | the sector was not written since the file was filled with zeros |
-//! | that of an earlier life | the sector was not written since that life |
-//! | any other | something else than a crash has changed the sector: it is damaged |
+//! | that of an earlier generation | the sector was not written since that generation |
+//! | any other | something other than a crash has changed the sector: it is damaged |
 
 use serde::{Deserialize, Serialize};
 
@@ -37,20 +37,20 @@ const LIVES: u32 = 1000;
 pub(in crate::storage) struct Marks {
     /// A random number, drawn when the file was created, from which the marks are computed.
     file: u64,
-    /// How many times the file was a segment before its present use.
+    /// How many times the file was a segment before its current use.
     life: u32,
 }
 
 /// What a sector's mark tells about the sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SectorState {
-    /// The sector has been written since the file became the present segment.
+    /// The sector has been written since the file became the current segment.
     Written,
-    /// The sector has not been written since the file became the present segment: it still has
+    /// The sector has not been written since the file became the current segment: it still has
     /// zeros or bytes of an earlier segment.
     Unwritten,
-    /// The mark fits neither the present segment nor an earlier one of this file, so something else
-    /// than a crash has changed the sector.
+    /// The mark fits neither the current segment nor an earlier one of this file, so something
+    /// other than a crash has changed the sector.
     Spoilt,
 }
 
@@ -66,7 +66,7 @@ impl Marks {
         (life < LIVES).then_some(Self { life, ..self })
     }
 
-    /// The mark of all sectors that are written in the present segment.
+    /// The mark of all sectors that are written in the current segment.
     pub(super) fn present(self) -> u64 {
         self.of_life(self.life)
     }
@@ -82,7 +82,7 @@ impl Marks {
     }
 
     /// Judges the sector at the start of `bytes` by its mark. A sector that is cut short by the end
-    /// of the file has no mark, and counts as changed by something else than a crash.
+    /// of the file has no mark, and counts as changed by something other than a crash.
     pub(super) fn state(self, bytes: &[u8]) -> SectorState {
         let was_before = |mark| mark == 0 || (0..self.life).any(|life| self.of_life(life) == mark);
         match mark(bytes) {
@@ -92,7 +92,7 @@ impl Marks {
         }
     }
 
-    /// Where the last sector ends that was written in the present segment, in bytes; 0 if there is
+    /// Where the last sector ends that was written in the current segment, in bytes; 0 if there is
     /// none.
     pub(super) fn end_of_written(self, bytes: &[u8]) -> usize {
         let present = Some(self.present());
@@ -109,7 +109,7 @@ fn mark(bytes: &[u8]) -> Option<u64> {
 }
 
 /// Copies the record's bytes out of these sectors into `data`, without the marks. Returns false if
-/// a sector is cut short or does not have the present segment's mark; then `data` must not be used.
+/// a sector is cut short or does not have the current segment's mark; then `data` must not be used.
 pub(super) fn gather(sectors: &[u8], marks: Marks, data: &mut Vec<u8>) -> bool {
     data.clear();
     let present = Some(marks.present());
@@ -129,7 +129,7 @@ pub(in crate::storage) struct Sectors {
 }
 
 impl Sectors {
-    /// Replaces the contents by `data`, cut into sectors of 504 bytes, each followed by the present
+    /// Replaces the contents by `data`, cut into sectors of 504 bytes, each followed by the current
     /// segment's mark.
     ///
     /// # Panics

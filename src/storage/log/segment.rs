@@ -9,20 +9,20 @@
 //!
 //! 1. the owner, as in the file `identity`;
 //! 2. the number of the segment;
-//! 3. the random number of the file, and how many lives the file had before: from these the [marks
-//!    of its sectors](super::sectors) are computed;
+//! 3. the random number of the file, and how many generations the file had before: from these the
+//!    [marks of its sectors](super::sectors) are computed;
 //! 4. the sequence number of the segment's first record;
 //! 5. term and index of the last entry of the log when the segment was begun.
 //!
 //! [Records](super::record) follow from offset 4096 on, without space between them. The last record
-//! may be followed by sectors that were not written in the file's present life.
+//! may be followed by sectors that were not written in the file's current generation.
 //!
 //! # What a crash may leave on disk
 //!
 //! - *While a segment is begun:* The header is written and synced under a name that ends in `.new`.
-//!   Then the file is renamed and the folder is synced. So a file with a segment's name has a valid
-//!   header, unless it was damaged later. A file whose name ends in `.new` is removed by the next
-//!   start.
+//!   Then the file is renamed and the directory is synced. So a file with a segment's name has a
+//!   valid header, unless it was damaged later. A file whose name ends in `.new` is removed by the
+//!   next start.
 //! - *While a record is written:* Any of the record's sectors may be missing. The next record is
 //!   written only when this one is durable. So only the last record of the log can be incomplete,
 //!   and that record was not acknowledged. A segment is begun only when all records before it are
@@ -51,7 +51,7 @@ impl Body for SegmentHeader {}
 /// The header of a segment, at the start of its file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::storage) struct SegmentHeader {
-    /// The cluster, node and folder that the segment belongs to.
+    /// The cluster, node and directory that the segment belongs to.
     pub(in crate::storage) owner: FolderOwner,
     /// The number of the segment, which is also in the file's name.
     pub(in crate::storage) number: u64,
@@ -72,7 +72,7 @@ pub(in crate::storage) struct SegmentHeader {
 pub(in crate::storage) struct Extent {
     pub(in crate::storage) number: u64,
     /// The highest index of an entry in the segment's records; 0 if there is no entry, or if the
-    /// log has started anew since then. An entry counts even if a later record has replaced it. The
+    /// log has been reset since then. An entry counts even if a later record has replaced it. The
     /// segment is removed only when a snapshot covers this index, and then the snapshot also covers
     /// the replacement.
     pub(in crate::storage) highest: Index,
@@ -85,8 +85,8 @@ pub(in crate::storage) struct Extent {
 }
 
 /// Called for each record in the order of the log: adds its `len` bytes and its highest index to
-/// the last segment. If the log starts anew with this record (`restart`), the entries of all
-/// earlier records are no longer needed.
+/// the last segment. If the log is reset with this record (`restart`), the entries of all earlier
+/// records are no longer needed.
 pub(in crate::storage) fn note_record(
     extents: &mut VecDeque<Extent>,
     restart: Option<EntryId>,
@@ -138,8 +138,8 @@ pub(in crate::storage) struct Damage {
 ///    record was written only when record `sequence` was durable. So record `sequence` may have
 ///    been acknowledged, and cutting it off could lose what this node promised to others.
 /// 2. Otherwise record `sequence` was the last one. If one of its sectors was never written, the
-///    write was interrupted before its sync returned. Nobody was told of the record, so it may be
-///    cut off.
+///    write was interrupted before its sync returned. The record was never acknowledged, so it may
+///    be cut off.
 /// 3. If all of its sectors were written, the record was complete but is not valid now. No crash
 ///    does that, and the record may have been acknowledged: the bytes are damaged.
 pub(in crate::storage) fn torn_bytes(
@@ -165,11 +165,11 @@ pub(in crate::storage) fn torn_bytes(
     let is_missing = match header {
         Some(header) => has_unwritten_sector(rest, header.record_len(), marks),
         // Without a header the length of the record is unknown, so only its first sector, where the
-        // header would be, can be judged. If the sector has the present mark, it was written with a
+        // header would be, can be judged. If the sector has the current mark, it was written with a
         // header, and losing the header is damage. If it has an old mark, it was not written. If
-        // its mark belongs to no life of this file, the sector was not written either, and its old
-        // mark was changed: if the sector had been written, a change of the mark alone would have
-        // left a valid header. (A change of both header and mark goes unnoticed here.)
+        // its mark belongs to no generation of this file, the sector was not written either, and
+        // its old mark was changed: if the sector had been written, a change of the mark alone
+        // would have left a valid header. (A change of both header and mark goes unnoticed here.)
         None => rest.is_empty() || marks.state(rest) != SectorState::Written,
     };
     if is_missing {

@@ -5,7 +5,7 @@
 //! ways to avoid the wait:
 //!
 //! - **A file that has been a segment** becomes the next one without being overwritten. Its sectors
-//!   have the marks of an earlier life, so recovery does not take them for new ones: see
+//!   have the marks of an earlier generation, so recovery does not take them for new ones: see
 //!   [marks](super::sectors). So the log writes each byte only once.
 //! - **A new file** is filled with zeros by another thread, as long as there is no old file. The
 //!   thread fills a piece each time the log has grown by as much. So it never writes much at once,
@@ -14,11 +14,11 @@
 //!
 //! If there is neither an old nor a new file, the log creates a file itself.
 //!
-//! Here a full disk is noticed first, while the present segment still has room: see
-//! [`Spares::shortage`]. The node takes no new commands then, and what is on its way still fits.
+//! Here a full disk is noticed first, while the current segment still has room: see
+//! [`Spares::shortage`]. The node takes no new commands then, and what is in flight still fits.
 //!
 //! All spares have names that end in `.new`, so the next start removes them. They hold no part of
-//! the log: the file of an old segment is renamed, and the folder is synced, before the file
+//! the log: the file of an old segment is renamed, and the directory is synced, before the file
 //! becomes a spare.
 
 use std::sync::Arc;
@@ -59,12 +59,11 @@ struct SpareFiles {
     /// Up to which byte, exclusive, no more zeros are written: the file is filled up to there, or
     /// the log has begun the segment, or filling the file has failed.
     done: AtomicU64,
-    /// Set after a lack of space, until somebody says to [try again](Spares::try_again).
+    /// Pauses preallocation on a full disk, until [`Spares::try_again`].
     rests: AtomicBool,
     /// Set while the log itself waits for space: then no spare takes any of it.
     log_waits: AtomicBool,
-    /// The error that showed the lack of space; `None` as long as there was none. It ends when a
-    /// whole segment is ready: so the node does not go back and forth with every 64 KiB.
+    /// The disk-full error, if any. Cleared only when a whole segment is ready, to avoid flapping.
     shortage: Mutex<Option<String>>,
     /// The new file that is being filled with zeros, if there is one.
     spare: Mutex<Option<NewFile>>,
@@ -77,8 +76,8 @@ struct SpareFiles {
 pub struct Shortage {
     /// Which file cannot grow, why, and what the operator can do.
     pub reason: String,
-    /// Whether the log already waits for space to write its next record. If not, the present
-    /// segment still has room for the entries that are on their way.
+    /// Whether the log already waits for space to write its next record. If not, the current
+    /// segment still has room for the entries that are in flight.
     pub log_waits: bool,
 }
 
@@ -116,16 +115,15 @@ impl Spares {
     }
 
     /// The lack of space for the next segment, if there is one. It is noticed when the next segment
-    /// is made ready, before the present one is full.
+    /// is made ready, before the current one is full.
     pub fn shortage(&self) -> Option<Shortage> {
         let reason = self.files.shortage.lock().clone()?;
         let log_waits = self.files.log_waits.load(Ordering::SeqCst);
         Some(Shortage { reason, log_waits })
     }
 
-    /// After a lack of space: lets [`make`](Self::make) look whether there is space now. Called now
-    /// and then, for nobody tells when a disk has space again. While the log itself waits, it looks
-    /// first.
+    /// Lets [`make`](Self::make) retry on a full disk, unless the log itself waits for space.
+    /// Called periodically, because nothing signals free space.
     pub fn try_again(&self) {
         if !self.files.log_waits.load(Ordering::SeqCst) {
             self.files.rests.store(false, Ordering::SeqCst);
@@ -133,7 +131,7 @@ impl Spares {
     }
 
     /// Fills the next 64 KiB of the next segment's file with zeros, if the log has grown enough.
-    /// After a lack of space, fills the whole file, in as many calls.
+    /// After a full disk, fills the whole file, in as many calls.
     ///
     /// # Errors
     /// [`StorageError::NoSpace`] if the disk is full: there is a [`shortage`](Self::shortage) from
@@ -214,13 +212,13 @@ impl Spares {
     }
 
     /// The log has no space for its next record; `next` is the number of the segment after the
-    /// present one.
+    /// current one.
     pub(super) fn log_waits(&self, next: u64, error: &StorageError) {
         self.files.log_waits.store(true, Ordering::SeqCst);
         self.note_shortage(next, error);
     }
 
-    /// The log has space for its next record. If it waited for that, the shortage goes on until a
+    /// The log has space for its next record. If it waited for that, the shortage continues until a
     /// whole segment is ready.
     pub(super) fn log_goes_on(&self) {
         if self.files.log_waits.swap(false, Ordering::SeqCst) {
@@ -253,9 +251,9 @@ impl Spares {
     }
 
     /// Computes how far the file of the next segment, `number`, should be filled with zeros, now
-    /// that the present segment has been written up to byte `written`. Filling begins when an
-    /// eighth of the present segment is written, so that a log that has only begun takes no space
-    /// for a second segment. Filling ends when the present segment is full.
+    /// that the current segment has been written up to byte `written`. Filling begins when an
+    /// eighth of the current segment is written, so that a log that has only begun takes no space
+    /// for a second segment. Filling ends when the current segment is full.
     pub(super) fn keep_step(&self, number: u64, written: u64) {
         if !self.files.used.lock().is_empty() {
             return;
@@ -277,12 +275,11 @@ impl Spares {
         let done = (number + 1) * self.bytes;
         self.files.done.store(done, Ordering::SeqCst);
         if self.files.shortage.lock().is_some() {
-            // It goes on until the segment after this one is ready as a whole.
+            // The shortage lasts until the following segment is fully allocated.
             let all = (number + 2) * self.bytes;
             self.files.wanted.fetch_max(all, Ordering::SeqCst);
         }
-        // A file in which not even the header has durable space is of no use: the log makes one of
-        // the same name anew.
+        // A file too short for the header is useless; the log creates it again.
         let is_ready = |spare: &NewFile| spare.number == number && spare.filled >= BLOCK as u64;
         let spare = spare.take().filter(is_ready);
         let filled = spare.map(|spare| ReadyFile {
@@ -294,9 +291,9 @@ impl Spares {
     }
 
     /// Keeps the file of a segment that is no longer needed, as a spare. The file is renamed and
-    /// the folder is synced, so that the file is durably out of the log before it is overwritten.
-    /// Returns false and does nothing if the file has been used as a segment too many times, is
-    /// larger than a segment, or if there are enough spares.
+    /// the directory is synced, so that the file is durably out of the log before it is
+    /// overwritten. Returns false and does nothing if the file has been used as a segment too many
+    /// times, is larger than a segment, or if there are enough spares.
     pub(super) fn keep(&self, segment: &Extent) -> Result<bool, StorageError> {
         let Some(marks) = segment.marks.of_next_life() else {
             return Ok(false);

@@ -4,15 +4,15 @@
 //!
 //! A write of the Raft core becomes one [record](super::record), which is written with one
 //! `write_at` and made durable with one `sync_data`. The space for the record was written and
-//! synced before, either with zeros or in an earlier life of the file. So the sync need not write
-//! any metadata.
+//! synced before, either with zeros or in an earlier generation of the file. So the sync need not
+//! write any metadata.
 //!
 //! If the record does not fit into the segment, a new segment is begun, in this order:
 //!
 //! 1. take a file that is [prepared](super::spares), or create one, under a name that ends in
 //!    `.new`;
 //! 2. write and sync the segment's header;
-//! 3. rename the file, and sync the folder;
+//! 3. rename the file, and sync the directory;
 //! 4. write the record.
 //!
 //! A crash before the end of step 3 leaves a new segment without a record, or no new segment.
@@ -27,22 +27,21 @@
 //! # Taking over at a start
 //!
 //! Recovery reads all records, and changes nothing on disk before it has read all of them without
-//! an error. The bytes that it has read may be in the kernel's memory only: the last process may
-//! have been killed before a sync, or a sync may have failed. The node is about to acknowledge
-//! these entries to other nodes, so [`LogWriter::settle`] first makes them durable. It writes the
-//! last record again, writes zeros over everything after that record, and syncs. The earlier
-//! records are durable already, because a record is written only when all records before it are
-//! durable.
+//! an error. The bytes that it has read may be in the page cache only: the last process may have
+//! been killed before a sync, or a sync may have failed. The node is about to acknowledge these
+//! entries to other nodes, so [`LogWriter::settle`] first makes them durable. It writes the last
+//! record again, writes zeros over everything after that record, and syncs. The earlier records are
+//! durable already, because a record is written only when all records before it are durable.
 //!
 //! A crash during these writes is harmless. The last record is overwritten with the same bytes. The
 //! zeros replace bytes that no record needs: a torn record, or unused space.
 //!
 //! # Cutting the start
 //!
-//! Once a snapshot covers a segment's entries, the segment is removed, the oldest first. The folder
-//! is synced after each removal, so a crash may leave more segments than needed but no gap between
-//! segments. The header of the first remaining segment names the entry that its first record
-//! follows. Files of removed segments [become new segments](super::spares).
+//! Once a snapshot covers a segment's entries, the segment is removed, the oldest first. The
+//! directory is synced after each removal, so a crash may leave more segments than needed but no
+//! gap between segments. The header of the first remaining segment names the entry that its first
+//! record follows. Files of removed segments [become new segments](super::spares).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -73,7 +72,7 @@ pub(in crate::storage) struct LogWriter {
     /// Where the next record will be written, in bytes from the start of the segment's file.
     end: u64,
     /// Up to where the file has durable space for records, in bytes, with `end <= allocated`. No
-    /// sector from `end` on has the present segment's mark, so recovery takes no such sector for a
+    /// sector from `end` on has the current segment's mark, so recovery takes no such sector for a
     /// part of a record.
     allocated: u64,
     /// The sequence number of the next record.
@@ -81,7 +80,7 @@ pub(in crate::storage) struct LogWriter {
     /// The segments, oldest first. Records go to the last segment, whose `file_bytes` are filled in
     /// when the next segment is begun.
     extents: VecDeque<Extent>,
-    /// The same segments, for those who read the log meanwhile.
+    /// The same segments, shared with the scrubber.
     files: Arc<LogFiles>,
     spares: Spares,
     /// Buffers for the record that is being written, and for its sectors. They are kept between
@@ -232,17 +231,17 @@ impl LogWriter {
     }
 
     /// Makes sure that there is space for a record of `len` bytes: begins the next segment if the
-    /// record does not fit into the present one, and makes the segment's file longer if needed.
+    /// record does not fit into the current one, and makes the segment's file longer if needed.
     ///
     /// # Errors
     /// [`StorageError::NoSpace`] if there is no space. Then nothing that a record is in has been
-    /// touched, and this may be called again: what a failed attempt has written lies behind
+    /// touched, and this may be called again: what a failed attempt has written lies after
     /// `allocated`, or in a file whose name ends in `.new`, and the next attempt writes over it.
     /// Any other error leaves the log in doubt.
     fn make_room(&mut self, len: u64) -> Result<(), StorageError> {
         let mut made = self.try_to_make_room(len);
         while matches!(made, Err(StorageError::NoSpace { .. })) && self.spares.release() {
-            // What was ready for the next segments has made room.
+            // Deleting a spare freed some space.
             made = self.try_to_make_room(len);
         }
         match &made {
@@ -306,13 +305,11 @@ impl LogWriter {
         Ok(())
     }
 
-    /// The segments of the log, for those who read the log meanwhile.
+    /// The segment list for the scrubber.
     pub(in crate::storage) fn files(&self) -> Arc<LogFiles> {
         self.files.clone()
     }
 
-    /// Returns the handle with which the files of the next segments are prepared. Another thread
-    /// than the one that writes the log should do this, because filling files with zeros is slow.
     pub(in crate::storage) fn spares(&self) -> Spares {
         self.spares.clone()
     }
@@ -330,7 +327,7 @@ impl LogWriter {
         let wanted = step.min(self.options.segment_bytes).max(needed);
         let extended = self.extend(wanted);
         match extended.map_err(StorageError::or_no_space) {
-            // The last space of a disk is for this record, and not for later ones.
+            // On a nearly full disk, allocate only what this record needs.
             Err(StorageError::NoSpace { .. }) if wanted > needed => self.extend(needed),
             other => other,
         }
@@ -381,7 +378,7 @@ fn begin_again(
     let block = folder.seal(segment::MAGIC, header)?;
     let written = file.write(&block, 0);
     if let (Err(_), Some(name)) = (&written, file.path().file_name()) {
-        // Nobody knows this file any more. If removing fails as well, the next start removes it.
+        // The file is no longer tracked. If this fails too, the next start removes it.
         let _ = folder.remove(&name.to_string_lossy());
     }
     written?;

@@ -1,37 +1,26 @@
-//! A damaged data folder is set aside, and its node begins anew beside it, as another member.
+//! Self-repair: sets a damaged data directory aside, so that its node rejoins as a new member.
 //!
-//! # What is kept, and why no more
+//! # What is kept
 //!
-//! A node has made promises: its vote in a term, and the entries that it has acknowledged. Others
-//! count on them. Of a damaged folder nobody can tell which promise the damaged bytes held. The
-//! known mistake is to cut the log at the damage and to go on ("Protocol-Aware Recovery for
-//! Consensus-Based Storage", FAST 2018, section 2.3): the node then votes for a candidate that
-//! lacks an entry which this node had helped to commit, and the entry is lost. The same holds for
-//! the vote, for nobody else can tell how the node voted.
+//! Other nodes rely on this node's vote and on the entries that it acknowledged, and the damaged
+//! bytes may have held either. Truncating the log at the damage is a known mistake ("Protocol-Aware
+//! Recovery for Consensus-Based Storage", FAST 2018, section 2.3): the node could then elect a
+//! candidate that lacks a committed entry. A lost vote cannot be reconstructed either.
 //!
-//! So the node keeps no promise, and breaks none: it becomes somebody else. The new folder has
-//! another number, so it is another member, for which no vote and no acknowledgement was ever
-//! counted. It counts again only when the cluster has let it in by a change of its members, as a
-//! learner first, and has made it a voter when it had caught up. That change is committed without
-//! the damaged folder: by a majority that has everything that was ever committed.
+//! So the new directory gets a new id, under which nothing was ever voted or acknowledged. It joins
+//! through a membership change, as a learner until it has caught up. That change commits without
+//! the damaged directory, on a majority that has every committed entry.
 //!
-//! Kept is what is no promise but a fact: the newest snapshot that verifies wholly, if it names the
-//! cluster's lineage. A snapshot is
-//! of committed entries only, so no leader that may come contradicts it, whoever holds it. It saves
-//! the way over the network. The node's term begins with the term of the snapshot's last entry, and
-//! it has given no vote. Both are safe because nobody asks the new folder for a vote before it is a
-//! member: a candidate names in its request the folder that its configuration has for this node,
-//! and who knows no folder of the node gets no answer from one that is not admitted. (The core
-//! decides this, in `raft/standing.rs`.) The address book is kept, too. The node may not found its
-//! cluster: it has seen that the cluster exists.
+//! The newest intact snapshot is kept to save a transfer, if it names the cluster's lineage. It
+//! holds only committed entries, so no future leader contradicts it. The node starts in the
+//! snapshot's term without a vote. That is safe because it cannot vote before it is a member: vote
+//! requests name the directory id, and the Raft core of an unadmitted node ignores those that name
+//! none. The address book is kept too, and the node may never bootstrap a cluster.
 //!
-//! # What is damage, and what is not
+//! # What counts as damage
 //!
-//! [`StorageError::Damaged`] alone: something that was durable is missing or changed. The error
-//! tells the identity, the vote, the log, the snapshots, and the file `peers`. No damage are: a
-//! folder that is locked, that belongs to another node, cluster or state machine or has a newer
-//! format, that may not be read, or a read that the disk refuses. Then another folder, another
-//! version or another permission is what is needed, and the folder is left alone.
+//! Only [`StorageError::Damaged`]: durable data is missing or changed. A directory is left alone if
+//! it is locked, unreadable, of a newer format, or belongs to another node, cluster or machine.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,7 +36,7 @@ use crate::storage::{Options, Storage, archive, recovery};
 use super::in_place;
 use super::replacing::{Place, Purpose};
 
-/// A data folder that is damaged, locked against other processes.
+/// A data directory that is damaged, locked against other processes.
 pub struct DamagedFolder {
     place: Place,
     disk: Arc<dyn Disk>,
@@ -58,29 +47,29 @@ pub struct DamagedFolder {
     founders: Option<Configuration>,
 }
 
-/// What was done with a damaged folder.
+/// What was done with a damaged directory.
 #[derive(Debug)]
 pub struct SetAside {
-    /// Where the damaged folder is now.
+    /// Where the damaged directory is now.
     pub aside: PathBuf,
-    /// The number of the new folder.
+    /// The id of the new directory.
     pub folder: FolderId,
-    /// The snapshot that the new folder took over, if one was sound.
+    /// The snapshot that the new directory took over, if one was intact.
     pub snapshot: Option<SnapshotInfo>,
 }
 
 impl DamagedFolder {
-    /// Looks whether the data folder at this path, which must be there, is damaged. `None` if it is
-    /// sound. Nothing is changed, except that an interrupted replacement is finished.
+    /// Checks whether the data directory at this path, which must be there, is damaged. `None` if
+    /// it is intact. Nothing is changed, except that an interrupted replacement is finished.
     ///
     /// # Errors
-    /// Whatever keeps a node from opening the folder and is no damage.
+    /// Whatever keeps a node from opening the directory and is not damage.
     pub fn find(path: &Path, identity: &Identity) -> Result<Option<Self>, StorageError> {
         Self::look(Place::of(path)?, identity, Options::default())
     }
 
-    /// As [`find`](Self::find), for the folder of this name in `parent`. The new folder gets a log
-    /// with these options.
+    /// As [`find`](Self::find), for the directory of this name in `parent`. The new directory gets
+    /// a log with these options.
     ///
     /// # Errors
     /// As [`find`](Self::find).
@@ -115,37 +104,36 @@ impl DamagedFolder {
         }))
     }
 
-    /// Whom the node is to found its cluster with, as it was told. If nothing in the folder names
-    /// members, the new folder asks these to be let in.
+    /// Sets the initial members, through which the node rejoins if the directory names no members.
     #[must_use]
     pub fn with_founders(mut self, founders: Configuration) -> Self {
         self.founders = Some(founders).filter(|founders| !founders.is_empty());
         self
     }
 
-    /// What is wrong with the folder.
+    /// What is wrong with the directory.
     pub fn problem(&self) -> &StorageError {
         &self.problem
     }
 
-    /// The number of the damaged folder.
+    /// The id of the damaged directory.
     pub fn folder(&self) -> FolderId {
         self.owner.folder
     }
 
-    /// The members that the folder's address book names.
+    /// The members that the directory's address book names.
     pub fn members(&self) -> Option<LoggedConfiguration> {
         members::members(&Folder::new(self.disk.clone()), &self.owner).ok()
     }
 
-    /// Sets the folder aside, as `NAME.damaged-N`, and puts a new one in its place; see
+    /// Sets the directory aside, as `NAME.damaged-N`, and puts a new one in its place; see
     /// [`replacing`](super::replacing) for the steps. A directory that cannot be renamed keeps its
     /// old files in `NAME/damaged-N`.
     ///
-    /// The caller has made sure that the cluster will let the new folder in.
+    /// The caller has made sure that the cluster will admit the new directory.
     ///
     /// # Errors
-    /// [`StorageError::Io`]; then the folder is as it was, or the next start finishes the work.
+    /// [`StorageError::Io`]; then the directory is as it was, or the next start finishes the work.
     pub fn set_aside(self) -> Result<SetAside, StorageError> {
         let (aside, (folder, snapshot)) = self
             .place
@@ -157,7 +145,7 @@ impl DamagedFolder {
         })
     }
 
-    /// Fills the new folder; all of it is durable when this returns.
+    /// Fills the new directory; all of it is durable when this returns.
     fn renew(&self, new: Arc<dyn Disk>) -> Result<(FolderId, Option<SnapshotInfo>), StorageError> {
         let old = Folder::new(self.disk.clone());
         let options = self.options.clone();
@@ -170,8 +158,8 @@ impl DamagedFolder {
         if let Some(known) = self.members().or(carried).or(founders) {
             storage.address_book()?.begin(known)?;
         }
-        // A snapshot from before the members were in the log names no lineage. The leader could not
-        // tell whether it is of this cluster, and would not let the folder in.
+        // A snapshot taken before the membership was logged has no lineage. The leader could not
+        // match it to this cluster, and would refuse the join.
         let is_ours = |info: &SnapshotInfo| !info.meta.configuration.configuration.is_founding();
         // The snapshots of a diverged replica may hold the wrong state under valid checksums.
         let is_trusted = quarantine::read(&old)?.is_none();
@@ -194,7 +182,7 @@ impl DamagedFolder {
     }
 }
 
-/// What is wrong with the folder, and whose folder it is; `None` if it is sound.
+/// What is wrong with the directory, and whose directory it is; `None` if it is intact.
 fn problem_of(
     folder: &Folder,
     wanted: &Identity,
@@ -203,10 +191,10 @@ fn problem_of(
     let names = in_place::finish(folder)?;
     let owner = match identity::read(folder, &names, wanted) {
         Ok(Some((owner, _))) => owner,
-        // An empty folder, or one whose making was interrupted.
+        // An empty directory, or one whose creation was interrupted.
         Ok(None) => return Ok(None),
         Err(error @ StorageError::Damaged { .. }) => {
-            // Nobody can say whose folder it is, if no other file does: it stays as it is.
+            // If no other file names the owner, the directory is left alone.
             return match identity::owner_elsewhere(folder, &names, wanted)? {
                 Some(owner) => Ok(Some((owner, error))),
                 None => Err(error),

@@ -1,13 +1,13 @@
-//! New data folders in the place of those that cannot be used as they are.
+//! Replaces a data directory, after damage or quorum loss.
 //!
 //! | file | what |
 //! | --- | --- |
-//! | [`replacing`] | puts a new folder in the place of another one, step by step |
+//! | [`replacing`] | swaps two directories, crash-safely |
 //! | [`in_place`] | replaces the files inside a directory that cannot be renamed |
-//! | [`damaged`] | sets a damaged folder aside; its node begins anew beside it |
-//! | [`survivor`] | makes a cluster of one from the folder of a node that has survived |
+//! | [`damaged`] | sets a damaged directory aside; its node rejoins |
+//! | [`survivor`] | forces a one-node cluster from a survivor's directory |
 //!
-//! Nothing is ever removed but what an interrupted attempt has left.
+//! Only the leftovers of an interrupted attempt are ever deleted.
 
 mod damaged;
 pub(super) mod in_place;

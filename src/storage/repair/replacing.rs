@@ -1,11 +1,11 @@
-//! Puts a new folder in the place of a data folder, which stays under another name.
+//! Replaces a data directory crash-safely, and keeps the old one under another name.
 //!
-//! Let the folder be `1`, and the name that it gets `1.damaged-1`. The steps, each durable before
-//! the next:
+//! Let the directory be `1`, and the name that it gets `1.damaged-1`. The steps, each durable
+//! before the next:
 //!
-//! 1. What an interrupted attempt has left is removed: `1.healing`, and `1.healed`, which gets the
-//!    other name before.
-//! 2. The new folder is made under the name `1.healing`, with all that it is to hold.
+//! 1. What an interrupted attempt has left is removed: `1.healing`, and `1.healed`, which is first
+//!    renamed to `1.healing`.
+//! 2. The new directory is made under the name `1.healing`, with all that it is to hold.
 //! 3. It is complete: `1.healing` is renamed to `1.healed`.
 //! 4. `1` is renamed to `1.damaged-1`.
 //! 5. `1.healed` is renamed to `1`.
@@ -14,16 +14,16 @@
 //!
 //! # What a crash may leave on disk
 //!
-//! - *Before step 4* the folder is as it was, and whoever opens it decides anew what is to be done.
-//! - *Between steps 4 and 5* there is no folder `1`. A node that started there would make a new
-//!   one, and forget why. So every start looks for a complete folder first, and takes step 5: see
-//!   [`finish_interrupted`]. Only a folder that has got through step 2 has such a name.
+//! - *Before step 4* the directory is as it was, and the next start decides again.
+//! - *Between steps 4 and 5* there is no directory `1`. A node that started there would make a new
+//!   one, and forget why. So every start looks for a complete directory first, and takes step 5:
+//!   see [`finish_interrupted`]. Only a directory that has got through step 2 has such a name.
 //! - *After step 5* all is done.
 //!
-//! If somebody removes `1` after a crash before step 4, the next start finds a complete folder of
-//! an earlier attempt. That is safe when a damaged folder was to be replaced, because the new one
-//! counts no more than an empty one. It is not when the folder made a cluster of its own, so that
-//! one only [`finish_recovery`] puts in its place.
+//! If an operator removes `1` after a crash before step 4, the next start finds a complete
+//! directory of an earlier attempt. That is safe when a damaged directory was to be replaced,
+//! because the new one counts no more than an empty one. It is not safe for a recovery, which
+//! starts a new cluster, so only [`finish_recovery`] installs that directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,10 +35,10 @@ use crate::storage::layout::{BEFORE_RECOVER, DAMAGED};
 
 use super::in_place;
 
-/// Why a folder is replaced: the names of the new one follow from it.
+/// Why a directory is replaced: the names of the new one follow from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The folder is damaged.
+    /// The directory is damaged.
     Healing,
     /// A majority of the cluster is lost.
     Recovering,
@@ -65,7 +65,7 @@ impl Purpose {
     }
 }
 
-/// A data folder that is to be replaced, by its name in the folder above.
+/// A data directory that is to be replaced, by its name in the parent directory.
 #[derive(Clone)]
 pub(super) struct Place {
     pub(super) parent: Arc<dyn Parent>,
@@ -73,14 +73,14 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// The data folder at this path, which must be there. Links on the way to it are followed, so
-    /// that the folder is replaced where it lies.
+    /// The data directory at this path, which must be there. Links on the way to it are followed,
+    /// so that the directory is replaced where it lies.
     pub(super) fn of(path: &Path) -> Result<Self, StorageError> {
         let real = std::fs::canonicalize(path).map_err(at(path, "open the data folder"))?;
         Self::named(&real)
     }
 
-    /// The data folder at this path, which need not be there.
+    /// The data directory at this path, which need not be there.
     fn named(path: &Path) -> Result<Self, StorageError> {
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| StorageError::Unusable {
@@ -103,7 +103,7 @@ impl Place {
         format!("{}.{ending}", self.name)
     }
 
-    /// The names of the new folder: while it is made, and when it is complete.
+    /// The names of the new directory: while it is made, and when it is complete.
     fn names(&self, purpose: Purpose) -> (String, String) {
         match purpose {
             Purpose::Healing => (self.with("healing"), self.with("healed")),
@@ -116,11 +116,11 @@ impl Place {
         self.parent.has(name).map_err(at(&path, "look for"))
     }
 
-    /// Takes all the steps: `make` fills the new folder, and all that it wrote must be durable when
-    /// it returns. Until then the folder that is replaced is as it was. Also returns where the old
-    /// files are.
+    /// Takes all the steps: `make` fills the new directory, and all that it wrote must be durable
+    /// when it returns. Until then the directory that is replaced is as it was. Also returns where
+    /// the old files are.
     ///
-    /// The caller has locked the folder that is replaced, and keeps the lock meanwhile.
+    /// The caller has locked the directory that is replaced, and keeps the lock meanwhile.
     pub(super) fn replace<T>(
         &self,
         purpose: Purpose,
@@ -130,7 +130,7 @@ impl Place {
             return self.replace_in_place(purpose, make);
         }
         let aside = self.with(&purpose.free_name(|name| self.has(&self.with(name)))?);
-        // Of either purpose: the next start must find no other complete folder than this one.
+        // Clean up after both purposes: the next start must find only this replacement.
         for purpose in [Purpose::Healing, Purpose::Recovering] {
             self.remove_left(purpose)?;
         }
@@ -188,7 +188,7 @@ impl Place {
         Ok(is_recovering)
     }
 
-    /// Removes what an interrupted attempt has left. A complete folder first loses its name: a
+    /// Removes what an interrupted attempt has left. A complete directory first loses its name: a
     /// crash may interrupt its removal, too.
     fn remove_left(&self, purpose: Purpose) -> Result<(), StorageError> {
         let (making, complete) = self.names(purpose);
@@ -209,7 +209,7 @@ impl Place {
         self.sync()
     }
 
-    /// Renames a folder, durably.
+    /// Renames a directory, durably.
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError> {
         let path = self.parent.path().join(to);
         let renamed = self.parent.rename(from, to);
@@ -253,20 +253,20 @@ fn copy_files(from: &Folder, to: &Folder) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// To be called before a node's data folder is opened, or made: takes the last step of replacing
+/// To be called before a node's data directory is opened, or made: takes the last step of replacing
 /// it, if a crash came before that.
 ///
 /// # Errors
-/// [`StorageError::Unusable`] if a recovery of the folder was interrupted; [`StorageError::Io`].
+/// [`StorageError::Unusable`] if a recovery of the directory was interrupted; [`StorageError::Io`].
 pub fn finish_interrupted(folder: &Path) -> Result<(), StorageError> {
-    // A folder without a name of its own, such as `/`, is never replaced.
+    // A directory without a name of its own, such as `/`, is never replaced.
     match Place::named(&linked(folder)) {
         Ok(place) => place.finish_interrupted(),
         Err(_) => Ok(()),
     }
 }
 
-/// Like [`finish_interrupted`], for the folder of this name in `parent`.
+/// Like [`finish_interrupted`], for the directory of this name in `parent`.
 pub(in crate::storage) fn finish_interrupted_in(
     parent: Arc<dyn Parent>,
     name: &str,
@@ -275,7 +275,7 @@ pub(in crate::storage) fn finish_interrupted_in(
     Place { parent, name }.finish_interrupted()
 }
 
-/// Where the folder lies if the path is that of a link, also while it is not there.
+/// Resolves a symbolic link, even a dangling one.
 fn linked(path: &Path) -> PathBuf {
     match std::fs::read_link(path) {
         Ok(target) => path.parent().unwrap_or(Path::new("")).join(target),
@@ -307,8 +307,8 @@ impl Place {
     }
 }
 
-/// The complete folder of a recovery that was interrupted before its last step, if there is one. It
-/// may be old: while the folder that it was made from was in its place, nobody had to finish.
+/// The new directory of a recovery that was interrupted before its last step, if any. It may be
+/// stale, because the node may have run on its old directory since.
 ///
 /// # Errors
 /// [`StorageError::Io`].
@@ -333,7 +333,7 @@ pub fn finish_recovery(folder: &Path) -> Result<bool, StorageError> {
     }
 }
 
-/// Like [`finish_recovery`], for the folder of this name in `parent`.
+/// Like [`finish_recovery`], for the directory of this name in `parent`.
 ///
 /// # Errors
 /// As [`finish_recovery`].

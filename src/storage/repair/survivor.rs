@@ -1,20 +1,15 @@
-//! A cluster of one, made from the folder of a node that has survived the loss of a majority.
+//! Disaster recovery: forces a one-node cluster from a survivor of permanent quorum loss.
 //!
-//! Without a majority nothing can be committed any more, and nobody can tell from one folder what
-//! the lost nodes had acknowledged without it. So this is for an operator who has decided that
-//! those nodes will not come back. What this node has becomes the state of a new cluster: the
-//! newest snapshot and *all* entries behind it, whether they were committed or not. An entry that
-//! was not may be in the state now; that is what a client is told, too, whose write has an unknown
-//! outcome.
+//! One directory cannot show what the lost nodes committed without it, so only an operator starts
+//! this. The new state is the newest snapshot plus *all* later entries, committed or not. An
+//! uncommitted write may thus take effect, which is consistent with its unknown outcome.
 //!
-//! The new folder has a number of its own, and a configuration with this node alone, which has a
-//! lineage of its own. Nodes of the old cluster address the old folder, so their messages are
-//! refused here; and their configurations do not have the new folder, so they refuse this node's.
-//! Both sides refuse to be of one cluster with another lineage. So whatever the old nodes do when
-//! they come back, the two clusters never decide together.
+//! The new directory has a new id, and a one-node configuration with a new lineage. Old nodes
+//! address the old id and do not know the new one, and both sides refuse another lineage. So the
+//! two clusters never form a quorum together.
 //!
-//! Terms and indexes continue those of the old cluster. The new directory records its
-//! [`Origin`](crate::storage::Origin), so that the state machine starts a new history there.
+//! Terms and indexes continue. The directory records its [`Origin`](crate::storage::Origin), so
+//! that the state machine starts a new history there.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -38,16 +33,14 @@ use crate::storage::{Options, Storage, stored_state};
 use super::in_place;
 use super::replacing::{Place, Purpose, at};
 
-/// The folder of a node that has survived, as far as it was read. No other process opens the folder
-/// as long as this value is there.
+/// A surviving node's data directory, locked while this value lives.
 pub struct Survivor {
     place: Place,
     disk: Arc<dyn Disk>,
     identity: Identity,
     options: Options,
     owner: FolderOwner,
-    /// The node's term; `None` if the file with it is damaged. A cluster of one with another folder
-    /// needs no earlier promise.
+    /// `None` if the vote file is damaged. Earlier votes do not bind the new cluster.
     term: Option<Term>,
     snapshot: Option<SnapshotInfo>,
     entries: Vec<Entry>,
@@ -56,19 +49,19 @@ pub struct Survivor {
     quarantined: Option<Quarantined>,
 }
 
-/// What a recovery has made.
+/// The result of a recovery.
 #[derive(Debug)]
 pub struct Recovery {
-    /// Where the folder is now that the new one was made from.
+    /// Where the old files are now.
     pub aside: PathBuf,
-    /// The number of the new folder.
+    /// The id of the new directory.
     pub folder: FolderId,
-    /// The snapshot that the new folder begins with.
+    /// The snapshot that the new directory begins with.
     pub snapshot: SnapshotInfo,
 }
 
 impl Survivor {
-    /// Reads the data folder at this path. Nothing is changed.
+    /// Reads the data directory at this path. Nothing is changed.
     ///
     /// # Errors
     /// [`StorageError::Locked`] if a node runs on it; [`StorageError::Damaged`] if a part of its
@@ -78,8 +71,8 @@ impl Survivor {
         Self::look(Place::of(path)?, Options::default())
     }
 
-    /// As [`find`](Self::find), for the folder of this name in `parent`. The new folder gets a log
-    /// with these options.
+    /// As [`find`](Self::find), for the directory of this name in `parent`. The new directory gets
+    /// a log with these options.
     ///
     /// # Errors
     /// As [`find`](Self::find).
@@ -137,12 +130,12 @@ impl Survivor {
         })
     }
 
-    /// Whose folder it is.
+    /// The cluster, node and state machine that the directory belongs to.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The number of the folder.
+    /// The id of the directory.
     pub fn folder(&self) -> FolderId {
         self.owner.folder
     }
@@ -152,17 +145,18 @@ impl Survivor {
         self.snapshot.as_ref()
     }
 
-    /// The entries of the log behind the snapshot.
+    /// The entries of the log after the snapshot.
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }
 
-    /// The last entry of the log, or of the snapshot if there is none behind it.
+    /// The last entry of the log, or of the snapshot if there is none after it.
     pub fn last(&self) -> EntryId {
         self.last
     }
 
-    /// The last configuration in the log or in the snapshot; `None` if no folders were ever logged.
+    /// The last configuration in the log or in the snapshot; `None` if no directories were ever
+    /// logged.
     pub fn members(&self) -> Option<LoggedConfiguration> {
         stored_state::last_members(self.snapshot.as_ref(), &self.entries)
     }
@@ -236,14 +230,14 @@ impl Survivor {
             .transpose()
     }
 
-    /// Makes the folder of a cluster that consists of this node alone, reached at `address`, and
-    /// puts it in the place of the folder, which stays as `NAME.before-recover`; see
+    /// Makes the directory of a cluster that consists of this node alone, reached at `address`, and
+    /// puts it in the place of the directory, which stays as `NAME.before-recover`; see
     /// [`replacing`](super::replacing) for the steps. `write_state` writes the state of the machine
     /// as of [`last`](Self::last). A directory that cannot be renamed keeps its old files in
     /// `NAME/before-recover`.
     ///
     /// # Errors
-    /// [`StorageError::Io`]; then the folder is as it was, or a repetition finishes the work.
+    /// [`StorageError::Io`]; then the directory is as it was, or a repetition finishes the work.
     pub fn recover(
         &self,
         address: &str,
@@ -260,7 +254,7 @@ impl Survivor {
         })
     }
 
-    /// Fills the new folder; all of it is durable when this returns.
+    /// Fills the new directory; all of it is durable when this returns.
     fn fill(
         &self,
         new: Arc<dyn Disk>,
@@ -283,8 +277,7 @@ impl Survivor {
             configuration: Configuration::of(lineage, vec![member], Vec::new()),
         };
         storage.address_book()?.write(&configuration)?;
-        // The new cluster leads in no term that the old one may have used up to here: an election
-        // begins a higher one.
+        // The first election then starts a term above all that this node has seen.
         storage.write(&Write {
             id: 0,
             hard_state: Some(HardState {

@@ -6,10 +6,10 @@
 //!
 //! 1. The header, a [block] with the magic `rkvsnap\n`. Its body is, in this order: the owner,
 //!    which is the name of the cluster and the identity of the state machine; the last entry, its
-//!    cluster time and the members; when the snapshot was written, in milliseconds since 1970; the
-//!    salt, a random number; how pieces are compressed (0: as LZ4 blocks). In format 2 the members
-//!    are three sets of ids: voters, voters before a change, learners. The latter two are always
-//!    empty, and the voters are read as the founding configuration, without addresses.
+//!    cluster time and the members; when the snapshot was written, in Unix milliseconds; the salt,
+//!    a random number; how pieces are compressed (0: as LZ4 blocks). In format 2 the members are
+//!    three sets of ids: voters, voters before a change, learners. The latter two are always empty,
+//!    and the voters are read as the founding configuration, without addresses.
 //! 2. The state, cut into pieces of 65536 bytes and a last one that may be shorter, each as
 //!
 //!    | offset | bytes | what |
@@ -102,8 +102,7 @@ pub(super) fn decompress(bytes: &[u8], state_len: usize) -> Result<Vec<u8>, Stri
 pub(super) struct SnapshotHeader {
     pub(super) owner: SnapshotOwner,
     pub(super) meta: SnapshotMeta,
-    /// When the snapshot was written, by the clock of the node that wrote it, in milliseconds since
-    /// 1970.
+    /// When the snapshot was written, by the clock of the node that wrote it, in Unix milliseconds.
     pub(super) created_ms: u64,
     /// A random number that every piece's checksum covers, so that no piece of another snapshot is
     /// valid in this one.
@@ -178,16 +177,15 @@ pub(super) struct Footer {
 }
 
 impl SnapshotHeader {
-    /// The header as a block of the folder's format, and what a reader will find in it: in format 2
-    /// the members have no addresses.
+    /// The header as a block of the directory's format, and what a reader will find in it: in
+    /// format 2 the members have no addresses.
     pub(super) fn seal(self, folder: &Folder) -> Result<(Vec<u8>, Self), StorageError> {
         let block = folder.seal(HEADER_MAGIC, &self)?;
         let found = block::unseal(HEADER_MAGIC, &block);
         Ok((block, found.unwrap_or(self)))
     }
 
-    /// Raises the folder if a snapshot that came from another node is of a newer format than the
-    /// folder.
+    /// Upgrades the directory's format if a received snapshot has a newer one.
     pub(super) fn settle(file: &NamedFile, folder: &Folder) -> Result<(), StorageError> {
         let mut bytes = vec![0; BLOCK];
         file.read(&mut bytes, 0)?;
@@ -202,8 +200,7 @@ impl SnapshotHeader {
         read_block(file, HEADER_MAGIC, 0, "header")
     }
 
-    /// A sentence that says why the snapshot does not belong to this cluster and state machine;
-    /// `None` if it does.
+    /// Why the snapshot does not belong to this cluster and state machine; `None` if it does.
     pub(super) fn stranger(&self, owner: &SnapshotOwner) -> Option<String> {
         let SnapshotOwner { cluster, machine } = &self.owner;
         if *cluster != owner.cluster {

@@ -38,8 +38,7 @@ impl Incoming {
         let temp = UnfinishedFile::create(snapshots, name.clone())?;
         let before = snapshots.shared.receiving.lock().replace((number, name));
         if let Some((_, before)) = before {
-            // Failing to remove the file is harmless: the file may have been removed already, and
-            // if it stays, the next start removes it.
+            // If this fails, the file is already gone, or the next start removes it.
             let _ = snapshots.shared.folder.remove(&before);
         }
         Ok(Self {
@@ -95,7 +94,7 @@ impl Incoming {
     /// # Errors
     /// [`StorageError::Transfer`] if the snapshot is incomplete or damaged;
     /// [`StorageError::Superseded`] if there is a newer one by now; [`StorageError::Io`]. After an
-    /// error this snapshot does not exist. Only if the sync of the folder failed, it may exist
+    /// error this snapshot does not exist. Only if the sync of the directory failed, it may exist
     /// after a restart.
     pub fn finish(self) -> Result<SnapshotInfo, StorageError> {
         self.seal()?.place()

@@ -1,5 +1,4 @@
-//! Snapshots: files that hold the state as of one log entry, and take the place of the log up to
-//! that entry.
+//! Snapshots: files that hold the state as of one log entry, and replace the log up to that entry.
 //!
 //! A snapshot's file is named `snapshot-`, the index and the term of its last entry. The newest two
 //! snapshots are kept.
@@ -7,13 +6,13 @@
 //! # Invariants
 //!
 //! 1. **A file with a snapshot's name is complete and durable.** The file is written under a name
-//!    that ends in `.new`, synced, verified if another node sent it, and renamed. Then the folder
-//!    is synced. After a crash before the rename, the next start removes the file. After a crash
-//!    before the sync of the folder, the file may have either name. So the log is cut, or starts
-//!    anew, only after that sync.
+//!    that ends in `.new`, synced, verified if another node sent it, and renamed. Then the
+//!    directory is synced. After a crash before the rename, the next start removes the file. After
+//!    a crash before the sync of the directory, the file may have either name. So the log is cut,
+//!    or is reset, only after that sync.
 //! 2. **The older snapshot can replace the newest one**, should the newest one be found damaged,
 //!    because the log keeps all entries after the older one: see [`Snapshots::log_needed_behind`].
-//!    The older snapshot is no replacement once the log has started anew after the newest snapshot,
+//!    The older snapshot is no replacement once the log has been reset after the newest snapshot,
 //!    as it does when that snapshot came from the leader: see `recovery.rs`.
 //! 3. **Every byte is verified before it is used.** Damaged bytes are never taken for a state.
 //!
@@ -54,7 +53,8 @@ pub use writer::SnapshotWriter;
 
 pub(super) use format::{PIECE, SnapshotOwner, last_of, name};
 
-/// How many snapshots a data folder keeps: the newest one, and one to replace it if it is damaged.
+/// How many snapshots a data directory keeps: the newest one, and one to replace it if it is
+/// damaged.
 const KEPT: usize = 2;
 
 /// How long a snapshot's file stays after a client has read a piece of it, even if there are two
@@ -68,8 +68,7 @@ pub struct SnapshotInfo {
     pub meta: SnapshotMeta,
     /// The length of the snapshot's file in bytes.
     pub bytes: u64,
-    /// When the snapshot was written, by the clock of the node that wrote it, in milliseconds since
-    /// 1970.
+    /// When the snapshot was written, by the clock of the node that wrote it, in Unix milliseconds.
     pub created_ms: u64,
 }
 
@@ -92,9 +91,9 @@ impl From<&Options> for SnapshotOptions {
     }
 }
 
-/// The snapshots of a data folder. Clones refer to the same snapshots. Any thread may use a clone,
-/// also while another thread writes the log. An error in writing or reading a snapshot does not
-/// stop the log, because no log record depends on it.
+/// The snapshots of a data directory. Clones refer to the same snapshots. Any thread may use a
+/// clone, also while another thread writes the log. An error in writing or reading a snapshot does
+/// not stop the log, because no log record depends on it.
 #[derive(Clone)]
 pub struct Snapshots {
     shared: Arc<SnapshotFolder>,
@@ -126,8 +125,8 @@ struct SnapshotFolder {
 }
 
 impl Snapshots {
-    /// Makes the handle of a folder's snapshots after recovery has read them. `kept` are the valid
-    /// snapshots, oldest first.
+    /// Makes the handle of a directory's snapshots after recovery has read them. `kept` are the
+    /// valid snapshots, oldest first.
     pub(super) fn new(
         folder: &Folder,
         owner: SnapshotOwner,
@@ -162,18 +161,17 @@ impl Snapshots {
         self.shared.kept.lock().clone()
     }
 
-    /// How many bytes are free on the disk; `None` if that cannot be told.
+    /// How many bytes are free on the disk; `None` if that is unknown.
     pub fn free_bytes(&self) -> Option<u64> {
         self.shared.folder.free_bytes()
     }
 
-    /// The wall clock, in milliseconds since 1970; see [`Disk::now_ms`](super::Disk::now_ms).
+    /// The wall clock, in Unix milliseconds; see [`Disk::now_ms`](super::Disk::now_ms).
     pub(crate) fn now_ms(&self) -> u64 {
         self.shared.folder.now_ms()
     }
 
-    /// How long ago a snapshot was taken, in milliseconds by the time of day, to show it to people;
-    /// 0 if the clock has been set back since.
+    /// A snapshot's age by the wall clock, for display; 0 if the clock was set back.
     pub fn age_ms(&self, info: &SnapshotInfo) -> u64 {
         self.shared.folder.now_ms().saturating_sub(info.created_ms)
     }
@@ -187,7 +185,7 @@ impl Snapshots {
     /// Up to which index [`Storage::cut`](super::Storage::cut) may cut the log: the last index of
     /// the older of the newest two snapshots, or 0 if there are not two. The entries after this
     /// index stay, so that the older snapshot and these entries can replace the newest snapshot,
-    /// unless the log has started anew between the two.
+    /// unless the log has been reset between the two.
     pub fn log_needed_behind(&self) -> Index {
         let kept = self.shared.kept.lock();
         let second = kept.len().checked_sub(KEPT).and_then(|at| kept.get(at));
@@ -250,7 +248,7 @@ impl Snapshots {
     }
 
     /// Takes a snapshot whose file the disk refuses to read out of use, until the next start. The
-    /// file stays as it is: it may be whole, and the disk may read it again later. From now on a
+    /// file stays as it is: it may be intact, and the disk may read it again later. From now on a
     /// new snapshot of the same entry can take its place.
     pub fn pass_over(&self, last: EntryId) {
         (self.shared.kept.lock()).retain(|info| info.meta.last != last);
@@ -304,7 +302,7 @@ impl Snapshots {
         Ok((piece, info.bytes))
     }
 
-    /// The snapshot that a client copies at present.
+    /// The snapshot that a client copies currently.
     fn lent(&self) -> Option<SnapshotInfo> {
         let now = self.shared.folder.now_ms();
         let lent = self.shared.lent.lock();
@@ -383,7 +381,7 @@ impl Snapshots {
 /// used and never removed.
 pub(super) const SET_ASIDE: &str = ".damaged";
 
-/// Renames a damaged snapshot, so that it is not used any more. The folder has to be synced
+/// Renames a damaged snapshot, so that it is not used any more. The directory has to be synced
 /// afterwards. After a crash before that, the next start finds the snapshot damaged again.
 pub(super) fn set_aside(folder: &Folder, last: EntryId) -> Result<(), StorageError> {
     let name = name(last);

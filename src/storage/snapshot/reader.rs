@@ -29,7 +29,7 @@ pub struct SnapshotReader {
     at: u64,
     end: u64,
     piece: Vec<u8>,
-    /// How many bytes of the present piece have been returned to the caller of `read`.
+    /// How many bytes of the current piece have been returned to the caller of `read`.
     taken: usize,
 }
 
@@ -61,8 +61,8 @@ impl SnapshotReader {
         &self.info
     }
 
-    /// Reads and verifies the next piece, from the disk and not from what the kernel remembers of
-    /// the file. Returns how many bytes the piece takes; `None` at the end of a whole snapshot.
+    /// Reads and verifies the next piece, from the disk and not from the page cache. Returns how
+    /// many bytes the piece takes; `None` at the end of a whole snapshot.
     pub(in crate::storage) fn verify_next(&mut self) -> Result<Option<u64>, StorageError> {
         let (at, most) = (self.at, (PIECE_HEADER + PIECE) as u64);
         self.file.forget(at, most);
@@ -77,7 +77,7 @@ impl SnapshotReader {
         Ok(self.info)
     }
 
-    /// Reads and verifies the next piece, which replaces the present one. Returns false at the end
+    /// Reads and verifies the next piece, which replaces the current one. Returns false at the end
     /// of the state; an error if the footer does not match the pieces.
     fn next_piece(&mut self) -> Result<bool, StorageError> {
         let bad = |problem: &str| damaged(&self.file, self.at, problem);

@@ -15,17 +15,17 @@ pub struct Sealed {
 }
 
 impl Sealed {
-    /// Renames the file to its final name and syncs the folder. Then removes all snapshots but the
-    /// newest two. Only one thread at a time does this.
+    /// Renames the file to its final name and syncs the directory. Then removes all snapshots but
+    /// the newest two. Only one thread at a time does this.
     ///
-    /// The log is cut, or starts anew after the snapshot's last entry, only after this has
-    /// returned. A crash before the sync of the folder may undo the rename; then the log is still
-    /// complete without this snapshot.
+    /// The log is cut, or is reset after the snapshot's last entry, only after this has returned. A
+    /// crash before the sync of the directory may undo the rename; then the log is still complete
+    /// without this snapshot.
     ///
     /// # Errors
     /// [`StorageError::Superseded`] if there is a newer snapshot by now; [`StorageError::Io`].
-    /// After an error this snapshot does not exist. Only if the sync of the folder failed, it may
-    /// exist after a restart.
+    /// After an error this snapshot does not exist. Only if the sync of the directory failed, it
+    /// may exist after a restart.
     pub fn place(self) -> Result<SnapshotInfo, StorageError> {
         let Self {
             snapshots,
@@ -37,15 +37,15 @@ impl Sealed {
         snapshots.check_new(info.meta.last)?;
         temp.keep(&name(info.meta.last))?;
         shared.folder.sync()?;
-        // The folder is synced, so no crash can undo the rename, and the log may be cut up to this
-        // snapshot.
+        // The directory is synced, so no crash can undo the rename, and the log may be cut up to
+        // this snapshot.
         let oldest_kept = {
             let mut kept = shared.kept.lock();
             kept.push(info.clone());
             let excess = kept.len().saturating_sub(KEPT);
             kept.drain(..excess);
-            // As long as there are fewer, a snapshot that was passed over because it could not be
-            // read may be the only one to start from if the new one is damaged.
+            // As long as there are fewer, a snapshot that was skipped because it could not be read
+            // may be the only one to start from if the new one is damaged.
             (kept.len() == KEPT).then(|| kept[0].meta.last)
         };
         if let Some(oldest_kept) = oldest_kept

@@ -82,8 +82,8 @@ impl SnapshotWriter {
     ///
     /// # Errors
     /// [`StorageError::Io`]; [`StorageError::Superseded`] if there is a newer snapshot by now.
-    /// After an error this snapshot does not exist. Only if the sync of the folder failed, it may
-    /// exist after a restart.
+    /// After an error this snapshot does not exist. Only if the sync of the directory failed, it
+    /// may exist after a restart.
     pub fn finish(self) -> Result<SnapshotInfo, StorageError> {
         self.seal()?.place()
     }
@@ -181,8 +181,8 @@ impl UnfinishedFile {
         &self.name
     }
 
-    /// Renames the file to its final name. The folder has to be synced afterwards, because a crash
-    /// before that may undo the rename.
+    /// Renames the file to its final name. The directory has to be synced afterwards, because a
+    /// crash before that may undo the rename.
     pub(super) fn keep(mut self, name: &str) -> Result<(), StorageError> {
         self.folder.rename(&self.name, name)?;
         self.kept = true;

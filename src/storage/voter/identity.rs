@@ -1,24 +1,25 @@
-//! The file `identity`, which says whom a data folder belongs to.
+//! The file `identity`: the owner of a data directory.
 //!
 //! The file is one [block] with the magic `rkvwho\0\n`. Its body is, in this order:
 //!
-//! 1. the owner: the cluster's name, the node's id, and a random number of 128 bits for the folder;
+//! 1. the owner: the cluster's name, the node's id, and a random number of 128 bits for the
+//!    directory;
 //! 2. the identity of the state machine.
 //!
-//! Its format is that of the folder: see `storage/format.rs`.
+//! Its format is that of the directory: see `storage/format.rs`.
 //!
 //! # What a crash may leave on disk
 //!
-//! A new folder is made in three steps, each durable before the next:
+//! A new directory is made in three steps, each durable before the next:
 //!
 //! 1. the identity is written under the name `identity.new`;
 //! 2. the file `vote` and the first segment of the log are created;
 //! 3. `identity.new` is renamed to `identity`.
 //!
-//! So a folder with an `identity` was complete once, and a file that is missing in it was lost. A
-//! folder that has only an `identity.new` was never used, because no node runs before step 3. Its
-//! files are made again. If a folder has other files of a node but neither of these two, the
-//! `identity` was lost, or the files come from elsewhere. The folder is damaged if another file
+//! So a directory with an `identity` was complete once, and a file that is missing in it was lost.
+//! A directory that has only an `identity.new` was never used, because no node runs before step 3.
+//! Its files are made again. If a directory has other files of a node but neither of these two, the
+//! `identity` was lost, or the files come from elsewhere. The directory is damaged if another file
 //! names this node as its owner; otherwise it is refused as another node's.
 
 use std::fmt;
@@ -34,7 +35,6 @@ use crate::storage::snapshot;
 
 use super::{peers, vote};
 
-/// The name of the file that says whom a folder belongs to.
 pub(in crate::storage) const NAME: &str = "identity";
 
 const MAGIC: &[u8; 8] = b"rkvwho\0\n";
@@ -43,7 +43,7 @@ const MAGIC: &[u8; 8] = b"rkvwho\0\n";
 /// they fit into the file.
 const MAX_NAMES: usize = 2048;
 
-/// What a data folder belongs to. This is decided when the folder is made, and never changes.
+/// What a data directory belongs to. This is decided when the directory is made, and never changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The name of the cluster that the node is a member of.
@@ -55,29 +55,30 @@ pub struct Identity {
     pub machine: String,
 }
 
-/// The owner of a folder. Every file except snapshots repeats the owner, so that a file which was
-/// copied from another folder is noticed.
+/// The owner of a directory. Every file except snapshots repeats the owner, so that a file which
+/// was copied from another directory is noticed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::storage) struct FolderOwner {
-    /// The name of the cluster that the folder's node is a member of.
+    /// The name of the cluster that the directory's node is a member of.
     pub(in crate::storage) cluster: String,
-    /// The id of the folder's node.
+    /// The id of the directory's node.
     pub(in crate::storage) node: NodeId,
-    /// A random number, drawn when the folder was made, by which other nodes recognise the folder.
+    /// A random number, drawn when the directory was made, by which other nodes recognise the
+    /// directory.
     pub(in crate::storage) folder: u128,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Body {
     owner: FolderOwner,
-    /// The identity of the state machine that the folder's node runs.
+    /// The identity of the state machine that the directory's node runs.
     machine: String,
 }
 
 impl block::Body for Body {}
 
 impl FolderOwner {
-    /// Whether this is a folder of that node; it may run another state machine.
+    /// Whether this is a directory of that node; it may run another state machine.
     fn is_of(&self, wanted: &Identity) -> bool {
         self.cluster == wanted.cluster && self.node == wanted.node
     }
@@ -95,11 +96,11 @@ impl fmt::Display for FolderOwner {
     }
 }
 
-/// Reads whom the folder belongs to, and in which format it is, and checks that it is the one that
-/// is `wanted`. `None` if the folder is new, or a crash interrupted the making of the folder.
+/// Reads the directory's owner, and in which format it is, and checks that it is the one that is
+/// `wanted`. `None` if the directory is new, or a crash interrupted the creation of the directory.
 ///
 /// # Errors
-/// If the folder belongs to something else, or holds files of a node but no `identity`.
+/// If the directory belongs to something else, or holds files of a node but no `identity`.
 pub(in crate::storage) fn read(
     folder: &Folder,
     names: &[String],
@@ -118,7 +119,7 @@ pub(in crate::storage) fn read(
         let Some(stray) = names.iter().find(|name| !may_precede(name, names)) else {
             return Ok(None);
         };
-        // Another file may say whose the folder is. If it is this node's, the identity was lost.
+        // Another file may say who owns the directory. If it is this node's, the identity was lost.
         return Err(match named_elsewhere(folder, names) {
             Some(owner) if owner.is_of(wanted) => StorageError::Damaged {
                 path: folder.path().join(NAME),
@@ -139,7 +140,7 @@ pub(in crate::storage) fn read(
     }
 }
 
-/// Reads whom the folder belongs to, which may be any node.
+/// Reads the directory's owner, which may be any node.
 ///
 /// # Errors
 /// If the file `identity` is missing, damaged, or of another format.
@@ -173,8 +174,8 @@ fn load(folder: &Folder) -> Result<(Body, u32), StorageError> {
     Ok((body, block::format_of(&bytes)))
 }
 
-/// The owner of a folder whose identity is damaged or missing, as the other files name it; `None`
-/// if none of them can be read.
+/// The owner of a directory whose identity is damaged or missing, as the other files name it;
+/// `None` if none of them can be read.
 ///
 /// # Errors
 /// [`StorageError::WrongFolder`] if that is another node than `wanted`.
@@ -204,9 +205,9 @@ fn named_elsewhere(folder: &Folder, names: &[String]) -> Option<FolderOwner> {
         })
 }
 
-/// Whether a file may be in a folder that has no `identity`. The vote file and the first segment
-/// may be there if there is an `identity.new`, because a crash may have interrupted the making of
-/// the folder. A snapshot or a later segment may not, because only a running node writes these.
+/// Whether a file may be in a directory that has no `identity`. The vote file and the first segment
+/// may be there if there is an `identity.new`, because a crash may have interrupted the creation of
+/// the directory. A snapshot or a later segment may not, because only a running node writes these.
 /// Files with other names are not judged here.
 fn may_precede(name: &str, names: &[String]) -> bool {
     let interrupted = names.contains(&unfinished(NAME));
@@ -217,7 +218,7 @@ fn may_precede(name: &str, names: &[String]) -> bool {
     }
 }
 
-/// The first step of making a folder: writes `identity.new`, which is durable when this returns.
+/// The first step of making a directory: writes `identity.new`, which is durable when this returns.
 pub(in crate::storage) fn begin(
     folder: &Folder,
     identity: &Identity,
@@ -238,7 +239,8 @@ pub(in crate::storage) fn begin(
     Ok(body.owner)
 }
 
-/// The last step of making a folder: `identity.new` becomes `identity`, durably when this returns.
+/// The last step of making a directory: `identity.new` becomes `identity`, durably when this
+/// returns.
 pub(in crate::storage) fn finish(folder: &Folder) -> Result<(), StorageError> {
     folder.finish(NAME)
 }
@@ -256,8 +258,8 @@ fn words_not_in(other: &str, text: &str) -> String {
 }
 
 impl Body {
-    /// How the identity in the folder differs from that of the node which is to use the folder, and
-    /// what the operator can do about it; `None` if the two are equal.
+    /// How the identity in the directory differs from that of the node which is to use the
+    /// directory, and what the operator can do about it; `None` if the two are equal.
     fn difference(&self, wanted: &Identity) -> Option<(String, &'static str)> {
         let FolderOwner { cluster, node, .. } = &self.owner;
         if *cluster != wanted.cluster {

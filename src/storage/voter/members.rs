@@ -1,22 +1,16 @@
-//! The file `members`: who the members of the cluster are, as far as this node knows them to be
-//! committed, and where they are reached.
+//! The file `members`: the last committed membership that this node knows, with addresses.
 //!
-//! It is an address book: who counts stands in the log and in snapshots. It is for a node that
-//! cannot read these any more, and has to ask the others. And it says whether this folder has taken
-//! the place of a damaged one and was not let in yet, so that the node asks for it at each start. A
-//! node that was removed does not. A node that joins says the same as soon as it asks for the first
-//! time: what its log has of it until then may be taken back.
+//! The log and snapshots are authoritative. This copy lets a node that cannot read them find its
+//! peers. It also records a pending join, so that the node repeats the request after a restart.
+//! Self-repair sets that flag, and so does a first join request, because an uncommitted membership
+//! entry may be truncated. A removed node does not set it.
 //!
 //! The file is one [block] with the magic `rkvmemb\n`. Its body is, in this order: the owner, as in
-//! the file `identity`; the index of the configuration; the configuration, encoded as in the log;
-//! whether the node has to ask for its place. A node that joins may have to ask before it knows of
-//! any member; then the configuration is empty and its index 0. If the file is missing or damaged,
-//! nothing is known, and the node starts all the same. If the disk fails to read it, the node does
-//! not start: it could forget that it has to ask for its place.
+//! the file `identity`; the configuration's index; the configuration, encoded as in the log; the
+//! join flag. Before a joining node knows any member, the configuration is empty and its index 0.
 //!
-//! # What a crash may leave on disk
-//!
-//! The file is replaced as a whole, so it holds the old configuration or the new one.
+//! A missing or damaged file counts as empty. A read error prevents the start, because the node
+//! could forget a pending join. The file is replaced atomically.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +22,6 @@ use crate::wire::codec::{self, DecodeError};
 
 use super::identity::FolderOwner;
 
-/// The name of the file that lists the members.
 pub(in crate::storage) const NAME: &str = "members";
 
 const MAGIC: &[u8; 8] = b"rkvmemb\n";
@@ -56,7 +49,7 @@ impl Body for Page {
     }
 }
 
-/// The members that a data folder names for a node that cannot read its log any more.
+/// The members that a data directory names for a node that cannot read its log any more.
 pub struct AddressBook {
     folder: Folder,
     owner: FolderOwner,
@@ -64,7 +57,7 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Opens the address book of a folder. A book that is missing or damaged has nothing in it.
+    /// Opens the address book of a directory. A book that is missing or damaged has nothing in it.
     ///
     /// # Errors
     /// [`StorageError::Io`] if the disk cannot tell what is in the book.
@@ -91,23 +84,21 @@ impl AddressBook {
         members.filter(|members| names_anybody(members))
     }
 
-    /// Whether this folder has taken the place of a damaged one or has asked to be let in, and was
-    /// in no committed configuration since: the node has to ask to be let in.
+    /// Whether a join is pending: no committed configuration has included this directory since its
+    /// self-repair or join request.
     pub fn begins_anew(&self) -> bool {
         self.written.as_ref().is_some_and(|page| page.begins_anew)
     }
 
-    /// The index of the committed configuration in the book, if that has this folder; 0 if not.
+    /// The index of the committed configuration in the book, if that has this directory; 0 if not.
     pub fn seated(&self) -> Index {
         let members = self.members().filter(|_| !self.begins_anew());
         let members = members.filter(|members| self.has_this_folder(members));
         members.map_or(0, |members| members.index)
     }
 
-    /// Writes down a configuration that is committed, durably when this returns. Nothing is written
-    /// if the book holds it already or a newer one, which a node that starts again has yet to hear
-    /// of, or if it is the one that the cluster was founded with, which each node is told at its
-    /// start.
+    /// Durably records a committed configuration. Skips the initial configuration, and those that
+    /// are not newer than the recorded one, which a restarted node sees again.
     ///
     /// # Errors
     /// [`StorageError::Io`]; then the book is as it was, or holds the new configuration.
@@ -116,7 +107,7 @@ impl AddressBook {
         if members.index == 0 {
             return Ok(());
         }
-        // A cluster that was made anew counts its entries anew.
+        // Indexes of different lineages are not comparable.
         let is_newer = |known: &LoggedConfiguration| {
             let lineage = known.configuration.lineage();
             members.index > known.index || members.configuration.lineage() != lineage
@@ -130,9 +121,7 @@ impl AddressBook {
         }
     }
 
-    /// Writes down that the node asks to be let in, durably when this returns, so that it goes on
-    /// asking after a restart until a committed configuration has its folder. Nothing is written if
-    /// the book says so already, or holds a configuration that has the folder.
+    /// Durably records a pending join, unless the recorded configuration includes this directory.
     ///
     /// # Errors
     /// As [`write`](Self::write).
@@ -144,7 +133,7 @@ impl AddressBook {
         }
     }
 
-    /// Writes the book of a folder that takes the place of a damaged one.
+    /// Writes the book of a directory that replaces a damaged one.
     pub(in crate::storage) fn begin(
         &mut self,
         members: LoggedConfiguration,
@@ -286,7 +275,7 @@ mod tests {
     fn a_folder_that_begins_anew_says_so_until_it_is_a_member() {
         let disk = SimDisk::new(1);
         book(&disk).begin(logged(3)).unwrap();
-        // Here node 1 has another folder.
+        // Here node 1 has another directory.
         book(&disk).write(&logged(4)).unwrap();
         assert!(book(&disk.crash()).begins_anew());
         let mut let_in = logged(4);
@@ -319,7 +308,7 @@ mod tests {
         };
         let_in.configuration = Configuration::of(1, vec![member], Vec::new());
         book(&disk).write(&let_in).unwrap();
-        // The thread that asks may come a little later than the one that writes this down.
+        // The thread that asks may come a little later than the one that records this.
         book(&disk).ask().unwrap();
         assert!(!book(&disk.crash()).begins_anew());
     }

@@ -1,49 +1,50 @@
-//! The file `peers`: which folders the other founders have, and whether this node's own folder
-//! counts towards majorities before the log says so.
+//! The file `peers`: bootstrap admission. It records the directory ids of the other initial members
+//! (*founders*), and whether this node counts towards quorums before the membership is in the log.
 //!
-//! A node whose data folder was lost has forgotten its votes and its entries. If it came back under
-//! its old id as if nothing had happened, it could vote a second time in a term, or help to elect a
-//! leader that lacks an entry which the node had acknowledged. So every folder has a random number,
-//! drawn when the folder is made, and members are named by id *and* folder. Which folder a member
-//! has stands in the log, as part of the configuration. Only before the first configuration is in
-//! the log does nobody know the folders; until then these rules hold:
+//! A node whose data directory was lost has forgotten its votes and its entries. If it came back
+//! under its old id as if nothing had happened, it could vote a second time in a term, or help to
+//! elect a leader that lacks an entry which the node had acknowledged. So every directory has a
+//! random number, drawn when the directory is made, and members are named by id *and* directory.
+//! Each member's directory id is in the log, as part of the configuration. Until the first
+//! configuration is logged, these rules hold:
 //!
 //! 1. A node that was started with a list of founders is *founding* until its newest configuration
 //!    is one of the log, unless it was told before that the cluster exists (rule 3).
 //! 2. When a founding node first hears from another founder, which was given the same list of ids,
-//!    it writes the number of that node's folder down. The number is durable before the other node
-//!    is told. From then on no other folder of that node is written down. The nodes that wrote a
-//!    folder down are its *witnesses*. A folder is *admitted* once it has [`welcomes_needed`]
-//!    witnesses. The folder's node writes this to its own file before it acts on it. Until then the
-//!    node answers nobody who knows only its id: it does not vote or stand for election,
-//!    acknowledges no entry and no snapshot, confirms no read, and keeps no leader in office.
+//!    it records the id of that node's directory. The number is durable before the other node is
+//!    told. From then on no other directory of that node is recorded. The nodes that recorded a
+//!    directory are its *witnesses*. A directory is *admitted* once it has [`welcomes_needed`]
+//!    witnesses. The directory's node writes this to its own file before it acts on it. Until then
+//!    the node ignores peers that know only its node id: it does not vote or stand for election,
+//!    acknowledges no entry and no snapshot, confirms no read, and answers no heartbeat.
 //!    [`Raft`](crate::raft::Raft) enforces this where messages leave
 //!    ([`Config::admitted`](crate::raft::Config::admitted)).
-//! 3. A node that is not founding is nobody's witness ([`may_witness`]). It tells the caller
-//!    whether the caller's folder stands in its configuration. A node that is not admitted, and
-//!    hears that its folder does not stand in a configuration of the log,
-//!    [founds no more](Peers::found_no_more): it is no witness any more and is never admitted. It
-//!    can become a member by a change of members only.
+//! 3. A node that is not founding witnesses no peer ([`may_witness`]). It tells the caller whether
+//!    the caller's directory is in its configuration. A node that is not admitted, and hears that
+//!    its directory is not in a logged configuration, [stops founding](Peers::found_no_more): it is
+//!    no witness any more and is never admitted. It can become a member by a membership change
+//!    only.
 //!
 //! ## Why no acknowledged entry is lost
 //!
 //! Let `f` be the largest minority of `n` founders: as many as may fail. A founder is *blank* from
-//! the moment at which it has lost its folder, until it *comes back*: until a configuration with
-//! its new folder is committed. At most `f` founders may be blank at the same time. Let C1 be the
-//! first configuration of the log that is committed. It is on a majority of `q` founders.
+//! the moment at which it has lost its directory, until it *comes back*: until a configuration with
+//! its new directory is committed. At most `f` founders may be blank at the same time. Let C1 be
+//! the first logged configuration that is committed. It is on a majority of `q` founders.
 //!
-//! **Before C1 is committed** nobody comes back, so at most `f` folders are lost in all.
+//! **Before C1 is committed** no founder comes back, so at most `f` directories are lost in all.
 //!
-//! - Two folders of one node are never both admitted. Each needs `w = welcomes_needed(n)` witnesses
-//!   among the `n - 1` others, so at least `2 * w - (n - 1)` nodes are witnesses of both. `w` is
-//!   chosen so that this number is at least `f` and at least 1. The node itself has lost a folder,
-//!   so at most `f - 1` of the others have lost one. So one of the common witnesses never lost its
-//!   own folder. It wrote one of the two numbers down first, and never wrote the other one down.
-//! - So each node has at most one folder that ever counts. After a folder that counted is lost,
-//!   neither that folder nor its successor counts again: for every majority the node has crashed
-//!   for good. The loss of a folder that never counted changes no majority.
+//! - Two directories of one node are never both admitted. Each needs `w = welcomes_needed(n)`
+//!   witnesses among the `n - 1` others, so at least `2 * w - (n - 1)` nodes are witnesses of both.
+//!   `w` is chosen so that this number is at least `f` and at least 1. The node itself has lost a
+//!   directory, so at most `f - 1` of the others have lost one. So one of the common witnesses
+//!   never lost its own directory. It recorded one of the two numbers first, and never recorded the
+//!   other one.
+//! - So each node has at most one directory that ever counts. After a directory that counted is
+//!   lost, neither that directory nor its successor counts again: for every majority the node has
+//!   crashed permanently. The loss of a directory that never counted changes no majority.
 //! - This is the case that Raft is made for. A majority that commits an entry and a later majority
-//!   that elects a leader have a node in common, with the same folder in both. This node has the
+//!   that elects a leader have a node in common, with the same directory in both. This node has the
 //!   entry, and refuses a candidate without it (paper 5.4.3).
 //!
 //! | nodes | may fail (`f`) | majority | witnesses needed (`w`) | in common at least |
@@ -55,53 +56,53 @@
 //!
 //! For example, take five nodes L, X, Y, Z and C, where C is new and has met only L. An entry is on
 //! L, X and C. C does not acknowledge the entry, because C has one witness and needs three. So the
-//! entry is not committed. Suppose that C did acknowledge it, lost its folder, and L failed. Then
-//! X, Y and Z would admit C's next folder, and Y, Z and C could elect a leader without the entry.
+//! entry is not committed. Suppose that C did acknowledge it, lost its directory, and L failed.
+//! Then X, Y and Z would admit C's next directory, and Y, Z and C could elect a leader without the
+//! entry.
 //!
-//! **From C1 on** the folders are in the log, and Raft's own argument holds for pairs of id and
-//! folder: a quorum of one configuration and a quorum of the next one share a member. Only a
-//! candidate that has no configuration of the log asks by ids alone. It needs `q` founders that
-//! vote for it, and those that hold a configuration of the log refuse: their logs are longer. What
-//! is left are *laggards*, founders that never got a configuration of the log, and blank founders
-//! whose new folder is admitted. They are never `q`. Let `t` be the last moment at which C1 was
-//! committed or somebody came back. What was committed then is on `q` founders that were not blank.
-//! Let `b` founders be blank at `t`; so the laggards are `n - q - b` at most from then on.
+//! **From C1 on** the directories are in the log, and Raft's own argument holds for pairs of id and
+//! directory: a quorum of one configuration and a quorum of the next one share a member. Only a
+//! candidate that has no logged configuration asks by ids alone. It needs `q` founders that vote
+//! for it, and those that hold a logged configuration refuse: their logs are longer. What is left
+//! are *laggards*, founders that never got a logged configuration, and blank founders whose new
+//! directory is admitted. They are never `q`. Let `t` be the last moment at which C1 was committed
+//! or a founder came back. What was committed then is on `q` founders that were not blank. Let `b`
+//! founders be blank at `t`; so the laggards are `n - q - b` at most from then on.
 //!
 //! - A founder that is blank since before `t` may be admitted, by witnesses that came back one
 //!   after the other, each after it was a witness. But these founders and the laggards are `n - q`
 //!   at most, which is less than `q`.
-//! - A founder that held a configuration of the log and has gone blank after `t` is not admitted.
-//!   Its witnesses have held none after `t`: they are the laggards, and `f - 1` other blank
-//!   founders. As long as no new folder has taken the place of an old one in the log, the old
-//!   folder in question was admitted, so that its own witnesses among the laggards refuse:
+//! - A founder that held a logged configuration and has gone blank after `t` is not admitted. Its
+//!   witnesses have held none after `t`: they are the laggards, and `f - 1` other blank founders.
+//!   As long as no new directory has replaced an old one in the log, the old directory in question
+//!   was admitted, so that its own witnesses among the laggards refuse:
 //!
-//!   | nodes | `q` | `w` | laggards | of these did not meet the old folder, at most | other blank founders | enough for `w`? |
+//!   | nodes | `q` | `w` | laggards | of these did not meet the old directory, at most | other blank founders | enough for `w`? |
 //!   | --- | --- | --- | --- | --- | --- | --- |
 //!   | 3 | 2 | 2 | 1 | 0: both others have met it | 0 | no |
 //!   | 4 | 3 | 2 | 1 | 1 | 0 | no |
 //!   | 5 | 3 | 3 | 2 | 1: three of four have met it, two at most are no laggards | 1 | no |
 //!   | 7 | 4 | 5 | 3 | 1: five of six have met it, three at most are no laggards | 2 | no |
 //!
-//!   Once a new folder has taken the place of an old one, its node and `q` others hold a
-//!   configuration of the log, so there are at most `f - 1` laggards. Perhaps none of them has met
-//!   the folder that is lost now, which may have come by the log as well. With `f - 1` blank
+//!   Once a new directory has replaced an old one, its node and `q` others hold a logged
+//!   configuration, so there are at most `f - 1` laggards. Perhaps none of them has met the
+//!   directory that is lost now, which may have come by the log as well. With `f - 1` blank
 //!   founders they are `2 * f - 2`: none of three and four nodes, 2 of five, 4 of seven; `w` is
 //!   more. (From nine nodes on this asks for more witnesses than the other arguments do.)
 //!
 //! `no_founding_folder_counts_beside_one_in_the_log` goes through all states. The argument takes
-//! each election as one moment. Not survived are more than `f` blank founders at once. And a
-//! cluster that *one* node has founded needs no witness: if its folder is lost, that node founds
-//! another cluster with the same list.
+//! each election as one moment. More than `f` blank founders at once are not tolerated. A cluster
+//! that *one* node has founded needs no witness: if its directory is lost, that node founds another
+//! cluster with the same list.
 //!
 //! The nodes of a new cluster admit each other as soon as enough of them have met, so no flag has
 //! to tell a first start from a later one. The price is paid only at that first start, when `w`
 //! other nodes have to be up, which may be more than a majority needs. A node that has lost its
-//! folder comes back by a change of members, in which its new folder takes the place of the old
-//! one.
+//! directory comes back by a membership change, in which its new directory replaces the old one.
 //!
 //! The file `peers` is one [block] with the magic `rkvpeer\n`. Its body is, in this order: the
-//! owner, as in the file `identity`; whether this node's folder is admitted; the number of known
-//! nodes, and for each of them its id and the number of its folder; whether the node may found a
+//! owner, as in the file `identity`; whether this node's directory is admitted; the number of known
+//! nodes, and for each of them its id and the id of its directory; whether the node may found a
 //! cluster (not in format 2, where each may). If the file is missing, no node is known, and the
 //! node may.
 //!
@@ -124,7 +125,6 @@ use crate::wire::codec::{self, DecodeError};
 
 use super::identity::FolderOwner;
 
-/// The name of the file that lists known folders.
 pub(in crate::storage) const NAME: &str = "peers";
 
 const MAGIC: &[u8; 8] = b"rkvpeer\n";
@@ -132,7 +132,7 @@ const MAGIC: &[u8; 8] = b"rkvpeer\n";
 const ADVICE: &str = "Check the disk, and start the node again once a majority of the others runs: \
     it begins anew then, with what they have";
 
-/// What a node knows about the data folders of its cluster. All of it is durable, in the file
+/// What a node knows about the data directories of its cluster. All of it is durable, in the file
 /// `peers`.
 pub struct Peers {
     folder: Folder,
@@ -147,7 +147,7 @@ struct Book {
     founding: bool,
 }
 
-/// What it holds as format 2 has it.
+/// The file's body in format 2.
 #[derive(Serialize, Deserialize)]
 struct BookV2 {
     owner: FolderOwner,
@@ -185,20 +185,20 @@ impl Body for Book {
     }
 }
 
-/// The result of comparing a peer's data folder with the folder that this node wrote down for the
-/// peer.
+/// The result of comparing a peer's data directory with the directory that this node recorded for
+/// the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acquaintance {
-    /// The peer has the folder that was written down, or this node had not met the peer and has
-    /// written its folder down now.
+    /// The peer has the directory that was recorded, or this node had not met the peer and has
+    /// recorded its directory now.
     Known,
-    /// The peer has another folder, so it may have forgotten votes and entries. This node is no
+    /// The peer has another directory, so it may have forgotten votes and entries. This node is no
     /// witness of that one.
     OtherFolder,
 }
 
 impl Peers {
-    /// Reads the file `peers` of a data folder. If the file does not exist, no peer is known.
+    /// Reads the file `peers` of a data directory. If the file does not exist, no peer is known.
     pub(in crate::storage) fn open(
         folder: &Folder,
         owner: &FolderOwner,
@@ -218,24 +218,23 @@ impl Peers {
         })
     }
 
-    /// The node that the folder belongs to.
+    /// The node that the directory belongs to.
     pub fn own_id(&self) -> NodeId {
         self.book.owner.node
     }
 
-    /// The random number of this node's own folder.
+    /// The random id of this node's own directory.
     pub fn own_folder(&self) -> u128 {
         self.book.owner.folder
     }
 
-    /// Whether enough other nodes have welcomed this node with this folder. If not, nobody may
-    /// count this node who knows its id only.
+    /// Whether this directory has enough witnesses to count for peers that know only the node id.
     pub fn admitted(&self) -> bool {
         self.book.admitted
     }
 
-    /// Whether the node may help to found its cluster. It may not, and never again, once it has
-    /// heard that the cluster exists: then it is nobody's witness and is never admitted.
+    /// Whether the node may take part in a bootstrap. Permanently false once it has learnt that the
+    /// cluster exists: it then witnesses no peer and is never admitted.
     pub fn is_founding(&self) -> bool {
         self.book.founding
     }
@@ -248,12 +247,12 @@ impl Peers {
         self.change(|book| book.founding = false)
     }
 
-    /// The folders of the nodes that this node has met.
+    /// The directories of the nodes that this node has met.
     pub fn known(&self) -> &BTreeMap<NodeId, u128> {
         &self.book.folders
     }
 
-    /// Writes down that enough other nodes have welcomed this node; durable when this returns.
+    /// Records that enough other nodes have welcomed this node; durable when this returns.
     ///
     /// # Errors
     /// [`StorageError`] if the file cannot be written; then nothing has changed.
@@ -261,8 +260,8 @@ impl Peers {
         self.change(|book| book.admitted = true)
     }
 
-    /// Compares a peer's folder with the one that was written down for this peer. If this node had
-    /// no folder for the peer, it writes the folder down, durably when this returns.
+    /// Compares a peer's directory with the one that was recorded for this peer. If this node had
+    /// no directory for the peer, it records the directory, durably when this returns.
     ///
     /// # Errors
     /// [`StorageError`] if the file cannot be written; then nothing has changed.
@@ -317,11 +316,9 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<Book, StorageError> {
     }
 }
 
-/// How many other nodes must have welcomed a node's folder, in a cluster of `size` nodes, before
-/// the node counts towards majorities. Any two sets of so many witnesses have as many nodes in
-/// common as the cluster may lose; and there are more of them than founders without a configuration
-/// of the log, once a new folder has taken the place of an old one. The top of this file gives the
-/// reasons.
+/// How many witnesses admit a directory in a cluster of `size` nodes. Any two sets of witnesses
+/// overlap in as many nodes as may fail. After a replacement, they also outnumber the founders
+/// without a logged configuration. See the proof in the module comment.
 pub fn welcomes_needed(size: usize) -> usize {
     let others = size.saturating_sub(1);
     let may_fail = others / 2;
@@ -333,8 +330,8 @@ pub fn welcomes_needed(size: usize) -> usize {
     }
 }
 
-/// What decides whether a node may be the witness of a caller's folder, besides the folders that
-/// the node has written down.
+/// What decides whether a node may be the witness of a caller's directory, besides the directories
+/// that the node has recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grounds {
     /// The node's newest configuration is one of the log, committed or not: its index is not 0.
@@ -346,8 +343,8 @@ pub struct Grounds {
     pub same_founders: bool,
 }
 
-/// Whether a node may be the witness of a folder. A node that has a configuration of the log may
-/// not: the log says whose folder counts, and it says so to every node of a majority. The top of
+/// Whether a node may be the witness of a directory. A node that has a logged configuration may
+/// not: the log says whose directory counts, and it says so to every node of a majority. The top of
 /// this file has the argument.
 pub fn may_witness(grounds: Grounds) -> bool {
     !grounds.logged_here && grounds.is_founding && grounds.same_founders
@@ -423,8 +420,8 @@ mod tests {
     }
 
     /// Two sets of witnesses have as many nodes in common as the cluster may lose, and at least
-    /// one. The node itself is one of those that lost a folder, so a common witness never lost its
-    /// own.
+    /// one. The node itself is one of those that lost a directory, so a common witness never lost
+    /// its own.
     #[test]
     fn no_two_folders_of_one_node_can_both_be_admitted() {
         for size in 2..20_usize {
@@ -439,7 +436,7 @@ mod tests {
         assert_eq!(sizes.map(welcomes_needed), [0, 1, 2, 2, 3, 5, 7]);
     }
 
-    /// Laggards and blank founders alone, once a new folder has taken the place of an old one.
+    /// Laggards and blank founders alone, once a new directory has replaced an old one.
     #[test]
     fn those_that_the_log_has_not_reached_are_too_few_to_admit_a_folder() {
         for size in 3..20_usize {

@@ -2,7 +2,7 @@
 //!
 //! The file holds two copies of one [block] with the magic `rkvvote\n`, at the offsets 0 and 4096.
 //! The body of the block is, in this order: the owner, as in the file `identity`; a sequence
-//! number; the term; the vote, if any: the candidate's id and the number of its folder. The valid
+//! number; the term; the vote, if any: the candidate's id and the id of its directory. The valid
 //! copy with the higher sequence number counts.
 //!
 //! # What a crash may leave on disk
@@ -14,7 +14,7 @@
 //! because the node sends its vote only after the change is done.
 //!
 //! In format 2 the vote was the candidate's id alone. It is read as a vote for the id with the
-//! folder 0, which no node has: so nobody gets this vote a second time in its term.
+//! directory 0, which no node has: so no candidate gets this vote a second time in its term.
 //!
 //! If both copies are bad, the node does not start. No other file and no other node can tell how
 //! the node voted, and a second vote in the same term could elect two leaders.
@@ -29,7 +29,6 @@ use crate::wire::codec::{self, DecodeError};
 
 use super::identity::FolderOwner;
 
-/// The name of the file that holds term and vote.
 pub(in crate::storage) const NAME: &str = "vote";
 
 const MAGIC: &[u8; 8] = b"rkvvote\n";
@@ -40,7 +39,7 @@ const COPIES: [u64; 2] = [0, BLOCK as u64];
 /// The contents of each of the two copies in the vote file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Ballot {
-    /// The node and the data folder that this vote file belongs to.
+    /// The node and the data directory that this vote file belongs to.
     owner: FolderOwner,
     /// A number that goes up by one with each change, so that recovery knows which copy is newer.
     sequence: u64,
@@ -97,11 +96,11 @@ pub(in crate::storage) struct FoundVote {
     vote: VoteFile,
     /// Which of the two copies is valid and newer, as an index into [`COPIES`].
     place: usize,
-    /// Why the other copy is invalid, as a sentence; `None` if both copies are valid.
+    /// Why the other copy is invalid, as a message; `None` if both copies are valid.
     pub(in crate::storage) bad: Option<String>,
 }
 
-/// Creates the vote file of a new folder, with term 0 and no vote.
+/// Creates the vote file of a new directory, with term 0 and no vote.
 pub(in crate::storage) fn create(folder: &Folder, owner: &FolderOwner) -> Result<(), StorageError> {
     let copy = Ballot {
         owner: owner.clone(),
@@ -189,16 +188,15 @@ impl FoundVote {
         self.vote.current.state
     }
 
-    /// A sentence that tells the operator of a bad copy, which recovery will replace; `None` if
-    /// both copies are good.
+    /// The warning about a bad copy, which recovery replaces.
     pub(in crate::storage) fn note(&self) -> Option<String> {
         self.bad.as_ref().map(|bad| format!("replaced {bad}"))
     }
 
     /// Makes both copies equal and durable. Both are written again, even if they are equal already:
-    /// the process may have been killed before a sync, so what was read may be in the kernel's
-    /// memory only. The copy with the newer vote is written first and is durable before the other
-    /// copy is touched, so that a crash never damages both.
+    /// the process may have been killed before a sync, so what was read may be in the page cache
+    /// only. The copy with the newer vote is written first and is durable before the other copy is
+    /// touched, so that a crash never damages both.
     pub(in crate::storage) fn settle(self) -> Result<VoteFile, StorageError> {
         self.vote.write(COPIES[self.place])?;
         self.vote.write(COPIES[1 - self.place])?;
@@ -215,7 +213,7 @@ impl VoteFile {
     /// Makes a new term and vote durable.
     ///
     /// # Panics
-    /// If the term would go back, or if a vote in the present term would change, because that would
+    /// If the term would go back, or if a vote in the current term would change, because that would
     /// be a second vote.
     pub(in crate::storage) fn store(&mut self, state: HardState) -> Result<(), StorageError> {
         let old = self.state();

@@ -1,4 +1,4 @@
-//! A cluster of `kvnode` processes, each with a port and a folder of its own.
+//! A cluster of `kvnode` processes, each with a port and a directory of its own.
 
 mod process;
 #[cfg(test)]
@@ -31,23 +31,24 @@ pub struct ProcessCluster {
     nodes: BTreeMap<NodeId, Member>,
     /// The founders' addresses. The list stays the same when they move or leave.
     founders: BTreeMap<NodeId, SocketAddr>,
-    /// From one node to another. Where none is, a node connects directly.
+    /// Proxies by source and target. Other pairs connect directly.
     links: BTreeMap<(NodeId, NodeId), Proxy>,
-    /// The last field: if this removes the folder when it is dropped, the nodes have ended by then.
+    /// The last field: if this removes the directory when it is dropped, the nodes have ended by
+    /// then.
     folder: Box<dyn AsRef<Path> + Send + Sync>,
 }
 
 struct Member {
     /// What it runs in place of the cluster's program.
     program: Option<PathBuf>,
-    /// The nodes by way of which it joins. Empty: it is one of the founders.
+    /// The nodes through which it joins; empty for an initial member.
     joins: Vec<NodeId>,
     /// Where it listens.
     address: SocketAddr,
     /// Its address in the list of the members.
     announced: SocketAddr,
     options: Vec<String>,
-    /// The words of the command under which the node runs.
+    /// The wrapper command, if any.
     under: Vec<String>,
     /// `None` if the node is down.
     process: Option<Process>,
@@ -69,12 +70,11 @@ impl Member {
 }
 
 impl ProcessCluster {
-    /// Lays out nodes that are down. They will run `program`, which is `kvnode` or has its options,
-    /// and keep everything in `folder`. The cluster owns the folder's name, so that it can be one
-    /// that is removed when it is dropped.
+    /// Prepares `size` nodes without starting them. `program` must accept the options of `kvnode`.
+    /// The cluster owns `folder`, which may be a temporary directory.
     ///
     /// # Errors
-    /// If the folder cannot be written to, or no port is free.
+    /// If the directory cannot be written to, or no port is free.
     pub fn new(
         program: impl Into<PathBuf>,
         folder: impl AsRef<Path> + Send + Sync + 'static,
@@ -98,11 +98,12 @@ impl ProcessCluster {
         Ok(cluster)
     }
 
-    /// Lays out a node that is down, has an address and an empty folder of its own, and will join
-    /// by way of other nodes: a new node, or another machine for a node that is down.
+    /// Prepares a node with a new address and an empty directory, which will join through the nodes
+    /// `by`. It may replace a stopped node.
     ///
     /// # Errors
-    /// If the node is up, the folder of the former machine cannot be removed, or no port is free.
+    /// If the node is up, the directory of the former machine cannot be removed, or no port is
+    /// free.
     pub fn lay_out_joiner(&mut self, id: NodeId, by: &[NodeId]) -> io::Result<()> {
         if self.nodes.contains_key(&id) {
             self.lose_data(id)?;
@@ -113,10 +114,10 @@ impl ProcessCluster {
         fs::create_dir_all(self.path(&format!("node-{id}")))
     }
 
-    /// Removes the data folder of a node that is down, as if its disk were lost.
+    /// Removes the data directory of a node that is down, as if its disk were lost.
     ///
     /// # Errors
-    /// If the node is up, or the folder is not there.
+    /// If the node is up, or the directory is not there.
     pub fn lose_data(&mut self, id: NodeId) -> io::Result<()> {
         if self.is_up(id) {
             return Err(io::Error::other(format!("node {id} is up")));
@@ -130,8 +131,7 @@ impl ProcessCluster {
         self.member_mut(id).options.extend(options);
     }
 
-    /// Has a node run another program than the others from its next start on, such as one of
-    /// another version.
+    /// Sets a node's executable from its next start on, for example to another version.
     pub fn run(&mut self, id: NodeId, program: impl Into<PathBuf>) {
         self.member_mut(id).program = Some(program.into());
     }
@@ -143,9 +143,8 @@ impl ProcessCluster {
         self.member_mut(id).under = words.iter().map(|word| word.to_string()).collect();
     }
 
-    /// Has the list of the members name this address for a founder that has never run yet. It must
-    /// lead to the node, for instance by a [`proxy`](Self::proxy). A client that is told who leads
-    /// then goes that way.
+    /// Sets the advertised address of an initial member before its first start, for example to a
+    /// [`proxy`](Self::proxy). Client redirects then use it too.
     pub fn announce(&mut self, id: NodeId, address: SocketAddr) {
         self.member_mut(id).announced = address;
         self.founders.insert(id, address);
@@ -178,7 +177,7 @@ impl ProcessCluster {
         Ok(cables)
     }
 
-    /// A way to a node over a cable, for clients.
+    /// A client proxy to a node, controlled by `cable`.
     ///
     /// # Errors
     /// If the system refuses a port or a thread.
@@ -262,8 +261,7 @@ impl ProcessCluster {
         Ok(())
     }
 
-    /// Ends nodes as a crash of their processes would, all at once, and waits until they have
-    /// ended. Nodes that are down stay so.
+    /// Sends SIGKILL to those of the nodes that are up, and waits for them to exit.
     ///
     /// # Errors
     /// If the system refuses it.
@@ -302,11 +300,10 @@ impl ProcessCluster {
         end.map_err(|error| io::Error::new(error.kind(), format!("node {id}: {error}")))
     }
 
-    /// How a node has ended, if it has done so by itself since the last look. From then on it is
-    /// down.
+    /// A node's exit, if it has exited by itself since the last call. It then counts as down.
     ///
     /// # Errors
-    /// If the system does not tell.
+    /// If the process status cannot be read.
     pub fn ended(&mut self, id: NodeId) -> io::Result<Option<End>> {
         let Some(process) = &mut self.member_mut(id).process else {
             return Ok(None);
@@ -347,17 +344,18 @@ impl ProcessCluster {
         nodes.map(|node| node.address.to_string()).collect()
     }
 
-    /// The folder of the cluster, where a test may put files of its own.
+    /// The directory of the cluster, where a test may put files of its own.
     pub fn folder(&self) -> &Path {
         (*self.folder).as_ref()
     }
 
-    /// A node's data folder, which the node creates: `node-ID/data` in the folder of the cluster.
+    /// A node's data directory, which the node creates: `node-ID/data` in the directory of the
+    /// cluster.
     pub fn data(&self, id: NodeId) -> PathBuf {
         self.path(&format!("node-{id}/data"))
     }
 
-    /// The file with the log of a node over all its lives, once it was started.
+    /// A node's log file, across all restarts.
     pub fn log(&self, id: NodeId) -> PathBuf {
         self.path(&format!("node-{id}.log"))
     }

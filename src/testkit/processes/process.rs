@@ -1,4 +1,4 @@
-//! A program in a process of its own, for whose log a test can wait.
+//! A child process whose log lines a test can wait for.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-/// How long a program may take until it writes a line or ends. It is far longer than a program ever
-/// needs, so a wait that takes this long has failed.
+/// Timeout of every wait; far longer than a healthy program needs.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running program. Dropping it kills it.
@@ -95,7 +94,7 @@ impl Process {
         self.errors.state.lock().lines.clone()
     }
 
-    /// The number of the process.
+    /// The process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }

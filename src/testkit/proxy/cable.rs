@@ -1,4 +1,4 @@
-//! How connections through a proxy are treated. A test can change it at any time.
+//! Fault settings and counters for proxied connections, adjustable at run time.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use super::connection::Connection;
 /// What becomes of bytes that arrive at the proxy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Flow {
-    /// The bytes go on to the other side.
+    /// The bytes continue to the other side.
     #[default]
     Passes,
     /// The bytes wait until the flow passes again. A connection survives such a cut, unless the
@@ -29,13 +29,13 @@ pub enum Flow {
 /// are lost, it sees the connection end ([`broken_permille`](Self::broken_permille)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quality {
-    /// Whether bytes go on at all.
+    /// Whether bytes continue at all.
     pub flow: Flow,
     /// The shortest time that a chunk takes.
     pub min_delay: Duration,
     /// The longest time that a chunk takes. The time of each is drawn between the two, evenly.
     pub max_delay: Duration,
-    /// The most bytes that go on in a second; 0 for no limit.
+    /// The most bytes that continue in a second; 0 for no limit.
     pub bytes_per_second: u64,
     /// How many of a thousand chunks have one byte changed.
     pub corrupted_permille: u32,
@@ -45,8 +45,8 @@ pub struct Quality {
     pub broken_permille: u32,
     /// How many of a thousand new connections are closed at once.
     pub refused_permille: u32,
-    /// How long a new connection waits before its first byte goes on, as at a program that is slow
-    /// to accept.
+    /// How long a new connection waits before its first byte continues, as at a program that is
+    /// slow to accept.
     pub accept_delay: Duration,
 }
 
@@ -120,7 +120,7 @@ struct State {
     back: Quality,
     counts: Counts,
     connections: Vec<Weak<Connection>>,
-    /// All that has come by, if somebody listens.
+    /// Captured traffic, if enabled.
     heard: Option<Vec<u8>>,
 }
 
@@ -174,8 +174,7 @@ impl Cable {
         self.0.state.lock().counts
     }
 
-    /// Keeps all bytes that come by from now on, as somebody on the network could. Returns those
-    /// that have been kept so far.
+    /// Starts capturing traffic, and returns what was captured since the last call.
     pub fn listen(&self) -> Vec<u8> {
         let mut state = self.0.state.lock();
         state.heard.replace(Vec::new()).unwrap_or_default()
@@ -214,7 +213,7 @@ impl Cable {
         count(&mut self.0.state.lock().counts);
     }
 
-    /// Makes all threads that wait in [`pass`](Self::pass) check again whether they may go on.
+    /// Makes all threads that wait in [`pass`](Self::pass) check again whether they may continue.
     pub(super) fn wake(&self) {
         // A thread in `pass` holds the lock from its check until it waits. To take the lock once
         // makes sure that no thread is between the two and misses the notification.

@@ -16,8 +16,8 @@ use super::cable::{Cable, Flow, Quality, RETRANSMISSION, Way};
 
 /// The most bytes that one read takes from a socket.
 const CHUNK: usize = 16 << 10;
-/// How many chunks may be on their way in one direction. With that many the proxy stops reading,
-/// and TCP holds the sender back.
+/// How many chunks may be in flight in one direction. With that many the proxy stops reading, and
+/// TCP holds the sender back.
 const CHUNKS: usize = 64;
 
 /// The state that the two directions of a connection share.

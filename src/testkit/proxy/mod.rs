@@ -1,10 +1,7 @@
-//! A TCP proxy between two programs that treats their bytes as a bad network would: it delays,
-//! changes, holds back or swallows them, and breaks connections off.
+//! A fault-injecting TCP proxy: it delays, corrupts, stalls or drops bytes, and breaks connections.
 //!
-//! It is for real processes: give a node the addresses of proxies in place of those of its peers,
-//! and a client in place of those of the servers. A node sends to a peer only over the connection
-//! that it dialled itself, so with one proxy for each ordered pair of nodes, each direction can be
-//! treated apart.
+//! A node sends only on connections that it dialled, so one proxy per ordered pair of nodes
+//! controls each direction separately.
 
 mod cable;
 mod connection;

@@ -1,10 +1,9 @@
-//! All that can happen to the folders of a cluster's founders, by going through every state.
+//! Exhaustive model check of bootstrap admission.
 //!
-//! One founder is looked at closely, the *subject*: which of the others have written its present
-//! folder down, and which a former one. Nothing else counts of the others, so two of them in the
-//! same situation are the same, and a state keeps them sorted. Whether the others are admitted is
-//! not followed: they count whenever the subject in their place might. Nor does anybody ever hear
-//! that the cluster exists; who hears it is out of the way.
+//! The state tracks one founder, the *subject*, and which of its directories each other founder has
+//! recorded. The others are symmetric, so they are kept sorted. They count as admitted whenever the
+//! subject could be in their place. No node learns that the cluster exists, since that only removes
+//! it from the bootstrap.
 
 use std::collections::BTreeSet;
 
@@ -13,19 +12,19 @@ use super::{Grounds, may_witness, welcomes_needed};
 /// What a founder other than the subject has on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
-    /// Its first folder, and no configuration of the log.
+    /// Its first directory, and no logged configuration.
     Lags,
-    /// A configuration of the log; its folder counts.
+    /// A logged configuration; its directory counts.
     Holds,
-    /// An empty folder in place of one that held no configuration of the log. It may be admitted.
+    /// An empty directory in place of one that held no logged configuration. It may be admitted.
     BlankAndFree,
-    /// An empty folder in place of one that counted. Nobody has come back by the log since.
+    /// An empty directory in place of one that counted. No founder has come back by the log since.
     Blank,
-    /// The same, and somebody has come back since.
+    /// The same, and a founder has come back since.
     LongBlank,
 }
 
-/// Which folder of the subject a founder has written down.
+/// Which directory of the subject a founder has recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Book {
     Nothing,
@@ -37,16 +36,17 @@ enum Book {
 struct Other {
     place: Place,
     book: Book,
-    /// It has welcomed the subject's present folder, perhaps with a folder that it has lost since.
+    /// It has welcomed the subject's current directory, perhaps with a directory that it has lost
+    /// since.
     has_welcomed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
-    /// The first configuration of the log is committed.
+    /// The first logged configuration is committed.
     is_founded: bool,
-    /// Where the subject is. `Blank` and `LongBlank` also if the lost folder was admitted, and so
-    /// may have counted before anything was in the log.
+    /// Where the subject is. `Blank` and `LongBlank` also if the lost directory was admitted, and
+    /// so may have counted before anything was in the log.
     subject: Place,
     others: Vec<Other>,
 }
@@ -56,7 +56,7 @@ impl Place {
         matches!(self, Self::BlankAndFree | Self::Blank | Self::LongBlank)
     }
 
-    /// After the loss of a folder, which may have `counted`.
+    /// After the loss of a directory, which may have `counted`.
     fn lost(self, counted: bool) -> Self {
         match self {
             Self::Lags | Self::Holds if counted => Self::Blank,
@@ -137,7 +137,7 @@ impl State {
         })
     }
 
-    /// One of the others loses its folder, and with it what it has written down.
+    /// One of the others loses its directory, and with it what it has recorded.
     fn other_lost(&self, at: usize) -> Option<Self> {
         let place = self.others[at].place;
         (place.is_blank() || self.may_lose_one()).then(|| {
@@ -164,7 +164,7 @@ impl State {
         })
     }
 
-    /// All ways in which the first configuration of the log is committed.
+    /// All ways in which the first logged configuration is committed.
     fn founded(&self) -> Vec<Self> {
         let mut all = vec![self.clone()];
         for at in 0..self.size() {
@@ -180,8 +180,8 @@ impl State {
         all
     }
 
-    /// A founder gets the log, with its folder in it; the subject is the one behind the others. The
-    /// others stay in their order.
+    /// A founder gets the log, with its directory in it; the subject is the one after the others.
+    /// The others stay in their order.
     fn entered(&self, at: usize) -> Option<Self> {
         let mut next = self.clone();
         let place = match next.others.get_mut(at) {
@@ -209,7 +209,7 @@ impl State {
         }
     }
 
-    /// The log lets the present folder of a blank founder take the place of the former one.
+    /// The log lets the current directory of a blank founder replace the former one.
     fn came_back(&self, at: usize) -> Option<Self> {
         let mut next = self.clone();
         let place = match next.others.get_mut(at) {
@@ -242,12 +242,12 @@ impl State {
 
     fn check(&self) {
         let admitted = self.is_admitted();
-        // Unless somebody has come back since, no second folder is admitted beside one that
+        // Unless a founder has come back since, no second directory is admitted beside one that
         // counted.
         let is_second = self.subject == Place::Blank && admitted;
         assert!(!is_second, "a second folder is admitted: {self:?}");
-        // Who may vote for a candidate that knows no configuration of the log: not the others that
-        // are `Blank`, for in their place the subject is not admitted either.
+        // Who may vote for a candidate that knows no logged configuration: not the others that are
+        // `Blank`, for in their place the subject is not admitted either.
         let votes =
             |place: &Place| matches!(place, Place::Lags | Place::BlankAndFree | Place::LongBlank);
         let others = self.others.iter().map(|other| other.place).filter(votes);
@@ -272,7 +272,7 @@ fn no_founding_folder_counts_beside_one_in_the_log() {
                 }
             }
         }
-        // The model does not stand still: folders are lost beside C1, and come back.
+        // The model does not stand still: directories are lost beside C1, and come back.
         let lost = |state: &&State| state.subject == Place::Blank && state.is_founded;
         assert!(seen.iter().filter(lost).any(State::can_commit), "{size}");
         let back = |state: &State| state.subject == Place::Holds && !state.is_admitted();
