@@ -68,12 +68,11 @@ impl AccessArgs {
         let are_clients_known = certificates.is_some_and(|tls| tls.asks_clients);
         let are_nodes_known = tls.is_some_and(|tls| !tls.takes_plain(false));
         let what = if !self.requires_login() && !are_clients_known {
-            "whoever reaches this port may read and change everything: give the password of an \
-             administrator, with --admin-password-file (with --require-login if there is one), or \
-             have clients show certificates, with --tls-client-auth"
+            "anyone who reaches this port has full access: enable authentication with \
+             --admin-password-file (--require-login if users exist) or --tls-client-auth"
         } else if !are_nodes_known {
-            "passwords would be readable on the network, and whoever reaches this port could \
-             pretend to be a node: give the nodes certificates (`kvcli tls init`), or at least a \
+            "passwords would be readable on the network, and anyone who reaches this port could \
+             impersonate a node: give the nodes certificates (`kvcli tls init`), or at least a \
              --cluster-secret-file"
         } else {
             return None;

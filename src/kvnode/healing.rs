@@ -38,8 +38,8 @@ pub(super) fn begin_anew(
         None => "nothing".into(),
     };
     log::warn!(
-        "the damaged data folder is set aside as {}; node {} begins anew with {kept}, as the \
-         folder {:08x}, and asks for its place. `kvnode inspect` shows what was wrong",
+        "the damaged data directory is set aside as {}; node {} keeps {kept} and rejoins with \
+         directory id {:08x}. `kvnode inspect` shows what was wrong",
         done.aside.display(),
         config.id,
         (done.folder >> 96) as u32,

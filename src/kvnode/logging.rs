@@ -34,7 +34,7 @@ pub fn begin(format: LogFormat, node: u64) {
     log::set_logger(logger).expect("the program sets one logger, here");
     let tell = move || logger.tell(&woken);
     if let Err(error) = thread::Builder::new().name("log".into()).spawn(tell) {
-        log::warn!("warnings that are left out are told only in the end: no thread: {error}");
+        log::warn!("cannot start the thread that reports suppressed warnings: {error}");
     }
 }
 

@@ -269,7 +269,7 @@ fn allow_files() {
     };
     if let Err(error) = setrlimit(Resource::Nofile, most) {
         log::warn!(
-            "no more than {:?} files may be open: {error}",
+            "cannot raise the open file limit from {:?}: {error}",
             limit.current
         );
     }
@@ -324,7 +324,7 @@ fn checked(args: Args) -> Exit {
     });
     match checked {
         Ok(()) => {
-            println!("the settings can be used");
+            println!("the configuration is valid");
             Exit::Stopped
         }
         Err(sentence) => {
@@ -338,7 +338,7 @@ fn checked(args: Args) -> Exit {
 fn configured(args: Args) -> Result<(Config, Limits), String> {
     // clap does not see the conflict if one of the two comes from the config file.
     if args.cluster.is_some() && !args.join.is_empty() {
-        return Err("--cluster founds a cluster, and --join joins one: give one of them".into());
+        return Err("--cluster and --join cannot be used together".into());
     }
     let list = args.cluster.as_deref();
     let members = list.map(|list| members(list, args.id)).transpose();

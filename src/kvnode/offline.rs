@@ -129,7 +129,7 @@ pub(super) fn failed(error: StorageError) -> (Exit, String) {
     match &error {
         StorageError::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
             let (exit, what) = match path.file_name().is_some_and(|name| name == "identity") {
-                true => (Exit::Folder, ": this is no data folder, or a part of one"),
+                true => (Exit::Folder, ": this is not a complete data directory"),
                 false => (Exit::Usage, ""),
             };
             (exit, format!("there is no {}{what}", path.display()))
@@ -228,7 +228,7 @@ pub(super) fn note_root_owner(folder: &Path) {
 fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     let backup = back_up(folder, file).map_err(failed)?;
     for error in backup.passed_over {
-        eprintln!("kvnode: a newer snapshot was passed over: {error}");
+        eprintln!("kvnode: a newer snapshot was skipped: {error}");
     }
     let info = Described(&backup.info);
     say(&format!("{}: {info}\n", file.display()));

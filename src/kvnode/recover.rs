@@ -32,9 +32,9 @@ pub(super) fn recover(folders: &[PathBuf], address: Option<String>, yes: bool) -
     let done = survivor.recover(&address, write_state).map_err(failed)?;
     let id = survivor.identity().node;
     say(&format!(
-        "{}: node {id} alone, folder {:032x}, with all up to entry {}\n\
-         the folder as it was is {}\n\
-         next: start it with its --id and --data; then each other node, empty, with --join\n",
+        "{}: node {id} alone, directory {:032x}, with the state up to entry {}\nthe old files are \
+         in {}\nnext: start it with its --id and --data; then each other node, empty, with \
+         --join\n",
         folder.display(),
         done.folder,
         done.snapshot.meta.last.index,
@@ -97,9 +97,9 @@ fn finish(folder: &Path, confirm: impl FnOnce() -> bool) -> Result<bool, (Exit, 
 fn describe_interrupted(folder: &Path, complete: &Path) -> Result<(), (Exit, String)> {
     let last = Survivor::find(complete).map_err(failed)?.last();
     say(&format!(
-        "a recovery was interrupted before {} got its place, {}. It makes a cluster of this node \
-         alone, up to entry {} of term {}. If the node has run since then, do not go on: what it \
-         wrote is not in there\n",
+        "a recovery was interrupted before {} was renamed to {}. It forces a one-node cluster \
+         with the state up to entry {} of term {}. If the node has run since then, do not \
+         continue: its later writes are not included\n",
         complete.display(),
         folder.display(),
         last.index,
@@ -119,9 +119,9 @@ fn refused(error: StorageError) -> (Exit, String) {
     let (exit, sentence) = failed(error);
     match damaged {
         true => {
-            let advice = "To recover, choose the folder of another node that has survived. If \
-                          there is none, make a backup of what can be read in this one \
-                          (kvnode backup) and a new cluster of that (kvnode restore)";
+            let advice = "To recover, choose another survivor's directory. If there is none, save \
+                what is readable (kvnode backup) and create a new cluster from it (kvnode \
+                restore)";
             (exit, format!("{sentence}. {advice}"))
         }
         false => (exit, sentence),
@@ -145,7 +145,7 @@ fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exi
     });
     known.filter(|address| !address.is_empty()).ok_or_else(|| {
         let sentence = format!(
-            "the folder does not say where node {id} is reached: name its address with --address"
+            "the directory has no address for node {id}: set one with --address"
         );
         (Exit::Usage, sentence)
     })
@@ -160,13 +160,13 @@ pub(super) fn execute(
     let empty = Kv::of_identity(machine).ok_or_else(|| {
         let sentence = format!(
             "this version cannot execute the commands of \"{machine}\". Use the version of kvnode \
-             that ran on the folder"
+             that ran on the directory"
         );
         (Exit::Folder, sentence)
     })?;
     let mut state = match snapshot {
         Some(mut reader) => empty.restore(&mut reader).map_err(|error| {
-            let sentence = format!("the state of the snapshot cannot be taken over: {error}");
+            let sentence = format!("cannot load the snapshot: {error}");
             (Exit::Folder, sentence)
         })?,
         None => empty,
@@ -206,22 +206,23 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str) -> String {
     );
     let certain = survivor.snapshot().map_or(0, |info| info.meta.last.index);
     line(
-        "certain",
+        "committed",
         match certain {
-            0 => "nothing: there is no snapshot, by which this folder could tell".into(),
+            0 => "unknown: there is no snapshot".into(),
             index => format!("up to entry {index}, the end of the newest snapshot"),
         },
     );
     if last.index > certain {
         let sentence = format!(
-            "the entries {} to {} are taken over, whether clients had an answer to them or not",
+            "the entries {} to {} are kept, whether or not they were acknowledged",
             certain + 1,
             last.index
         );
-        line("taken over", sentence);
+        line("included", sentence);
     }
     let sentence = format!(
-        "what the lost nodes acknowledged after entry {}; this folder cannot tell how much that is",
+        "what the lost nodes acknowledged after entry {}; this directory cannot tell how much \
+         that is",
         last.index
     );
     line("lost", sentence);
@@ -230,7 +231,7 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str) -> String {
          back are refused",
         folder.display()
     );
-    line("to be made", sentence);
+    line("result", sentence);
     text
 }
 
@@ -249,7 +250,7 @@ fn members(known: Option<&LoggedConfiguration>, id: NodeId) -> String {
 
 /// Prompts for confirmation. End of input means no.
 fn is_confirmed() -> bool {
-    eprint!("Type yes to go on: ");
+    eprint!("Type yes to continue: ");
     let mut line = String::new();
     let read = io::stdin().lock().read_line(&mut line);
     read.is_ok() && line.trim() == "yes"

@@ -77,7 +77,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         format!("{shown}, line {line}")
     };
     // Parsed twice: once for the keys' positions, once for the values.
-    let mistake = |error: toml::de::Error| format!("{shown} is no TOML: {error}");
+    let mistake = |error: toml::de::Error| format!("{shown} is not valid TOML: {error}");
     let places = DeTable::parse(&text).map_err(mistake)?;
     let mut values: toml::Table = text.parse().map_err(mistake)?;
     for (name, _) in places.get_ref() {
@@ -89,7 +89,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         let Some(option) = known else {
             let names = settings(&command).filter_map(Arg::get_long);
             return Err(format!(
-                "{place}: \"{}\" is no setting; the settings are {}",
+                "{place}: \"{}\" is not a setting; the settings are {}",
                 name.get_ref(),
                 names.collect::<Vec<_>>().join(", ")
             ));
@@ -99,7 +99,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         let words = words.ok_or_else(|| {
             let kind = match takes_no_value(option) {
                 true => "true or false",
-                false => "a number, a text, or a list of texts",
+                false => "an integer, a string, or a list of strings",
             };
             format!("{place}: \"{}\" takes {kind}", name.get_ref())
         })?;

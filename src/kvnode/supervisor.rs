@@ -52,7 +52,7 @@ pub(super) fn stopping() {
 
 fn tell(news: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(news) {
-        log::warn!("cannot tell systemd how the node is: {error}");
+        log::warn!("cannot notify systemd: {error}");
     }
 }
 

@@ -38,8 +38,8 @@ impl TlsArgs {
         if let Some(path) = self.cluster_secret_file {
             let files = [&self.tls_ca, &self.tls_cert, &self.tls_key];
             if self.tls_client_auth || files.iter().any(|file| file.is_some()) {
-                let one = "--cluster-secret-file is for nodes without certificates: give it, or \
-                           --tls-cert and the options that go with it";
+                let one = "--cluster-secret-file cannot be used with --tls-cert, --tls-key, \
+                    --tls-ca or --tls-client-auth";
                 return Err(one.into());
             }
             let secret = ClusterSecret {
@@ -54,7 +54,8 @@ impl TlsArgs {
             (None, None, None) if !self.tls_client_auth && !self.tls_optional => return Ok(None),
             _ => {
                 let all =
-                    "TLS takes all of --tls-cert, --tls-key and --tls-ca, or --cluster-secret-file";
+                    "TLS requires all of --tls-cert, --tls-key and --tls-ca, or \
+                     --cluster-secret-file";
                 return Err(all.into());
             }
         };
@@ -75,12 +76,12 @@ pub(super) fn is_to_read_again(signal: i32, tls: Option<&Credentials>) -> bool {
     }
     let what = match tls.and_then(Credentials::settings) {
         Some(_) => "certificates and keys",
-        None => "secrets of the cluster",
+        None => "cluster secrets",
     };
     match tls.map(Credentials::reload) {
-        None => log::info!("SIGHUP: this node has no certificates and no secret to read again"),
-        Some(Ok(())) => log::info!("the {what} are read again"),
-        Some(Err(why)) => log::error!("{why}. The {what} of before stay in force"),
+        None => log::info!("SIGHUP: this node has no certificates and no secret to reload"),
+        Some(Ok(())) => log::info!("the {what} were reloaded"),
+        Some(Err(why)) => log::error!("{why}. The previous {what} remain in use"),
     }
     true
 }

@@ -113,7 +113,7 @@ pub fn check_absent(to: &Path) -> Result<(), StorageError> {
     match to.exists() {
         true => {
             let advice = "Nothing is overwritten: choose another name, or move it away first";
-            Err(unusable(to, "it is there already", advice))
+            Err(unusable(to, "it already exists", advice))
         }
         false => Ok(()),
     }
@@ -148,7 +148,7 @@ fn check_no_leftover(folder: &Folder, temp: &str) -> Result<(), StorageError> {
         let advice = "It is left from a backup that was interrupted: remove it and try again";
         return Err(unusable(
             &folder.path().join(temp),
-            "it exists already",
+            "it already exists",
             advice,
         ));
     }
@@ -157,7 +157,7 @@ fn check_no_leftover(folder: &Folder, temp: &str) -> Result<(), StorageError> {
 
 fn beside(file: &Path, owner: Owner) -> Result<Folder, StorageError> {
     let disk =
-        RealDisk::unlocked(parent(file), owner).map_err(at(parent(file), "open the folder"))?;
+        RealDisk::unlocked(parent(file), owner).map_err(at(parent(file), "open the directory"))?;
     Ok(Folder::new(Arc::new(disk)))
 }
 
@@ -360,7 +360,7 @@ pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError>
         return Ok(());
     }
     let problem = format!(
-        "a restore that was to make {} was interrupted",
+        "a restore into {} was interrupted",
         folder.display()
     );
     let advice = "Remove it and restore again, or remove it to start without the backup";

@@ -46,7 +46,7 @@ pub(super) enum BlockError {
     Magic,
     #[error("it has the format {0}, and this version reads {OLDEST} to {FORMAT}")]
     Format(u32),
-    #[error("its contents make no sense ({0})")]
+    #[error("its contents are malformed ({0})")]
     Body(String),
 }
 

@@ -12,8 +12,8 @@ use super::voter::quarantine;
 pub enum StorageError {
     /// Another process has the directory open.
     #[error(
-        "the data folder {} is in use: another kvnode{} runs on it. \
-         Stop that one first, or give this node a folder of its own",
+        "the data directory {} is in use: another kvnode{} runs on it. Stop that one first, or \
+         give this node a directory of its own",
         folder.display(), owner.as_ref().map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
     Locked {
@@ -24,7 +24,7 @@ pub enum StorageError {
     },
     /// The directory is intact, but belongs to something else or has a format that this version
     /// cannot read.
-    #[error("the data folder {} cannot be used: {problem}. {advice}", folder.display())]
+    #[error("the data directory {} cannot be used: {problem}. {advice}", folder.display())]
     WrongFolder {
         /// The path of the data directory.
         folder: PathBuf,
@@ -117,7 +117,7 @@ pub enum StorageError {
         source: io::Error,
     },
     /// An earlier write failed, so the disk's contents are unknown until the directory is reopened.
-    #[error("the node writes nothing more, as an earlier write failed ({reason}). Restart it")]
+    #[error("the node has stopped writing because an earlier write failed ({reason}). Restart it")]
     Stopped {
         /// The error of the write that failed.
         reason: String,
@@ -189,9 +189,9 @@ fn is_lack_of_space(kind: io::ErrorKind) -> bool {
 fn space_advice(kind: io::ErrorKind) -> &'static str {
     match kind {
         io::ErrorKind::FileTooLarge => {
-            "Raise the limit (prlimit --fsize): writes are accepted again by themselves then"
+            "Raise the limit (prlimit --fsize): writes then resume automatically"
         }
-        _ => "Make room: writes are accepted again by themselves then",
+        _ => "Free disk space: writes then resume automatically",
     }
 }
 
@@ -227,12 +227,12 @@ fn io_advice(kind: io::ErrorKind) -> &'static str {
         ReadOnlyFilesystem, StorageFull,
     };
     match kind {
-        AlreadyExists | NotADirectory => "Something else is in its place: choose another folder",
+        AlreadyExists | NotADirectory => "A file is in the way: choose another directory",
         PermissionDenied | ReadOnlyFilesystem => {
-            "Give this process the right to write there, or choose another folder"
+            "Give this process write permission, or choose another directory"
         }
         StorageFull | QuotaExceeded => {
-            "Make room and start the node again: nothing that it acknowledged is lost"
+            "Free disk space and start the node again: nothing that it acknowledged is lost"
         }
         FileTooLarge => {
             "Raise the limit (ulimit -f) and start the node again: nothing that it acknowledged \
@@ -244,26 +244,26 @@ fn io_advice(kind: io::ErrorKind) -> &'static str {
 
 /// Advice for a damaged log, shown only if automatic self-repair is impossible.
 pub(super) const LOG_ADVICE: &str = "The node does not start with it, because it could vote and \
-    answer without entries that it has acknowledged. Check the disk, and start the node again once \
-    a majority of the others runs: it begins anew then, with what they have. If that majority is \
-    lost, restore the folder from a copy that was made since the node last ran, or make a cluster \
-    of a node that is sound (kvnode recover)";
+    answer without entries that it has acknowledged. Check the disk, and start the node again \
+    once the other nodes have a quorum: it is then rebuilt from them. If the quorum is lost, \
+    restore the directory from a copy that was made since the node last ran, or force a new \
+    cluster from an intact node (kvnode recover)";
 
-pub(super) const SCRUB_ADVICE: &str = "The node goes on: its state is in memory, and it takes \
-    snapshots of that until nothing depends on the damaged file. Check the disk";
+pub(super) const SCRUB_ADVICE: &str = "The node keeps running: its state is in memory, and it \
+    takes snapshots of that until nothing depends on the damaged file. Check the disk";
 
 pub(super) const VOTE_ADVICE: &str = "The node must not vote, because it may have voted in its \
-    present term already: a second vote in one term can elect two leaders. Do not delete the file. \
-    Check the disk, and start the node again once a majority of the others runs: it begins anew \
-    then, with what they have. If that majority is lost, restore the folder from a copy that was \
-    made since the node last ran, or make a cluster of a node that is sound (kvnode recover)";
+    current term already: a second vote in one term can elect two leaders. Do not delete the \
+    file. Check the disk, and start the node again once the other nodes have a quorum: it is then \
+    rebuilt from them. If the quorum is lost, restore the directory from a copy that was made \
+    since the node last ran, or force a new cluster from an intact node (kvnode recover)";
 
 pub(super) const SNAPSHOT_ADVICE: &str = "Check the disk. The node uses the snapshot before it, if \
     the log reaches back to that one";
 
 /// Advice for a log that continues no valid snapshot.
 pub(super) const NO_START_ADVICE: &str = "The node does not start with it, because a part of what \
-    it has acknowledged could not be recovered. Check the disk, and start the node again once a \
-    majority of the others runs: it begins anew then, with what they have. If that majority is \
-    lost, copy the file from another node that has it, restore the folder from a copy that was \
-    made since the node last ran, or make a cluster of a node that is sound (kvnode recover)";
+    it has acknowledged could not be recovered. Check the disk, and start the node again once the \
+    other nodes have a quorum: it is then rebuilt from them. If the quorum is lost, copy the file \
+    from another node that has it, restore the directory from a copy that was made since the node \
+    last ran, or force a new cluster from an intact node (kvnode recover)";

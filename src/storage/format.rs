@@ -75,8 +75,8 @@ impl Folder {
         self.create(identity::NAME, |file| file.write(&raised, 0))?;
         *format = FORMAT;
         log::info!(
-            "the data folder is in format {FORMAT} from now on: version 0.1.0 does not open it any \
-             more"
+            "the data directory was upgraded to format {FORMAT}: version 0.1.0 can no longer open \
+             it"
         );
         Ok(())
     }

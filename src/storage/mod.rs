@@ -433,7 +433,7 @@ impl Storage {
             let newest = self.newest_snapshot();
             assert!(
                 base.index <= newest.index,
-                "the log would start behind entry {base}, and the newest snapshot is of {newest}"
+                "the log would start after entry {base}, and the newest snapshot is of {newest}"
             );
         }
         self.log.append(write.restart, &write.entries, written)

@@ -267,7 +267,7 @@ impl FoundSnapshots {
             path: folder.path().join(snapshot::name(bad.last)),
             offset: 0,
             problem: format!(
-                "{}. The log starts behind entry {base}, and {}",
+                "{}. The log starts after entry {base}, and {}",
                 bad.problem,
                 self.what_there_is()
             ),
@@ -280,7 +280,7 @@ impl FoundSnapshots {
             path: folder.path().to_path_buf(),
             offset: 0,
             problem: format!(
-                "the log starts behind entry {base} with a snapshot that is missing, and {}",
+                "the log starts after entry {base} with a snapshot that is missing, and {}",
                 self.what_there_is()
             ),
             advice: NO_START_ADVICE,

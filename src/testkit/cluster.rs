@@ -286,7 +286,7 @@ impl<S: StateMachine> Cluster<S> {
     /// # Panics
     /// If that takes a long time.
     pub fn wait_for_members(&self, voters: &[NodeId], learners: &[NodeId]) {
-        self.wait_for("the members to be others", |cluster| {
+        self.wait_for("the membership change", |cluster| {
             let is_done = |id: &NodeId| {
                 let report = cluster.node_if_up(*id)?.members();
                 let logged = &report.configuration;

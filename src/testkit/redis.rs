@@ -69,7 +69,7 @@ impl RedisNode {
             users: Arc::new(Users::default),
             requires_login: false,
             leader_elsewhere: Arc::new(|| None),
-            look: Arc::new(|| panic!("no client of Redis sees what operators see")),
+            look: Arc::new(|| panic!("Redis clients do not use the operator overview")),
             wake: Arc::new(|| {}),
         })?;
         let kv = Kv::new(limits);

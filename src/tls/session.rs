@@ -176,7 +176,7 @@ fn certificate(why: &CertificateError) -> String {
             "the certificate is not valid yet: do the clocks agree?".into()
         }
         why if is_of_another_authority(why) => {
-            "the certificate is signed by another authority than those that are believed here"
+            "the certificate is signed by an untrusted certificate authority"
                 .into()
         }
         NotValidForNameContext {
@@ -192,7 +192,7 @@ fn certificate(why: &CertificateError) -> String {
             format!("the certificate is for another name: it names {named}, and not {expected}")
         }
         InvalidPurpose | InvalidPurposeContext { .. } => {
-            "the certificate is not made for this: a node needs one for servers and clients".into()
+            "the certificate has the wrong key usage: a node needs serverAuth and clientAuth".into()
         }
         why => format!("the certificate cannot be used: {why}"),
     }

@@ -53,7 +53,7 @@ impl Trust {
             return Err(unusable(path, &sentence(&error)));
         }
         if self.fault(now + WARNING.as_secs()).is_some() {
-            log::warn!("the certificate in {} ends within 30 days", path.display());
+            log::warn!("the certificate in {} expires within 30 days", path.display());
         }
         Ok(())
     }

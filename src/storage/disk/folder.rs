@@ -46,7 +46,7 @@ impl Folder {
     }
 
     pub(in crate::storage) fn list(&self) -> Result<Vec<String>, StorageError> {
-        self.disk.list().map_err(at(self.path(), "list the folder"))
+        self.disk.list().map_err(at(self.path(), "list the directory"))
     }
 
     pub(in crate::storage) fn open(&self, name: &str) -> Result<NamedFile, StorageError> {
@@ -73,7 +73,7 @@ impl Folder {
     pub(in crate::storage) fn sync(&self) -> Result<(), StorageError> {
         self.disk
             .sync_dir()
-            .map_err(at(self.path(), "sync the folder"))
+            .map_err(at(self.path(), "sync the directory"))
     }
 
     pub(in crate::storage) fn remove(&self, name: &str) -> Result<(), StorageError> {

@@ -173,7 +173,7 @@ impl Parent for SimDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn Disk>, StorageError> {
         let failed = |source| StorageError::Io {
             path: self.path().join(name),
-            operation: "create the data folder",
+            operation: "create the data directory",
             source,
         };
         repair::finish_interrupted_in(Arc::new(self.clone()), name)?;
@@ -189,7 +189,7 @@ impl Parent for SimDisk {
         let found = self.folder_named(name);
         let folder = found.ok_or_else(|| StorageError::Io {
             path: self.path().join(name),
-            operation: "open the data folder",
+            operation: "open the data directory",
             source: io::ErrorKind::NotFound.into(),
         })?;
         Ok(Arc::new(folder))

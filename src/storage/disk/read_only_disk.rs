@@ -42,7 +42,7 @@ impl ReadOnlyDisk {
 }
 
 fn refused<T>() -> io::Result<T> {
-    let message = "the folder is open for reading only";
+    let message = "the directory is open for reading only";
     Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
 }
 

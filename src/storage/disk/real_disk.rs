@@ -81,7 +81,7 @@ impl RealDisk {
             return Self::open_for(folder, owner);
         }
         owner.make_private(&folder);
-        Self::unlocked(&folder, owner).map_err(failed_in(&folder, "open the data folder"))
+        Self::unlocked(&folder, owner).map_err(failed_in(&folder, "open the data directory"))
     }
 
     /// As [`open`](Self::open) without [`prepare`](Self::prepare). New files belong to `owner`.
@@ -92,15 +92,15 @@ impl RealDisk {
         let failed = |operation| failed_in(&folder, operation);
         owner
             .create_dir(&folder, PRIVATE)
-            .map_err(failed("create the data folder"))?;
+            .map_err(failed("create the data directory"))?;
         let mut lock = owner
             .create(&folder.join(LOCK), false)
-            .map_err(failed("open the lock file in the data folder"))?;
+            .map_err(failed("open the lock file in the data directory"))?;
         lock_for_us(&folder, &mut lock)?;
         lock.set_len(0)
             .and_then(|()| write!(lock, "{}", std::process::id()))
-            .map_err(failed("write the lock file in the data folder"))?;
-        let unlocked = || Self::unlocked(&folder, owner).map_err(failed("open the data folder"));
+            .map_err(failed("write the lock file in the data directory"))?;
+        let unlocked = || Self::unlocked(&folder, owner).map_err(failed("open the data directory"));
         // Not left to `Storage::open`: a disk that wraps this one may lack `move_into`.
         in_place::finish(&Folder::new(Arc::new(unlocked()?)))?;
         owner.make_private(&folder);
@@ -130,11 +130,11 @@ fn failed_in(
 /// Locks a data directory without changing it; `None` if it has no lock file.
 pub(super) fn lock_as_it_is(folder: &Path) -> Result<Option<File>, StorageError> {
     let failed = |operation| failed_in(folder, operation);
-    File::open(folder).map_err(failed("open the data folder"))?;
+    File::open(folder).map_err(failed("open the data directory"))?;
     let mut lock = match File::open(folder.join(LOCK)) {
         Ok(lock) => lock,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed("open the lock file in the data folder")(error)),
+        Err(error) => return Err(failed("open the lock file in the data directory")(error)),
     };
     lock_for_us(folder, &mut lock)?;
     Ok(Some(lock))
@@ -148,7 +148,7 @@ fn lock_for_us(folder: &Path, lock: &mut File) -> Result<(), StorageError> {
             folder: folder.to_path_buf(),
             owner: process_id(lock),
         }),
-        Err(TryLockError::Error(error)) => Err(failed_in(folder, "lock the data folder")(error)),
+        Err(TryLockError::Error(error)) => Err(failed_in(folder, "lock the data directory")(error)),
     }
 }
 
@@ -227,7 +227,7 @@ impl Disk for RealDisk {
     fn sync_dir(&self) -> io::Result<()> {
         let mut handle = self.handle.lock();
         let Some(open) = handle.as_ref() else {
-            return Err(io::Error::other("an earlier sync of the folder failed"));
+            return Err(io::Error::other("an earlier sync of the directory failed"));
         };
         let synced = open.sync_all();
         if synced.is_err() {
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_folder_in_use_is_refused_only_after_its_owner_had_a_moment_to_go() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let _owner = RealDisk::open(folder.path()).expect("it is nobody's");
         let asked = Instant::now();
         let refused = RealDisk::open(folder.path());

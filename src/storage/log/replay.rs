@@ -225,7 +225,7 @@ impl Replay {
             // record cannot follow the log, no crash explains that, and it is damage.
             self.record(&header, payload).map_err(|problem| Damage {
                 offset: end,
-                problem: format!("record {} makes no sense: {problem}", header.sequence),
+                problem: format!("record {} is malformed: {problem}", header.sequence),
             })?;
             self.sequence += 1;
             (start, end) = (end, end + header.record_len());
@@ -272,8 +272,8 @@ impl Replay {
                 damaged_in(&before.file)(Damage {
                     offset: before.end,
                     problem: format!(
-                        "record {} is not valid, but the log goes on with record {} in the next \
-                     segment, so it had been acknowledged",
+                        "record {} is not valid, but the log continues with record {} in the next \
+                         segment, so it had been acknowledged",
                         self.sequence, header.first_sequence
                     ),
                 })
@@ -304,7 +304,7 @@ pub(in crate::storage) fn read_header(
         .map_err(|error| damaged(format!("its header is not valid: {error}")))?;
     if header.owner != *owner {
         return Err(damaged(format!(
-            "it belongs to {}, and this is the folder of {owner}: it was copied here",
+            "it belongs to {}, and this is the directory of {owner}: it was copied here",
             header.owner
         )));
     }

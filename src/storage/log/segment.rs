@@ -155,7 +155,7 @@ pub(in crate::storage) fn torn_bytes(
     let rest = &bytes[end..];
     if let Some((at, later)) = later_record(rest, marks, sequence) {
         return Err(damage(format!(
-            "record {sequence} is not valid, but record {later} behind it at offset {} is, so it \
+            "record {sequence} is not valid, but record {later} after it at offset {} is, so it \
              had been acknowledged",
             end + at
         )));

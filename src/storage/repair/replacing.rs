@@ -76,7 +76,7 @@ impl Place {
     /// The data directory at this path, which must be there. Links on the way to it are followed,
     /// so that the directory is replaced where it lies.
     pub(super) fn of(path: &Path) -> Result<Self, StorageError> {
-        let real = std::fs::canonicalize(path).map_err(at(path, "open the data folder"))?;
+        let real = std::fs::canonicalize(path).map_err(at(path, "open the data directory"))?;
         Self::named(&real)
     }
 
@@ -213,13 +213,13 @@ impl Place {
     fn rename(&self, from: &str, to: &str) -> Result<(), StorageError> {
         let path = self.parent.path().join(to);
         let renamed = self.parent.rename(from, to);
-        renamed.map_err(at(&path, "rename a folder to"))?;
+        renamed.map_err(at(&path, "rename a directory to"))?;
         self.sync()
     }
 
     fn sync(&self) -> Result<(), StorageError> {
         let synced = self.parent.sync();
-        synced.map_err(at(self.parent.path(), "sync the folder"))
+        synced.map_err(at(self.parent.path(), "sync the directory"))
     }
 
     /// Takes the last step, if a crash came before it. Returns whether it did.
@@ -288,7 +288,7 @@ impl Place {
         if self.finish(Purpose::Healing)? {
             let folder = self.path();
             log::info!(
-                "{} was set aside, and a new folder has its place",
+                "{} was set aside, and replaced by a new directory",
                 folder.display()
             );
         }
@@ -299,7 +299,7 @@ impl Place {
         Err(StorageError::Unusable {
             path: self.parent.path().join(recovered),
             problem: format!(
-                "the recovery that was to put it in the place of {} was interrupted",
+                "the recovery that was replacing {} with it was interrupted",
                 self.path().display()
             ),
             advice: "Repeat `kvnode recover`, which finishes it",

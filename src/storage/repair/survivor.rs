@@ -112,7 +112,7 @@ impl Survivor {
             return Err(StorageError::Unusable {
                 path: place.path(),
                 problem: "its log is empty, so there is nothing to recover".into(),
-                advice: "Choose the folder of another node",
+                advice: "Choose the directory of another node",
             });
         }
         Ok(Self {

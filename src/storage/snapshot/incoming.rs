@@ -75,7 +75,7 @@ impl Incoming {
             return Ok(self.next);
         }
         if bytes.len() as u64 > self.bytes - self.next {
-            let problem = format!("it goes on after the {} bytes announced", self.bytes);
+            let problem = format!("it exceeds the {} bytes announced", self.bytes);
             return Err(self.failed(problem));
         }
         self.temp.write(bytes, offset)?;

@@ -134,7 +134,7 @@ impl Snapshots {
         writing: SnapshotOptions,
     ) -> Self {
         let piece = writing.piece;
-        assert!((1..=PIECE).contains(&piece), "nobody reads such pieces");
+        assert!((1..=PIECE).contains(&piece), "invalid snapshot piece size");
         Self {
             shared: Arc::new(SnapshotFolder {
                 folder: folder.clone(),

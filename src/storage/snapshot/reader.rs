@@ -85,7 +85,7 @@ impl SnapshotReader {
             let whole = self.so_far == self.footer;
             return match whole {
                 true => Ok(false),
-                false => Err(bad("its end does not fit what precedes it")),
+                false => Err(bad("its footer does not match its contents")),
             };
         }
         let start = self.at + PIECE_HEADER as u64;
@@ -99,7 +99,7 @@ impl SnapshotReader {
         let end = start + u64::from(len);
         let state_len = state_len as usize;
         if len == 0 || len as usize > state_len || state_len > PIECE || end > self.end {
-            return Err(bad("the length of a piece makes no sense"));
+            return Err(bad("the length of a piece is malformed"));
         }
         self.piece.clear();
         self.taken = 0;

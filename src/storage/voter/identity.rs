@@ -92,7 +92,7 @@ impl fmt::Display for FolderOwner {
             folder,
         } = self;
         let short = (folder >> 96) as u32;
-        write!(f, "node {node} of cluster {cluster:?} (folder {short:08x})")
+        write!(f, "node {node} of cluster {cluster:?} (directory {short:08x})")
     }
 }
 
@@ -128,8 +128,8 @@ pub(in crate::storage) fn read(
                 advice: LOG_ADVICE,
             },
             _ => wrong(
-                format!("it holds {stray:?} but no {NAME:?} file that says whose it is"),
-                "Restore the missing file, or give the node an empty folder",
+                format!("it holds {stray:?} but no {NAME:?} file"),
+                "Restore the missing file, or give the node an empty directory",
             ),
         });
     }
@@ -188,7 +188,7 @@ pub(in crate::storage) fn owner_elsewhere(
         Some(owner) if !owner.is_of(wanted) => Err(StorageError::WrongFolder {
             folder: folder.path().to_path_buf(),
             problem: format!("its files are of {owner}, and this is node {}", wanted.node),
-            advice: "Name the right node id and cluster, or another folder",
+            advice: "Name the right node id and cluster, or another directory",
         }),
         owner => Ok(owner),
     }
@@ -267,14 +267,14 @@ impl Body {
                 "it belongs to cluster {cluster:?}, and this node is of cluster {:?}",
                 wanted.cluster
             );
-            return Some((problem, "Name the right cluster or another folder"));
+            return Some((problem, "Name the right cluster or another directory"));
         }
         if *node != wanted.node {
             let problem = format!(
                 "it belongs to node {node}, and this is node {}",
                 wanted.node
             );
-            return Some((problem, "Name the right node id or another folder"));
+            return Some((problem, "Name the right node id or another directory"));
         }
         if self.machine != wanted.machine {
             let problem = format!(
@@ -282,7 +282,7 @@ impl Body {
                 words_not_in(&wanted.machine, &self.machine),
                 words_not_in(&self.machine, &wanted.machine)
             );
-            let advice = "Run the node with the settings that the folder was made with";
+            let advice = "Run the node with the settings that the directory was made with";
             return Some((problem, advice));
         }
         None

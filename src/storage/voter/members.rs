@@ -183,8 +183,8 @@ pub(in crate::storage) fn members(
         false => Err(StorageError::Damaged {
             path: folder.path().join(NAME),
             offset: 0,
-            problem: "it names no member: this node was never let in".to_string(),
-            advice: "Start it with --join on an empty folder",
+            problem: "it names no member: this node never joined".to_string(),
+            advice: "Start it with --join on an empty directory",
         }),
     }
 }
@@ -201,7 +201,7 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<Page, StorageError> {
         path: file.path().to_path_buf(),
         offset: 0,
         problem,
-        advice: "The node does not need it, and writes it anew",
+        advice: "The node does not need it, and rewrites it",
     };
     let page: Page = block::unseal(MAGIC, &bytes).map_err(|error| damaged(error.to_string()))?;
     match page.owner == *owner {

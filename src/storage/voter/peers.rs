@@ -129,8 +129,8 @@ pub(in crate::storage) const NAME: &str = "peers";
 
 const MAGIC: &[u8; 8] = b"rkvpeer\n";
 
-const ADVICE: &str = "Check the disk, and start the node again once a majority of the others runs: \
-    it begins anew then, with what they have";
+const ADVICE: &str = "Check the disk, and start the node again once the other nodes have a \
+    quorum: it is then rebuilt from them";
 
 /// What a node knows about the data directories of its cluster. All of it is durable, in the file
 /// `peers`.

@@ -131,8 +131,8 @@ fn refusal(folder: &Folder, cause: QuarantineCause, evidence: &str) -> StorageEr
             offset: 0,
             problem,
             advice: "The node no longer votes or serves from this directory. When it starts while \
-                     a majority of the others runs, it is rebuilt from them. If that majority is \
-                     lost, use kvnode recover on another node's directory",
+                a majority of the others runs, it is rebuilt from them. If the quorum is lost, \
+                use kvnode recover on another node's directory",
         },
     }
 }

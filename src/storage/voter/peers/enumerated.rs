@@ -245,7 +245,7 @@ impl State {
         // Unless a founder has come back since, no second directory is admitted beside one that
         // counted.
         let is_second = self.subject == Place::Blank && admitted;
-        assert!(!is_second, "a second folder is admitted: {self:?}");
+        assert!(!is_second, "a second directory is admitted: {self:?}");
         // Who may vote for a candidate that knows no logged configuration: not the others that are
         // `Blank`, for in their place the subject is not admitted either.
         let votes =
