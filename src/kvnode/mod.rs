@@ -6,13 +6,13 @@
 //!
 //! The program is a library function so that tests can run it on a disk that loses unsynced writes.
 
-mod access;
-mod healing;
+mod auth;
 mod logging;
 mod offline;
 mod recover;
+mod self_repair;
 mod settings;
-mod supervisor;
+mod systemd;
 mod throttle;
 mod tls;
 
@@ -199,7 +199,7 @@ struct Args {
     #[command(flatten)]
     tls: tls::TlsArgs,
     #[command(flatten)]
-    access: access::AccessArgs,
+    access: auth::AccessArgs,
 }
 
 /// The command line of `kvnode`, for its manual page and shell completions.
@@ -383,7 +383,7 @@ fn configured(args: Args) -> Result<(Config, Limits), String> {
     config.requires_login = args.access.requires_login();
     config.danger = args.access.danger(&config);
     config.allows_danger = args.access.is_insecure();
-    access::check(&config)?;
+    auth::check(&config)?;
     config.scrub = (args.scrub > 0).then(|| Duration::from_secs(args.scrub));
     let slow = Duration::from_millis(args.slow_request);
     config.slow_request = (!slow.is_zero()).then_some(slow);
@@ -404,7 +404,7 @@ fn start(
     let start = || Node::start_with(config.clone(), store.clone(), &open_disk);
     let started = match start() {
         Err(StartError::Storage(error @ StorageError::Damaged { .. })) => {
-            healing::begin_anew(config, &store.identity(), &error)?;
+            self_repair::begin_anew(config, &store.identity(), &error)?;
             start()
         }
         started => started,
@@ -436,8 +436,8 @@ fn serve(
     let closer = signals.handle();
     let (running, stopped) = crossbeam::channel::bounded::<()>(0);
     let ended = thread::scope(|scope| {
-        scope.spawn(move || supervisor::report(node, &stopped));
-        scope.spawn(move || begin.map(|begin| access::begin(node, &begin)));
+        scope.spawn(move || systemd::report(node, &stopped));
+        scope.spawn(move || begin.map(|begin| auth::begin(node, &begin)));
         scope.spawn(move || {
             let mut others = (signals.forever()).filter(|it| !tls::is_to_read_again(*it, tls));
             if let Some(signal) = others.next() {
@@ -450,7 +450,7 @@ fn serve(
                         std::process::exit(Exit::Failed as i32);
                     }
                 });
-                supervisor::stopping();
+                systemd::stopping();
                 // If the transfer fails, the others elect a leader after their election timeout.
                 node.resign(Duration::from_secs(1));
                 node.shutdown();

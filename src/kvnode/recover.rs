@@ -144,9 +144,8 @@ fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exi
         Some(own.address.clone())
     });
     known.filter(|address| !address.is_empty()).ok_or_else(|| {
-        let sentence = format!(
-            "the directory has no address for node {id}: set one with --address"
-        );
+        let sentence =
+            format!("the directory has no address for node {id}: set one with --address");
         (Exit::Usage, sentence)
     })
 }

@@ -53,8 +53,7 @@ impl TlsArgs {
             (Some(authority), Some(certificate), Some(key)) => (authority, (certificate, key)),
             (None, None, None) if !self.tls_client_auth && !self.tls_optional => return Ok(None),
             _ => {
-                let all =
-                    "TLS requires all of --tls-cert, --tls-key and --tls-ca, or \
+                let all = "TLS requires all of --tls-cert, --tls-key and --tls-ca, or \
                      --cluster-secret-file";
                 return Err(all.into());
             }

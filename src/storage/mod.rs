@@ -69,7 +69,7 @@
 //!   `log/sectors.rs`). Recovery takes such a record for one that was never written.
 //! - The directory is replaced by an older copy of itself.
 
-mod archive;
+mod backup;
 mod block;
 mod disk;
 mod error;
@@ -90,7 +90,7 @@ use std::sync::Arc;
 
 use crate::raft::{Entry, EntryId, FolderId, HardState, Index, Payload, Write};
 
-pub use archive::{Backup, back_up, check_absent, gather, open_backup, restore, restore_in};
+pub use backup::{Backup, back_up, check_absent, gather, open_backup, restore, restore_in};
 pub use disk::{Disk, DiskFile, Outcome, Parent, ReadOnlyDisk, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub use inspection::{

@@ -22,7 +22,7 @@ use super::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
 use super::voter::identity::{self, FolderOwner, Identity};
 use super::voter::members;
 use super::voter::quarantine::{self, Quarantined};
-use super::{Options, archive, recovery};
+use super::{Options, backup, recovery};
 
 /// How often a directory is read at most.
 const ATTEMPTS: usize = 5;
@@ -179,7 +179,7 @@ impl StoredState {
             configuration: members.unwrap_or_else(|| LoggedConfiguration::founding(alone)),
         };
         let owner = Owner::of(self.folder.path());
-        archive::write(to, owner, &self.identity, meta, write_state)
+        backup::write(to, owner, &self.identity, meta, write_state)
     }
 }
 

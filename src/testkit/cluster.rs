@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 
 use super::network::{Link, Network};
+use super::peer_transport::Way;
 use super::transport::InProcess;
-use super::way::Way;
 use crate::client::{self, Clerk, Options};
 use crate::kv::{Kv, Limits};
 use crate::machine::StateMachine;

@@ -25,12 +25,12 @@ mod cluster;
 mod hooked_disk;
 mod model;
 mod network;
+mod peer_transport;
 mod processes;
 mod proxy;
 mod recorder;
 mod redis;
 mod transport;
-mod way;
 
 pub use cluster::{Cluster, address};
 pub use hooked_disk::{Access, HookedDisk};

@@ -46,7 +46,9 @@ impl Folder {
     }
 
     pub(in crate::storage) fn list(&self) -> Result<Vec<String>, StorageError> {
-        self.disk.list().map_err(at(self.path(), "list the directory"))
+        self.disk
+            .list()
+            .map_err(at(self.path(), "list the directory"))
     }
 
     pub(in crate::storage) fn open(&self, name: &str) -> Result<NamedFile, StorageError> {

@@ -35,9 +35,7 @@ mod prefixed;
 pub(super) mod read_only_disk;
 pub(super) mod real_disk;
 mod real_file;
-mod sim_contents;
-mod sim_disk;
-mod sim_names;
+mod sim;
 
 use std::io;
 use std::path::Path;
@@ -45,7 +43,7 @@ use std::path::Path;
 pub use parent::Parent;
 pub use read_only_disk::ReadOnlyDisk;
 pub use real_disk::RealDisk;
-pub use sim_disk::{Outcome, SimDisk, Unreadable};
+pub use sim::{Outcome, SimDisk, Unreadable};
 
 pub(super) use folder::{Folder, NamedFile, is_unfinished, unfinished};
 pub(super) use ownership::Owner;

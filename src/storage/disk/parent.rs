@@ -12,8 +12,8 @@ use crate::storage::error::StorageError;
 use crate::storage::repair;
 
 use super::real_disk::LOST_AND_FOUND;
-use super::sim_disk::failure;
-use super::sim_names::Names;
+use super::sim::failure;
+use super::sim::names::Names;
 use super::{Disk, Owner, ReadOnlyDisk, RealDisk, SimDisk};
 
 /// A directory that contains data directories. Renames are atomic, and durable only after

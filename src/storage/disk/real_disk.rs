@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::storage::error::StorageError;
 use crate::storage::repair::{self, in_place};
-use crate::storage::{archive, layout};
+use crate::storage::{backup, layout};
 
 use super::ownership::{Owner, PRIVATE};
 use super::real_file::RealFile;
@@ -70,7 +70,7 @@ impl RealDisk {
     /// empty.
     pub(in crate::storage) fn prepare(folder: &Path) -> Result<(), StorageError> {
         repair::finish_interrupted(folder)?;
-        archive::check_not_half_restored(folder)?;
+        backup::check_not_half_restored(folder)?;
         layout::check_not_nested(folder)
     }
 

@@ -31,7 +31,7 @@ use crate::storage::error::StorageError;
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
 use crate::storage::voter::identity::{self, FolderOwner, Identity};
 use crate::storage::voter::{members, quarantine};
-use crate::storage::{Options, Storage, archive, recovery};
+use crate::storage::{Options, Storage, backup, recovery};
 
 use super::in_place;
 use super::replacing::{Place, Purpose};
@@ -177,7 +177,7 @@ impl DamagedFolder {
             restart: None,
         })?;
         let name = snapshot::name(last);
-        archive::copy_into(&old.open(&name)?, &Folder::new(new), &name)?;
+        backup::copy_into(&old.open(&name)?, &Folder::new(new), &name)?;
         Ok((storage.own_folder(), Some(info)))
     }
 }

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use crate::raft::Configuration;
-use crate::storage::archive::{copy_into, fill};
+use crate::storage::backup::{copy_into, fill};
 use crate::storage::disk::Folder;
 use crate::storage::snapshot::{self, SnapshotReader};
 use crate::storage::{Disk, RealDisk, restore, restore_in};

@@ -92,7 +92,10 @@ impl fmt::Display for FolderOwner {
             folder,
         } = self;
         let short = (folder >> 96) as u32;
-        write!(f, "node {node} of cluster {cluster:?} (directory {short:08x})")
+        write!(
+            f,
+            "node {node} of cluster {cluster:?} (directory {short:08x})"
+        )
     }
 }
 

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::SECTOR;
-use super::sim_disk::{Outcome, kept, next};
+use super::{Outcome, kept, next};
+use crate::storage::disk::SECTOR;
 
 /// The contents of a file, under whatever names it goes by.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Contents {
-    pub(super) written: Vec<u8>,
+pub(crate) struct Contents {
+    pub(crate) written: Vec<u8>,
     durable: Vec<u8>,
     /// The writes since the last sync, in order: the offset and the bytes of each.
     pending: Vec<(usize, Vec<u8>)>,
     /// Which bits have flipped since their bytes were last written: first those of the field
     /// `written`, then those of the field `durable`.
-    pub(super) flipped: FlippedBits,
+    pub(crate) flipped: FlippedBits,
     durably_flipped: FlippedBits,
 }
 
@@ -24,7 +24,7 @@ type FlippedBits = BTreeSet<(usize, u8)>;
 
 impl Contents {
     /// A file that holds this, durably.
-    pub(super) fn durable(bytes: &[u8]) -> Self {
+    pub(crate) fn durable(bytes: &[u8]) -> Self {
         Self {
             written: bytes.to_vec(),
             durable: bytes.to_vec(),
@@ -33,7 +33,7 @@ impl Contents {
     }
 
     /// Flips one bit, durably. The file must reach beyond the offset.
-    pub(super) fn flip(&mut self, offset: usize, bit: u8) {
+    pub(crate) fn flip(&mut self, offset: usize, bit: u8) {
         self.written[offset] ^= 1 << bit;
         toggle(&mut self.flipped, (offset, bit));
         if let Some(byte) = self.durable.get_mut(offset) {
@@ -43,18 +43,18 @@ impl Contents {
     }
 
     /// What was not synced can still be read, but it becomes durable only if it is written again.
-    pub(super) fn sync_failed(&mut self) {
+    pub(crate) fn sync_failed(&mut self) {
         self.pending.clear();
     }
 
-    pub(super) fn write(&mut self, bytes: &[u8], offset: usize) {
+    pub(crate) fn write(&mut self, bytes: &[u8], offset: usize) {
         overwrite(&mut self.written, bytes, offset);
         mend(&mut self.flipped, offset..offset + bytes.len());
         self.pending.push((offset, bytes.to_vec()));
     }
 
     /// The contents after a power failure.
-    pub(super) fn after_crash(&self, outcome: Outcome, random: &mut u64) -> Self {
+    pub(crate) fn after_crash(&self, outcome: Outcome, random: &mut u64) -> Self {
         let (mut bytes, mut flipped) = (self.durable.clone(), self.durably_flipped.clone());
         for (offset, written) in &self.pending {
             let torn = outcome == Outcome::Chance && next(random).is_multiple_of(2);
@@ -77,7 +77,7 @@ impl Contents {
         }
     }
 
-    pub(super) fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         for (offset, bytes) in std::mem::take(&mut self.pending) {
             overwrite(&mut self.durable, &bytes, offset);
             mend(&mut self.durably_flipped, offset..offset + bytes.len());

@@ -8,6 +8,9 @@
 //!
 //! The disk never loses what was synced successfully, and never tears a write within a sector.
 
+pub(crate) mod contents;
+pub(crate) mod names;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,9 +18,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::sim_contents::Contents;
-use super::sim_names::{Names, Renaming};
 use super::{Disk, DiskFile};
+use contents::Contents;
+use names::{Names, Renaming};
 
 /// A simulated disk. Clones are the same disk.
 ///

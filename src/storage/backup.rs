@@ -359,10 +359,7 @@ pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError>
     if is_there || !temp.is_dir() {
         return Ok(());
     }
-    let problem = format!(
-        "a restore into {} was interrupted",
-        folder.display()
-    );
+    let problem = format!("a restore into {} was interrupted", folder.display());
     let advice = "Remove it and restore again, or remove it to start without the backup";
     Err(unusable(&temp, problem, advice))
 }

@@ -3,39 +3,39 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::sim_disk::{Outcome, kept};
+use super::{Outcome, kept};
 
 /// One atomic change of names: for each name, what it refers to afterwards, or `None`.
-pub(super) type Renaming = Vec<(String, Option<usize>)>;
+pub(crate) type Renaming = Vec<(String, Option<usize>)>;
 
 /// The names in a directory, each with the number of what it refers to.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Names {
-    pub(super) now: BTreeMap<String, usize>,
+pub(crate) struct Names {
+    pub(crate) now: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
     /// The changes since the last sync, in order.
     pending: Vec<Renaming>,
 }
 
 impl Names {
-    pub(super) fn change(&mut self, renaming: Renaming) {
+    pub(crate) fn change(&mut self, renaming: Renaming) {
         apply(&mut self.now, &renaming);
         self.pending.push(renaming);
     }
 
     /// Changes names so that no crash undoes it, whatever else is pending.
-    pub(super) fn change_durably(&mut self, renaming: Renaming) {
+    pub(crate) fn change_durably(&mut self, renaming: Renaming) {
         apply(&mut self.now, &renaming);
         apply(&mut self.durable, &renaming);
     }
 
-    pub(super) fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         self.pending.clear();
         self.durable = self.now.clone();
     }
 
     /// The entries after a power failure.
-    pub(super) fn after_crash(&self, outcome: Outcome, random: &mut u64) -> Self {
+    pub(crate) fn after_crash(&self, outcome: Outcome, random: &mut u64) -> Self {
         let mut names = self.durable.clone();
         for renaming in &self.pending {
             if kept(outcome, random) {
@@ -49,7 +49,7 @@ impl Names {
         }
     }
 
-    pub(super) fn id(&self, name: &str) -> io::Result<usize> {
+    pub(crate) fn id(&self, name: &str) -> io::Result<usize> {
         let id = self.now.get(name).copied();
         id.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
