@@ -16,10 +16,10 @@ const ADMIN: &str = "admin";
 const PASSWORD: &str = "RAFTKV_ADMIN_PASSWORD";
 
 /// Timeout of one attempt to create the first administrator.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
-pub(super) struct AccessArgs {
+pub(super) struct AuthArgs {
     /// Require authentication. If the cluster has no users yet, create the administrator `admin`
     /// with the password in the first line of this file (or in RAFTKV_ADMIN_PASSWORD). `kvcli user`
     /// adds others.
@@ -35,7 +35,7 @@ pub(super) struct AccessArgs {
     insecure: bool,
 }
 
-impl AccessArgs {
+impl AuthArgs {
     pub fn requires_login(&self) -> bool {
         self.require_login || self.admin_password_file.is_some() || password_in_variable().is_some()
     }
@@ -106,7 +106,7 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
 }
 
 /// Adds the first administrator as soon as this node leads, unless there are users by then.
-pub(super) fn begin(node: &Handle<Kv>, begin: &Command) {
+pub(super) fn create_admin(node: &Handle<Kv>, begin: &Command) {
     let mut first = users::Users::default();
     if let Command::Begin { name, password } = begin
         && first.begin(1, name, password).is_ok()
@@ -115,11 +115,11 @@ pub(super) fn begin(node: &Handle<Kv>, begin: &Command) {
     }
     let users = || node.with_machine(StateMachine::users);
     while users().is_empty() && !node.is_stopping() {
-        if !node.wait_until(PATIENCE, |raft| raft.role() == RoleName::Leader) {
+        if !node.wait_until(TIMEOUT, |raft| raft.role() == RoleName::Leader) {
             continue;
         }
-        match node.start(begin.to_bytes(), PATIENCE) {
-            Ok(pending) => drop(pending.wait(PATIENCE)),
+        match node.start(begin.to_bytes(), TIMEOUT) {
+            Ok(pending) => drop(pending.wait(TIMEOUT)),
             // The cluster version is still too low, or leadership was lost. Retry.
             Err(_) => drop(node.wait_until(Duration::from_millis(200), |_| false)),
         }

@@ -18,7 +18,7 @@ pub enum LogFormat {
 }
 
 /// Installs the logger. `RUST_LOG` sets the filter; the default is `info`.
-pub fn begin(format: LogFormat, node: u64) {
+pub fn init(format: LogFormat, node: u64) {
     let mut builder = Builder::from_env(Env::default().default_filter_or("info"));
     match format {
         LogFormat::Text => builder.format_timestamp_millis(),
@@ -32,8 +32,8 @@ pub fn begin(format: LogFormat, node: u64) {
     let (logger, woken) = Throttled::new(logger);
     let logger: &'static Throttled = Box::leak(Box::new(logger));
     log::set_logger(logger).expect("the program sets one logger, here");
-    let tell = move || logger.tell(&woken);
-    if let Err(error) = thread::Builder::new().name("log".into()).spawn(tell) {
+    let report = move || logger.report(&woken);
+    if let Err(error) = thread::Builder::new().name("log".into()).spawn(report) {
         log::warn!("cannot start the thread that reports suppressed warnings: {error}");
     }
 }

@@ -3,19 +3,20 @@
 //! The first argument alone selects them, so server options in the environment do not interfere.
 
 use std::fmt::{self, Display, Write as _};
-use std::io::{self, Write as _};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser};
 
-use super::{Exit, members, of_storage, recover};
+use super::args::members;
+use super::exit::{Done, Exit, failed};
+use super::output::{note_root_owner, say, warn_of_quarantine};
+use super::recover;
 use crate::kv::Kv;
 use crate::machine::StateMachine;
 use crate::raft::{Configuration, NodeId};
-use crate::storage::{InspectedCommand, Inspection, Judge, ReadOnlyDisk, SnapshotInfo};
-use crate::storage::{QuarantineCause, Quarantined, StorageError, StoredState};
+use crate::storage::StoredState;
+use crate::storage::{CommandValidator, InspectedCommand, Inspection, ReadOnlyDisk, SnapshotInfo};
 use crate::storage::{back_up, check_absent, inspect_with, origin_of, quarantine_of, restore};
 
 /// Work on data directories without running a node.
@@ -102,57 +103,43 @@ impl Command {
 
 pub fn run(command: Command) -> Exit {
     let done = match command {
-        Command::Inspect { folder } => look(&folder),
-        Command::Backup { folder, file } => copy(&folder, &file),
+        Command::Inspect { folder } => run_inspect(&folder),
+        Command::Backup { folder, file } => run_backup(&folder, &file),
         Command::Restore {
             file,
             data,
             id,
             cluster,
             cluster_name,
-        } => make(&file, &data, id, &cluster, &cluster_name),
+        } => run_restore(&file, &data, id, &cluster, &cluster_name),
         Command::Recover {
             folders,
             address,
             yes,
         } => recover::recover(&folders, address, yes),
     };
-    done.unwrap_or_else(|(exit, sentence)| {
-        eprintln!("kvnode: {sentence}");
+    done.unwrap_or_else(|(exit, message)| {
+        eprintln!("kvnode: {message}");
         exit
     })
 }
 
-pub(super) type Done = Result<Exit, (Exit, String)>;
-
-pub(super) fn failed(error: StorageError) -> (Exit, String) {
-    match &error {
-        StorageError::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
-            let (exit, what) = match path.file_name().is_some_and(|name| name == "identity") {
-                true => (Exit::Folder, ": this is not a complete data directory"),
-                false => (Exit::Usage, ""),
-            };
-            (exit, format!("there is no {}{what}", path.display()))
-        }
-        _ => (of_storage(&error), error.to_string()),
-    }
-}
-
-fn look(folder: &Path) -> Done {
+fn run_inspect(folder: &Path) -> Done {
     let disk = Arc::new(ReadOnlyDisk::new(folder));
-    let inspection = inspect_with(disk.clone(), judge).map_err(failed)?;
+    let inspection = inspect_with(disk.clone(), validator).map_err(failed)?;
     let mut text = String::new();
     describe(&inspection, &disk, &mut text).expect("writing into a string does not fail");
     say(&text);
-    match inspection.damage.is_empty() && inspection.inadmissible.is_empty() {
-        true => Ok(Exit::Stopped),
-        false => Ok(Exit::Folder),
+    if inspection.damage.is_empty() && inspection.inadmissible.is_empty() {
+        Ok(Exit::Stopped)
+    } else {
+        Ok(Exit::Folder)
     }
 }
 
 /// The command validator for the state machine with this identity. For any machine but the
 /// key/value store, every command passes.
-fn judge(machine: &str) -> Judge {
+fn validator(machine: &str) -> CommandValidator {
     match Kv::of_identity(machine) {
         Some(store) => {
             let gate = store.gate();
@@ -162,7 +149,7 @@ fn judge(machine: &str) -> Judge {
     }
 }
 
-fn copy(folder: &Path, file: &Path) -> Done {
+fn run_backup(folder: &Path, file: &Path) -> Done {
     check_absent(file).map_err(failed)?;
     let mut stored = StoredState::read(Arc::new(ReadOnlyDisk::new(folder))).map_err(failed)?;
     warn_of_quarantine(folder, stored.quarantined());
@@ -200,30 +187,6 @@ fn copy(folder: &Path, file: &Path) -> Done {
     Ok(Exit::Stopped)
 }
 
-pub(super) fn warn_of_quarantine(folder: &Path, quarantined: Option<&Quarantined>) {
-    let Some(found) = quarantined else {
-        return;
-    };
-    let effect = if found.cause == QuarantineCause::SecondCluster {
-        "It holds only the writes made to the second cluster"
-    } else {
-        "It lacks writes that the node acknowledged"
-    };
-    let folder = folder.display();
-    eprintln!("kvnode: warning: {folder} is quarantined ({found}). {effect}");
-}
-
-/// Says so if root found no service user to give the new files to.
-pub(super) fn note_root_owner(folder: &Path) {
-    if std::fs::metadata(folder.join("identity")).is_ok_and(|file| file.uid() == 0) {
-        eprintln!(
-            "kvnode: note: the files belong to root. If the node runs as another user: \
-             chown -R USER: {}",
-            folder.display()
-        );
-    }
-}
-
 /// Backs up a directory whose log this version cannot execute.
 fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     let backup = back_up(folder, file).map_err(failed)?;
@@ -235,8 +198,8 @@ fn copy_snapshot(folder: &Path, file: &Path) -> Done {
     Ok(Exit::Stopped)
 }
 
-fn make(file: &Path, data: &Path, id: NodeId, list: &str, name: &str) -> Done {
-    let members = members(list, id).map_err(|sentence| (Exit::Usage, sentence))?;
+fn run_restore(file: &Path, data: &Path, id: NodeId, list: &str, name: &str) -> Done {
+    let members = members(list, id).map_err(|message| (Exit::Usage, message))?;
     let founding = Configuration::founding(members);
     let info = restore(file, data, name, id, founding).map_err(failed)?;
     let (path, info) = (data.display(), Described(&info));
@@ -253,13 +216,8 @@ fn make(file: &Path, data: &Path, id: NodeId, list: &str, name: &str) -> Done {
     Ok(Exit::Stopped)
 }
 
-/// Writes to standard output. An error is ignored: the reader of a pipe may close it early.
-pub(super) fn say(text: &str) {
-    let _ = io::stdout().write_all(text.as_bytes());
-}
-
 /// Maximum number of invalid commands shown.
-const MOST_COMMANDS: usize = 20;
+const MAX_COMMANDS: usize = 20;
 
 /// Maximum bytes shown of each.
 const SHOWN: usize = 64;
@@ -267,10 +225,7 @@ const SHOWN: usize = 64;
 fn describe_command(command: &InspectedCommand, out: &mut String) -> fmt::Result {
     let InspectedCommand { id, bytes, reason } = command;
     let shown = bytes[..bytes.len().min(SHOWN)].escape_ascii();
-    let more = match bytes.len() > SHOWN {
-        true => "...",
-        false => "",
-    };
+    let more = if bytes.len() > SHOWN { "..." } else { "" };
     let (index, term, len) = (id.index, id.term, bytes.len());
     writeln!(
         out,
@@ -333,7 +288,7 @@ fn describe(inspection: &Inspection, disk: &Arc<ReadOnlyDisk>, out: &mut String)
     }
     describe_history(inspection, disk, out)?;
     describe_start(inspection, out)?;
-    for command in inspection.inadmissible.iter().take(MOST_COMMANDS) {
+    for command in inspection.inadmissible.iter().take(MAX_COMMANDS) {
         describe_command(command, out)?;
     }
     for note in &inspection.notes {

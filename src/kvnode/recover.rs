@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 
-use super::Exit;
-use super::offline::{Done, failed, note_root_owner, say, warn_of_quarantine};
+use super::exit::{Done, Exit, failed};
+use super::output::{note_root_owner, say, warn_of_quarantine};
 use crate::kv::Kv;
 use crate::machine::{At, StateMachine};
 use crate::node::parse_members;
@@ -109,22 +109,21 @@ fn describe_interrupted(folder: &Path, complete: &Path) -> Result<(), (Exit, Str
 }
 
 fn not_confirmed() -> (Exit, String) {
-    let sentence = "not confirmed, so nothing has been changed";
-    (Exit::Failed, sentence.into())
+    let message = "not confirmed, so nothing has been changed";
+    (Exit::Failed, message.into())
 }
 
 /// Adds advice for a damaged directory, which cannot be recovered: what it lacks is unknown.
 fn refused(error: StorageError) -> (Exit, String) {
     let damaged = matches!(error, StorageError::Damaged { .. });
-    let (exit, sentence) = failed(error);
-    match damaged {
-        true => {
-            let advice = "To recover, choose another survivor's directory. If there is none, save \
+    let (exit, message) = failed(error);
+    if damaged {
+        let advice = "To recover, choose another survivor's directory. If there is none, save \
                 what is readable (kvnode backup) and create a new cluster from it (kvnode \
                 restore)";
-            (exit, format!("{sentence}. {advice}"))
-        }
-        false => (exit, sentence),
+        (exit, format!("{message}. {advice}"))
+    } else {
+        (exit, message)
     }
 }
 
@@ -133,7 +132,7 @@ fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exi
     let id = survivor.identity().node;
     if let Some(given) = given {
         let parsed = parse_members(&format!("{id}={given}"));
-        let parsed = parsed.map_err(|sentence| (Exit::Usage, format!("--address: {sentence}")))?;
+        let parsed = parsed.map_err(|message| (Exit::Usage, format!("--address: {message}")))?;
         return parsed
             .into_values()
             .next()
@@ -144,9 +143,8 @@ fn address_of(survivor: &Survivor, given: Option<String>) -> Result<String, (Exi
         Some(own.address.clone())
     });
     known.filter(|address| !address.is_empty()).ok_or_else(|| {
-        let sentence =
-            format!("the directory has no address for node {id}: set one with --address");
-        (Exit::Usage, sentence)
+        let message = format!("the directory has no address for node {id}: set one with --address");
+        (Exit::Usage, message)
     })
 }
 
@@ -157,16 +155,16 @@ pub(super) fn execute(
     entries: &[Entry],
 ) -> Result<Kv, (Exit, String)> {
     let empty = Kv::of_identity(machine).ok_or_else(|| {
-        let sentence = format!(
+        let message = format!(
             "this version cannot execute the commands of \"{machine}\". Use the version of kvnode \
              that ran on the directory"
         );
-        (Exit::Folder, sentence)
+        (Exit::Folder, message)
     })?;
     let mut state = match snapshot {
         Some(mut reader) => empty.restore(&mut reader).map_err(|error| {
-            let sentence = format!("cannot load the snapshot: {error}");
-            (Exit::Folder, sentence)
+            let message = format!("cannot load the snapshot: {error}");
+            (Exit::Folder, message)
         })?,
         None => empty,
     };
@@ -177,8 +175,8 @@ pub(super) fn execute(
         };
         gate(command).map_err(|reason| {
             let index = entry.id.index;
-            let sentence = format!("entry {index} cannot be executed: {reason}");
-            (Exit::Folder, sentence)
+            let message = format!("entry {index} cannot be executed: {reason}");
+            (Exit::Folder, message)
         })?;
         let at = At {
             index: entry.id.index,
@@ -212,25 +210,25 @@ fn describe(folder: &Path, survivor: &Survivor, address: &str) -> String {
         },
     );
     if last.index > certain {
-        let sentence = format!(
+        let message = format!(
             "the entries {} to {} are kept, whether or not they were acknowledged",
             certain + 1,
             last.index
         );
-        line("included", sentence);
+        line("included", message);
     }
-    let sentence = format!(
+    let message = format!(
         "what the lost nodes acknowledged after entry {}; this directory cannot tell how much \
          that is",
         last.index
     );
-    line("lost", sentence);
-    let sentence = format!(
+    line("lost", message);
+    let message = format!(
         "a cluster of node {id} alone, at {address}, in {}. Nodes of the old cluster that come \
          back are refused",
         folder.display()
     );
-    line("result", sentence);
+    line("result", message);
     text
 }
 
@@ -239,9 +237,12 @@ fn members(known: Option<&LoggedConfiguration>, id: NodeId) -> String {
     let Some(known) = known else {
         return "not known: none are in the log".into();
     };
-    let name = |member: &Member| match member.id == id {
-        true => format!("{} (this one)", member.id),
-        false => member.id.to_string(),
+    let name = |member: &Member| {
+        if member.id == id {
+            format!("{} (this one)", member.id)
+        } else {
+            member.id.to_string()
+        }
     };
     let names: Vec<String> = known.configuration.contacts().map(name).collect();
     names.join(", ")
@@ -298,8 +299,8 @@ mod tests {
         let folder = above.path().join("3");
         assert_eq!(finish(&folder, || true).map_err(|error| error.1), Ok(false));
         make(&above.path().join("3.recovered"));
-        let (_, sentence) = finish(&folder, || false).unwrap_err();
-        assert!(sentence.contains("nothing has been changed"), "{sentence}");
+        let (_, message) = finish(&folder, || false).unwrap_err();
+        assert!(message.contains("nothing has been changed"), "{message}");
         assert!(!fs::exists(&folder).unwrap());
         assert_eq!(finish(&folder, || true).map_err(|error| error.1), Ok(true));
         assert!(fs::exists(&folder).unwrap());

@@ -1,13 +1,13 @@
 //! Self-repair: sets a damaged data directory aside, so that the node can rejoin with a new one.
 
-use super::{Exit, of_storage};
+use super::exit::{Exit, of_storage};
 use crate::node::{Config, can_begin_anew};
 use crate::raft::Configuration;
 use crate::storage::{DamagedFolder, Identity, StorageError};
 
 /// Sets the directory aside if the other nodes can rebuild this replica. `error` is why the node
 /// did not start. A failure changes nothing, unless it is in the renaming itself.
-pub(super) fn begin_anew(
+pub(super) fn set_aside(
     config: &Config,
     machine: &str,
     error: &StorageError,
@@ -25,8 +25,8 @@ pub(super) fn begin_anew(
     let founders = Configuration::founding(config.members.clone());
     let damaged = damaged.with_founders(founders);
     let unchanged = |why: String| {
-        let sentence = format!("{}. It was not set aside: {why}", damaged.problem());
-        (Exit::Folder, sentence)
+        let message = format!("{}. It was not set aside: {why}", damaged.problem());
+        (Exit::Folder, message)
     };
     if !config.rejoins {
         return Err(unchanged("--no-rejoin is given".into()));

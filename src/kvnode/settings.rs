@@ -12,19 +12,19 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use toml::de::DeTable;
 
-use super::Args;
+use super::args::Args;
 
 /// Options that are not allowed in the config file.
-const ABOUT_THE_FILE: [&str; 3] = ["config", "check_config", "print_config"];
+const FLAGS_ONLY: [&str; 3] = ["config", "check_config", "print_config"];
 
-pub(super) enum Asked {
+pub(super) enum Action {
     Run(Args),
     Check(Args),
     Print(String),
 }
 
 /// Reads this process's settings. Exits on a usage error or after printing help.
-pub(super) fn read() -> Result<Asked, String> {
+pub(super) fn read() -> Result<Action, String> {
     let words: Vec<OsString> = env::args_os().collect();
     let mut command = Args::command();
     let file = file_of(&command, &words);
@@ -34,7 +34,7 @@ pub(super) fn read() -> Result<Asked, String> {
     if is_asked_to_print(&command, &words) {
         command = command.mut_args(|arg| arg.required(false));
         let matches = command.clone().get_matches_from(words);
-        return Ok(Asked::Print(printed(&command, &matches, file.is_some())));
+        return Ok(Action::Print(printed(&command, &matches, file.is_some())));
     }
     let matches = command.try_get_matches_from(words).unwrap_or_else(|error| {
         let is_mistake = error.use_stderr();
@@ -45,9 +45,10 @@ pub(super) fn read() -> Result<Asked, String> {
         std::process::exit(error.exit_code());
     });
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    Ok(match args.check_config {
-        true => Asked::Check(args),
-        false => Asked::Run(args),
+    Ok(if args.check_config {
+        Action::Check(args)
+    } else {
+        Action::Run(args)
     })
 }
 
@@ -85,7 +86,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         let id = name.get_ref().replace('-', "_");
         let is_option = |arg: &&Arg| arg.get_id() == id.as_str() && arg.get_long().is_some();
         let option = command.get_arguments().find(is_option);
-        let known = option.filter(|_| !ABOUT_THE_FILE.contains(&id.as_str()));
+        let known = option.filter(|_| !FLAGS_ONLY.contains(&id.as_str()));
         let Some(option) = known else {
             let names = settings(&command).filter_map(Arg::get_long);
             return Err(format!(
@@ -97,9 +98,10 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
         let value = values.remove(&**name.get_ref());
         let words = value.and_then(|value| words_of(&value, option));
         let words = words.ok_or_else(|| {
-            let kind = match takes_no_value(option) {
-                true => "true or false",
-                false => "an integer, a string, or a list of strings",
+            let kind = if takes_no_value(option) {
+                "true or false"
+            } else {
+                "an integer, a string, or a list of strings"
             };
             format!("{place}: \"{}\" takes {kind}", name.get_ref())
         })?;
@@ -112,7 +114,7 @@ fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
 fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let id = arg.get_id().as_str();
-        arg.get_long().is_some() && !ABOUT_THE_FILE.contains(&id)
+        arg.get_long().is_some() && !FLAGS_ONLY.contains(&id)
     })
 }
 
@@ -187,9 +189,10 @@ fn defaults(id: &str) -> Vec<String> {
     let defaults: Vec<String> = defaults
         .map(|value| value.to_string_lossy().into_owned())
         .collect();
-    match option.is_some_and(takes_no_value) {
-        true => vec!["false".to_string()],
-        false => defaults,
+    if option.is_some_and(takes_no_value) {
+        vec!["false".to_string()]
+    } else {
+        defaults
     }
 }
 
@@ -200,9 +203,10 @@ fn placeholder(option: &Arg) -> String {
 }
 
 fn in_toml(value: &str) -> String {
-    match value.parse::<i64>().is_ok() || value == "true" || value == "false" {
-        true => value.to_string(),
-        false => toml::Value::from(value).to_string(),
+    if value.parse::<i64>().is_ok() || value == "true" || value == "false" {
+        value.to_string()
+    } else {
+        toml::Value::from(value).to_string()
     }
 }
 

@@ -13,7 +13,7 @@ use crate::node::Handle;
 use crate::raft::Raft;
 
 /// Polling interval until the node is ready.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 
 /// Refresh interval of the `systemctl status` line if there is no watchdog.
 const STATUS: Duration = Duration::from_secs(10);
@@ -28,18 +28,18 @@ pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
     let interval = sd_notify::watchdog_enabled().map_or(STATUS, |time| time / 2);
     loop {
         let (is_served, line) = node.with_raft(|raft| (raft.leader().is_some(), described(raft)));
-        let mut news = vec![NotifyState::Status(&line)];
+        let mut states = vec![NotifyState::Status(&line)];
         if is_served && !serves {
             serves = true;
-            news.push(NotifyState::Ready);
+            states.push(NotifyState::Ready);
         }
         let now = node.ticks();
         if now > ticks {
             ticks = now;
-            news.push(NotifyState::Watchdog);
+            states.push(NotifyState::Watchdog);
         }
-        tell(&news);
-        let pause = if serves { interval } else { LOOK };
+        notify(&states);
+        let pause = if serves { interval } else { POLL };
         if ended.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;
         }
@@ -47,11 +47,11 @@ pub(super) fn report(node: &Handle<Kv>, ended: &Receiver<()>) {
 }
 
 pub(super) fn stopping() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
+    notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
 }
 
-fn tell(news: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(news) {
+fn notify(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
         log::warn!("cannot notify systemd: {error}");
     }
 }

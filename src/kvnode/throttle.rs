@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(10);
 
-const MOST: u32 = 20;
+const BURST: u32 = 20;
 
 /// A call site. Their number is fixed, which bounds the map.
 type Site = (Option<&'static str>, Option<u32>);
@@ -22,7 +22,7 @@ type Site = (Option<&'static str>, Option<u32>);
 struct Repeats {
     since: Instant,
     written: u32,
-    left_out: u64,
+    suppressed: u64,
     /// The first suppressed warning.
     first: Option<Warning>,
 }
@@ -42,36 +42,36 @@ impl Throttle {
     /// Whether a warning from this site is written; if not, it is counted.
     fn admits(&mut self, site: Site, now: Instant, warning: impl FnOnce() -> Warning) -> bool {
         let repeats = self.0.entry(site).or_insert_with(|| Repeats::new(now));
-        if repeats.left_out == 0 && now.saturating_duration_since(repeats.since) >= WINDOW {
+        if repeats.suppressed == 0 && now.saturating_duration_since(repeats.since) >= WINDOW {
             *repeats = Repeats::new(now);
         }
-        if repeats.written < MOST {
+        if repeats.written < BURST {
             repeats.written += 1;
             return true;
         }
-        repeats.left_out += 1;
+        repeats.suppressed += 1;
         repeats.first.get_or_insert_with(warning);
         false
     }
 
     /// Takes the first suppressed warning, and the count of further ones, from each window that has
     /// ended by `now`. `None` takes from all windows.
-    fn take_left_out(&mut self, now: Option<Instant>) -> Vec<(Warning, u64)> {
+    fn take_suppressed(&mut self, now: Option<Instant>) -> Vec<(Warning, u64)> {
         let is_over = |repeats: &&mut Repeats| {
             now.is_none_or(|now| now.saturating_duration_since(repeats.since) >= WINDOW)
         };
         let over = self.0.values_mut().filter(is_over);
-        let left_out = over.filter_map(|repeats| {
+        let suppressed = over.filter_map(|repeats| {
             let first = repeats.first.take()?;
-            let more = repeats.left_out - 1;
+            let more = repeats.suppressed - 1;
             *repeats = Repeats::new(now.unwrap_or(repeats.since));
             Some((first, more))
         });
-        left_out.collect()
+        suppressed.collect()
     }
 
-    fn has_left_out(&self) -> bool {
-        self.0.values().any(|repeats| repeats.left_out > 0)
+    fn has_suppressed(&self) -> bool {
+        self.0.values().any(|repeats| repeats.suppressed > 0)
     }
 }
 
@@ -80,7 +80,7 @@ impl Repeats {
         Self {
             since,
             written: 0,
-            left_out: 0,
+            suppressed: 0,
             first: None,
         }
     }
@@ -107,18 +107,18 @@ impl Throttled {
     }
 
     /// Reports suppressed warnings as their windows end. Never returns.
-    pub fn tell(&self, woken: &Receiver<()>) {
+    pub fn report(&self, woken: &Receiver<()>) {
         while woken.recv().is_ok() {
-            while self.throttle.lock().has_left_out() {
+            while self.throttle.lock().has_suppressed() {
                 let _ = after(WINDOW / 10).recv();
-                self.tell_left_out(Some(Instant::now()));
+                self.report_suppressed(Some(Instant::now()));
             }
         }
     }
 
-    fn tell_left_out(&self, now: Option<Instant>) {
-        let left_out = self.throttle.lock().take_left_out(now);
-        for (warning, more) in left_out {
+    fn report_suppressed(&self, now: Option<Instant>) {
+        let suppressed = self.throttle.lock().take_suppressed(now);
+        for (warning, more) in suppressed {
             let Warning {
                 level,
                 target,
@@ -164,7 +164,7 @@ impl Log for Throttled {
 
     /// Reports all suppressed warnings, at exit.
     fn flush(&self) {
-        self.tell_left_out(None);
+        self.report_suppressed(None);
     }
 }
 
@@ -187,14 +187,14 @@ mod tests {
             let admits = throttle.admits(site(1), start, || warning(number.to_string()));
             admitted += u32::from(admits);
         }
-        assert_eq!(admitted, MOST);
+        assert_eq!(admitted, BURST);
         assert!(throttle.admits(site(2), start, || warning("other".into())));
         let nothing = Vec::new();
-        assert_eq!(throttle.take_left_out(Some(start + WINDOW / 2)), nothing);
-        let more = 1000 - u64::from(MOST) - 1;
-        let left_out = throttle.take_left_out(Some(start + WINDOW));
-        assert_eq!(left_out, [(warning(MOST.to_string()), more)]);
-        assert!(!throttle.has_left_out());
+        assert_eq!(throttle.take_suppressed(Some(start + WINDOW / 2)), nothing);
+        let more = 1000 - u64::from(BURST) - 1;
+        let suppressed = throttle.take_suppressed(Some(start + WINDOW));
+        assert_eq!(suppressed, [(warning(BURST.to_string()), more)]);
+        assert!(!throttle.has_suppressed());
         assert!(throttle.admits(site(1), start + WINDOW, || warning("anew".into())));
     }
 
@@ -206,9 +206,9 @@ mod tests {
             target: String::new(),
             text: "x".into(),
         };
-        for _ in 0..=MOST {
+        for _ in 0..=BURST {
             throttle.admits((None, None), Instant::now(), warning);
         }
-        assert_eq!(throttle.take_left_out(None), [(warning(), 0)]);
+        assert_eq!(throttle.take_suppressed(None), [(warning(), 0)]);
     }
 }

@@ -69,7 +69,7 @@ impl TlsArgs {
 }
 
 /// Reloads the certificates or the secret on SIGHUP. Returns false for other signals.
-pub(super) fn is_to_read_again(signal: i32, tls: Option<&Credentials>) -> bool {
+pub(super) fn reload_on_sighup(signal: i32, tls: Option<&Credentials>) -> bool {
     if signal != SIGHUP {
         return false;
     }

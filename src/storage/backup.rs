@@ -11,25 +11,24 @@
 //! - *While a backup is made:* an unfinished file, whose name is that of the backup and `.new`. A
 //!   file that has the backup's own name is complete and verified.
 //! - *While a directory is restored:* see [`in_place`]. Earlier versions left a directory named
-//!   like the data directory and `.new`, which [`check_not_half_restored`] looks for.
+//!   like the data directory and `.new`, which [`layout::check_not_half_restored`] looks for.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::raft::{Configuration, HardState, LoggedConfiguration, NodeId, SnapshotMeta, Write};
 
-use super::disk::real_disk::names_in;
 use super::disk::{Disk, Folder, NamedFile, Owner, ReadOnlyDisk, RealDisk, unfinished};
-use super::error::StorageError;
+use super::error::{StorageError, at};
 use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo, SnapshotReader};
-use super::voter::identity::{self, Identity};
+use super::voter::identity;
 use super::voter::origin::OriginWriter;
+use super::voter::owner::Identity;
 use super::voter::quarantine;
 use super::{Options, Storage, layout};
 
@@ -68,10 +67,7 @@ pub fn back_up(folder: &Path, to: &Path) -> Result<Backup, StorageError> {
     let mut passed_over = Vec::new();
     for _ in 0..ATTEMPTS {
         passed_over.clear();
-        let names = source.list()?;
-        let mut lasts: Vec<_> = names.iter().filter_map(|n| snapshot::last_of(n)).collect();
-        lasts.sort_unstable_by_key(|last| std::cmp::Reverse((last.index, last.term)));
-        for last in lasts {
+        for last in snapshot::newest_first(&source)? {
             match snapshot::verify(&source, &owner, last) {
                 Ok(info) => match copy(&folder.join(snapshot::name(last)), to) {
                     Ok(()) => return Ok(Backup { info, passed_over }),
@@ -110,12 +106,11 @@ pub fn gather<E: From<StorageError>>(
 /// # Errors
 /// [`StorageError::Unusable`].
 pub fn check_absent(to: &Path) -> Result<(), StorageError> {
-    match to.exists() {
-        true => {
-            let advice = "Nothing is overwritten: choose another name, or move it away first";
-            Err(unusable(to, "it already exists", advice))
-        }
-        false => Ok(()),
+    if to.exists() {
+        let advice = "Nothing is overwritten: choose another name, or move it away first";
+        Err(unusable(to, "it already exists", advice))
+    } else {
+        Ok(())
     }
 }
 
@@ -349,21 +344,6 @@ pub(super) fn fill(
     writer.finish(&storage.folder, &storage.owner)?.finish()
 }
 
-/// Refuses a data directory whose restore was interrupted. A node that started there would begin
-/// with an empty state, without anything from the backup.
-pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError> {
-    let is_there = names_in(folder).is_ok_and(|names| !names.is_empty());
-    let Ok(temp) = sibling(folder) else {
-        return Ok(());
-    };
-    if is_there || !temp.is_dir() {
-        return Ok(());
-    }
-    let problem = format!("a restore into {} was interrupted", folder.display());
-    let advice = "Remove it and restore again, or remove it to start without the backup";
-    Err(unusable(&temp, problem, advice))
-}
-
 /// Opens a snapshot's file, which may lie anywhere, and returns the cluster and the state machine
 /// that it belongs to.
 fn open(path: &Path) -> Result<(snapshot::SnapshotOwner, SnapshotReader), StorageError> {
@@ -406,26 +386,6 @@ fn unusable(path: &Path, problem: impl Into<String>, advice: &'static str) -> St
         problem: problem.into(),
         advice,
     }
-}
-
-fn at(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> StorageError {
-    let path = path.to_path_buf();
-    move |source| StorageError::Io {
-        path,
-        operation,
-        source,
-    }
-}
-
-/// The name that a file or directory has until it is complete: its final name and `.new`.
-fn sibling(path: &Path) -> Result<PathBuf, StorageError> {
-    let Some(name) = path.file_name() else {
-        let advice = "Give it a name of its own";
-        return Err(unusable(path, "it cannot be replaced as a whole", advice));
-    };
-    let mut name = OsString::from(name);
-    name.push(".new");
-    Ok(path.with_file_name(name))
 }
 
 fn parent(path: &Path) -> &Path {

@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use crate::raft::EntryId;
 
-use super::voter::quarantine;
-
 /// Why a data directory cannot be opened, or why a write did not become durable.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
@@ -214,7 +212,7 @@ impl StorageError {
 fn describe_damage(path: &Path, offset: u64, problem: &str) -> String {
     let path = path.display();
     // A quarantine is repaired like damage, but has no position in a file.
-    if problem.starts_with(quarantine::PROBLEM) {
+    if problem.starts_with(QUARANTINED) {
         return format!("the data directory {path} cannot be used: {problem}");
     }
     format!("{path} is damaged at offset {offset}: {problem}")
@@ -267,3 +265,26 @@ pub(super) const NO_START_ADVICE: &str = "The node does not start with it, becau
     other nodes have a quorum: it is then rebuilt from them. If the quorum is lost, copy the file \
     from another node that has it, restore the directory from a copy that was made since the node \
     last ran, or force a new cluster from an intact node (kvnode recover)";
+
+/// How the problem in an error about a quarantine begins.
+pub(super) const QUARANTINED: &str = "it is quarantined";
+
+/// Damage in a segment: bytes that no crash can be the cause of.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Damage {
+    pub(super) offset: usize,
+    pub(super) problem: String,
+}
+
+/// Adds the path and the failed operation to an I/O error.
+pub(super) fn at(
+    path: &Path,
+    operation: &'static str,
+) -> impl FnOnce(io::Error) -> StorageError + use<> {
+    let path = path.to_path_buf();
+    move |source| StorageError::Io {
+        path,
+        operation,
+        source,
+    }
+}

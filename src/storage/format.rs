@@ -7,7 +7,7 @@
 //! - Each block is written in the format that the directory has ([`Folder::seal`]).
 //! - Before anything is written that only the newer format can hold, the directory is upgraded: its
 //!   file `identity` is replaced, in one step and durably, by one of the newer format
-//!   ([`Folder::raise`]). Version 0.1.0 reads that file first, and refuses the directory.
+//!   ([`Folder::upgrade`]). Version 0.1.0 reads that file first, and refuses the directory.
 //!
 //! So at any moment, and after any crash, either all files are of format 2, or the `identity` is of
 //! a newer one. The other files of an upgraded directory stay as they are until they are replaced.
@@ -16,35 +16,20 @@
 //! Only the cluster's founders get votes while their directories are not in the log, and of each of
 //! them no two directories are ever admitted (see `voter/peers.rs`): so the id is sufficient.
 
-use std::sync::Arc;
-
-use parking_lot::Mutex;
-
 use super::block::{self, Body, FORMAT, OLDEST};
 use super::disk::Folder;
 use super::error::StorageError;
 use super::voter::identity;
 
-/// The format of a directory, which all that write in it have in common.
-#[derive(Clone)]
-pub(in crate::storage) struct Format(Arc<Mutex<u32>>);
-
-/// The format of a new directory.
-impl Default for Format {
-    fn default() -> Self {
-        Self(Arc::new(Mutex::new(FORMAT)))
-    }
-}
-
 impl Folder {
     /// Records the format found on disk.
-    pub(in crate::storage) fn is_of(&self, format: u32) {
-        *self.format.0.lock() = format;
+    pub(in crate::storage) fn set_format(&self, format: u32) {
+        *self.format.lock() = format;
     }
 
     /// Whether version 0.1.0 can open the directory.
     pub(in crate::storage) fn is_older(&self) -> bool {
-        *self.format.0.lock() < FORMAT
+        *self.format.lock() < FORMAT
     }
 
     /// Encodes a block, first upgrading the directory if its format cannot hold the value.
@@ -57,22 +42,22 @@ impl Folder {
             if let Some(body) = value.older() {
                 return Ok(block::with_body(magic, OLDEST, &body));
             }
-            self.raise()?;
+            self.upgrade()?;
         }
         Ok(block::seal(magic, value))
     }
 
     /// Durably upgrades the directory to the current format.
-    pub(in crate::storage) fn raise(&self) -> Result<(), StorageError> {
-        let mut format = self.format.0.lock();
+    pub(in crate::storage) fn upgrade(&self) -> Result<(), StorageError> {
+        let mut format = self.format.lock();
         if *format == FORMAT {
             return Ok(());
         }
         let mut bytes = Vec::new();
         self.open(identity::NAME)?.read_all(&mut bytes)?;
         // The body is the same in both formats.
-        let raised = block::with_format(bytes, FORMAT);
-        self.create(identity::NAME, |file| file.write(&raised, 0))?;
+        let upgraded = block::with_format(bytes, FORMAT);
+        self.create(identity::NAME, |file| file.write(&upgraded, 0))?;
         *format = FORMAT;
         log::info!(
             "the data directory was upgraded to format {FORMAT}: version 0.1.0 can no longer open \

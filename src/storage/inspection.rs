@@ -15,8 +15,9 @@ use super::log::segment;
 use super::recovery;
 use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo};
-use super::voter::identity::{self, FolderOwner, Identity};
+use super::voter::identity;
 use super::voter::origin::{self, Origin};
+use super::voter::owner::{FolderOwner, Identity};
 use super::voter::peers::Peers;
 use super::voter::quarantine::{self, Quarantined};
 use super::voter::vote;
@@ -104,9 +105,9 @@ pub fn inspect(disk: Arc<dyn Disk>) -> Result<Inspection, StorageError> {
 }
 
 /// Decides whether the state machine can execute an encoded command; the error says why not.
-pub type Judge = Box<dyn Fn(&[u8]) -> Result<(), String>>;
+pub type CommandValidator = Box<dyn Fn(&[u8]) -> Result<(), String>>;
 
-/// Like [`inspect`], but also checks the commands that a start would replay. `judge` gets the
+/// Like [`inspect`], but also checks the commands that a start would replay. `validator` gets the
 /// identity of the state machine ([`Identity::machine`]) and returns the function that checks its
 /// commands.
 ///
@@ -114,7 +115,7 @@ pub type Judge = Box<dyn Fn(&[u8]) -> Result<(), String>>;
 /// As [`inspect`].
 pub fn inspect_with(
     disk: Arc<dyn Disk>,
-    judge: impl Fn(&str) -> Judge,
+    validator: impl Fn(&str) -> CommandValidator,
 ) -> Result<Inspection, StorageError> {
     let folder = Folder::new(disk);
     let mut names = folder.list()?;
@@ -153,12 +154,20 @@ pub fn inspect_with(
     let allowed = inspection.note_damage(quarantine::check(&folder));
     let start = inspection.start(&folder, &owner);
     if let Some((start, log)) = inspection.note_damage(start).flatten() {
-        let judge = judge(&inspection.identity.machine);
-        let refused = log.iter().filter_map(|entry| refused(entry, &judge));
+        let validator = validator(&inspection.identity.machine);
+        let refused = log.iter().filter_map(|entry| refused(entry, &validator));
         inspection.inadmissible = refused.collect();
         inspection.start = origin.and(allowed).and(Some(start));
     }
     Ok(inspection)
+}
+
+/// The cluster, node and state machine that a data directory belongs to.
+///
+/// # Errors
+/// As [`inspect`].
+pub fn identity_of(disk: Arc<dyn Disk>) -> Result<Identity, StorageError> {
+    Ok(identity::look(&Folder::new(disk))?.1)
 }
 
 /// The state that a restore or a recovery started a data directory with; `None` if it started
@@ -265,8 +274,8 @@ impl Inspection {
         let fit = snapshots.fit(folder, &mut replay)?;
         let base = snapshots.last();
         Ok(Some(match fit {
-            recovery::Fit::GoesOn => ((base, replay.outline.last()), replay.entries),
-            recovery::Fit::StartsAnew => ((base, base), Vec::new()),
+            recovery::Fit::Continues => ((base, replay.outline.last()), replay.entries),
+            recovery::Fit::Reset => ((base, base), Vec::new()),
         }))
     }
 }
@@ -275,13 +284,13 @@ impl Inspection {
 /// log that continues the snapshot, and the entries of that log.
 type Start = ((EntryId, EntryId), Vec<Entry>);
 
-fn refused(entry: &Entry, judge: &Judge) -> Option<InspectedCommand> {
+fn refused(entry: &Entry, validator: &CommandValidator) -> Option<InspectedCommand> {
     let Payload::Command(bytes) = &entry.payload else {
         return None;
     };
     Some(InspectedCommand {
         id: entry.id,
         bytes: bytes.clone(),
-        reason: judge(bytes).err()?,
+        reason: validator(bytes).err()?,
     })
 }

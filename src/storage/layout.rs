@@ -1,13 +1,19 @@
 //! Which names in a data directory belong to the node, and where a new data directory may be.
 
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::disk::is_unfinished;
-use super::disk::real_disk::names_in;
 use super::error::StorageError;
 use super::log::segment;
 use super::snapshot;
 use super::voter::{identity, members, origin, peers, quarantine, vote};
+
+/// The lock file. It holds the process id, for the error that a second node reports.
+pub(super) const LOCK: &str = "lock";
+
+/// The directory at the root of an ext4 volume, which only root may read.
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
 /// The names under which self-repair and recovery keep the old files, before any number.
 pub(super) const DAMAGED: &str = "damaged";
@@ -64,5 +70,38 @@ pub(super) fn check_not_nested(folder: &Path) -> Result<(), StorageError> {
         problem,
         advice: "If that directory holds this node's data, name it with --data, or move its files \
                  here. Otherwise move its files away",
+    })
+}
+
+/// The names of the files in a data directory, without the lock file and `lost+found`.
+pub(super) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        // Leave out names that are not UTF-8, because the node gives no file such a name.
+        if let Ok(name) = entry?.file_name().into_string()
+            && name != LOCK
+            && name != LOST_AND_FOUND
+        {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}
+
+/// Refuses an empty directory beside the `.new` directory of an earlier version's interrupted
+/// restore. The node would start without the backup's data.
+pub(super) fn check_not_half_restored(folder: &Path) -> Result<(), StorageError> {
+    let Some(mut name) = folder.file_name().map(ToOwned::to_owned) else {
+        return Ok(());
+    };
+    name.push(".new");
+    let path = folder.with_file_name(name);
+    if names_in(folder).is_ok_and(|names| !names.is_empty()) || !path.is_dir() {
+        return Ok(());
+    }
+    Err(StorageError::Unusable {
+        path,
+        problem: format!("a restore into {} was interrupted", folder.display()),
+        advice: "Remove it and restore again, or remove it to start without the backup",
     })
 }

@@ -45,8 +45,8 @@ use super::disk::Folder;
 use super::error::{NO_START_ADVICE, StorageError, VOTE_ADVICE};
 use super::log::replay::{self, LastSegment, Replay};
 use super::snapshot::{self, SnapshotInfo, SnapshotOwner};
-use super::voter::identity::FolderOwner;
 use super::voter::origin::{self, Origin};
+use super::voter::owner::FolderOwner;
 use super::voter::peers::Peers;
 use super::voter::quarantine;
 use super::voter::vote::{self, FoundVote};
@@ -139,24 +139,21 @@ struct BadSnapshot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fit {
     /// The log continues the snapshot, so the entries after the snapshot's last one are used.
-    GoesOn,
+    Continues,
     /// The log has to be reset after the snapshot's last entry, and none of its entries is used.
-    StartsAnew,
+    Reset,
 }
 
 /// Looks in the directory for the newest valid snapshot, from which the node will start. Changes
 /// nothing.
 pub(super) fn find(folder: &Folder, owner: &SnapshotOwner) -> Result<FoundSnapshots, StorageError> {
-    let names = folder.list()?;
-    let mut ids: Vec<EntryId> = names.iter().filter_map(|n| snapshot::last_of(n)).collect();
-    ids.sort_unstable_by_key(|id| std::cmp::Reverse((id.index, id.term)));
     let mut found = FoundSnapshots {
         newest: None,
         older: None,
         bad: Vec::new(),
         unreadable: None,
     };
-    for last in ids {
+    for last in snapshot::newest_first(folder)? {
         if found.newest.is_some() {
             let older = snapshot::open(folder, owner, last).ok();
             found.older = older.map(|reader| reader.info().clone());
@@ -201,9 +198,10 @@ impl FoundSnapshots {
         };
         self.bad.iter().map(move |bad| {
             let name = snapshot::name(bad.last);
-            let fate = match bad.is_damaged {
-                true => format!("is set aside as {name}{}", snapshot::SET_ASIDE),
-                false => format!("stays as {name}"),
+            let fate = if bad.is_damaged {
+                format!("is set aside as {name}{}", snapshot::SET_ASIDE)
+            } else {
+                format!("stays as {name}")
             };
             format!(
                 "used {instead} in place of the snapshot of entry {}, which {fate}: {}",
@@ -239,15 +237,15 @@ impl FoundSnapshots {
             return Err(error.unwrap_or_else(|| self.out_of_reach(folder, replay)));
         }
         if replay.outline.agrees(last) {
-            replay.outline.start_behind(last);
+            replay.outline.start_after(last);
             let first = replay.entries.first().map(|entry| entry.id.index);
             debug_assert!(first.is_none_or(|first| first == last.index + 1));
-            return Ok(Fit::GoesOn);
+            return Ok(Fit::Continues);
         }
         // Leave the outline alone: it describes the records on disk until the record with which the
         // log is reset is appended.
         replay.entries.clear();
-        Ok(Fit::StartsAnew)
+        Ok(Fit::Reset)
     }
 
     /// The error when the log starts too late: entries are missing between the last entry of the
@@ -269,7 +267,7 @@ impl FoundSnapshots {
             problem: format!(
                 "{}. The log starts after entry {base}, and {}",
                 bad.problem,
-                self.what_there_is()
+                self.describe_newest()
             ),
             advice: NO_START_ADVICE,
         }
@@ -281,13 +279,13 @@ impl FoundSnapshots {
             offset: 0,
             problem: format!(
                 "the log starts after entry {base} with a snapshot that is missing, and {}",
-                self.what_there_is()
+                self.describe_newest()
             ),
             advice: NO_START_ADVICE,
         }
     }
 
-    fn what_there_is(&self) -> String {
+    fn describe_newest(&self) -> String {
         match &self.newest {
             Some(info) => format!(
                 "the newest valid snapshot ends with entry {}",

@@ -7,73 +7,21 @@
 //! segment's file may be reused at any time. So bytes count as damaged only if a second read that
 //! bypasses the page cache agrees, and the segment is still in the log afterwards.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-use parking_lot::Mutex;
 
 use crate::raft::EntryId;
 
 use super::block::BLOCK;
 use super::disk::{Folder, NamedFile};
-use super::error::StorageError;
-use super::log::segment::{self, Damage, SegmentHeader};
+use super::error::{Damage, StorageError};
+use super::log::files::LogFiles;
+use super::log::segment::{self, SegmentHeader};
 use super::log::{check_records, replay};
 use super::snapshot::{SnapshotReader, Snapshots};
-use super::voter::identity::FolderOwner;
+use super::voter::owner::FolderOwner;
 
 /// How many bytes of a segment are read at a time, if no record is longer.
 const CHUNK: u64 = 64 << 10;
-
-/// The segments by number. The log writer updates them; the scrubber reads them.
-#[derive(Default)]
-pub(super) struct LogFiles(Mutex<BTreeMap<u64, LogFile>>);
-
-#[derive(Clone, Copy, Default)]
-struct LogFile {
-    /// Up to here, in bytes from the start of the file, there are durable records.
-    end: u64,
-    /// The segment is damaged. The writer must roll over, so that it can be compacted.
-    is_given_up: bool,
-}
-
-impl LogFiles {
-    /// The segment has durable records up to `end`.
-    pub(super) fn note(&self, number: u64, end: u64) {
-        self.0.lock().entry(number).or_default().end = end;
-    }
-
-    /// The segment is not part of the log any more. To be called before its file is changed.
-    pub(super) fn remove(&self, number: u64) {
-        self.0.lock().remove(&number);
-    }
-
-    /// Whether the writer must roll over from this segment.
-    pub(super) fn is_given_up(&self, number: u64) -> bool {
-        let files = self.0.lock();
-        files.get(&number).is_some_and(|file| file.is_given_up)
-    }
-
-    fn give_up(&self, number: u64) {
-        if let Some(file) = self.0.lock().get_mut(&number) {
-            file.is_given_up = true;
-        }
-    }
-
-    fn end(&self, number: u64) -> Option<u64> {
-        self.0.lock().get(&number).map(|file| file.end)
-    }
-
-    /// The first segment from `number` on.
-    fn next(&self, number: u64) -> Option<u64> {
-        let files = self.0.lock();
-        files.range(number..).next().map(|(number, _)| *number)
-    }
-
-    fn bytes(&self) -> u64 {
-        self.0.lock().values().map(|file| file.end).sum()
-    }
-}
 
 /// What a step of a [`Scrub`] has found.
 #[derive(Debug)]
@@ -103,17 +51,17 @@ pub struct Scrub {
     owner: FolderOwner,
     log: Arc<LogFiles>,
     snapshots: Snapshots,
-    at: Place,
+    at: Cursor,
     buffer: Vec<u8>,
 }
 
 /// How far a pass has come.
-enum Place {
+enum Cursor {
     /// Next is the first segment with at least this number.
     BeforeSegment(u64),
     InSegment(OpenSegment),
     /// Next is the first snapshot after this entry.
-    BehindSnapshot(EntryId),
+    AfterSnapshot(EntryId),
     InSnapshot(EntryId, Box<SnapshotReader>),
 }
 
@@ -138,7 +86,7 @@ impl Scrub {
             owner: owner.clone(),
             log,
             snapshots,
-            at: Place::BeforeSegment(0),
+            at: Cursor::BeforeSegment(0),
             buffer: Vec::new(),
         }
     }
@@ -162,18 +110,18 @@ impl Scrub {
     /// Reads and verifies about 64 KiB more: one piece of a snapshot, or some records; at least one
     /// record, however long it is.
     pub fn step(&mut self) -> Scrubbed {
-        let at = std::mem::replace(&mut self.at, Place::BeforeSegment(0));
+        let at = std::mem::replace(&mut self.at, Cursor::BeforeSegment(0));
         match at {
-            Place::BeforeSegment(from) => match self.log.next(from) {
+            Cursor::BeforeSegment(from) => match self.log.next(from) {
                 Some(number) => self.open_segment(number),
                 None => {
-                    self.at = Place::BehindSnapshot(EntryId::ZERO);
+                    self.at = Cursor::AfterSnapshot(EntryId::ZERO);
                     Scrubbed::Whole(0)
                 }
             },
-            Place::InSegment(open) => self.read_segment(open),
-            Place::BehindSnapshot(last) => self.open_snapshot(last),
-            Place::InSnapshot(last, reader) => self.read_snapshot(last, reader),
+            Cursor::InSegment(open) => self.read_segment(open),
+            Cursor::AfterSnapshot(last) => self.open_snapshot(last),
+            Cursor::InSnapshot(last, reader) => self.read_snapshot(last, reader),
         }
     }
 
@@ -187,7 +135,7 @@ impl Scrub {
         });
         match opened {
             Ok((file, header)) => {
-                self.at = Place::InSegment(OpenSegment {
+                self.at = Cursor::InSegment(OpenSegment {
                     at: BLOCK as u64,
                     sequence: header.first_sequence,
                     file,
@@ -201,7 +149,7 @@ impl Scrub {
 
     /// Judges an error in a segment, and continues with the next one.
     fn bad_segment(&mut self, number: u64, error: StorageError) -> Scrubbed {
-        self.at = Place::BeforeSegment(number + 1);
+        self.at = Cursor::BeforeSegment(number + 1);
         match error {
             // It was cut off the log, and its file may have been removed or overwritten.
             _ if self.log.end(number).is_none() => Scrubbed::Whole(0),
@@ -215,7 +163,7 @@ impl Scrub {
         let left = match self.log.end(number) {
             Some(end) if open.at < end => end - open.at,
             _ => {
-                self.at = Place::BeforeSegment(number + 1);
+                self.at = Cursor::BeforeSegment(number + 1);
                 return Scrubbed::Whole(0);
             }
         };
@@ -227,7 +175,7 @@ impl Scrub {
             Ok((bytes, records)) => {
                 open.at += bytes;
                 open.sequence += records;
-                self.at = Place::InSegment(open);
+                self.at = Cursor::InSegment(open);
                 Scrubbed::Whole(bytes)
             }
             Err(error) => self.bad_segment(number, error),
@@ -262,12 +210,12 @@ impl Scrub {
         let list = self.snapshots.list();
         let next = list.iter().find(|info| info.meta.last > behind);
         let Some(last) = next.map(|info| info.meta.last) else {
-            self.at = Place::BeforeSegment(0);
+            self.at = Cursor::BeforeSegment(0);
             return Scrubbed::All;
         };
         match self.snapshots.open(last) {
             Ok(reader) => {
-                self.at = Place::InSnapshot(last, Box::new(reader));
+                self.at = Cursor::InSnapshot(last, Box::new(reader));
                 Scrubbed::Whole(2 * BLOCK as u64)
             }
             Err(error) => self.bad_snapshot(last, error),
@@ -277,16 +225,16 @@ impl Scrub {
     fn read_snapshot(&mut self, last: EntryId, mut reader: Box<SnapshotReader>) -> Scrubbed {
         // A snapshot that has gone out of use is not held open, so that the disk gets its space.
         if !self.counts(last) {
-            self.at = Place::BehindSnapshot(last);
+            self.at = Cursor::AfterSnapshot(last);
             return Scrubbed::Whole(0);
         }
         match reader.verify_next() {
             Ok(Some(bytes)) => {
-                self.at = Place::InSnapshot(last, reader);
+                self.at = Cursor::InSnapshot(last, reader);
                 Scrubbed::Whole(bytes)
             }
             Ok(None) => {
-                self.at = Place::BehindSnapshot(last);
+                self.at = Cursor::AfterSnapshot(last);
                 Scrubbed::Whole(0)
             }
             Err(error) => self.bad_snapshot(last, error),
@@ -294,7 +242,7 @@ impl Scrub {
     }
 
     fn bad_snapshot(&mut self, last: EntryId, error: StorageError) -> Scrubbed {
-        self.at = Place::BehindSnapshot(last);
+        self.at = Cursor::AfterSnapshot(last);
         match error {
             _ if !self.counts(last) => Scrubbed::Whole(0),
             StorageError::Io { .. } => Scrubbed::Unread(error),

@@ -19,8 +19,9 @@ use super::error::StorageError;
 use super::log::replay;
 use super::repair::in_place;
 use super::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
-use super::voter::identity::{self, FolderOwner, Identity};
+use super::voter::identity;
 use super::voter::members;
+use super::voter::owner::{FolderOwner, Identity};
 use super::voter::quarantine::{self, Quarantined};
 use super::{Options, backup, recovery};
 

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 
 use super::network::{Link, Network};
-use super::peer_transport::Way;
-use super::transport::InProcess;
+use super::peer_transport::PeerTransport;
+use super::transport::{InProcess, Nodes, address};
 use crate::client::{self, Clerk, Options};
 use crate::kv::{Kv, Limits};
 use crate::machine::StateMachine;
@@ -21,16 +21,13 @@ use crate::wire::client::{Answer, Ask};
 use crate::wire::members::ChangeRequest;
 
 /// Timeout of every wait; far longer than a healthy cluster needs.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause before a condition is checked again.
-const GLANCE: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
 
 /// A timeout that is longer than any test takes.
 const FOREVER: Duration = Duration::from_secs(24 * 60 * 60);
-
-pub(super) type NodeMap<S> = BTreeMap<NodeId, Arc<Handle<S>>>;
-pub(super) type Nodes<S> = Arc<RwLock<NodeMap<S>>>;
 
 type DiskFor = Box<dyn Fn(NodeId, SimDisk) -> Arc<dyn Disk> + Send + Sync>;
 
@@ -200,8 +197,8 @@ impl<S: StateMachine> Cluster<S> {
         assert!(!self.is_up(id), "node {id} is up");
         let (disk, config) = (self.disk(id), self.configs.read()[&id].clone());
         let disk = (self.disk_for)(id, disk);
-        let way = Arc::new(Way::new(id, &self.network, &self.nodes));
-        let started = Node::start_on(config, (self.machine)(), disk, way);
+        let transport = Arc::new(PeerTransport::new(id, &self.network, &self.nodes));
+        let started = Node::start_on(config, (self.machine)(), disk, transport);
         let node = Arc::new(started.unwrap_or_else(|error| panic!("node {id}: {error}")));
         let target = Arc::downgrade(&node);
         self.nodes.write().insert(id, node);
@@ -270,7 +267,7 @@ impl<S: StateMachine> Cluster<S> {
             force,
         };
         self.wait_for("the leader to change the members", |cluster| {
-            match cluster.node(cluster.leader()?).ask(&ask, PATIENCE) {
+            match cluster.node(cluster.leader()?).ask(&ask, TIMEOUT) {
                 Answer::Changed { index, .. } => Some(index),
                 Answer::Busy | Answer::NotLeader(_) | Answer::Unknown(_) => None,
                 // The change before this one is not done yet.
@@ -321,9 +318,10 @@ impl<S: StateMachine> Cluster<S> {
     pub fn partition(&self, groups: &[&[NodeId]]) {
         self.set_links(|from, to| {
             let together = |group: &&[NodeId]| group.contains(&from) && group.contains(&to);
-            match groups.iter().any(together) {
-                true => Link::default(),
-                false => Link::CUT,
+            if groups.iter().any(together) {
+                Link::default()
+            } else {
+                Link::CUT
             }
         });
     }
@@ -349,7 +347,7 @@ impl<S: StateMachine> Cluster<S> {
         let ended = AtomicBool::new(false);
         thread::scope(|scope| {
             // Ends the other thread also if `body` panics: the scope waits for that thread.
-            let _end = Raise(&ended);
+            let _end = SetOnDrop(&ended);
             scope.spawn(|| {
                 self.wait_until(FOREVER, |cluster| {
                     for node in cluster.up() {
@@ -432,11 +430,11 @@ impl<S: StateMachine> Cluster<S> {
     /// If it returns nothing for a long time; the message says `what` was waited for.
     pub fn wait_for<T>(&self, what: &str, mut find: impl FnMut(&Self) -> Option<T>) -> T {
         let mut found = None;
-        let is_found = self.wait_until(PATIENCE, |cluster| {
+        let is_found = self.wait_until(TIMEOUT, |cluster| {
             found = find(cluster);
             found.is_some()
         });
-        assert!(is_found, "waited {PATIENCE:?} for {what}");
+        assert!(is_found, "waited {TIMEOUT:?} for {what}");
         found.expect("it was found")
     }
 
@@ -451,7 +449,7 @@ impl<S: StateMachine> Cluster<S> {
             if left.is_zero() {
                 return false;
             }
-            let _ = crossbeam::channel::after(left.min(GLANCE)).recv();
+            let _ = crossbeam::channel::after(left.min(POLL)).recv();
         }
     }
 }
@@ -468,15 +466,10 @@ impl<S: StateMachine> Drop for Cluster<S> {
 }
 
 /// Sets a flag when it is dropped.
-struct Raise<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Raise<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
-}
-
-/// The address under which clients know a node.
-pub fn address(id: NodeId) -> String {
-    format!("node-{id}:1")
 }

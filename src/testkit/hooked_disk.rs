@@ -124,9 +124,10 @@ impl DiskFile for HookedFile {
     }
 
     fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
-        match self.lean {
-            true => Ok(()),
-            false => self.file.allocate(from, to),
+        if self.lean {
+            Ok(())
+        } else {
+            self.file.allocate(from, to)
         }
     }
 }

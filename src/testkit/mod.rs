@@ -32,7 +32,7 @@ mod recorder;
 mod redis;
 mod transport;
 
-pub use cluster::{Cluster, address};
+pub use cluster::Cluster;
 pub use hooked_disk::{Access, HookedDisk};
 pub use model::Model;
 pub use network::{Filter, Link, Network};
@@ -40,4 +40,4 @@ pub use processes::{End, Process, ProcessCluster, free_addresses, program, signa
 pub use proxy::{Cable, Counts, Flow, Proxy, Quality, RETRANSMISSION, Way};
 pub use recorder::{Executed, Journal, Recorder};
 pub use redis::RedisNode;
-pub use transport::{ClientLink, Unreliable};
+pub use transport::{ClientLink, Unreliable, address};

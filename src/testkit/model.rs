@@ -404,9 +404,12 @@ impl Model {
     }
 
     fn until(&self, at: At, life: Life, key: &Bytes) -> Result<Until, Failure> {
-        let lease = |id| match self.leases.contains_key(&id) {
-            true => Ok(Until::Lease(id)),
-            false => Err(Failure::NoLease(id)),
+        let lease = |id| {
+            if self.leases.contains_key(&id) {
+                Ok(Until::Lease(id))
+            } else {
+                Err(Failure::NoLease(id))
+            }
         };
         match life {
             Life::UntilDeleted => Ok(Until::Deleted),

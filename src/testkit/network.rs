@@ -70,7 +70,7 @@ struct State {
     links: BTreeMap<(NodeId, NodeId), Link>,
     filter: Option<Filter>,
     nodes: BTreeMap<NodeId, Deliver>,
-    on_the_way: BinaryHeap<Reverse<Due>>,
+    in_flight: BinaryHeap<Reverse<Due>>,
     random: ChaCha8Rng,
     numbers: u64,
     closed: bool,
@@ -113,7 +113,7 @@ impl Network {
                 links: BTreeMap::new(),
                 filter: None,
                 nodes: BTreeMap::new(),
-                on_the_way: BinaryHeap::new(),
+                in_flight: BinaryHeap::new(),
                 random: ChaCha8Rng::seed_from_u64(seed),
                 numbers: 0,
                 closed: false,
@@ -137,9 +137,7 @@ impl Network {
     pub(super) fn disconnect(&self, id: NodeId) {
         let mut state = self.shared.state.lock();
         state.nodes.remove(&id);
-        state
-            .on_the_way
-            .retain(|Reverse(due)| due.envelope.to != id);
+        state.in_flight.retain(|Reverse(due)| due.envelope.to != id);
     }
 
     /// Sets how the network behaves from one node to another, in this direction only.
@@ -202,9 +200,9 @@ impl State {
             return;
         }
         if self.chance(link.twice_permille) {
-            self.put_on_the_way(link, envelope.clone());
+            self.enqueue(link, envelope.clone());
         }
-        self.put_on_the_way(link, envelope);
+        self.enqueue(link, envelope);
     }
 
     fn link(&self, envelope: &Envelope) -> Link {
@@ -212,18 +210,19 @@ impl State {
         link.copied().unwrap_or_default()
     }
 
-    fn put_on_the_way(&mut self, link: Link, envelope: Envelope) {
-        if self.on_the_way.len() >= CAPACITY {
+    fn enqueue(&mut self, link: Link, envelope: Envelope) {
+        if self.in_flight.len() >= CAPACITY {
             return;
         }
-        let (least, most) = match self.chance(link.late_permille) {
-            true => (link.max_delay, link.late_delay),
-            false => (link.min_delay, link.max_delay),
+        let (least, most) = if self.chance(link.late_permille) {
+            (link.max_delay, link.late_delay)
+        } else {
+            (link.min_delay, link.max_delay)
         };
         let spread = most.saturating_sub(least).as_micros();
         let extra = self.random.next_u64() % (spread as u64 + 1);
         let delay = least + Duration::from_micros(extra);
-        self.on_the_way.push(Reverse(Due {
+        self.in_flight.push(Reverse(Due {
             at: Instant::now() + delay,
             number: self.numbers,
             envelope,
@@ -238,11 +237,11 @@ impl State {
     fn take_due(&mut self, now: Instant) -> Vec<(Deliver, Envelope)> {
         let mut due = Vec::new();
         while self
-            .on_the_way
+            .in_flight
             .peek()
             .is_some_and(|Reverse(first)| first.at <= now)
         {
-            let Some(Reverse(Due { envelope, .. })) = self.on_the_way.pop() else {
+            let Some(Reverse(Due { envelope, .. })) = self.in_flight.pop() else {
                 break;
             };
             // The link may have been cut since the message was sent: then the message is lost.
@@ -261,7 +260,7 @@ impl SharedNetwork {
         while !state.closed {
             let due = state.take_due(Instant::now());
             if due.is_empty() {
-                let next = state.on_the_way.peek().map(|Reverse(first)| first.at);
+                let next = state.in_flight.peek().map(|Reverse(first)| first.at);
                 match next {
                     Some(at) => drop(self.changed.wait_until(&mut state, at)),
                     None => self.changed.wait(&mut state),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 
-use super::cluster::{NodeMap, Nodes, address};
 use super::network::Network;
+use super::transport::{NodeMap, Nodes, address};
 use crate::machine::StateMachine;
 use crate::node::{Handle, ProbeEnd, Transport};
 use crate::raft::{Envelope, NodeId};
@@ -14,14 +14,14 @@ use crate::wire::client::{Answer, Ask};
 
 /// Sends Raft messages through the [`Network`]. Probes and requests call the target directly, if
 /// neither direction is cut. Only the host of an address is compared.
-pub(super) struct Way<S: StateMachine> {
+pub(super) struct PeerTransport<S: StateMachine> {
     from: NodeId,
     network: Network,
     /// Weak, because each node owns its transport.
     nodes: Weak<RwLock<NodeMap<S>>>,
 }
 
-impl<S: StateMachine> Way<S> {
+impl<S: StateMachine> PeerTransport<S> {
     pub fn new(from: NodeId, network: &Network, nodes: &Nodes<S>) -> Self {
         Self {
             from,
@@ -47,7 +47,7 @@ impl<S: StateMachine> Way<S> {
     }
 }
 
-impl<S: StateMachine> Transport for Way<S> {
+impl<S: StateMachine> Transport for PeerTransport<S> {
     fn send(&self, messages: Vec<Envelope>) {
         self.network.send(messages);
     }

@@ -1,18 +1,28 @@
 //! In-process client transports, with optional loss and delay.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam::channel;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use super::cluster::{Nodes, address};
 use crate::client::{Answered, CallError, Stop, Transport};
 use crate::machine::StateMachine;
-use crate::raft::Index;
+use crate::node::Handle;
+use crate::raft::{Index, NodeId};
 use crate::wire::client::{Answer, Ask, Doubt};
+
+pub(super) type NodeMap<S> = BTreeMap<NodeId, Arc<Handle<S>>>;
+
+pub(super) type Nodes<S> = Arc<RwLock<NodeMap<S>>>;
+
+/// The address under which clients know a node.
+pub fn address(id: NodeId) -> String {
+    format!("node-{id}:1")
+}
 
 /// A transport that calls the nodes of a cluster directly, in the same process.
 pub(super) struct InProcess<S: StateMachine> {
@@ -111,9 +121,6 @@ impl Transport for Unreliable {
             return Err(lost());
         }
         let answer = self.inner.call(server, ask, known, timeout, stop)?;
-        match answer_lost {
-            true => Err(lost()),
-            false => Ok(answer),
-        }
+        if answer_lost { Err(lost()) } else { Ok(answer) }
     }
 }

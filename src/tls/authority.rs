@@ -59,14 +59,14 @@ impl Authority {
     /// # Errors
     /// If the key is invalid.
     pub fn of(key: &str) -> Result<Self, String> {
-        let key = KeyPair::from_pem(key).map_err(said)?;
+        let key = KeyPair::from_pem(key).map_err(message)?;
         Ok(Self(Issuer::new(own_params(), key)))
     }
 
     /// Derives a CA from an Ed25519 seed.
     pub(super) fn of_seed(seed: &[u8; 32]) -> Result<Self, String> {
         let key = PrivatePkcs8KeyDer::from([&BEFORE_SEED[..], seed].concat());
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(said)?;
+        let key = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(message)?;
         Ok(Self(Issuer::new(own_params(), key)))
     }
 
@@ -75,7 +75,7 @@ impl Authority {
     /// # Errors
     /// If the system has no random numbers.
     pub fn pair(&self) -> Result<Pair, String> {
-        let certificate = own_params().self_signed(self.0.key()).map_err(said)?;
+        let certificate = own_params().self_signed(self.0.key()).map_err(message)?;
         Ok(Pair {
             certificate: certificate.pem(),
             key: self.0.key().serialize_pem(),
@@ -99,7 +99,7 @@ impl Authority {
         let mut params = node_params(&[host.to_string()])?;
         params.not_before = rcgen::date_time_ymd(1970, 1, 1);
         params.not_after = rcgen::date_time_ymd(9999, 12, 31);
-        self.sign_as_it_is(&params)
+        self.issue(&params)
     }
 
     /// Issues a client certificate, which authenticates the user `name` without a password. A node
@@ -108,7 +108,7 @@ impl Authority {
     /// # Errors
     /// If a certificate cannot hold `name` as a DNS name.
     pub fn client(&self, name: &str) -> Result<Pair, String> {
-        let mut params = CertificateParams::new([name.to_string()]).map_err(said)?;
+        let mut params = CertificateParams::new([name.to_string()]).map_err(message)?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.sign(params, name)
     }
@@ -117,13 +117,13 @@ impl Authority {
         let mut params = valid_for(params, DAYS[1], name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        self.sign_as_it_is(&params)
+        self.issue(&params)
     }
 
     /// Signs a certificate with a new key.
-    pub(super) fn sign_as_it_is(&self, params: &CertificateParams) -> Result<Pair, String> {
+    pub(super) fn issue(&self, params: &CertificateParams) -> Result<Pair, String> {
         let key = new_key()?;
-        let certificate = params.signed_by(&key, &self.0).map_err(said)?;
+        let certificate = params.signed_by(&key, &self.0).map_err(message)?;
         Ok(Pair {
             certificate: certificate.pem(),
             key: key.serialize_pem(),
@@ -133,7 +133,7 @@ impl Authority {
 
 /// A node is a server, and a client of the other nodes.
 fn node_params(hosts: &[String]) -> Result<CertificateParams, String> {
-    let mut params = CertificateParams::new(hosts).map_err(said)?;
+    let mut params = CertificateParams::new(hosts).map_err(message)?;
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
@@ -161,9 +161,9 @@ fn valid_for(mut params: CertificateParams, days: u32, name: &str) -> Certificat
 
 /// The library's own choice is P-384, with which a handshake takes a node ten times as long.
 fn new_key() -> Result<KeyPair, String> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(said)
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(message)
 }
 
-fn said(error: rcgen::Error) -> String {
+fn message(error: rcgen::Error) -> String {
     error.to_string()
 }

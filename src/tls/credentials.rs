@@ -17,9 +17,10 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
+use super::error::{explain, unusable};
 use super::secret::{self, ClusterSecret};
-use super::session::{Session, sentence};
-use super::trust::Trust;
+use super::session::Session;
+use super::trust::{KeyChain, Trust};
 
 /// With optional TLS: how long a server that failed the handshake is dialled in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(2);
@@ -79,7 +80,7 @@ struct Loaded {
     /// `None` without an own certificate.
     server: Option<Arc<ServerConfig>>,
     /// The certificate's expiry, in Unix seconds.
-    ends: Option<u64>,
+    expiry: Option<u64>,
 }
 
 impl Credentials {
@@ -141,8 +142,8 @@ impl Credentials {
 
     /// Seconds until the certificate expires; `None` if there is none or it never does.
     pub fn left_s(&self) -> Option<u64> {
-        let ends = self.loaded.read().ends?;
-        Some(ends.saturating_sub(UnixTime::now().as_secs()))
+        let expiry = self.loaded.read().expiry?;
+        Some(expiry.saturating_sub(UnixTime::now().as_secs()))
     }
 
     /// Starts a client session for `host:port`; `None` means plaintext. Fails on an invalid host.
@@ -151,8 +152,11 @@ impl Credentials {
             return Ok(None);
         }
         let config = self.loaded.read().client.clone();
-        let caller = self.is_optional().then(|| self.clone());
-        let session = Session::call(config, self.name_of(address)?, address, caller)?;
+        let mut session = Session::call(config, self.name_of(address)?)?;
+        if self.is_optional() {
+            let (credentials, address) = (self.clone(), address.to_string());
+            session.unanswered = Some(Box::new(move || credentials.note_plaintext(&address)));
+        }
         Ok(Some(session.explaining(self.explains())))
     }
 
@@ -166,12 +170,12 @@ impl Credentials {
     /// Checks that a connecting peer's certificate is valid for a server at `address`. Otherwise
     /// any client certificate from the same CA could impersonate a node.
     pub(crate) fn check_server(&self, session: &Session, address: &str) -> Result<(), String> {
-        let Some((own, between)) = session.shown().split_first() else {
+        let Some((own, intermediates)) = session.shown().split_first() else {
             return Err("it shows no certificate, and a node needs one".into());
         };
         let (name, now) = (self.name_of(address)?, UnixTime::now());
         let trust = self.loaded.read().trust.clone();
-        let verified = trust.verify_server_cert(own, between, &name, &[], now);
+        let verified = trust.verify_server_cert(own, intermediates, &name, &[], now);
         verified.map(drop).map_err(|error| self.explains()(&error))
     }
 
@@ -185,7 +189,7 @@ impl Credentials {
 
     fn explains(&self) -> fn(&Error) -> String {
         match &self.source {
-            Source::Files(_) => sentence,
+            Source::Files(_) => explain,
             Source::Secret(_) => secret::explained,
         }
     }
@@ -210,7 +214,7 @@ impl Credentials {
     }
 
     /// The server at this address did not answer in TLS.
-    pub(super) fn is_silent(&self, address: &str) {
+    fn note_plaintext(&self, address: &str) {
         let mut plain = self.plain.lock();
         plain.retain(|_, since| since.elapsed() < PLAIN_FOR);
         if plain.len() < MAX_PLAIN {
@@ -228,7 +232,7 @@ impl fmt::Debug for Credentials {
 
 impl Source {
     /// The trusted CA certificates, and this program's chain and key.
-    fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Option<Own>), String> {
+    fn certificates(&self) -> Result<(Vec<CertificateDer<'static>>, Option<KeyChain>), String> {
         let settings = match self {
             Self::Secret(secret) => return secret.read().map(|(all, own)| (all, Some(own))),
             Self::Files(settings) => settings,
@@ -261,7 +265,7 @@ impl Loaded {
         let mut roots = RootCertStore::empty();
         for certificate in authorities {
             let added = roots.add(certificate);
-            added.map_err(|error| unusable(authority_path, &sentence(&error)))?;
+            added.map_err(|error| unusable(authority_path, &explain(&error)))?;
         }
         let roots = Arc::new(roots);
         let trust = Trust::new(&roots, &provider, own.as_ref().map(|(chain, _)| &chain[..]));
@@ -273,14 +277,14 @@ impl Loaded {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 "the private key does not belong to the certificate".to_string()
             }
-            error => sentence(&error),
+            error => explain(&error),
         };
         let refused = |error| unusable(own_path.unwrap_or(authority_path), &refused(error));
         let asks_clients = matches!(source, Source::Files(settings) if settings.asks_clients);
         let client = client(&provider, &trust, own.as_ref()).map_err(refused)?;
         let server = own.map(|own| server(&provider, &roots, own, asks_clients));
         Ok(Self {
-            ends: trust.ends(),
+            expiry: trust.expiry(),
             trust,
             client: Arc::new(client),
             server: server.transpose().map_err(refused)?.map(Arc::new),
@@ -301,12 +305,10 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-pub(super) type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
-
 fn client(
     provider: &Arc<CryptoProvider>,
     trust: &Arc<Trust>,
-    own: Option<&Own>,
+    own: Option<&KeyChain>,
 ) -> Result<ClientConfig, Error> {
     let config = ClientConfig::builder_with_provider(provider.clone());
     let config = config.with_protocol_versions(&[&TLS13])?;
@@ -324,13 +326,14 @@ fn client(
 pub(super) fn server(
     provider: &Arc<CryptoProvider>,
     roots: &Arc<RootCertStore>,
-    (chain, key): Own,
+    (chain, key): KeyChain,
     asks_clients: bool,
 ) -> Result<ServerConfig, Error> {
     let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let callers = match asks_clients {
-        true => callers,
-        false => callers.allow_unauthenticated(),
+    let callers = if asks_clients {
+        callers
+    } else {
+        callers.allow_unauthenticated()
     };
     let callers = callers
         .build()
@@ -347,14 +350,11 @@ pub(super) fn server(
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
     let all: Vec<_> = read.map_err(|error| unusable(path, &error))?;
-    match all.is_empty() {
-        true => Err(unusable(path, &"there is no certificate in it")),
-        false => Ok(all),
+    if all.is_empty() {
+        Err(unusable(path, &"there is no certificate in it"))
+    } else {
+        Ok(all)
     }
-}
-
-pub(super) fn unusable(path: &Path, why: &dyn fmt::Display) -> String {
-    format!("cannot use {}: {why}", path.display())
 }
 
 /// The host of an address, as certificates name it.

@@ -12,6 +12,7 @@
 
 mod authority;
 mod credentials;
+mod error;
 mod secret;
 mod session;
 mod stream;

@@ -18,8 +18,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{AlertDescription, Error};
 
 use super::authority::{Authority, Pair};
-use super::credentials::{Own, unusable};
-use super::session::{is_of_another_authority, sentence};
+use super::error::{explain, is_of_another_authority, unusable};
+use super::trust::KeyChain;
 
 /// The name in all certificates that are derived from a secret.
 pub(super) const NAME: &str = "raftkv-node";
@@ -52,7 +52,7 @@ pub struct ClusterSecret {
 
 impl ClusterSecret {
     /// The authorities that are trusted, and a new certificate of the first one.
-    pub(super) fn read(&self) -> Result<(Vec<CertificateDer<'static>>, Own), String> {
+    pub(super) fn read(&self) -> Result<(Vec<CertificateDer<'static>>, KeyChain), String> {
         let failed = |why: String| unusable(&self.path, &why);
         let text = text_of(&self.path)?;
         let secrets = text.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -62,12 +62,12 @@ impl ClusterSecret {
             return Err(failed(format!("there is no secret in it: {HOW_TO_MAKE}")));
         };
         let own = first.lasting_node(NAME).and_then(decoded).map_err(failed)?;
-        let believed = authorities.iter().map(|it| {
+        let trusted = authorities.iter().map(|it| {
             let (chain, _) = it.pair().and_then(decoded)?;
             Ok(chain)
         });
-        let believed: Vec<_> = believed.collect::<Result<_, _>>().map_err(failed)?;
-        Ok((believed.concat(), own))
+        let trusted: Vec<_> = trusted.collect::<Result<_, _>>().map_err(failed)?;
+        Ok((trusted.concat(), own))
     }
 
     /// The authority that all nodes make from this secret.
@@ -90,7 +90,7 @@ impl ClusterSecret {
     }
 }
 
-fn decoded(pair: Pair) -> Result<Own, String> {
+fn decoded(pair: Pair) -> Result<KeyChain, String> {
     let certificate = CertificateDer::from_pem_slice(pair.certificate.as_bytes());
     let certificate = certificate.map_err(|error| error.to_string())?;
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes());
@@ -109,24 +109,26 @@ fn text_of(path: &Path) -> Result<String, String> {
     }
     let mut text = String::new();
     let len = file.take(LONGEST + 1).read_to_string(&mut text);
-    match len.map_err(failed)? as u64 > LONGEST {
-        true => Err(unusable(path, &"it is too long for a secret")),
-        false => Ok(text),
+    if len.map_err(failed)? as u64 > LONGEST {
+        Err(unusable(path, &"it is too long for a secret"))
+    } else {
+        Ok(text)
     }
 }
 
 /// Says what is wrong between two nodes, at least one of which has a secret.
 pub(super) fn explained(error: &Error) -> String {
     use AlertDescription::{BadCertificate, DecryptError, UnknownCA};
-    let is_stranger = match error {
+    let is_untrusted = match error {
         Error::InvalidCertificate(why) => is_of_another_authority(why),
         Error::AlertReceived(alert) => matches!(alert, UnknownCA | BadCertificate | DecryptError),
         _ => false,
     };
-    match is_stranger {
-        true => "it does not have the same secret as this node: --cluster-secret-file and \
+    if is_untrusted {
+        "it does not have the same secret as this node: --cluster-secret-file and \
                  --cluster-name must be the same on all nodes"
-            .into(),
-        false => sentence(error),
+            .into()
+    } else {
+        explain(error)
     }
 }

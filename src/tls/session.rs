@@ -4,12 +4,9 @@ use std::io::{BufRead, Write};
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{
-    AlertDescription, CertificateError, ClientConfig, ClientConnection, Connection, Error,
-    ServerConfig, ServerConnection,
-};
+use rustls::{ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection};
 
-use super::credentials::Credentials;
+use super::error::explain;
 
 /// How many bytes are encrypted at a time, so that a long queue does not need its memory twice.
 const PIECE: usize = 256 << 10;
@@ -27,7 +24,7 @@ pub(crate) struct Session {
     /// Whether `close_notify` was sent.
     has_ended: bool,
     /// Called on drop if the server never answered in TLS, to enable the plaintext fallback.
-    unanswered: Option<(Arc<Credentials>, String)>,
+    pub(super) unanswered: Option<Box<dyn FnOnce() + Send + Sync>>,
     /// Formats errors.
     explains: fn(&Error) -> String,
 }
@@ -36,18 +33,14 @@ impl Session {
     pub(super) fn call(
         config: Arc<ClientConfig>,
         name: ServerName<'static>,
-        address: &str,
-        caller: Option<Arc<Credentials>>,
     ) -> Result<Self, String> {
         let connection = ClientConnection::new(config, name);
-        let connection = connection.map_err(|error| sentence(&error))?;
-        let mut session = Self::new(connection.into());
-        session.unanswered = caller.map(|caller| (caller, address.to_string()));
-        Ok(session)
+        let connection = connection.map_err(|error| explain(&error))?;
+        Ok(Self::new(connection.into()))
     }
 
     pub(super) fn answer(config: Arc<ServerConfig>) -> Result<Self, String> {
-        let connection = ServerConnection::new(config).map_err(|error| sentence(&error))?;
+        let connection = ServerConnection::new(config).map_err(|error| explain(&error))?;
         Ok(Self::new(connection.into()))
     }
 
@@ -60,7 +53,7 @@ impl Session {
             sealed: 0,
             has_ended: false,
             unanswered: None,
-            explains: sentence,
+            explains: explain,
         }
     }
 
@@ -146,86 +139,8 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if let Some((caller, address)) = self.unanswered.take() {
-            caller.is_silent(&address);
+        if let Some(fall_back) = self.unanswered.take() {
+            fall_back();
         }
-    }
-}
-
-/// Explains a TLS error to the operator.
-pub(super) fn sentence(error: &Error) -> String {
-    match error {
-        Error::InvalidCertificate(why) => certificate(why),
-        Error::NoCertificatesPresented => "it shows no certificate, and needs one".into(),
-        Error::AlertReceived(alert) => refusal(*alert),
-        Error::InvalidMessage(_) => "it does not speak TLS".into(),
-        Error::PeerIncompatible(_) => "it does not speak TLS 1.3".into(),
-        error => format!("TLS: {error}"),
-    }
-}
-
-fn certificate(why: &CertificateError) -> String {
-    use CertificateError::*;
-    match why {
-        Expired => "the certificate has expired".into(),
-        ExpiredContext { time, not_after } => {
-            let days = time.as_secs().saturating_sub(not_after.as_secs()) / 86_400;
-            format!("the certificate has expired, {days} days ago")
-        }
-        NotValidYet | NotValidYetContext { .. } => {
-            "the certificate is not valid yet: do the clocks agree?".into()
-        }
-        why if is_of_another_authority(why) => {
-            "the certificate is signed by an untrusted certificate authority"
-                .into()
-        }
-        NotValidForNameContext {
-            expected,
-            presented,
-        } => {
-            let named: Vec<_> = presented.iter().map(|name| named(name)).collect();
-            let named = match named.is_empty() {
-                true => "no host".to_string(),
-                false => named.join(", "),
-            };
-            let expected = expected.to_str();
-            format!("the certificate is for another name: it names {named}, and not {expected}")
-        }
-        InvalidPurpose | InvalidPurposeContext { .. } => {
-            "the certificate has the wrong key usage: a node needs serverAuth and clientAuth".into()
-        }
-        why => format!("the certificate cannot be used: {why}"),
-    }
-}
-
-/// Whether no trusted CA signed the certificate. A CA of the same name may have another key type.
-pub(super) fn is_of_another_authority(why: &CertificateError) -> bool {
-    use CertificateError::*;
-    matches!(
-        why,
-        UnknownIssuer | BadSignature | UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
-    )
-}
-
-/// A name as the library prints it, such as `DnsName("a.example")`, without its kind.
-fn named(name: &str) -> &str {
-    let inner = name
-        .split_once('(')
-        .and_then(|(_, rest)| rest.strip_suffix(')'));
-    inner.unwrap_or(name).trim_matches('"')
-}
-
-/// What the other side means by an alert.
-fn refusal(alert: AlertDescription) -> String {
-    use AlertDescription::*;
-    match alert {
-        CertificateRequired => "it wants a certificate from this side, and got none".into(),
-        UnknownCA => "it does not know the authority of this side's certificate".into(),
-        CertificateExpired => "it says that this side's certificate has expired".into(),
-        BadCertificate | CertificateUnknown | UnsupportedCertificate | DecryptError => {
-            "it does not accept this side's certificate: is it of the same authority?".into()
-        }
-        ProtocolVersion => "it does not speak TLS 1.3".into(),
-        alert => format!("it ended the TLS session: {alert:?}"),
     }
 }

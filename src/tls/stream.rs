@@ -16,10 +16,10 @@ const READ: usize = 16 << 10;
 /// writes.
 pub(crate) struct Stream {
     socket: TcpStream,
-    secret: Option<Mutex<Secret>>,
+    tls: Option<Mutex<TlsState>>,
 }
 
-struct Secret {
+struct TlsState {
     session: Session,
     /// Decrypted bytes not yet read.
     read: Vec<u8>,
@@ -29,13 +29,13 @@ impl Stream {
     /// A socket with this session on it. Its handshake continues with each [`write`](Write) and
     /// [`read`](Read).
     pub fn new(socket: TcpStream, session: Option<Session>) -> Self {
-        let secret = session.map(|session| {
-            Mutex::new(Secret {
+        let tls = session.map(|session| {
+            Mutex::new(TlsState {
                 session,
                 read: Vec::new(),
             })
         });
-        Self { socket, secret }
+        Self { socket, tls }
     }
 
     /// The socket, for its options.
@@ -46,10 +46,10 @@ impl Stream {
     /// What has to be written to the socket so that these bytes arrive. The results must be written
     /// in the order of the calls, and completely.
     pub fn seal<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        let Some(secret) = &self.secret else {
+        let Some(tls) = &self.tls else {
             return Cow::Borrowed(bytes);
         };
-        let session = &mut secret.lock().session;
+        let session = &mut tls.lock().session;
         session.plain().extend_from_slice(bytes);
         let mut out = Vec::with_capacity(bytes.len() + 64);
         loop {
@@ -74,17 +74,17 @@ impl Read for &Stream {
     /// Reads the socket at most once. [`ErrorKind::Interrupted`] means that no plaintext came of
     /// it.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Some(secret) = &self.secret else {
+        let Some(tls) = &self.tls else {
             return (&self.socket).read(buffer);
         };
-        let given = secret.lock().give(buffer);
+        let given = tls.lock().give(buffer);
         if given > 0 {
             return Ok(given);
         }
         let mut received = [0; READ];
         let count = (&self.socket).read(&mut received)?;
-        let mut locked = secret.lock();
-        let Secret { session, read } = &mut *locked;
+        let mut locked = tls.lock();
+        let TlsState { session, read } = &mut *locked;
         if count == 0 && session.is_opening() {
             return Err(io::Error::other(HUNG_UP));
         }
@@ -94,7 +94,7 @@ impl Read for &Stream {
             // No other thread writes during the handshake.
             drop(locked);
             let _ = self.say(&[]);
-            locked = secret.lock();
+            locked = tls.lock();
         }
         let is_end = opened.map_err(io::Error::other)?;
         match locked.give(buffer) {
@@ -105,7 +105,7 @@ impl Read for &Stream {
     }
 }
 
-impl Secret {
+impl TlsState {
     /// Moves decrypted bytes into the buffer, as many as fit.
     fn give(&mut self, buffer: &mut [u8]) -> usize {
         let len = buffer.len().min(self.read.len());

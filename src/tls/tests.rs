@@ -179,7 +179,7 @@ proptest! {
 
 /// What the client says of a server with this certificate for `node`.
 fn refusal(certificates: &Certificates, params: &CertificateParams) -> String {
-    let pair = certificates.authority.sign_as_it_is(params).unwrap();
+    let pair = certificates.authority.issue(params).unwrap();
     let (path, key) = certificates.write("shown", &pair);
     let chain = certificates_in(&path);
     let key = rustls::pki_types::pem::PemObject::from_pem_file(key).unwrap();
@@ -224,7 +224,7 @@ fn each_wrong_certificate_has_its_sentence() {
     let mut line = Line::new(call(&client, "node:1"), server);
     let (who, why) = line.settle().unwrap_err();
     assert_eq!(who, 0);
-    assert!(why.contains("signed by another authority"), "{why}");
+    assert!(why.contains("signed by an untrusted"), "{why}");
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn only_a_certificate_for_the_address_shows_that_somebody_is_a_node() {
     assert_eq!(shown(certificates.node("other"), "other:7001"), Ok(()));
     let refused = [
         (certificates.node("other"), "third:7001", "for another name"),
-        (certificates.client(), "somebody:7001", "not made for this"),
+        (certificates.client(), "somebody:7001", "wrong key usage"),
         (
             certificates.settings(),
             "other:7001",

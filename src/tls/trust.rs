@@ -7,11 +7,13 @@ use std::time::Duration;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::credentials::unusable;
-use super::session::sentence;
+use super::error::{explain, unusable};
+
+/// A certificate chain and its private key.
+pub(super) type KeyChain = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// How long before expiry a warning is logged.
 const WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -50,22 +52,25 @@ impl Trust {
         }
         let now = UnixTime::now().as_secs();
         if let Some(error) = self.fault(now) {
-            return Err(unusable(path, &sentence(&error)));
+            return Err(unusable(path, &explain(&error)));
         }
         if self.fault(now + WARNING.as_secs()).is_some() {
-            log::warn!("the certificate in {} expires within 30 days", path.display());
+            log::warn!(
+                "the certificate in {} expires within 30 days",
+                path.display()
+            );
         }
         Ok(())
     }
 
     /// Why peers would reject this program's certificate at the Unix time `at`.
     fn fault(&self, at: u64) -> Option<Error> {
-        let (own, between) = self.own.split_first()?;
+        let (own, intermediates) = self.own.split_first()?;
         let name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
         let verified = self
             .verifier
-            .verify_server_cert(own, between, &name, &[], at);
+            .verify_server_cert(own, intermediates, &name, &[], at);
         verified.err().filter(|error| {
             // A client certificate has no host name and no server usage.
             use CertificateError::{InvalidPurpose, InvalidPurposeContext};
@@ -78,7 +83,7 @@ impl Trust {
 
     /// The earliest expiry in this program's chain, in Unix seconds; `None` if absent or beyond
     /// [`FAR`].
-    pub fn ends(&self) -> Option<u64> {
+    pub fn expiry(&self) -> Option<u64> {
         if self.own.is_empty() {
             return None;
         }
@@ -101,14 +106,14 @@ impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self
             .verifier
-            .verify_server_cert(shown, between, name, ocsp, now);
+            .verify_server_cert(shown, intermediates, name, ocsp, now);
         match &verified {
             // The name is checked last, so all other checks have passed.
             Err(Error::InvalidCertificate(why))

@@ -54,8 +54,8 @@ fn a_node_listens_beyond_its_machine_only_if_it_knows_whom_to_let_in() {
     let own = std::fs::Permissions::from_mode(0o600);
     std::fs::set_permissions(&secret, own).unwrap();
     let secret = ["--cluster-secret-file", secret.to_str().unwrap()];
-    let everybody = Some("whoever reaches this port may read and change everything");
-    let nodes = Some("could pretend to be a node");
+    let everybody = Some("anyone who reaches this port has full access");
+    let nodes = Some("could impersonate a node");
     for (listen, options, danger) in [
         ("127.0.0.1:7001", &[][..], None),
         ("0.0.0.0:7001", &[], everybody),

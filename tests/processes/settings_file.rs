@@ -56,11 +56,11 @@ fn what_is_no_setting_is_refused_with_its_line() {
     for (text, expected) in [
         (
             "id = 1\n\nhartbeat-ms = 5\n",
-            "line 3: \"hartbeat-ms\" is no setting; the settings are id,",
+            "line 3: \"hartbeat-ms\" is not a setting; the settings are id,",
         ),
         (
             "id = 1\nconfig = \"x\"\n",
-            "line 2: \"config\" is no setting",
+            "line 2: \"config\" is not a setting",
         ),
         (
             "id = 1\nlearner = 3\n",
@@ -68,7 +68,7 @@ fn what_is_no_setting_is_refused_with_its_line() {
         ),
         (
             "id = 1.5\n",
-            "line 1: \"id\" takes a number, a text, or a list of texts",
+            "line 1: \"id\" takes an integer, a string, or a list of strings",
         ),
     ] {
         let end = end(text);
@@ -76,7 +76,7 @@ fn what_is_no_setting_is_refused_with_its_line() {
         assert!(sentence(&end).contains(expected), "{end:#?}");
     }
     let end = end("id = \n");
-    assert!(end.lines[0].contains("is no TOML"), "{end:#?}");
+    assert!(end.lines[0].contains("is not valid TOML"), "{end:#?}");
     // A value that the option does not take is refused in the words of the option.
     let end = self::refusal(
         kvnode()
@@ -111,7 +111,7 @@ fn settings_are_checked_without_a_node() {
     assert_eq!(bad.status.code(), Some(2), "{bad:#?}");
     assert!(sentence(&bad).contains("election timeout"), "{bad:#?}");
     let both = check("cluster = \"1=127.0.0.1:7001\"\njoin = [\"127.0.0.1:7002\"]\n");
-    assert!(sentence(&both).contains("give one of them"), "{both:#?}");
+    assert!(sentence(&both).contains("cannot be used together"), "{both:#?}");
     assert!(!data.exists());
 }
 
@@ -125,7 +125,7 @@ fn the_sample_has_all_settings_with_their_defaults() {
         fs::write(&sample, &printed).unwrap();
     }
     let text = fs::read_to_string(&sample).unwrap();
-    assert!(text == printed, "UPDATE_GOLDEN=1 cargo test writes it anew");
+    assert!(text == printed, "UPDATE_GOLDEN=1 cargo test regenerates it");
 }
 
 #[test]

@@ -9,8 +9,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::storage::error::{ALLOCATE, CREATE, StorageError, WRITE};
-use crate::storage::format::Format;
+use parking_lot::Mutex;
+
+use crate::storage::block::FORMAT;
+use crate::storage::error::{ALLOCATE, CREATE, StorageError, WRITE, at};
 
 use super::{Disk, DiskFile};
 
@@ -22,7 +24,7 @@ const UNFINISHED: &str = ".new";
 pub(in crate::storage) struct Folder {
     disk: Arc<dyn Disk>,
     /// The format version in which files are written, shared by all clones.
-    pub(in crate::storage) format: Format,
+    pub(in crate::storage) format: Arc<Mutex<u32>>,
 }
 
 /// An open file that knows its path, for error messages.
@@ -33,7 +35,7 @@ pub(in crate::storage) struct NamedFile {
 
 impl Folder {
     pub(in crate::storage) fn new(disk: Arc<dyn Disk>) -> Self {
-        let format = Format::default();
+        let format = Arc::new(Mutex::new(FORMAT));
         Self { disk, format }
     }
 
@@ -237,14 +239,5 @@ impl NamedFile {
 
     pub(in crate::storage) fn sync(&self) -> Result<(), StorageError> {
         self.file.sync_data().map_err(at(&self.path, "sync"))
-    }
-}
-
-fn at(path: &Path, operation: &'static str) -> impl FnOnce(std::io::Error) -> StorageError {
-    let path = path.to_path_buf();
-    move |source| StorageError::Io {
-        path,
-        operation,
-        source,
     }
 }

@@ -43,7 +43,8 @@ use std::path::Path;
 pub use parent::Parent;
 pub use read_only_disk::ReadOnlyDisk;
 pub use real_disk::RealDisk;
-pub use sim::{Outcome, SimDisk, Unreadable};
+pub use sim::crash::Outcome;
+pub use sim::{SimDisk, Unreadable};
 
 pub(super) use folder::{Folder, NamedFile, is_unfinished, unfinished};
 pub(super) use ownership::Owner;

@@ -11,10 +11,8 @@ use std::path::Path;
 use rustix::fs::OFlags;
 use rustix::process::geteuid;
 
-use crate::storage::layout::{is_node_file, is_set_aside};
+use crate::storage::layout::{is_node_file, is_set_aside, names_in};
 use crate::storage::voter::identity;
-
-use super::real_disk::names_in;
 
 /// The mode of a data directory.
 pub(super) const PRIVATE: u32 = 0o700;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use rustix::fs::{Access, access};
 
 use crate::storage::error::StorageError;
+use crate::storage::layout::LOST_AND_FOUND;
 use crate::storage::repair;
 
-use super::real_disk::LOST_AND_FOUND;
 use super::sim::failure;
 use super::sim::names::Names;
 use super::{Disk, Owner, ReadOnlyDisk, RealDisk, SimDisk};
@@ -92,9 +92,10 @@ pub(in crate::storage) struct RealParent {
 impl RealParent {
     /// The directory at this path; an empty path is the working directory.
     pub(in crate::storage) fn new(folder: &Path) -> Self {
-        let folder = match folder == Path::new("") {
-            true => Path::new("."),
-            false => folder,
+        let folder = if folder == Path::new("") {
+            Path::new(".")
+        } else {
+            folder
         };
         let folder = folder.to_path_buf();
         Self { folder }

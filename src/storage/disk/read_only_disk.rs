@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::storage::error::StorageError;
+use crate::storage::layout::names_in;
 
-use super::real_disk::{self, names_in};
+use super::real_disk;
 use super::real_file::RealFile;
 use super::{Disk, DiskFile};
 
@@ -36,7 +37,7 @@ impl ReadOnlyDisk {
     /// # Errors
     /// [`StorageError::Locked`] if another process has it open; [`StorageError::Io`].
     pub(in crate::storage) fn locked(folder: PathBuf) -> Result<Self, StorageError> {
-        let _lock = real_disk::lock_as_it_is(&folder)?;
+        let _lock = real_disk::lock_existing(&folder)?;
         Ok(Self { folder, _lock })
     }
 }

@@ -10,20 +10,16 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
-use crate::storage::error::StorageError;
+use crate::storage::error::{StorageError, at};
+use crate::storage::layout::{self, LOCK, names_in};
 use crate::storage::repair::{self, in_place};
-use crate::storage::{backup, layout};
 
 use super::ownership::{Owner, PRIVATE};
 use super::real_file::RealFile;
 use super::{Disk, DiskFile, Folder};
 
-/// The lock file. It holds the process id, for the error that a second node reports.
-const LOCK: &str = "lock";
-/// The directory at the root of an ext4 volume, which only root may read.
-pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// How long to wait for another process's lock, and the retry interval.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// A directory in the machine's file system, locked against other processes.
@@ -70,7 +66,7 @@ impl RealDisk {
     /// empty.
     pub(in crate::storage) fn prepare(folder: &Path) -> Result<(), StorageError> {
         repair::finish_interrupted(folder)?;
-        backup::check_not_half_restored(folder)?;
+        layout::check_not_half_restored(folder)?;
         layout::check_not_nested(folder)
     }
 
@@ -81,7 +77,7 @@ impl RealDisk {
             return Self::open_for(folder, owner);
         }
         owner.make_private(&folder);
-        Self::unlocked(&folder, owner).map_err(failed_in(&folder, "open the data directory"))
+        Self::unlocked(&folder, owner).map_err(at(&folder, "open the data directory"))
     }
 
     /// As [`open`](Self::open) without [`prepare`](Self::prepare). New files belong to `owner`.
@@ -89,14 +85,14 @@ impl RealDisk {
         folder: PathBuf,
         owner: Owner,
     ) -> Result<Self, StorageError> {
-        let failed = |operation| failed_in(&folder, operation);
+        let failed = |operation| at(&folder, operation);
         owner
             .create_dir(&folder, PRIVATE)
             .map_err(failed("create the data directory"))?;
         let mut lock = owner
             .create(&folder.join(LOCK), false)
             .map_err(failed("open the lock file in the data directory"))?;
-        lock_for_us(&folder, &mut lock)?;
+        acquire(&folder, &mut lock)?;
         lock.set_len(0)
             .and_then(|()| write!(lock, "{}", std::process::id()))
             .map_err(failed("write the lock file in the data directory"))?;
@@ -115,69 +111,42 @@ impl RealDisk {
     }
 }
 
-fn failed_in(
-    folder: &Path,
-    operation: &'static str,
-) -> impl FnOnce(io::Error) -> StorageError + use<> {
-    let path = folder.to_path_buf();
-    move |source| StorageError::Io {
-        path,
-        operation,
-        source,
-    }
-}
-
 /// Locks a data directory without changing it; `None` if it has no lock file.
-pub(super) fn lock_as_it_is(folder: &Path) -> Result<Option<File>, StorageError> {
-    let failed = |operation| failed_in(folder, operation);
+pub(super) fn lock_existing(folder: &Path) -> Result<Option<File>, StorageError> {
+    let failed = |operation| at(folder, operation);
     File::open(folder).map_err(failed("open the data directory"))?;
     let mut lock = match File::open(folder.join(LOCK)) {
         Ok(lock) => lock,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("open the lock file in the data directory")(error)),
     };
-    lock_for_us(folder, &mut lock)?;
+    acquire(folder, &mut lock)?;
     Ok(Some(lock))
 }
 
 /// Takes the lock, or reports the process that holds it.
-fn lock_for_us(folder: &Path, lock: &mut File) -> Result<(), StorageError> {
-    match lock_soon(lock) {
+fn acquire(folder: &Path, lock: &mut File) -> Result<(), StorageError> {
+    match lock_with_retry(lock) {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked {
             folder: folder.to_path_buf(),
             owner: process_id(lock),
         }),
-        Err(TryLockError::Error(error)) => Err(failed_in(folder, "lock the data directory")(error)),
+        Err(TryLockError::Error(error)) => Err(at(folder, "lock the data directory")(error)),
     }
 }
 
 /// Takes the lock, and waits up to a second if another process has it. After `kill -9`, a process
 /// keeps its lock until the kernel has ended the last of its threads, and the node may be started
 /// again before that.
-fn lock_soon(lock: &File) -> Result<(), TryLockError> {
-    let until = Instant::now() + PATIENCE;
+fn lock_with_retry(lock: &File) -> Result<(), TryLockError> {
+    let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) if Instant::now() < until => thread::sleep(PAUSE),
             result => return result,
         }
     }
-}
-
-/// The names of the files in a data directory, without the lock file and `lost+found`.
-pub(in crate::storage) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        // Leave out names that are not UTF-8, because the node gives no file such a name.
-        if let Ok(name) = entry?.file_name().into_string()
-            && name != LOCK
-            && name != LOST_AND_FOUND
-        {
-            names.push(name);
-        }
-    }
-    Ok(names)
 }
 
 /// The process id in the lock file; `None` if the file holds something else.
@@ -264,6 +233,6 @@ mod tests {
         let asked = Instant::now();
         let refused = RealDisk::open(folder.path());
         assert!(matches!(refused, Err(StorageError::Locked { .. })));
-        assert!(asked.elapsed() >= PATIENCE, "{:?}", asked.elapsed());
+        assert!(asked.elapsed() >= LOCK_TIMEOUT, "{:?}", asked.elapsed());
     }
 }

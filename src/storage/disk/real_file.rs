@@ -44,7 +44,7 @@ impl DiskFile for RealFile {
 
     fn forget(&self, from: u64, len: u64) {
         // If this fails, the next read comes from the page cache.
-        let _ = advise_forgetting(&self.file, from, len);
+        let _ = evict(&self.file, from, len);
     }
 
     fn zeros(&self) -> &'static [u8] {
@@ -93,7 +93,7 @@ fn open_direct(file: &File) -> Option<File> {
 }
 
 #[cfg(target_os = "linux")]
-fn advise_forgetting(file: &File, from: u64, len: u64) -> rustix::io::Result<()> {
+fn evict(file: &File, from: u64, len: u64) -> rustix::io::Result<()> {
     use std::num::NonZero;
 
     use rustix::fs::{Advice, fadvise};
@@ -102,7 +102,7 @@ fn advise_forgetting(file: &File, from: u64, len: u64) -> rustix::io::Result<()>
 }
 
 #[cfg(not(target_os = "linux"))]
-fn advise_forgetting(_: &File, _: u64, _: u64) -> io::Result<()> {
+fn evict(_: &File, _: u64, _: u64) -> io::Result<()> {
     Ok(())
 }
 

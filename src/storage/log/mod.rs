@@ -26,8 +26,10 @@
 //! | [`record`] | the format of a record |
 //! | [`sectors`] | the marks that tell whether a sector has been written |
 //! | [`outline`] | the first index of each term, by which a write is checked against the log |
+//! | [`files`] | the segment list for the scrubber |
 //! | [`spares`] | files that are prepared to become segments |
 
+pub(super) mod files;
 pub(super) mod outline;
 mod record;
 pub(super) mod replay;
@@ -38,4 +40,4 @@ pub(super) mod writer;
 
 pub(super) use record::check_records;
 pub use spares::{Shortage, Spares};
-pub use writer::Unneeded;
+pub use writer::ObsoleteSegments;

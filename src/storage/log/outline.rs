@@ -37,7 +37,7 @@ impl Outline {
     /// remaining segments is added. `previous` was the log's last entry when the first remaining
     /// segment was begun. The first records of that segment may replace `previous` and entries
     /// before it.
-    pub(super) fn cut_behind(previous: EntryId) -> Self {
+    pub(super) fn cut_after(previous: EntryId) -> Self {
         Self {
             cut: previous.index > 0,
             ..Self::after(previous)
@@ -65,7 +65,7 @@ impl Outline {
 
     /// Makes the outline start after the entry `id`, by removing all entries up to it. The log must
     /// [agree](Self::agrees) with this entry.
-    pub(in crate::storage) fn start_behind(&mut self, id: EntryId) {
+    pub(in crate::storage) fn start_after(&mut self, id: EntryId) {
         self.terms.retain(|start| start.index > id.index);
         (self.base, self.cut) = (id, false);
         if self.last.index == id.index {
@@ -93,12 +93,13 @@ impl Outline {
             return Err("there are no entries in it".into());
         };
         let first = first.id.index;
-        let base = match self.cut && (1..=self.base.index).contains(&first) {
-            true => EntryId {
+        let base = if self.cut && (1..=self.base.index).contains(&first) {
+            EntryId {
                 term: 0,
                 index: first - 1,
-            },
-            false => self.base,
+            }
+        } else {
+            self.base
         };
         if first <= base.index || first > self.last.index + 1 {
             return Err(format!(
@@ -169,7 +170,7 @@ mod tests {
 
     #[test]
     fn what_replaces_a_part_that_was_cut_off_moves_the_start_to_an_unknown_term() {
-        let mut outline = Outline::cut_behind(EntryId { term: 3, index: 7 });
+        let mut outline = Outline::cut_after(EntryId { term: 3, index: 7 });
         assert!(outline.append(&entries(0, &[3])).is_err());
         assert!(outline.append(&entries(9, &[3])).is_err());
         assert_eq!(outline.append(&entries(5, &[4, 4, 4, 4])), Ok(0));
@@ -189,7 +190,7 @@ mod tests {
             let id = EntryId { term, index };
             assert_eq!(outline.agrees(id), agrees, "{id}");
         }
-        outline.start_behind(EntryId { term: 4, index: 6 });
+        outline.start_after(EntryId { term: 4, index: 6 });
         assert!(outline.append(&entries(6, &[6])).is_err());
         assert!(outline.append(&entries(7, &[3])).is_err());
         assert_eq!(outline.append(&entries(7, &[4])), Ok(0));

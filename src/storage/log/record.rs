@@ -38,10 +38,10 @@
 
 use crate::raft::{Entry, EntryId, Payload};
 use crate::storage::disk::SECTOR;
+use crate::storage::error::Damage;
 use crate::wire::codec;
 
 use super::sectors::{self, DATA, Marks};
-use super::segment::Damage;
 
 /// The length of a record's header, in bytes; the payload follows.
 pub(super) const HEADER: usize = 32;
@@ -194,14 +194,13 @@ impl RecordHeader {
 
     /// Decodes the payload of this record. The error says what in the payload makes no sense.
     pub(super) fn contents(&self, payload: &[u8]) -> Result<RecordContents, String> {
-        let (restart, rest) = match self.restarts {
-            false => (None, payload),
-            true => {
-                let (term, rest) = payload.split_first_chunk().ok_or("a term is cut off")?;
-                let (index, rest) = rest.split_first_chunk().ok_or("an index is cut off")?;
-                let (term, index) = (u64::from_le_bytes(*term), u64::from_le_bytes(*index));
-                (Some(EntryId { term, index }), rest)
-            }
+        let (restart, rest) = if self.restarts {
+            let (term, rest) = payload.split_first_chunk().ok_or("a term is cut off")?;
+            let (index, rest) = rest.split_first_chunk().ok_or("an index is cut off")?;
+            let (term, index) = (u64::from_le_bytes(*term), u64::from_le_bytes(*index));
+            (Some(EntryId { term, index }), rest)
+        } else {
+            (None, payload)
         };
         let entries = entries(rest)?;
         Ok(RecordContents { restart, entries })

@@ -16,13 +16,13 @@ use crate::raft::{Entry, EntryId, Index};
 use crate::storage::Options;
 use crate::storage::block::{self, BLOCK};
 use crate::storage::disk::{Folder, NamedFile};
-use crate::storage::error::{LOG_ADVICE, StorageError};
-use crate::storage::voter::identity::FolderOwner;
+use crate::storage::error::{Damage, LOG_ADVICE, StorageError};
+use crate::storage::voter::owner::FolderOwner;
 
 use super::outline::Outline;
 use super::record::{self, RecordContents};
 use super::sectors::Marks;
-use super::segment::{self, Damage, Extent, SegmentHeader};
+use super::segment::{self, Extent, SegmentHeader};
 
 /// The log as far as replay has read it.
 pub(in crate::storage) struct Replay {
@@ -181,7 +181,7 @@ impl Replay {
     /// remaining segment.
     pub(in crate::storage) fn starting_with(header: &SegmentHeader) -> Self {
         Self {
-            outline: Outline::cut_behind(header.previous),
+            outline: Outline::cut_after(header.previous),
             sequence: header.first_sequence,
             ..Self::new(&Options::default(), 0)
         }

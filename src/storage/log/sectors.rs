@@ -30,7 +30,7 @@ pub(in crate::storage) const DATA: usize = SECTOR - MARK;
 
 /// How many times a file may be used as a segment; then it is removed. The bound keeps recovery
 /// short, because recovery compares an unwritten sector with the marks of all earlier uses.
-const LIVES: u32 = 1000;
+const MAX_GENERATIONS: u32 = 1000;
 
 /// Computes the marks of a file's sectors: another mark for each use of the file as a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub(in crate::storage) struct Marks {
     /// A random number, drawn when the file was created, from which the marks are computed.
     file: u64,
     /// How many times the file was a segment before its current use.
-    life: u32,
+    generation: u32,
 }
 
 /// What a sector's mark tells about the sector.
@@ -51,31 +51,34 @@ pub(super) enum SectorState {
     Unwritten,
     /// The mark fits neither the current segment nor an earlier one of this file, so something
     /// other than a crash has changed the sector.
-    Spoilt,
+    Corrupt,
 }
 
 impl Marks {
     pub(in crate::storage) fn of_new_file(file: u64) -> Self {
-        Self { file, life: 0 }
+        Self {
+            file,
+            generation: 0,
+        }
     }
 
     /// The marks for the next use of the file as a segment; `None` if the file must not be used
     /// again.
-    pub(super) fn of_next_life(self) -> Option<Self> {
-        let life = self.life + 1;
-        (life < LIVES).then_some(Self { life, ..self })
+    pub(super) fn next_generation(self) -> Option<Self> {
+        let generation = self.generation + 1;
+        (generation < MAX_GENERATIONS).then_some(Self { generation, ..self })
     }
 
     /// The mark of all sectors that are written in the current segment.
     pub(super) fn present(self) -> u64 {
-        self.of_life(self.life)
+        self.of_generation(self.generation)
     }
 
     /// The mark for one use of the file as a segment. The formula is the finalizer of splitmix64.
     /// It maps different numbers to different numbers, so each use gets another mark. A result of
     /// zero becomes 1, because zero marks a sector that was filled with zeros.
-    fn of_life(self, life: u32) -> u64 {
-        let z = self.file ^ u64::from(life);
+    fn of_generation(self, generation: u32) -> u64 {
+        let z = self.file ^ u64::from(generation);
         let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (z ^ (z >> 31)).max(1)
@@ -84,11 +87,14 @@ impl Marks {
     /// Judges the sector at the start of `bytes` by its mark. A sector that is cut short by the end
     /// of the file has no mark, and counts as changed by something other than a crash.
     pub(super) fn state(self, bytes: &[u8]) -> SectorState {
-        let was_before = |mark| mark == 0 || (0..self.life).any(|life| self.of_life(life) == mark);
+        let was_before = |mark| {
+            mark == 0
+                || (0..self.generation).any(|generation| self.of_generation(generation) == mark)
+        };
         match mark(bytes) {
             Some(mark) if mark == self.present() => SectorState::Written,
             Some(mark) if was_before(mark) => SectorState::Unwritten,
-            _ => SectorState::Spoilt,
+            _ => SectorState::Corrupt,
         }
     }
 
@@ -175,7 +181,7 @@ mod tests {
         let mut back = vec![1, 2, 3];
         assert!(gather(&sectors, marks, &mut back));
         assert_eq!(back, data);
-        let next = marks.of_next_life().expect("the second of many lives");
+        let next = marks.next_generation().expect("the second of many lives");
         assert!(!gather(&sectors, next, &mut back));
         assert!(!gather(&sectors[..1535], marks, &mut back));
         let mut old = sectors.clone();
@@ -196,18 +202,18 @@ mod tests {
     #[test]
     fn a_sector_is_of_the_present_life_of_an_earlier_one_or_spoilt() {
         let first = Marks::of_new_file(7);
-        let second = first.of_next_life().expect("the second of many lives");
+        let second = first.next_generation().expect("the second of many lives");
         let sector = filled(&[5; DATA], first);
         assert_eq!(first.state(&sector), SectorState::Written);
         assert_eq!(second.state(&sector), SectorState::Unwritten);
         assert_eq!(second.state(&[0; SECTOR]), SectorState::Unwritten);
         let later = filled(&[5; DATA], second);
-        assert_eq!(first.state(&later), SectorState::Spoilt);
-        assert_eq!(first.state(&sector[1..]), SectorState::Spoilt);
+        assert_eq!(first.state(&later), SectorState::Corrupt);
+        assert_eq!(first.state(&sector[1..]), SectorState::Corrupt);
         for bit in 0..64 {
             let mut sector = sector.clone();
             sector[DATA + bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(second.state(&sector), SectorState::Spoilt);
+            assert_eq!(second.state(&sector), SectorState::Corrupt);
         }
         let both = [sector, later, vec![0; SECTOR]].concat();
         assert_eq!(first.end_of_written(&both), SECTOR);
@@ -221,8 +227,8 @@ mod tests {
         let mut seen = BTreeSet::from([0]);
         while let Some(present) = marks {
             assert!(seen.insert(present.present()));
-            marks = present.of_next_life();
+            marks = present.next_generation();
         }
-        assert_eq!(seen.len(), 1 + LIVES as usize);
+        assert_eq!(seen.len(), 1 + MAX_GENERATIONS as usize);
     }
 }

@@ -36,7 +36,8 @@ use serde::{Deserialize, Serialize};
 use crate::raft::{Entry, EntryId, Index};
 use crate::storage::block::{self, BLOCK, Body};
 use crate::storage::disk::{Folder, SECTOR};
-use crate::storage::voter::identity::FolderOwner;
+use crate::storage::error::Damage;
+use crate::storage::voter::owner::FolderOwner;
 
 use super::record;
 use super::sectors::{Marks, SectorState};
@@ -120,13 +121,6 @@ pub(in crate::storage) fn owner(folder: &Folder, name: &str) -> Option<FolderOwn
 pub(in crate::storage) fn number(file: &str) -> Option<u64> {
     let number = file.strip_prefix(PREFIX)?.parse().ok()?;
     (name(number) == file).then_some(number)
-}
-
-/// Damage in a segment: bytes that no crash can be the cause of.
-#[derive(Debug, PartialEq, Eq)]
-pub(in crate::storage) struct Damage {
-    pub(in crate::storage) offset: usize,
-    pub(in crate::storage) problem: String,
 }
 
 /// Decides whether the bytes after the last valid record are a torn record, which may be cut off,

@@ -60,7 +60,7 @@ struct SpareFiles {
     /// the log has begun the segment, or filling the file has failed.
     done: AtomicU64,
     /// Pauses preallocation on a full disk, until [`Spares::try_again`].
-    rests: AtomicBool,
+    paused: AtomicBool,
     /// Set while the log itself waits for space: then no spare takes any of it.
     log_waits: AtomicBool,
     /// The disk-full error, if any. Cleared only when a whole segment is ready, to avoid flapping.
@@ -111,7 +111,7 @@ impl Spares {
     pub fn are_wanted(&self) -> bool {
         let files = &*self.files;
         let missing = files.wanted.load(Ordering::SeqCst) > files.done.load(Ordering::SeqCst);
-        missing && !files.rests.load(Ordering::SeqCst)
+        missing && !files.paused.load(Ordering::SeqCst)
     }
 
     /// The lack of space for the next segment, if there is one. It is noticed when the next segment
@@ -126,7 +126,7 @@ impl Spares {
     /// Called periodically, because nothing signals free space.
     pub fn try_again(&self) {
         if !self.files.log_waits.load(Ordering::SeqCst) {
-            self.files.rests.store(false, Ordering::SeqCst);
+            self.files.paused.store(false, Ordering::SeqCst);
         }
     }
 
@@ -207,7 +207,7 @@ impl Spares {
         let files = &*self.files;
         let all = (number + 1) * self.bytes;
         files.wanted.fetch_max(all, Ordering::SeqCst);
-        files.rests.store(true, Ordering::SeqCst);
+        files.paused.store(true, Ordering::SeqCst);
         *files.shortage.lock() = Some(error.to_string());
     }
 
@@ -220,7 +220,7 @@ impl Spares {
 
     /// The log has space for its next record. If it waited for that, the shortage continues until a
     /// whole segment is ready.
-    pub(super) fn log_goes_on(&self) {
+    pub(super) fn log_resumed(&self) {
         if self.files.log_waits.swap(false, Ordering::SeqCst) {
             self.end_shortage_if_files_are_kept();
         }
@@ -254,7 +254,7 @@ impl Spares {
     /// that the current segment has been written up to byte `written`. Filling begins when an
     /// eighth of the current segment is written, so that a log that has only begun takes no space
     /// for a second segment. Filling ends when the current segment is full.
-    pub(super) fn keep_step(&self, number: u64, written: u64) {
+    pub(super) fn pace(&self, number: u64, written: u64) {
         if !self.files.used.lock().is_empty() {
             return;
         }
@@ -295,7 +295,7 @@ impl Spares {
     /// overwritten. Returns false and does nothing if the file has been used as a segment too many
     /// times, is larger than a segment, or if there are enough spares.
     pub(super) fn keep(&self, segment: &Extent) -> Result<bool, StorageError> {
-        let Some(marks) = segment.marks.of_next_life() else {
+        let Some(marks) = segment.marks.next_generation() else {
             return Ok(false);
         };
         // Do not keep a file that has grown beyond a segment's size for one large record: it would

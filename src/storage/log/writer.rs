@@ -52,9 +52,9 @@ use crate::storage::block::BLOCK;
 use crate::storage::disk::SECTOR;
 use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::StorageError;
-use crate::storage::scrub::LogFiles;
-use crate::storage::voter::identity::FolderOwner;
+use crate::storage::voter::owner::FolderOwner;
 
+use super::files::LogFiles;
 use super::outline::Outline;
 use super::record;
 use super::replay::{LastSegment, Replay};
@@ -93,13 +93,13 @@ pub(in crate::storage) struct LogWriter {
 /// value is dropped without [`remove`](Self::remove), the files stay, as after a crash. The next
 /// start reads them as the start of the log. That is safe, because the later segments still
 /// continue the log in these files.
-pub struct Unneeded {
+pub struct ObsoleteSegments {
     folder: Folder,
     spares: Spares,
     segments: Vec<Extent>,
 }
 
-impl Unneeded {
+impl ObsoleteSegments {
     /// Whether there are no segments whose files could be removed.
     pub fn is_empty(&self) -> bool {
         self.segments.is_empty()
@@ -201,7 +201,7 @@ impl LogWriter {
         self.sequence += 1;
         self.files.note(self.header.number, self.end);
         segment::note_record(&mut self.extents, restart, entries, len);
-        self.spares.keep_step(self.header.number + 1, self.end);
+        self.spares.pace(self.header.number + 1, self.end);
         Ok(())
     }
 
@@ -214,7 +214,7 @@ impl LogWriter {
     /// Takes the oldest segments that hold no entry above `up_to` out of the list of segments, and
     /// returns them. Their files stay. The last segment always stays in the list, because it says
     /// where the log ends.
-    pub(in crate::storage) fn let_go(&mut self, up_to: Index) -> Unneeded {
+    pub(in crate::storage) fn let_go(&mut self, up_to: Index) -> ObsoleteSegments {
         let mut segments = Vec::new();
         while self.extents.len() > 1
             && let Some(oldest) = self.extents.front()
@@ -223,7 +223,7 @@ impl LogWriter {
             self.files.remove(oldest.number);
             segments.extend(self.extents.pop_front());
         }
-        Unneeded {
+        ObsoleteSegments {
             folder: self.folder.clone(),
             spares: self.spares.clone(),
             segments,
@@ -245,7 +245,7 @@ impl LogWriter {
             made = self.try_to_make_room(len);
         }
         match &made {
-            Ok(()) => self.spares.log_goes_on(),
+            Ok(()) => self.spares.log_resumed(),
             Err(error @ StorageError::NoSpace { .. }) => {
                 self.spares.log_waits(self.header.number + 1, error);
             }
@@ -256,7 +256,7 @@ impl LogWriter {
 
     fn try_to_make_room(&mut self, len: u64) -> Result<(), StorageError> {
         let is_full = self.end + len > self.options.segment_bytes;
-        if self.end > BLOCK as u64 && (is_full || self.files.is_given_up(self.header.number)) {
+        if self.end > BLOCK as u64 && (is_full || self.files.must_roll(self.header.number)) {
             self.roll(self.outline.last())
                 .map_err(StorageError::or_no_space)?;
         }
@@ -280,7 +280,9 @@ impl LogWriter {
             previous,
         };
         let (file, allocated) = match ready {
-            Some(ReadyFile { file, len, .. }) => (begin_again(&self.folder, file, &header)?, len),
+            Some(ReadyFile { file, len, .. }) => {
+                (activate_spare(&self.folder, file, &header)?, len)
+            }
             None => (
                 create_segment(&self.folder, &header, &self.options)?,
                 first_allocation(&self.options),
@@ -370,7 +372,7 @@ fn create_segment(
 
 /// Makes a prepared file the log's next segment, with this header. The header is durable before the
 /// file gets the segment's name.
-fn begin_again(
+fn activate_spare(
     folder: &Folder,
     file: NamedFile,
     header: &SegmentHeader,

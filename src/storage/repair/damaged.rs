@@ -29,7 +29,8 @@ use crate::raft::{Configuration, FolderId, HardState, LoggedConfiguration, Write
 use crate::storage::disk::{Disk, Folder, Parent};
 use crate::storage::error::StorageError;
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner};
-use crate::storage::voter::identity::{self, FolderOwner, Identity};
+use crate::storage::voter::identity;
+use crate::storage::voter::owner::{FolderOwner, Identity};
 use crate::storage::voter::{members, quarantine};
 use crate::storage::{Options, Storage, backup, recovery};
 
@@ -152,7 +153,7 @@ impl DamagedFolder {
         let (mut storage, _) = Storage::open(new.clone(), &self.identity, options)?;
         storage.peers()?.found_no_more()?;
         let owner = SnapshotOwner::from(&self.identity);
-        let sound = newest_sound(&old, &owner)?;
+        let sound = newest_intact(&old, &owner)?;
         let carried = sound.as_ref().map(|info| info.meta.configuration.clone());
         let founders = self.founders.clone().map(LoggedConfiguration::founding);
         if let Some(known) = self.members().or(carried).or(founders) {
@@ -211,13 +212,10 @@ fn problem_of(
 }
 
 /// The newest snapshot of which every byte verifies.
-fn newest_sound(
+fn newest_intact(
     folder: &Folder,
     owner: &SnapshotOwner,
 ) -> Result<Option<SnapshotInfo>, StorageError> {
-    let names = folder.list()?;
-    let mut lasts: Vec<_> = names.iter().filter_map(|n| snapshot::last_of(n)).collect();
-    lasts.sort_unstable_by_key(|last| std::cmp::Reverse((last.index, last.term)));
-    let mut sound = lasts.into_iter();
+    let mut sound = snapshot::newest_first(folder)?.into_iter();
     Ok(sound.find_map(|last| snapshot::verify(folder, owner, last).ok()))
 }

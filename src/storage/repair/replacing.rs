@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::storage::disk::{Disk, Folder, Parent, RealParent};
-use crate::storage::error::StorageError;
+use crate::storage::error::{StorageError, at};
 use crate::storage::layout::{BEFORE_RECOVER, DAMAGED};
 
 use super::in_place;
@@ -340,13 +340,4 @@ pub fn finish_recovery(folder: &Path) -> Result<bool, StorageError> {
 pub fn finish_recovery_in(parent: Arc<dyn Parent>, name: &str) -> Result<bool, StorageError> {
     let name = name.to_string();
     Place { parent, name }.finish_recovery()
-}
-
-pub(super) fn at(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> StorageError {
-    let path = path.to_path_buf();
-    move |source| StorageError::Io {
-        path,
-        operation,
-        source,
-    }
 }

@@ -20,18 +20,19 @@ use crate::raft::{
     SnapshotMeta, Term, Write,
 };
 use crate::storage::disk::{Disk, Folder, Parent};
-use crate::storage::error::StorageError;
+use crate::storage::error::{StorageError, at};
 use crate::storage::log::replay;
 use crate::storage::recovery::{self, Fit};
 use crate::storage::snapshot::{self, SnapshotInfo, SnapshotOwner, SnapshotReader};
-use crate::storage::voter::identity::{self, FolderOwner, Identity};
+use crate::storage::voter::identity;
 use crate::storage::voter::origin::{self, Origin, OriginWriter};
+use crate::storage::voter::owner::{FolderOwner, Identity};
 use crate::storage::voter::quarantine::{self, Quarantined};
 use crate::storage::voter::vote;
 use crate::storage::{Options, Storage, stored_state};
 
 use super::in_place;
-use super::replacing::{Place, Purpose, at};
+use super::replacing::{Place, Purpose};
 
 /// A surviving node's data directory, locked while this value lives.
 pub struct Survivor {
@@ -105,8 +106,8 @@ impl Survivor {
         let base = snapshots.last();
         let (mut replay, _) = replay::read(&folder, &owner, &options, base.index)?;
         let (last, entries) = match snapshots.fit(&folder, &mut replay)? {
-            Fit::GoesOn => (replay.outline.last(), replay.entries),
-            Fit::StartsAnew => (base, Vec::new()),
+            Fit::Continues => (replay.outline.last(), replay.entries),
+            Fit::Reset => (base, Vec::new()),
         };
         if last.index == 0 {
             return Err(StorageError::Unusable {

@@ -37,13 +37,19 @@ use crate::raft::{Configuration, EntryId, LoggedConfiguration, NodeId, SnapshotM
 use crate::storage::block::{self, BLOCK, BlockError, Body};
 use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::{SNAPSHOT_ADVICE, StorageError};
-use crate::storage::voter::identity::Identity;
+use crate::storage::voter::owner::Identity;
 use crate::wire::codec::{self, DecodeError};
 
-use super::SnapshotInfo;
-
-/// How many bytes of the state each piece holds, except for the last one.
-pub(in crate::storage) const PIECE: usize = 64 << 10;
+/// A snapshot that is complete and durable, so that the node may rely on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotInfo {
+    /// Which log entries the snapshot covers, and the members of the cluster at its last entry.
+    pub meta: SnapshotMeta,
+    /// The length of the snapshot's file in bytes.
+    pub bytes: u64,
+    /// When the snapshot was written, by the clock of the node that wrote it, in Unix milliseconds.
+    pub created_ms: u64,
+}
 
 /// The length of a piece's header, in bytes; the piece's bytes follow.
 pub(super) const PIECE_HEADER: usize = 12;
@@ -191,7 +197,7 @@ impl SnapshotHeader {
         file.read(&mut bytes, 0)?;
         match block::format_of(&bytes) {
             block::OLDEST => Ok(()),
-            _ => folder.raise(),
+            _ => folder.upgrade(),
         }
     }
 
@@ -201,7 +207,7 @@ impl SnapshotHeader {
     }
 
     /// Why the snapshot does not belong to this cluster and state machine; `None` if it does.
-    pub(super) fn stranger(&self, owner: &SnapshotOwner) -> Option<String> {
+    pub(super) fn owner_mismatch(&self, owner: &SnapshotOwner) -> Option<String> {
         let SnapshotOwner { cluster, machine } = &self.owner;
         if *cluster != owner.cluster {
             let wanted = &owner.cluster;

@@ -6,8 +6,7 @@ use crate::storage::error::StorageError;
 
 use super::format::SnapshotHeader;
 use super::reader::SnapshotReader;
-use super::sealed::Sealed;
-use super::writer::UnfinishedFile;
+use super::sealed::{Sealed, UnfinishedFile};
 use super::{SnapshotInfo, Snapshots};
 
 /// A snapshot that this node is receiving from another node. The chunks of the sender's file are
@@ -126,7 +125,7 @@ impl Incoming {
     }
 
     fn check_header(&self, header: &SnapshotHeader) -> Result<(), StorageError> {
-        if let Some(problem) = header.stranger(&self.snapshots.shared.owner) {
+        if let Some(problem) = header.owner_mismatch(&self.snapshots.shared.owner) {
             return Err(self.failed(problem));
         }
         if header.meta != self.meta {
@@ -138,9 +137,10 @@ impl Incoming {
     fn check_current(&self) -> Result<(), StorageError> {
         let receiving = self.snapshots.shared.receiving.lock();
         let current = receiving.as_ref().map(|(number, _)| *number);
-        match current == Some(self.number) {
-            true => Ok(()),
-            false => Err(self.failed("another transfer has begun".into())),
+        if current == Some(self.number) {
+            Ok(())
+        } else {
+            Err(self.failed("another transfer has begun".into()))
         }
     }
 

@@ -41,17 +41,18 @@ use parking_lot::Mutex;
 
 use crate::raft::{EntryId, Index, SnapshotMeta, StoredSnapshot};
 
-use crate::storage::Options;
 use crate::storage::block::BLOCK;
 use crate::storage::disk::{Folder, NamedFile, unfinished};
 use crate::storage::error::StorageError;
+use crate::storage::options::{Options, PIECE};
 
+pub use format::SnapshotInfo;
 pub use incoming::Incoming;
 pub use reader::SnapshotReader;
 pub use sealed::Sealed;
 pub use writer::SnapshotWriter;
 
-pub(super) use format::{PIECE, SnapshotOwner, last_of, name};
+pub(super) use format::{SnapshotOwner, last_of, name};
 
 /// How many snapshots a data directory keeps: the newest one, and one to replace it if it is
 /// damaged.
@@ -60,17 +61,6 @@ const KEPT: usize = 2;
 /// How long a snapshot's file stays after a client has read a piece of it, even if there are two
 /// newer snapshots: long enough for the next piece, also over a slow network.
 const LENT_MS: u64 = 60_000;
-
-/// A snapshot that is complete and durable, so that the node may rely on it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotInfo {
-    /// Which log entries the snapshot covers, and the members of the cluster at its last entry.
-    pub meta: SnapshotMeta,
-    /// The length of the snapshot's file in bytes.
-    pub bytes: u64,
-    /// When the snapshot was written, by the clock of the node that wrote it, in Unix milliseconds.
-    pub created_ms: u64,
-}
 
 /// How many bytes of a snapshot are compressed at a time, and how many are synced at a time.
 #[derive(Clone, Copy)]
@@ -388,6 +378,13 @@ pub(super) fn set_aside(folder: &Folder, last: EntryId) -> Result<(), StorageErr
     folder.rename(&name, &format!("{name}{SET_ASIDE}"))
 }
 
+/// The last entries of the snapshot files in a directory, newest first.
+pub(super) fn newest_first(folder: &Folder) -> Result<Vec<EntryId>, StorageError> {
+    let mut ids: Vec<_> = folder.list()?.iter().filter_map(|n| last_of(n)).collect();
+    ids.sort_unstable_by_key(|id| std::cmp::Reverse((id.index, id.term)));
+    Ok(ids)
+}
+
 /// Opens the snapshot that ends with the entry `last`, and checks that its contents fit its name.
 pub(super) fn open(
     folder: &Folder,
@@ -412,10 +409,10 @@ pub(super) fn open(
 /// Opens a snapshot's file, which may have any name and belong to any cluster. Also returns that
 /// cluster and the state machine.
 pub(super) fn open_any(file: NamedFile) -> Result<(SnapshotOwner, SnapshotReader), StorageError> {
-    let owner = match file.len()? < BLOCK as u64 {
-        true => return Err(format::damaged(&file, 0, "it is too short for a snapshot")),
-        false => format::SnapshotHeader::read(&file)?.owner,
-    };
+    if file.len()? < BLOCK as u64 {
+        return Err(format::damaged(&file, 0, "it is too short for a snapshot"));
+    }
+    let owner = format::SnapshotHeader::read(&file)?.owner;
     let reader = SnapshotReader::new(file, &owner)?;
     Ok((owner, reader))
 }

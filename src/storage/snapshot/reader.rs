@@ -5,11 +5,10 @@ use std::io;
 use crate::storage::block::BLOCK;
 use crate::storage::disk::NamedFile;
 use crate::storage::error::StorageError;
+use crate::storage::options::PIECE;
 
 use super::SnapshotInfo;
-use super::format::{
-    Footer, PIECE, PIECE_HEADER, SnapshotHeader, SnapshotOwner, damaged, decompress,
-};
+use super::format::{Footer, PIECE_HEADER, SnapshotHeader, SnapshotOwner, damaged, decompress};
 
 /// Reads the state from a snapshot, through [`io::Read`].
 ///
@@ -41,7 +40,7 @@ impl SnapshotReader {
             return Err(damaged(&file, len, "its end is missing"));
         }
         let header = SnapshotHeader::read(&file)?;
-        if let Some(problem) = header.stranger(owner) {
+        if let Some(problem) = header.owner_mismatch(owner) {
             return Err(damaged(&file, 0, problem));
         }
         Ok(Self {
@@ -83,9 +82,10 @@ impl SnapshotReader {
         let bad = |problem: &str| damaged(&self.file, self.at, problem);
         if self.at == self.end {
             let whole = self.so_far == self.footer;
-            return match whole {
-                true => Ok(false),
-                false => Err(bad("its footer does not match its contents")),
+            return if whole {
+                Ok(false)
+            } else {
+                Err(bad("its footer does not match its contents"))
             };
         }
         let start = self.at + PIECE_HEADER as u64;

@@ -6,11 +6,10 @@ use std::sync::atomic::Ordering;
 
 use crate::raft::SnapshotMeta;
 use crate::storage::block::BLOCK;
-use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::StorageError;
 
 use super::format::{Compression, Footer, PIECE_HEADER, SnapshotHeader, compress};
-use super::sealed::Sealed;
+use super::sealed::{Sealed, UnfinishedFile};
 use super::{SnapshotInfo, Snapshots};
 
 /// Writes the state of a new snapshot, which it is given through [`io::Write`]. The snapshot takes
@@ -31,19 +30,6 @@ pub struct SnapshotWriter {
     /// Whether an earlier write failed. A piece may be missing in the file then, so it cannot be
     /// completed.
     failed: bool,
-}
-
-/// An incomplete snapshot's file, whose name ends in `.new`. The file is removed when this value is
-/// dropped, unless [`keep`](Self::keep) has renamed it.
-pub(super) struct UnfinishedFile {
-    folder: Folder,
-    name: String,
-    pub(super) file: NamedFile,
-    /// How many bytes of the file are synced, and how many more may be written before the next
-    /// sync.
-    synced: u64,
-    sync: u64,
-    kept: bool,
 }
 
 impl SnapshotWriter {
@@ -149,52 +135,5 @@ impl io::Write for SnapshotWriter {
     /// durable.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-impl UnfinishedFile {
-    pub(super) fn create(snapshots: &Snapshots, name: String) -> Result<Self, StorageError> {
-        let folder = &snapshots.shared.folder;
-        Ok(Self {
-            file: folder.create_unfinished(&name)?,
-            folder: folder.clone(),
-            name,
-            synced: 0,
-            sync: snapshots.shared.writing.sync,
-            kept: false,
-        })
-    }
-
-    /// Writes bytes at offset `at`, and syncs the file if enough has been written since the last
-    /// sync.
-    pub(super) fn write(&mut self, bytes: &[u8], at: u64) -> Result<(), StorageError> {
-        self.file.write(bytes, at)?;
-        let end = at + bytes.len() as u64;
-        if end - self.synced >= self.sync {
-            self.file.sync()?;
-            self.synced = end;
-        }
-        Ok(())
-    }
-
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// Renames the file to its final name. The directory has to be synced afterwards, because a
-    /// crash before that may undo the rename.
-    pub(super) fn keep(mut self, name: &str) -> Result<(), StorageError> {
-        self.folder.rename(&self.name, name)?;
-        self.kept = true;
-        Ok(())
-    }
-}
-
-impl Drop for UnfinishedFile {
-    fn drop(&mut self) {
-        if !self.kept {
-            // If the file cannot be removed now, the next start removes it.
-            let _ = self.folder.remove(&self.name);
-        }
     }
 }

@@ -125,7 +125,7 @@ fn a_record_that_was_lost_before_a_valid_one_is_damage_and_the_message_says_what
     let (disk, _, ends) = disk_with(&[write(1, 1, 1, 90), write(1, 2, 1, 90), write(1, 3, 1, 90)]);
     let zeros = vec![0; ends[1] - ends[0]];
     let message = damaged(&with_bytes(&disk, FIRST, ends[0], &zeros), FIRST, ends[0]);
-    let evidence = format!("record 3 behind it at offset {} is", ends[1]);
+    let evidence = format!("record 3 after it at offset {} is", ends[1]);
     for part in [&evidence, "/simulated/log-0", "restore", "kvnode recover"] {
         assert!(message.contains(part), "{part:?} is not in {message:?}");
     }
@@ -152,7 +152,7 @@ fn a_bad_end_of_a_segment_is_damage_if_the_log_goes_on_in_the_next_one() {
     assert_eq!(segments(&disk).len(), 2);
     let zeros = vec![0; ends[1] - ends[0]];
     let message = damaged(&with_bytes(&disk, FIRST, ends[0], &zeros), FIRST, ends[0]);
-    assert!(message.contains("goes on with record 3"), "{message}");
+    assert!(message.contains("continues with record 3"), "{message}");
     // The damage must be noticed even if the next segment has no record yet.
     let disk = with_bytes(&disk, FIRST, ends[0], &zeros);
     let disk = with_bytes(&disk, SECOND, START, &vec![0; ends[2] - START]);

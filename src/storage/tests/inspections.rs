@@ -1,7 +1,8 @@
 //! Tests that report what a folder holds, without changing it.
 
 use crate::storage::{
-    Disk, InspectedCommand, Inspection, Judge, ReadOnlyDisk, RealDisk, inspect, inspect_with,
+    CommandValidator, Disk, InspectedCommand, Inspection, ReadOnlyDisk, RealDisk, inspect,
+    inspect_with,
 };
 
 use super::story::*;
@@ -83,7 +84,7 @@ fn commands_that_cannot_be_executed_are_shown_but_not_those_that_are_gone() {
     write.entries = vec![entry(12, Payload::Empty)];
     storage.write(&write).expect("this disk does not fail");
     drop(storage);
-    let judge = |machine: &str| -> Judge {
+    let validator = |machine: &str| -> CommandValidator {
         assert_eq!(machine, identity().machine);
         Box::new(
             |command| match command.starts_with(b"bad") || command == b"worse" {
@@ -92,7 +93,7 @@ fn commands_that_cannot_be_executed_are_shown_but_not_those_that_are_gone() {
             },
         )
     };
-    let inspection = inspect_with(Arc::new(disk.clone()), judge).expect("it can be read");
+    let inspection = inspect_with(Arc::new(disk.clone()), validator).expect("it can be read");
     let shown = InspectedCommand {
         id: id(3, 11),
         bytes: "bad".into(),

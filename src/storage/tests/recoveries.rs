@@ -164,7 +164,7 @@ fn an_empty_folder_and_one_in_use_and_a_missing_one_are_not_recovered() {
         .err()
         .expect("it is missing")
         .to_string();
-    assert!(missing.contains("open the data folder"), "{missing}");
+    assert!(missing.contains("open the data directory"), "{missing}");
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
     let (mut storage, _) = Storage::open(disk, &identity(), small()).expect("a good disk");
     let locked = Survivor::find(&path).err();

@@ -109,9 +109,9 @@ fn without_a_snapshot_to_which_the_log_reaches_back_the_node_does_not_start() {
     let both = flipped(&flipped(&disk, NEWEST, 4100), OLDER, 4100);
     let message = damaged(&both, NEWEST);
     for part in [
-        "The log starts behind entry 4",
+        "The log starts after entry 4",
         "there is no valid snapshot",
-        "it begins anew then",
+        "it is then rebuilt",
     ] {
         assert!(message.contains(part), "{part:?} is not in {message:?}");
     }
@@ -169,7 +169,7 @@ fn a_snapshot_that_overtook_the_log_can_be_replaced_only_if_the_record_is_there(
             assert_eq!(recovered.notes.len(), 1, "{:?}", recovered.notes);
         } else {
             let message = damaged(&disk, name);
-            assert!(message.contains("behind entry 2"), "{message}");
+            assert!(message.contains("after entry 2"), "{message}");
         }
     }
 }
@@ -191,7 +191,7 @@ fn the_snapshot_behind_which_a_log_started_anew_cannot_be_replaced() {
     assert!(message.contains("ends with entry 7@1"), "{message}");
     disk.take_away(name);
     let message = damaged(&disk, "");
-    assert!(message.contains("behind entry 30"), "{message}");
+    assert!(message.contains("after entry 30"), "{message}");
 }
 
 /// This node's log never had the entries between its own snapshot and one from the leader. The
@@ -216,7 +216,7 @@ fn a_received_snapshot_is_the_only_one_to_start_from_until_the_node_takes_the_ne
         memory = memory.after(&next);
     }
     let message = damaged(&flipped(&disk, received, 5000), received);
-    assert!(message.contains("starts behind entry 30"), "{message}");
+    assert!(message.contains("starts after entry 30"), "{message}");
     assert_holds(&flipped(&disk, NEWEST, 5000), &memory);
 
     let snapshots = storage.snapshots();
@@ -248,7 +248,10 @@ fn a_snapshot_that_was_cut_off_is_an_error_and_not_an_early_end() {
     let without = [&whole[..piece], &whole[whole.len() - 4096..]].concat();
     disk.set_contents(NEWEST, &without);
     let error = read(&storage.snapshots(), id(1, 7)).expect_err("a piece is missing");
-    assert!(error.to_string().contains("does not fit"), "{error}");
+    assert!(
+        error.to_string().contains("footer does not match"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -477,7 +477,7 @@ fn a_cut_beyond_the_newest_snapshot_is_a_broken_invariant() {
 }
 
 #[test]
-#[should_panic(expected = "the log would start behind entry 50@1")]
+#[should_panic(expected = "the log would start after entry 50@1")]
 fn a_restart_without_a_snapshot_is_a_broken_invariant() {
     let (_, mut storage, _) = node(1);
     let _ = storage.write(&restart(id(1, 50), write(1, 51, 0, 0)));

@@ -230,7 +230,7 @@ fn a_sync_that_fails_for_lack_of_space_is_a_failed_sync() {
     for kind in [StorageFull, QuotaExceeded, FileTooLarge] {
         assert!(waits("allocate space in", kind) && waits("create", kind));
         assert!(waits("write to", kind));
-        assert!(!waits("sync", kind) && !waits("sync the folder", kind));
+        assert!(!waits("sync", kind) && !waits("sync the directory", kind));
         assert!(!waits("rename a file to", kind));
     }
     assert!(!waits("allocate space in", Other));

@@ -22,17 +22,15 @@
 //! `identity` was lost, or the files come from elsewhere. The directory is damaged if another file
 //! names this node as its owner; otherwise it is refused as another node's.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
-use crate::raft::NodeId;
 use crate::storage::block::{self, BLOCK, BlockError};
 use crate::storage::disk::{Folder, unfinished};
 use crate::storage::error::{LOG_ADVICE, StorageError};
 use crate::storage::log::segment;
 use crate::storage::snapshot;
 
+use super::owner::{FolderOwner, Identity};
 use super::{peers, vote};
 
 pub(in crate::storage) const NAME: &str = "identity";
@@ -43,31 +41,6 @@ const MAGIC: &[u8; 8] = b"rkvwho\0\n";
 /// they fit into the file.
 const MAX_NAMES: usize = 2048;
 
-/// What a data directory belongs to. This is decided when the directory is made, and never changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The name of the cluster that the node is a member of.
-    pub cluster: String,
-    /// The id of the node, which no other node of the cluster has.
-    pub node: NodeId,
-    /// The identity of the state machine, which nodes of one cluster must have in common
-    /// ([`StateMachine::identity`](crate::machine::StateMachine::identity)).
-    pub machine: String,
-}
-
-/// The owner of a directory. Every file except snapshots repeats the owner, so that a file which
-/// was copied from another directory is noticed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::storage) struct FolderOwner {
-    /// The name of the cluster that the directory's node is a member of.
-    pub(in crate::storage) cluster: String,
-    /// The id of the directory's node.
-    pub(in crate::storage) node: NodeId,
-    /// A random number, drawn when the directory was made, by which other nodes recognise the
-    /// directory.
-    pub(in crate::storage) folder: u128,
-}
-
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Body {
     owner: FolderOwner,
@@ -76,28 +49,6 @@ struct Body {
 }
 
 impl block::Body for Body {}
-
-impl FolderOwner {
-    /// Whether this is a directory of that node; it may run another state machine.
-    fn is_of(&self, wanted: &Identity) -> bool {
-        self.cluster == wanted.cluster && self.node == wanted.node
-    }
-}
-
-impl fmt::Display for FolderOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            cluster,
-            node,
-            folder,
-        } = self;
-        let short = (folder >> 96) as u32;
-        write!(
-            f,
-            "node {node} of cluster {cluster:?} (directory {short:08x})"
-        )
-    }
-}
 
 /// Reads the directory's owner, and in which format it is, and checks that it is the one that is
 /// `wanted`. `None` if the directory is new, or a crash interrupted the creation of the directory.
@@ -254,9 +205,10 @@ fn words_not_in(other: &str, text: &str) -> String {
     let known: Vec<&str> = other.split(' ').collect();
     let words = text.split(' ').filter(|word| !known.contains(word));
     let words: Vec<&str> = words.collect();
-    match words.is_empty() {
-        true => text.to_string(),
-        false => words.join(" "),
+    if words.is_empty() {
+        text.to_string()
+    } else {
+        words.join(" ")
     }
 }
 

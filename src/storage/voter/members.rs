@@ -20,20 +20,20 @@ use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::StorageError;
 use crate::wire::codec::{self, DecodeError};
 
-use super::identity::FolderOwner;
+use super::owner::FolderOwner;
 
 pub(in crate::storage) const NAME: &str = "members";
 
 const MAGIC: &[u8; 8] = b"rkvmemb\n";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Page {
+struct MembersFile {
     owner: FolderOwner,
     members: LoggedConfiguration,
     begins_anew: bool,
 }
 
-impl Body for Page {
+impl Body for MembersFile {
     fn decode(_format: u32, bytes: &[u8]) -> Result<Self, DecodeError> {
         let page: Self = codec::decode(bytes)?;
         if page.begins_anew && page.members == LoggedConfiguration::default() {
@@ -53,7 +53,7 @@ impl Body for Page {
 pub struct AddressBook {
     folder: Folder,
     owner: FolderOwner,
-    written: Option<Page>,
+    written: Option<MembersFile>,
 }
 
 impl AddressBook {
@@ -81,7 +81,7 @@ impl AddressBook {
     /// The configuration that the book holds.
     pub fn members(&self) -> Option<&LoggedConfiguration> {
         let members = self.written.as_ref().map(|page| &page.members);
-        members.filter(|members| names_anybody(members))
+        members.filter(|members| has_members(members))
     }
 
     /// Whether a join is pending: no committed configuration has included this directory since its
@@ -127,9 +127,10 @@ impl AddressBook {
     /// As [`write`](Self::write).
     pub fn ask(&mut self) -> Result<(), StorageError> {
         let members = self.members().cloned().unwrap_or_default();
-        match self.begins_anew() || self.has_this_folder(&members) {
-            true => Ok(()),
-            false => self.replace(members, true),
+        if self.begins_anew() || self.has_this_folder(&members) {
+            Ok(())
+        } else {
+            self.replace(members, true)
         }
     }
 
@@ -156,7 +157,7 @@ impl AddressBook {
         members: LoggedConfiguration,
         begins_anew: bool,
     ) -> Result<(), StorageError> {
-        let page = Page {
+        let page = MembersFile {
             owner: self.owner.clone(),
             members,
             begins_anew,
@@ -178,22 +179,23 @@ pub(in crate::storage) fn members(
     owner: &FolderOwner,
 ) -> Result<LoggedConfiguration, StorageError> {
     let members = read(folder, owner)?.members;
-    match names_anybody(&members) {
-        true => Ok(members),
-        false => Err(StorageError::Damaged {
+    if has_members(&members) {
+        Ok(members)
+    } else {
+        Err(StorageError::Damaged {
             path: folder.path().join(NAME),
             offset: 0,
             problem: "it names no member: this node never joined".to_string(),
             advice: "Start it with --join on an empty directory",
-        }),
+        })
     }
 }
 
-fn names_anybody(members: &LoggedConfiguration) -> bool {
+fn has_members(members: &LoggedConfiguration) -> bool {
     members.configuration.contacts().next().is_some()
 }
 
-fn read(folder: &Folder, owner: &FolderOwner) -> Result<Page, StorageError> {
+fn read(folder: &Folder, owner: &FolderOwner) -> Result<MembersFile, StorageError> {
     let file = folder.open(NAME)?;
     let mut bytes = Vec::new();
     file.read_all(&mut bytes)?;
@@ -203,13 +205,15 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<Page, StorageError> {
         problem,
         advice: "The node does not need it, and rewrites it",
     };
-    let page: Page = block::unseal(MAGIC, &bytes).map_err(|error| damaged(error.to_string()))?;
-    match page.owner == *owner {
-        true => Ok(page),
-        false => Err(damaged(format!(
+    let page: MembersFile =
+        block::unseal(MAGIC, &bytes).map_err(|error| damaged(error.to_string()))?;
+    if page.owner == *owner {
+        Ok(page)
+    } else {
+        Err(damaged(format!(
             "it belongs to {}, not to {owner}",
             page.owner
-        ))),
+        )))
     }
 }
 

@@ -23,12 +23,13 @@
 pub(super) mod identity;
 pub(super) mod members;
 pub(super) mod origin;
+pub(super) mod owner;
 pub(super) mod peers;
 pub(super) mod quarantine;
 pub(super) mod vote;
 
-pub use identity::Identity;
 pub use members::AddressBook;
 pub use origin::Origin;
-pub use peers::{Acquaintance, Grounds, Peers, may_witness, welcomes_needed};
+pub use owner::Identity;
+pub use peers::{PeerMatch, Peers, WitnessFacts, may_witness, welcomes_needed};
 pub use quarantine::{Quarantine, QuarantineCause, Quarantined};

@@ -17,7 +17,7 @@ use crate::storage::block::{self, Body};
 use crate::storage::disk::Folder;
 use crate::storage::error::{LOG_ADVICE, StorageError};
 
-use super::identity::FolderOwner;
+use super::owner::FolderOwner;
 
 pub(in crate::storage) const NAME: &str = "origin";
 

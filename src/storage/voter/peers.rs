@@ -123,7 +123,7 @@ use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::StorageError;
 use crate::wire::codec::{self, DecodeError};
 
-use super::identity::FolderOwner;
+use super::owner::FolderOwner;
 
 pub(in crate::storage) const NAME: &str = "peers";
 
@@ -136,11 +136,11 @@ const ADVICE: &str = "Check the disk, and start the node again once the other no
 /// `peers`.
 pub struct Peers {
     folder: Folder,
-    book: Book,
+    book: PeersFile,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Book {
+struct PeersFile {
     owner: FolderOwner,
     admitted: bool,
     folders: BTreeMap<NodeId, u128>,
@@ -149,18 +149,18 @@ struct Book {
 
 /// The file's body in format 2.
 #[derive(Serialize, Deserialize)]
-struct BookV2 {
+struct PeersFileV2 {
     owner: FolderOwner,
     admitted: bool,
     folders: BTreeMap<NodeId, u128>,
 }
 
-impl Body for Book {
+impl Body for PeersFile {
     fn decode(format: u32, bytes: &[u8]) -> Result<Self, DecodeError> {
         if format > 2 {
             return codec::decode(bytes);
         }
-        let old: BookV2 = codec::decode(bytes)?;
+        let old: PeersFileV2 = codec::decode(bytes)?;
         Ok(Self {
             owner: old.owner,
             admitted: old.admitted,
@@ -176,7 +176,7 @@ impl Body for Book {
             folders,
             founding,
         } = self.clone();
-        let old = BookV2 {
+        let old = PeersFileV2 {
             owner,
             admitted,
             folders,
@@ -188,7 +188,7 @@ impl Body for Book {
 /// The result of comparing a peer's data directory with the directory that this node recorded for
 /// the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acquaintance {
+pub enum PeerMatch {
     /// The peer has the directory that was recorded, or this node had not met the peer and has
     /// recorded its directory now.
     Known,
@@ -203,14 +203,15 @@ impl Peers {
         folder: &Folder,
         owner: &FolderOwner,
     ) -> Result<Self, StorageError> {
-        let book = match folder.list()?.iter().any(|name| name == NAME) {
-            true => read(folder, owner)?,
-            false => Book {
+        let book = if folder.list()?.iter().any(|name| name == NAME) {
+            read(folder, owner)?
+        } else {
+            PeersFile {
                 owner: owner.clone(),
                 admitted: false,
                 folders: BTreeMap::new(),
                 founding: true,
-            },
+            }
         };
         Ok(Self {
             folder: folder.clone(),
@@ -265,20 +266,20 @@ impl Peers {
     ///
     /// # Errors
     /// [`StorageError`] if the file cannot be written; then nothing has changed.
-    pub fn meet(&mut self, peer: NodeId, folder: u128) -> Result<Acquaintance, StorageError> {
+    pub fn meet(&mut self, peer: NodeId, folder: u128) -> Result<PeerMatch, StorageError> {
         match self.book.folders.get(&peer) {
-            Some(known) if *known == folder => Ok(Acquaintance::Known),
-            Some(_) => Ok(Acquaintance::OtherFolder),
+            Some(known) if *known == folder => Ok(PeerMatch::Known),
+            Some(_) => Ok(PeerMatch::OtherFolder),
             None => {
                 self.change(|book| {
                     book.folders.insert(peer, folder);
                 })?;
-                Ok(Acquaintance::Known)
+                Ok(PeerMatch::Known)
             }
         }
     }
 
-    fn change(&mut self, change: impl FnOnce(&mut Book)) -> Result<(), StorageError> {
+    fn change(&mut self, change: impl FnOnce(&mut PeersFile)) -> Result<(), StorageError> {
         let mut book = self.book.clone();
         change(&mut book);
         let block = self.folder.seal(MAGIC, &book)?;
@@ -293,11 +294,11 @@ impl Peers {
 pub(in crate::storage) fn owner(folder: &Folder) -> Option<FolderOwner> {
     let mut bytes = Vec::new();
     folder.open(NAME).ok()?.read_all(&mut bytes).ok()?;
-    let book: Book = block::unseal(MAGIC, &bytes).ok()?;
+    let book: PeersFile = block::unseal(MAGIC, &bytes).ok()?;
     Some(book.owner)
 }
 
-fn read(folder: &Folder, owner: &FolderOwner) -> Result<Book, StorageError> {
+fn read(folder: &Folder, owner: &FolderOwner) -> Result<PeersFile, StorageError> {
     let damaged = |problem| StorageError::Damaged {
         path: folder.path().join(NAME),
         offset: 0,
@@ -306,13 +307,15 @@ fn read(folder: &Folder, owner: &FolderOwner) -> Result<Book, StorageError> {
     };
     let mut bytes = Vec::new();
     folder.open(NAME)?.read_all(&mut bytes)?;
-    let book: Book = block::unseal(MAGIC, &bytes).map_err(|error| damaged(error.to_string()))?;
-    match book.owner == *owner {
-        true => Ok(book),
-        false => Err(damaged(format!(
+    let book: PeersFile =
+        block::unseal(MAGIC, &bytes).map_err(|error| damaged(error.to_string()))?;
+    if book.owner == *owner {
+        Ok(book)
+    } else {
+        Err(damaged(format!(
             "it belongs to {}, not to {owner}",
             book.owner
-        ))),
+        )))
     }
 }
 
@@ -333,7 +336,7 @@ pub fn welcomes_needed(size: usize) -> usize {
 /// What decides whether a node may be the witness of a caller's directory, besides the directories
 /// that the node has recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grounds {
+pub struct WitnessFacts {
     /// The node's newest configuration is one of the log, committed or not: its index is not 0.
     pub logged_here: bool,
     /// [`Peers::is_founding`] of the node.
@@ -346,7 +349,7 @@ pub struct Grounds {
 /// Whether a node may be the witness of a directory. A node that has a logged configuration may
 /// not: the log says whose directory counts, and it says so to every node of a majority. The top of
 /// this file has the argument.
-pub fn may_witness(grounds: Grounds) -> bool {
+pub fn may_witness(grounds: WitnessFacts) -> bool {
     !grounds.logged_here && grounds.is_founding && grounds.same_founders
 }
 
@@ -376,11 +379,11 @@ mod tests {
     fn the_first_folder_of_a_peer_is_remembered_across_a_crash_and_another_is_noticed() {
         let disk = SimDisk::new(1);
         let mut peers = open(&disk).unwrap();
-        assert_eq!(peers.meet(2, 5).unwrap(), Acquaintance::Known);
+        assert_eq!(peers.meet(2, 5).unwrap(), PeerMatch::Known);
         let mut peers = open(&disk.crash()).unwrap();
-        assert_eq!(peers.meet(2, 5).unwrap(), Acquaintance::Known);
-        assert_eq!(peers.meet(2, 6).unwrap(), Acquaintance::OtherFolder);
-        assert_eq!(peers.meet(3, 6).unwrap(), Acquaintance::Known);
+        assert_eq!(peers.meet(2, 5).unwrap(), PeerMatch::Known);
+        assert_eq!(peers.meet(2, 6).unwrap(), PeerMatch::OtherFolder);
+        assert_eq!(peers.meet(3, 6).unwrap(), PeerMatch::Known);
     }
 
     #[test]
@@ -408,7 +411,7 @@ mod tests {
         disk.fail_at(disk.operations());
         assert!(peers.meet(2, 5).is_err());
         disk.heal();
-        assert_eq!(peers.meet(2, 6).unwrap(), Acquaintance::Known);
+        assert_eq!(peers.meet(2, 6).unwrap(), PeerMatch::Known);
     }
 
     #[test]

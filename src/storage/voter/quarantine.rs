@@ -9,12 +9,9 @@
 use std::fmt;
 
 use crate::storage::disk::Folder;
-use crate::storage::error::StorageError;
+use crate::storage::error::{QUARANTINED, StorageError};
 
 pub(in crate::storage) const NAME: &str = "quarantine";
-
-/// How the problem in an error about a quarantine begins.
-pub(in crate::storage) const PROBLEM: &str = "it is quarantined";
 
 /// Why a data directory is quarantined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +102,7 @@ pub(in crate::storage) fn check_not_diverged(
     match read(folder)? {
         Some(found) if found.cause == QuarantineCause::Diverged => Err(StorageError::WrongFolder {
             folder: folder.path().to_path_buf(),
-            problem: format!("{PROBLEM} (diverged): {}", found.evidence),
+            problem: format!("{QUARANTINED} (diverged): {}", found.evidence),
             advice: "Its data may be wrong: use another node's directory or a backup. If there is \
                      neither, copy the directory and delete the file `quarantine` in the copy",
         }),
@@ -114,7 +111,7 @@ pub(in crate::storage) fn check_not_diverged(
 }
 
 fn refusal(folder: &Folder, cause: QuarantineCause, evidence: &str) -> StorageError {
-    let problem = format!("{PROBLEM} ({}): {evidence}", cause.name());
+    let problem = format!("{QUARANTINED} ({}): {evidence}", cause.name());
     match cause {
         // Not reported as damage, which is repaired automatically: the second cluster may have
         // acknowledged writes, and only the operator knows which cluster is wanted.

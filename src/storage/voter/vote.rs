@@ -27,7 +27,7 @@ use crate::storage::disk::{Folder, NamedFile};
 use crate::storage::error::{StorageError, VOTE_ADVICE};
 use crate::wire::codec::{self, DecodeError};
 
-use super::identity::FolderOwner;
+use super::owner::FolderOwner;
 
 pub(in crate::storage) const NAME: &str = "vote";
 

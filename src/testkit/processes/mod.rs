@@ -308,9 +308,10 @@ impl ProcessCluster {
         let Some(process) = &mut self.member_mut(id).process else {
             return Ok(None);
         };
-        match process.has_ended()? {
-            true => self.end(id).map(Some),
-            false => Ok(None),
+        if process.has_ended()? {
+            self.end(id).map(Some)
+        } else {
+            Ok(None)
         }
     }
 
@@ -412,9 +413,10 @@ fn free_listener() -> io::Result<TcpListener> {
 /// while a node is down, neither a connection nor the node of another program gets its port.
 fn host() -> Ipv4Addr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
-    match cfg!(target_os = "linux") {
-        // Linux has less than 2^22 process ids.
-        true => Ipv4Addr::new(127, 64 | high, middle, low),
-        false => Ipv4Addr::LOCALHOST,
+    if cfg!(target_os = "linux") {
+        // Linux has fewer than 2^22 process ids.
+        Ipv4Addr::new(127, 64 | high, middle, low)
+    } else {
+        Ipv4Addr::LOCALHOST
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Timeout of every wait; far longer than a healthy program needs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running program. Dropping it kills it.
 pub struct Process {
@@ -127,7 +127,7 @@ impl Process {
         if !errors.closed {
             let last = errors.lines.last().cloned().unwrap_or_default();
             drop(errors);
-            let message = format!("it has not ended within {PATIENCE:?}; its last line: {last}");
+            let message = format!("it has not ended within {TIMEOUT:?}; its last line: {last}");
             return Err(io::Error::new(io::ErrorKind::TimedOut, message));
         }
         let lines = std::mem::take(&mut errors.lines);
@@ -166,7 +166,7 @@ impl SharedErrors {
 
     /// Waits until `holds` returns true, but not for ever.
     fn wait(&self, holds: impl Fn(&Errors) -> bool) -> MutexGuard<'_, Errors> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut errors = self.state.lock();
         while !holds(&errors) {
             if self.changed.wait_until(&mut errors, deadline).timed_out() {
@@ -183,10 +183,11 @@ impl SharedErrors {
 /// If the system refuses it.
 pub fn signal(pid: u32, name: &str) -> io::Result<()> {
     let kill = ["-c", "kill -\"$0\" \"$1\"", name, &pid.to_string()];
-    match Command::new("sh").args(kill).status()?.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!(
+    if Command::new("sh").args(kill).status()?.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(format!(
             "cannot send SIG{name} to process {pid}"
-        ))),
+        )))
     }
 }

@@ -176,9 +176,10 @@ impl Direction {
     fn delay(&mut self, quality: &Quality) -> Duration {
         let range = quality.max_delay.saturating_sub(quality.min_delay);
         let drawn = self.random.next_u64() % (range.as_nanos() as u64).saturating_add(1);
-        let stall = match self.happens(quality.stalled_permille) {
-            true => RETRANSMISSION,
-            false => Duration::ZERO,
+        let stall = if self.happens(quality.stalled_permille) {
+            RETRANSMISSION
+        } else {
+            Duration::ZERO
         };
         quality.min_delay + Duration::from_nanos(drawn) + stall
     }

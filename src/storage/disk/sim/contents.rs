@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{Outcome, kept, next};
+use super::crash::{Outcome, kept, next};
 use crate::storage::disk::SECTOR;
 
 /// The contents of a file, under whatever names it goes by.

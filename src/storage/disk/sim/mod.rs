@@ -9,6 +9,7 @@
 //! The disk never loses what was synced successfully, and never tears a write within a sector.
 
 pub(crate) mod contents;
+pub(super) mod crash;
 pub(crate) mod names;
 
 use std::collections::BTreeSet;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use self::crash::{Outcome, next};
 use super::{Disk, DiskFile};
 use contents::Contents;
 use names::{Names, Renaming};
@@ -32,17 +34,6 @@ pub struct SimDisk {
     /// Which of the disk's directories this is, as an index into [`DiskState::folders`].
     at: usize,
     state: Arc<Mutex<DiskState>>,
-}
-
-/// What a power failure does to unsynced writes and changes of names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// By chance, each write is kept, lost or torn, and each change of a name is kept or lost.
-    Chance,
-    /// All unsynced writes and changes of names are kept.
-    Kept,
-    /// All unsynced writes and changes of names are lost.
-    Lost,
 }
 
 /// Which reads of a simulated disk fail.
@@ -306,23 +297,6 @@ impl DiskState {
         let files = names.map(|id| &self.files[*id]);
         files.map(|file| file.written.len() as u64).sum()
     }
-}
-
-pub(super) fn kept(outcome: Outcome, random: &mut u64) -> bool {
-    match outcome {
-        Outcome::Chance => next(random).is_multiple_of(2),
-        Outcome::Kept => true,
-        Outcome::Lost => false,
-    }
-}
-
-/// The next random number, from the splitmix64 sequence.
-pub(super) fn next(random: &mut u64) -> u64 {
-    *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *random;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 pub(super) fn failure() -> io::Error {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::{Outcome, kept};
+use super::crash::{Outcome, kept};
 
 /// One atomic change of names: for each name, what it refers to afterwards, or `None`.
 pub(crate) type Renaming = Vec<(String, Option<usize>)>;

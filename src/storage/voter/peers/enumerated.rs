@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Grounds, may_witness, welcomes_needed};
+use super::{WitnessFacts, may_witness, welcomes_needed};
 
 /// What a founder other than the subject has on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,7 +125,7 @@ impl State {
     /// The subject says hello to one of the others, whose rules are the product's.
     fn met(&self, at: usize) -> Option<Self> {
         let other = self.others[at];
-        let is_witness = may_witness(Grounds {
+        let is_witness = may_witness(WitnessFacts {
             logged_here: other.place == Place::Holds,
             is_founding: true,
             same_founders: true,

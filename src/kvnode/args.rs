@@ -1,0 +1,245 @@
+//! The server's options, and their translation into a node configuration.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Parser;
+
+use super::logging::LogFormat;
+use super::{auth, tls};
+use crate::kv::{Kv, Limits};
+use crate::node::{Config, Timing, check_address, parse_members};
+use crate::raft::{MemberRole, NodeId};
+use crate::{http, redis};
+
+/// One node of a replicated key/value store.
+///
+/// To try it out, run `kvnode --dev`, then `kvcli` in another terminal.
+///
+/// To bootstrap a cluster, start one node per machine with the same --cluster list and its own
+/// --id. The first start needs 3 of 3 nodes, or 4 of 5; after that a majority is enough.
+///
+/// To join an existing cluster, start a node with a new --id, --listen and --join. It votes once it
+/// has caught up. A node that lost its data directory rejoins the same way, with its old --id.
+/// After the first start the membership is in the log, and `kvcli member` shows and changes it.
+///
+/// Flags override environment variables, which override the --config file.
+///
+/// Offline commands, each with its own --help:
+///   kvnode inspect DIR          show and verify the contents of a data directory
+///   kvnode backup DIR FILE      back up a data directory
+///   kvnode restore FILE ...     create a data directory for a new cluster from a backup
+///   kvnode recover DIR...       force a one-node cluster after permanent quorum loss
+///
+/// Exit codes: 0 clean shutdown, 1 failure, 2 usage error, 3 data directory in use, 4 data
+/// directory damaged, quarantined, replaced or another node's, 5 cannot listen.
+#[derive(Parser)]
+#[command(name = "kvnode", version, about, long_about, verbatim_doc_comment)]
+pub(super) struct Args {
+    /// Read settings from this TOML file. Its keys are the option names.
+    #[arg(long, env = "RAFTKV_CONFIG", value_name = "FILE")]
+    pub config: Option<std::path::PathBuf>,
+    /// Validate the configuration and exit.
+    #[arg(long)]
+    pub check_config: bool,
+    /// Print the effective configuration as a commented TOML file and exit.
+    #[arg(long)]
+    pub print_config: bool,
+    /// This node's permanent, unique id: 1 or higher.
+    #[arg(long, env = "RAFTKV_ID")]
+    pub id: NodeId,
+    /// Initial members of a new cluster, including this node. Must be the same on all nodes.
+    #[arg(
+        long,
+        env = "RAFTKV_MEMBERS",
+        value_name = "ID=HOST:PORT,...",
+        conflicts_with = "join"
+    )]
+    pub cluster: Option<String>,
+    /// Join an existing cluster through these nodes.
+    #[arg(
+        long,
+        env = "RAFTKV_JOIN",
+        value_name = "HOST:PORT,...",
+        value_delimiter = ','
+    )]
+    pub join: Vec<String>,
+    /// With --join: replicate the log as a non-voting learner.
+    #[arg(long, env = "RAFTKV_LEARNER")]
+    pub learner: bool,
+    /// Do not rejoin automatically with a new data directory: wait for `kvcli member add` or
+    /// `replace`.
+    #[arg(long, env = "RAFTKV_NO_REJOIN")]
+    pub no_rejoin: bool,
+    /// Data directory, created if missing.
+    #[arg(long, env = "RAFTKV_DATA", value_name = "DIR")]
+    pub data: std::path::PathBuf,
+    /// Cluster name. Nodes and clients that give another name are refused.
+    #[arg(
+        long,
+        env = "RAFTKV_CLUSTER_NAME",
+        default_value = "raftkv",
+        value_name = "NAME"
+    )]
+    pub cluster_name: String,
+    /// Listen address, if it differs from the advertised address.
+    #[arg(long, env = "RAFTKV_LISTEN", value_name = "HOST:PORT")]
+    pub listen: Option<String>,
+    /// Serve HTTP (metrics, health, web page) here instead of on the main port. Use the same port
+    /// on all nodes, so that the web page finds them.
+    #[arg(long, env = "RAFTKV_ADMIN_LISTEN", value_name = "HOST:PORT")]
+    pub admin_listen: Option<String>,
+    /// Extra names to accept in the HTTP Host header, such as a load balancer's. IP addresses, this
+    /// machine's name and the members' names are always accepted.
+    #[arg(
+        long,
+        env = "RAFTKV_HTTP_HOST",
+        value_name = "HOST,...",
+        value_delimiter = ','
+    )]
+    pub http_host: Vec<String>,
+    /// Address advertised to peers and clients, if it differs from --cluster and --listen.
+    #[arg(long, env = "RAFTKV_ADDRESS", value_name = "HOST:PORT")]
+    pub address: Option<String>,
+    /// Override the addresses at which this node dials its peers, for example to use a tunnel.
+    #[arg(long, env = "RAFTKV_REACH", value_name = "ID=HOST:PORT,...")]
+    pub reach: Option<String>,
+    /// Heartbeat interval in milliseconds.
+    #[arg(
+        long,
+        env = "RAFTKV_HEARTBEAT_MS",
+        default_value_t = 50,
+        value_name = "MS"
+    )]
+    pub heartbeat_ms: u64,
+    /// Minimum election timeout in milliseconds. Each timeout is randomized up to twice this.
+    #[arg(
+        long,
+        env = "RAFTKV_ELECTION_MS",
+        default_value_t = 250,
+        value_name = "MS"
+    )]
+    pub election_ms: u64,
+    /// Maximum key size. Must be the same on all nodes, and cannot be changed later.
+    #[arg(long, env = "RAFTKV_MAX_KEY_BYTES", default_value_t = Limits::default().max_key_bytes,
+          value_name = "BYTES")]
+    pub max_key_bytes: usize,
+    /// Maximum value size. Must be the same on all nodes, and cannot be changed later.
+    #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES",
+          default_value_t = Limits::default().max_value_bytes, value_name = "BYTES")]
+    pub max_value_bytes: usize,
+    /// Size of the watch history. A watcher that falls further behind must read its keys again.
+    /// Must be the same on all nodes, and cannot be changed later.
+    #[arg(long, env = "RAFTKV_HISTORY_BYTES",
+          default_value_t = Limits::default().history_bytes, value_name = "BYTES")]
+    pub history_bytes: usize,
+    /// Take a snapshot when the log has grown by this many bytes, or by the size of the last
+    /// snapshot if that is larger. -1: only on request (kvcli snapshot); the log grows until then.
+    #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", default_value_t = 64 << 20,
+          value_parser = clap::value_parser!(i64).range(-1..), allow_hyphen_values = true,
+          value_name = "BYTES")]
+    pub snapshot_log_bytes: i64,
+    /// Interval in seconds for verifying the checksums of the log and snapshots. 0: never.
+    #[arg(
+        long,
+        env = "RAFTKV_SCRUB",
+        default_value_t = 86400,
+        value_name = "SECONDS"
+    )]
+    pub scrub: u64,
+    /// Interval in seconds for comparing the state of all replicas; the leader's setting applies.
+    /// 0: only on request (kvcli verify).
+    #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
+          value_name = "SECONDS")]
+    pub verify_interval: u64,
+    /// Log requests and disk writes that take at least this many milliseconds. 0: never.
+    #[arg(
+        long,
+        env = "RAFTKV_SLOW_REQUEST",
+        default_value_t = 500,
+        value_name = "MS"
+    )]
+    pub slow_request: u64,
+    /// Format of the log on standard error.
+    #[arg(long, env = "RAFTKV_LOG_FORMAT", value_enum, default_value = "text")]
+    pub log_format: LogFormat,
+    #[command(flatten)]
+    pub tls: tls::TlsArgs,
+    #[command(flatten)]
+    pub auth: auth::AuthArgs,
+}
+
+/// Validates the options and builds the node's configuration. Errors name the option to change.
+pub(super) fn configured(args: Args) -> Result<(Config, Limits), String> {
+    // clap does not see the conflict if one of the two comes from the config file.
+    if args.cluster.is_some() && !args.join.is_empty() {
+        return Err("--cluster and --join cannot be used together".into());
+    }
+    let list = args.cluster.as_deref();
+    let members = list.map(|list| members(list, args.id)).transpose();
+    let members = members?.unwrap_or_default();
+    let addresses = [
+        ("--join", &args.join[..]),
+        ("--address", args.address.as_slice()),
+        ("--admin-listen", args.admin_listen.as_slice()),
+    ];
+    for (option, address) in addresses
+        .iter()
+        .flat_map(|(o, all)| all.iter().map(move |a| (o, a)))
+    {
+        let checked = check_address(address);
+        checked.map_err(|message| format!("{option}: {message}"))?;
+    }
+    let limits = Limits {
+        max_key_bytes: args.max_key_bytes,
+        max_value_bytes: args.max_value_bytes,
+        history_bytes: args.history_bytes,
+        ..Limits::default()
+    };
+    limits.validate().map_err(|error| error.to_string())?;
+    let mut config = Config::new(args.id, members, args.data);
+    config.cluster = args.cluster_name;
+    config.listen = args.listen;
+    config.admin_listen = args.admin_listen;
+    config.http_hosts = args.http_host;
+    config.address = args.address;
+    config.join = args.join;
+    config.rejoins = !args.no_rejoin;
+    if args.learner {
+        config.joins_as = MemberRole::Learner;
+    }
+    if let Some(list) = args.reach {
+        config.reach = parse_members(&list).map_err(|why| format!("--reach: {why}"))?;
+    }
+    // -1 becomes `None`: snapshots only on request.
+    config.snapshot_log_bytes = u64::try_from(args.snapshot_log_bytes).ok();
+    config.hosts = vec![http::host, redis::host];
+    config.tls = args.tls.credentials(&config.cluster)?;
+    config.requires_login = args.auth.requires_login();
+    config.danger = args.auth.danger(&config);
+    config.allows_danger = args.auth.is_insecure();
+    auth::check(&config)?;
+    config.scrub = (args.scrub > 0).then(|| Duration::from_secs(args.scrub));
+    let slow = Duration::from_millis(args.slow_request);
+    config.slow_request = (!slow.is_zero()).then_some(slow);
+    config.timing = Timing {
+        heartbeat: Duration::from_millis(args.heartbeat_ms),
+        election: Duration::from_millis(args.election_ms),
+        ..Timing::default()
+    };
+    Ok((config, limits))
+}
+
+/// Reads the nodes of a `--cluster` list, one of which must be `id`.
+pub(super) fn members(list: &str, id: NodeId) -> Result<BTreeMap<NodeId, String>, String> {
+    let members = parse_members(list).map_err(|message| format!("--cluster: {message}"))?;
+    if members.contains_key(&id) {
+        return Ok(members);
+    }
+    let ids: Vec<String> = members.keys().map(NodeId::to_string).collect();
+    Err(format!(
+        "--cluster lists the nodes {} but not this one, --id {id}: the list must name every node, \
+         and be the same on each",
+        ids.join(", "),
+    ))
+}

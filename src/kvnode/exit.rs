@@ -1,0 +1,59 @@
+//! Exit codes, which `--help` documents, and the errors that lead to each.
+
+use std::io;
+use std::process::ExitCode;
+
+use crate::node::StartError;
+use crate::storage::StorageError;
+
+#[derive(Clone, Copy)]
+pub(super) enum Exit {
+    Stopped = 0,
+    Failed = 1,
+    Usage = 2,
+    Locked = 3,
+    Folder = 4,
+    Listen = 5,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        ExitCode::from(exit as u8)
+    }
+}
+
+pub(super) type Done = Result<Exit, (Exit, String)>;
+
+pub(super) fn explain(error: StartError) -> (Exit, String) {
+    let exit = match &error {
+        StartError::Config(_) => Exit::Usage,
+        StartError::Net(_) => Exit::Listen,
+        StartError::Storage(error) => of_storage(error),
+        StartError::Thread(_) => Exit::Failed,
+        StartError::Restore(_) | StartError::Inadmissible(_) => Exit::Folder,
+    };
+    (exit, error.to_string())
+}
+
+pub(super) fn of_storage(error: &StorageError) -> Exit {
+    match error {
+        StorageError::Locked { .. } => Exit::Locked,
+        StorageError::Io { .. } => Exit::Failed,
+        StorageError::Unusable { .. } => Exit::Usage,
+        _ => Exit::Folder,
+    }
+}
+
+pub(super) fn failed(error: StorageError) -> (Exit, String) {
+    match &error {
+        StorageError::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => {
+            let (exit, what) = if path.file_name().is_some_and(|name| name == "identity") {
+                (Exit::Folder, ": this is not a complete data directory")
+            } else {
+                (Exit::Usage, "")
+            };
+            (exit, format!("there is no {}{what}", path.display()))
+        }
+        _ => (of_storage(&error), error.to_string()),
+    }
+}

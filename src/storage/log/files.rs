@@ -1,0 +1,55 @@
+//! The segment list that the log writer shares with the scrubber.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+/// The segments by number. The log writer updates them; the scrubber reads them.
+#[derive(Default)]
+pub(in crate::storage) struct LogFiles(Mutex<BTreeMap<u64, LogFile>>);
+
+#[derive(Clone, Copy, Default)]
+struct LogFile {
+    /// Up to here, in bytes from the start of the file, there are durable records.
+    end: u64,
+    /// The segment is damaged. The writer must roll over, so that it can be compacted.
+    must_roll: bool,
+}
+
+impl LogFiles {
+    /// The segment has durable records up to `end`.
+    pub fn note(&self, number: u64, end: u64) {
+        self.0.lock().entry(number).or_default().end = end;
+    }
+
+    /// The segment is not part of the log any more. To be called before its file is changed.
+    pub fn remove(&self, number: u64) {
+        self.0.lock().remove(&number);
+    }
+
+    /// Whether the writer must roll over from this segment.
+    pub fn must_roll(&self, number: u64) -> bool {
+        let files = self.0.lock();
+        files.get(&number).is_some_and(|file| file.must_roll)
+    }
+
+    pub fn give_up(&self, number: u64) {
+        if let Some(file) = self.0.lock().get_mut(&number) {
+            file.must_roll = true;
+        }
+    }
+
+    pub fn end(&self, number: u64) -> Option<u64> {
+        self.0.lock().get(&number).map(|file| file.end)
+    }
+
+    /// The first segment from `number` on.
+    pub fn next(&self, number: u64) -> Option<u64> {
+        let files = self.0.lock();
+        files.range(number..).next().map(|(number, _)| *number)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.0.lock().values().map(|file| file.end).sum()
+    }
+}
