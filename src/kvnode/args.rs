@@ -36,6 +36,14 @@ use crate::{http, redis};
 #[derive(Parser)]
 #[command(name = "kvnode", version, about, long_about, verbatim_doc_comment)]
 pub(super) struct Args {
+    /// Run a one-node store for development, on 127.0.0.1:7001 (or --listen) with its data kept in
+    /// ./raftkv-dev (or --data). Ignores the RAFTKV_* variables.
+    #[arg(long, conflicts_with_all = [
+        "config", "id", "cluster", "cluster_name", "join", "learner", "no_rejoin", "reach",
+        "address", "require_login", "tls_cert", "tls_key", "tls_ca", "tls_client_auth",
+        "tls_optional", "cluster_secret_file",
+    ])]
+    pub dev: bool,
     /// Read settings from this TOML file. Its keys are the option names.
     #[arg(long, env = "RAFTKV_CONFIG", value_name = "FILE")]
     pub config: Option<std::path::PathBuf>,

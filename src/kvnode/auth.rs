@@ -13,7 +13,7 @@ use crate::users::{self, hash};
 const ADMIN: &str = "admin";
 
 /// Alternative to `--admin-password-file`.
-const PASSWORD: &str = "RAFTKV_ADMIN_PASSWORD";
+pub(super) const PASSWORD: &str = "RAFTKV_ADMIN_PASSWORD";
 
 /// Timeout of one attempt to create the first administrator.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,17 +33,19 @@ pub(super) struct AuthArgs {
     /// passwords or impersonate a node.
     #[arg(long, env = "RAFTKV_INSECURE")]
     insecure: bool,
+    #[arg(skip = std::env::var(PASSWORD).ok().filter(|it| !it.is_empty()))]
+    pub admin_password: Option<String>,
 }
 
 impl AuthArgs {
     pub fn requires_login(&self) -> bool {
-        self.require_login || self.admin_password_file.is_some() || password_in_variable().is_some()
+        self.require_login || self.admin_password_file.is_some() || self.admin_password.is_some()
     }
 
     /// The command that creates the first administrator, if a password is configured.
     pub fn first_administrator(&self) -> Result<Option<Command>, String> {
         let password = match &self.admin_password_file {
-            None => password_in_variable(),
+            None => self.admin_password.clone(),
             Some(path) => {
                 let read = std::fs::read_to_string(path);
                 let text = read.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
@@ -86,10 +88,6 @@ impl AuthArgs {
     pub fn is_insecure(&self) -> bool {
         self.insecure
     }
-}
-
-fn password_in_variable() -> Option<String> {
-    std::env::var(PASSWORD).ok().filter(|it| !it.is_empty())
 }
 
 /// Refuses an unprotected public address before the data directory is touched. An address from the

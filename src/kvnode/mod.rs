@@ -8,6 +8,7 @@
 
 mod args;
 mod auth;
+mod dev;
 mod exit;
 mod logging;
 mod offline;
@@ -37,7 +38,6 @@ use crate::machine::StateMachine;
 use crate::node::{Config, Handle, Node, NodeError, StartError};
 use crate::raft::Fault;
 use crate::storage::{Disk, QuarantineCause, StorageError};
-use crate::tls::Credentials;
 
 use args::{Args, configured};
 use exit::{Exit, explain};
@@ -104,10 +104,14 @@ fn run(
     args: Args,
     open_disk: impl Fn(&Path) -> Result<Arc<dyn Disk>, StorageError>,
 ) -> Result<Exit, (Exit, String)> {
+    let is_dev = args.dev;
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(|message| (Exit::Usage, message))?;
     let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
     let (config, limits) = configured(args).map_err(|message| (Exit::Usage, message))?;
+    if is_dev {
+        dev::check(&config)?;
+    }
     // Registered first, so that a signal during startup still leads to a clean shutdown.
     let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
@@ -117,7 +121,7 @@ fn run(
         open_disk,
     )?;
     match (
-        serve(&node, admin, config.tls.as_deref(), signals),
+        serve(&node, &config, admin, is_dev, signals),
         node.quarantined(),
     ) {
         (Err(_), Some(QuarantineCause::Diverged)) if config.rejoins => Err(restart()),
@@ -179,15 +183,24 @@ fn start(
 /// Waits until a signal or a failure ends the node.
 fn serve(
     node: &Handle<Kv>,
+    config: &Config,
     admin: Option<Command>,
-    tls: Option<&Credentials>,
+    is_dev: bool,
     mut signals: Signals,
 ) -> Result<Exit, (Exit, String)> {
+    let tls = config.tls.as_deref();
     let closer = signals.handle();
     let (running, stopped) = crossbeam::channel::bounded::<()>(0);
     let ended = thread::scope(|scope| {
         scope.spawn(move || systemd::report(node, &stopped));
-        scope.spawn(move || admin.map(|admin| auth::create_admin(node, &admin)));
+        scope.spawn(move || {
+            if let Some(admin) = admin {
+                auth::create_admin(node, &admin);
+            }
+            if is_dev {
+                dev::announce(node, config);
+            }
+        });
         scope.spawn(move || {
             let mut others = (signals.forever()).filter(|it| !tls::reload_on_sighup(*it, tls));
             if let Some(signal) = others.next() {

@@ -8,14 +8,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use toml::de::DeTable;
 
 use super::args::Args;
+use super::dev;
 
 /// Options that are not allowed in the config file.
-const FLAGS_ONLY: [&str; 3] = ["config", "check_config", "print_config"];
+const FLAGS_ONLY: [&str; 4] = ["dev", "config", "check_config", "print_config"];
 
 pub(super) enum Action {
     Run(Args),
@@ -27,24 +29,36 @@ pub(super) enum Action {
 pub(super) fn read() -> Result<Action, String> {
     let words: Vec<OsString> = env::args_os().collect();
     let mut command = Args::command();
-    let file = file_of(&command, &words);
+    let is_dev = words.iter().any(|word| word == "--dev");
+    if is_dev {
+        command = dev::without_environment(command);
+        let listen =
+            leniently(&command, &words).and_then(|mut it| it.remove_one::<String>("listen"));
+        command = dev::with_defaults(command, listen.as_deref())?;
+    }
+    let file = file_of(&command, &words).filter(|_| !is_dev);
     if let Some(path) = &file {
         command = with_file(command, path)?;
     }
     if is_asked_to_print(&command, &words) {
         command = command.mut_args(|arg| arg.required(false));
         let matches = command.clone().get_matches_from(words);
-        return Ok(Action::Print(printed(&command, &matches, file.is_some())));
+        return Ok(Action::Print(printed(&command, &matches)));
     }
     let matches = command.try_get_matches_from(words).unwrap_or_else(|error| {
         let is_mistake = error.use_stderr();
         let _ = error.print();
         if let Some(path) = file.filter(|_| is_mistake) {
             eprintln!("\nSettings come from {}, too.", path.display());
+        } else if error.kind() == ErrorKind::MissingRequiredArgument {
+            eprintln!("\nTo try raftkv with one local node, run: kvnode --dev");
         }
         std::process::exit(error.exit_code());
     });
-    let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    if is_dev {
+        args.auth.admin_password = None;
+    }
     Ok(if args.check_config {
         Action::Check(args)
     } else {
@@ -147,7 +161,7 @@ fn words_of(value: &toml::Value, option: &Arg) -> Option<Vec<String>> {
 }
 
 /// Renders a commented config file. Defaults are commented out.
-fn printed(command: &Command, matches: &ArgMatches, has_file: bool) -> String {
+fn printed(command: &Command, matches: &ArgMatches) -> String {
     let mut out = String::from("# Settings of a node, for kvnode --config FILE.\n");
     for option in settings(command) {
         let (id, name) = (
@@ -165,10 +179,10 @@ fn printed(command: &Command, matches: &ArgMatches, has_file: bool) -> String {
             .flatten()
             .map(|value| value.to_string_lossy().into_owned())
             .collect();
-        // clap sees a file's settings as defaults too, so compare with the built-in ones.
+        // clap sees settings from a file or --dev as defaults, so compare with the built-in ones.
         let is_default = match matches.value_source(id) {
             None => true,
-            Some(ValueSource::DefaultValue) => !has_file || values == defaults(id),
+            Some(ValueSource::DefaultValue) => values == defaults(id),
             Some(_) => false,
         };
         let mark = if is_default { "# " } else { "" };

@@ -1,4 +1,8 @@
-//! The examples for a terminal in a page of the documentation, and how they are executed.
+//! Runs the terminal examples of the documentation, and the embedding example.
+
+#[path = "../../examples/embedded.rs"]
+#[expect(dead_code, reason = "the test picks its own ports instead of `main`")]
+mod embedded;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -107,4 +111,11 @@ fn a_large_number_of_the_page_stands_for_any_and_a_small_one_for_itself() {
         (&*examples[0].command, &*examples[0].shown),
         ("one\ntwo\n", "1\n2\n")
     );
+}
+
+/// Adds 5, repeats that request at the next leader, and adds 2.
+#[test]
+fn the_embedded_example_survives_the_loss_of_its_leader() {
+    let addresses = raftkv::testkit::free_addresses(3).unwrap();
+    assert_eq!(embedded::run(&addresses).unwrap(), 7);
 }

@@ -8,6 +8,7 @@ mod bench;
 mod cluster;
 mod commands;
 mod day_one;
+mod dev;
 mod durability;
 mod durable;
 mod examples;

@@ -111,7 +111,10 @@ fn settings_are_checked_without_a_node() {
     assert_eq!(bad.status.code(), Some(2), "{bad:#?}");
     assert!(sentence(&bad).contains("election timeout"), "{bad:#?}");
     let both = check("cluster = \"1=127.0.0.1:7001\"\njoin = [\"127.0.0.1:7002\"]\n");
-    assert!(sentence(&both).contains("cannot be used together"), "{both:#?}");
+    assert!(
+        sentence(&both).contains("cannot be used together"),
+        "{both:#?}"
+    );
     assert!(!data.exists());
 }
 
