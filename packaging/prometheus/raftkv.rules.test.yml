@@ -1,4 +1,4 @@
-# The situation that each alert is for: promtool test rules raftkv.rules.test.yml
+# Tests for each alert: promtool test rules raftkv.rules.test.yml
 rule_files: [raftkv.rules.yml]
 evaluation_interval: 15s
 tests:
@@ -21,8 +21,8 @@ tests:
               job: "raftkv"
               severity: "critical"
             exp_annotations:
-              summary: "raftkv has no leader: nothing is read or written"
-              action: "Start the nodes that are down. `kvcli status` shows who answers and how many a quorum needs."
+              summary: "raftkv has no leader: reads and writes fail"
+              action: "Start the nodes that are down. `kvcli status` shows the reachable nodes and the quorum size."
   - name: All nodes are down.
     interval: 15s
     input_series:
@@ -40,9 +40,9 @@ tests:
               job: "raftkv"
               severity: "critical"
             exp_annotations:
-              summary: "raftkv has no leader: nothing is read or written"
-              action: "Start the nodes that are down. `kvcli status` shows who answers and how many a quorum needs."
-  - name: A certificate ends in ten days, and a node lets in everybody.
+              summary: "raftkv has no leader: reads and writes fail"
+              action: "Start the nodes that are down. `kvcli status` shows the reachable nodes and the quorum size."
+  - name: A certificate expires in ten days, and a node lets in everybody.
     interval: 1m
     input_series:
       - series: 'raftkv_certificate_left_seconds{job="raftkv",instance="n1"}'
@@ -62,8 +62,8 @@ tests:
               instance: "n1"
               severity: "critical"
             exp_annotations:
-              summary: "The certificate of n1 ends in 10d 0h 0m 0s"
-              action: "Make another one (`kvcli tls init`), copy it to the node, and reload its service."
+              summary: "The certificate of n1 expires in 10d 0h 0m 0s"
+              action: "Issue a new one (`kvcli tls init`), copy it to the node, and reload its service."
       - alertname: RaftkvInsecure
         eval_time: 2h
         exp_alerts:
@@ -72,7 +72,7 @@ tests:
               instance: "n2"
               severity: "warning"
             exp_annotations:
-              summary: "n2 lets whoever reaches it read and change everything"
+              summary: "n2 gives anonymous clients full access"
               action: "Give the nodes certificates and the cluster an administrator."
   - name: One node of three is down.
     interval: 15s
@@ -93,8 +93,8 @@ tests:
               job: "raftkv"
               severity: "critical"
             exp_annotations:
-              summary: "If one more node of raftkv fails, nothing is read or written"
-              action: "`kvcli member list` names the node that is silent, and says what to do."
+              summary: "If one more node of raftkv fails, quorum is lost"
+              action: "`kvcli member list` shows the unreachable node and the next step."
   - name: One node does not answer.
     interval: 15s
     input_series:
@@ -111,8 +111,8 @@ tests:
               instance: "n2"
               severity: "warning"
             exp_annotations:
-              summary: "n2 does not answer"
-              action: "Start it. If its machine or its folder is lost: `kvcli member replace`."
+              summary: "n2 is unreachable"
+              action: "Start it. If its machine or data directory is lost: `kvcli member replace`."
   - name: Leadership changes four times a minute.
     interval: 15s
     input_series:
@@ -146,7 +146,7 @@ tests:
               severity: "warning"
             exp_annotations:
               summary: "Node 2 is 20k entries behind n1"
-              action: "Its disk or its network is slower than what is written. `kvcli status -v` shows how long its stages take."
+              action: "Its disk or network cannot keep up with writes. `kvcli status -v` shows its stage latencies."
   - name: Each sync takes between 0.1 and 0.2 seconds.
     interval: 15s
     input_series:
@@ -165,8 +165,8 @@ tests:
               instance: "n1"
               severity: "warning"
             exp_annotations:
-              summary: "One sync of n1 in a hundred takes 199ms or more"
-              action: "Find out who else uses the disk, or move the data folder to a faster one."
+              summary: "The p99 disk sync latency of n1 is 199ms"
+              action: "Check for competing I/O, or move the data directory to a faster disk."
   - name: A write of the log does not return.
     interval: 15s
     input_series:
@@ -183,8 +183,8 @@ tests:
               instance: "n1"
               severity: "critical"
             exp_annotations:
-              summary: "The disk of n1 has not returned for 45s"
-              action: "Look at the kernel's log. Stop the node if the disk does not come back."
+              summary: "The disk of n1 has been stalled for 45s"
+              action: "Check the kernel log. Stop the node if the disk does not recover."
   - name: The disk of a node is full.
     interval: 15s
     input_series:
@@ -200,7 +200,7 @@ tests:
               severity: "critical"
             exp_annotations:
               summary: "The log of n1 cannot grow: its disk is full"
-              action: "Make space. Nothing else has to be done."
+              action: "Free disk space. The node resumes automatically."
   - name: The next snapshot of a node may find no room.
     interval: 15s
     input_series:
@@ -220,7 +220,7 @@ tests:
               severity: "warning"
             exp_annotations:
               summary: "n1 has only 256MiB of disk left"
-              action: "Make space on its disk, or give it a larger one."
+              action: "Free disk space, or enlarge the disk."
   - name: Damage was found, and is not repaired.
     interval: 15s
     input_series:
@@ -235,7 +235,7 @@ tests:
               instance: "n1"
               severity: "critical"
             exp_annotations:
-              summary: "n1 has found damage in its files, and not repaired it yet"
+              summary: "n1 has corrupt files that are not repaired yet"
               action: "`kvcli status` names the file. Replace the disk."
   - name: A replica differed, and was rebuilt between two scrapes.
     interval: 15s
@@ -272,8 +272,8 @@ tests:
               outcome: "busy"
               severity: "warning"
             exp_annotations:
-              summary: "10 requests a second end as busy in raftkv"
-              action: "busy: more is asked for than the disks take. unknown: no majority answers in time."
+              summary: "10 requests per second fail as busy in raftkv"
+              action: "busy: the load exceeds disk throughput. unknown: no quorum responds in time."
   - name: A node has 900 of 1,000 files open.
     interval: 15s
     input_series:
@@ -290,8 +290,8 @@ tests:
               instance: "n1"
               severity: "warning"
             exp_annotations:
-              summary: "n1 has 90% of the files and connections open that it may have"
-              action: "Raise LimitNOFILE of the service, or find out who leaves connections open."
+              summary: "n1 has 90% of its file descriptor limit in use"
+              action: "Raise LimitNOFILE of the service, or look for clients that leak connections."
   - name: A cluster that works raises no alert.
     interval: 15s
     input_series:

@@ -1,4 +1,4 @@
-//! One client that speaks HTTP.
+//! One HTTP connection: parses and routes its requests on the event loop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,36 +9,33 @@ use super::response::{Response, Status};
 use crate::net::{Guest, Heard, Input, Line, Service};
 use crate::users::LOG_IN;
 
-/// The paths, for a person who has asked for another one.
-const PATHS: &str = "there is nothing at this path. There are:\n\
-                     /          the cluster in a browser\n\
-                     /livez     whether this node runs\n\
-                     /readyz    whether it serves; why not: /readyz?verbose\n\
-                     /status    what it knows, as JSON\n\
-                     /metrics   numbers for Prometheus\n\
-                     /user      who you are, and what you may do\n\
-                     /keys      keys: /keys?prefix=P&after=KEY&limit=N\n\
+/// The body of a 404 response.
+const PATHS: &str = "not found. Available paths:\n\
+                     /          web page\n\
+                     /livez     liveness probe\n\
+                     /readyz    readiness probe; details: /readyz?verbose\n\
+                     /status    node status as JSON\n\
+                     /metrics   Prometheus metrics\n\
+                     /user      current user and permissions\n\
+                     /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
                      /keys/KEY  the value of a key; PUT and DELETE change it\n";
 
-/// What a client is told that waits for this before it sends a long value.
+/// The response to `Expect: 100-continue`.
 const GO_ON: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-/// A client that speaks HTTP.
 pub struct Conversation {
     office: Arc<Office>,
     line: Line,
-    /// Whether a request has come in part.
+    /// Whether a request is partly received.
     has_begun: bool,
-    /// Whether the client was told to send the body of that request.
     may_go_on: bool,
-    /// Whether the client has asked for the last time.
+    /// Whether the connection closes after the current response.
     has_ended: bool,
-    /// Whether it has logged in with one of its requests.
+    /// Whether any request on this connection has authenticated.
     is_known: Arc<AtomicBool>,
 }
 
 impl Conversation {
-    /// For a client that has just connected.
     pub fn new(office: Arc<Office>, line: Line) -> Self {
         Self {
             office,
@@ -67,8 +64,8 @@ impl Conversation {
             path if path.starts_with("/keys/") => Matter::Keys,
             path => {
                 let response = match path {
-                    // Whoever watches over the process may know it by any name, and would end it
-                    // if it did not answer.
+                    // No Host check: a supervisor may use any name, and kills the process if the
+                    // probe fails.
                     "/livez" => Response::text(Status::Fine, "ok\n"),
                     _ => Response::text(Status::Missing, PATHS),
                 };
@@ -80,10 +77,10 @@ impl Conversation {
             .leave(matter, Asker::new(&self.line, &self.is_known, request));
     }
 
-    /// The headers of a request have come, and its body has not come whole.
+    /// Handles a request whose body is incomplete.
     fn await_body(&mut self, head: &Head) -> Heard {
         self.has_begun = true;
-        // A stranger's value is not kept in memory.
+        // Do not buffer a body without credentials.
         if head.request.login.is_none() && self.office.home().turns_strangers_away() {
             let response = Response::text(Status::LoggedOut, format!("{LOG_IN}\n"));
             return self.refuse(&response.asking(&head.request));
@@ -95,7 +92,7 @@ impl Conversation {
         Heard::Incomplete
     }
 
-    /// What the client sends is not understood from here on, or not wanted.
+    /// Sends an error and closes the connection.
     fn refuse(&self, response: &Response) -> Heard {
         let bytes = response.bytes(false, true);
         self.line.say(|out| out.extend_from_slice(&bytes));
@@ -122,7 +119,7 @@ impl Guest for Conversation {
         }
         let body = input.take(len).slice(head.len..);
         (self.has_begun, self.may_go_on) = (false, false);
-        // Who has no business here does not keep a place that a client could have.
+        // No keep-alive without credentials, to free the connection slot.
         let is_stranger = head.request.login.is_none() && self.office.home().turns_strangers_away();
         self.has_ended = head.request.is_last || is_stranger;
         self.answer(Request {
@@ -137,7 +134,7 @@ impl Guest for Conversation {
         self.has_ended
     }
 
-    /// Who does not log in with his first requests does not keep a place that a client could have.
+    /// Partial requests and unauthenticated connections time out, to free their slots.
     fn must_hurry(&self) -> bool {
         let is_known = || self.is_known.load(Ordering::SeqCst);
         self.has_begun || self.office.home().turns_strangers_away() && !is_known()

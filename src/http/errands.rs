@@ -1,9 +1,8 @@
-//! The way of what clients want of keys to the leader, whichever node that is.
+//! Forwards HTTP key requests to the leader.
 //!
-//! [`Errands`] decides, as for clients of Redis: so a write is executed once, also if the leader
-//! fails in the middle of it. But each attempt is made by the thread `http`, also one at this very
-//! node: people at a page are few, so the shorter way that the door for Redis takes through the
-//! event loop would gain nothing.
+//! [`Errands`] handles sessions and retries, so a write is applied once across leader changes.
+//! Unlike in the Redis front end, even local attempts use a socket: HTTP traffic is too light to
+//! need a fast path.
 
 use std::io;
 use std::time::Duration;
@@ -14,33 +13,28 @@ use crate::client::{Attempt, Carrier, Errands, Fence, Options, Routes, Step, Tol
 use crate::net::Home;
 use crate::users::By;
 
-/// How long a client waits for the cluster at the most. That is more than an election takes.
+/// Longer than an election.
 pub const PATIENCE: Duration = Duration::from_secs(4);
 
-/// How long a node may take to answer before another one is asked.
+/// How long to wait for one node before trying another.
 const ATTEMPT: Duration = Duration::from_millis(500);
 
-/// The carrier's first server is asked whether this node is ready, and is now this node and now
-/// that. Those that errands know come after it.
+/// The multiplexer's server 0 is reserved for the readiness probe.
 const FIRST: usize = 1;
 
-/// The requests about keys that are under way. There is no more than one for each connection.
+/// The key requests in flight, at most one per connection.
 pub struct ToLeader {
     errands: Errands<Trip>,
     pub fence: Fence,
 }
 
-/// Who waits for an answer, and what makes it.
 struct Trip {
     asker: Asker,
     question: Question,
 }
 
 impl ToLeader {
-    /// No requests yet.
-    ///
-    /// # Errors
-    /// If the node's own address is none.
+    /// Fails if the node's own address is invalid.
     pub fn new(home: &Home) -> io::Result<Self> {
         let routes = Routes::new([home.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
@@ -50,7 +44,7 @@ impl ToLeader {
         })
     }
 
-    /// Begins to ask for a client, with the rights of its user.
+    /// Starts a request with the rights of `by`.
     pub fn begin(
         &mut self,
         (by, now): (By, Duration),
@@ -61,7 +55,7 @@ impl ToLeader {
         self.errands.begin_for(by, now, wish, trip);
     }
 
-    /// Makes the attempts that are due, and tells the clients whose requests have ended.
+    /// Sends the attempts that are due, and responds to completed requests.
     pub fn go_on(&mut self, home: &Home, carrier: &mut Carrier) {
         self.errands.wake(carrier.now());
         while let Some(step) = self.errands.step() {
@@ -74,12 +68,12 @@ impl ToLeader {
         }
     }
 
-    /// When [`go_on`](Self::go_on) has something to do, unless an answer comes before.
+    /// When [`Self::go_on`] must run next, unless a reply arrives first.
     pub fn due(&self) -> Duration {
         self.errands.due().unwrap_or(Duration::MAX)
     }
 
-    /// Notes what came of an attempt. Returns what was none.
+    /// Records an attempt's result. Returns it unchanged if it belongs to the readiness probe.
     pub fn heard(&mut self, told: Told) -> Option<Told> {
         let Some(server) = told.server.checked_sub(FIRST) else {
             return Some(told);
@@ -91,7 +85,7 @@ impl ToLeader {
 }
 
 fn attempt_at(home: &Home, attempt: Attempt, carrier: &mut Carrier) {
-    // Others may reach this node by a way that it has not itself.
+    // The advertised address may be unreachable from the node itself.
     let address = match home.is_at(&attempt.address) {
         true => home.listens.to_string(),
         false => attempt.address,

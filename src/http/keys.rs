@@ -1,7 +1,7 @@
-//! Keys over HTTP: what a request asks of the store, and what its answer says. Pure.
+//! Translates `/keys` requests to store requests, and their results to responses. No I/O.
 //!
-//! The header `ETag` has the revision of a key's last change, and a condition names it. A version
-//! would not do: it begins anew if somebody removes the key and makes it again meanwhile.
+//! The `ETag` is the key's modification revision. Its version would not work, because that restarts
+//! when the key is deleted and recreated.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -16,31 +16,26 @@ use crate::kv::{
 };
 use crate::users::LOG_IN;
 
-/// How many keys a page has if the request does not say it, and at the most.
+/// The default and maximum page size.
 const PAGE: (u32, u32) = (100, 1000);
 
-/// What is written as it is in the path of a key. All else has a percent sign, slashes too.
+/// The bytes that are percent-encoded in a key's path, including slashes.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
     .remove(b'~');
 
-/// What was asked for.
 #[derive(Debug)]
 pub enum Question {
-    /// The keys that begin with the prefix, so many on a page.
+    /// List keys: the prefix and the page size.
     Page(Bytes, u32),
-    /// The value of a key.
     Value,
-    /// To put a value or to delete the key.
+    /// Put or delete.
     Change,
 }
 
-/// Finds out what a request wants of the store.
-///
-/// # Errors
-/// The answer to a request that makes no sense.
+/// Translates a request, or returns its 400 response.
 pub fn ask(request: &Request) -> Result<(Question, Wish), Response> {
     let bad = |why: String| Response::text(Status::Bad, format!("{why}\n"));
     let name = request.path.strip_prefix("/keys/");
@@ -63,7 +58,7 @@ pub fn ask(request: &Request) -> Result<(Question, Wish), Response> {
     let change = Transaction {
         conditions: conditions(request, &key).map_err(bad)?,
         then: vec![step],
-        // What the key has, without its value.
+        // Read the metadata for the ETag of the 412 response.
         otherwise: vec![Step::Range {
             end: Some(after(&key)),
             start: key,
@@ -102,7 +97,7 @@ fn page(request: &Request) -> Result<(Question, Wish), String> {
     let limit = match word("limit").map(str::parse) {
         None => PAGE.0,
         Some(Ok(limit @ 1..)) => PAGE.1.min(limit),
-        Some(_) => return Err("the limit is no number above 0".into()),
+        Some(_) => return Err("limit must be a positive integer".into()),
     };
     let Scan { start, end, .. } = Scan::prefix(prefix.clone());
     let start = match word("after").map(decoded) {
@@ -119,7 +114,7 @@ fn page(request: &Request) -> Result<(Question, Wish), String> {
     Ok((Question::Page(prefix, limit), reading(step)))
 }
 
-/// What the request wants to be so before anything is changed.
+/// The preconditions from `If-Match` and `If-None-Match`.
 fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> {
     let there = |is| Condition {
         key: key.clone(),
@@ -133,19 +128,19 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
         Some(tag) => {
             let revision = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
             let revision = revision.and_then(|text| text.parse().ok());
-            let revision = revision.ok_or("If-Match takes what the header ETag had, or *")?;
+            let revision = revision.ok_or("If-Match must be an ETag or *")?;
             all.push(Condition::unchanged(key.clone(), revision));
         }
     }
     match request.if_none_match.as_deref() {
         None => {}
         Some("*") => all.push(there(Comparison::Equal)),
-        Some(_) => return Err("If-None-Match takes only *: the key must not be there".into()),
+        Some(_) => return Err("If-None-Match must be * (the key must not exist)".into()),
     }
     Ok(all)
 }
 
-/// Makes the answer of what came from the store.
+/// Builds the response from the store's result.
 pub fn answer(question: &Question, result: Result<Reply, Error>) -> Response {
     let Transacted {
         revision,
@@ -154,12 +149,12 @@ pub fn answer(question: &Question, result: Result<Reply, Error>) -> Response {
     } = match result {
         Ok(Reply::Transacted(done)) => done,
         Ok(other) => {
-            let why = format!("the cluster has answered something else: {other:?}\n");
+            let why = format!("unexpected reply from the cluster: {other:?}\n");
             return Response::text(Status::Unknown, why);
         }
         Err(error) => return failed(&error),
     };
-    let missing = || Response::text(Status::Missing, "there is no such key\n");
+    let missing = || Response::text(Status::Missing, "key not found\n");
     match (question, outcomes.into_iter().next()) {
         (Question::Page(prefix, limit), Some(Outcome::Records { records, next })) => {
             let more = records.last().filter(|_| next.is_some());
@@ -173,8 +168,8 @@ pub fn answer(question: &Question, result: Result<Reply, Error>) -> Response {
         }
         (Question::Value, Some(Outcome::Found(found))) => found.map_or_else(missing, value),
         (_, Some(Outcome::Records { records, .. })) if !held => {
-            let why = "the key is not as you believe, so nothing was changed: somebody else has \
-                       changed it, or it is not there\n";
+            let why = "precondition failed; the key was not changed. Another client may have \
+                       created, modified or deleted it\n";
             let response = Response::text(Status::Changed, why);
             match records.first() {
                 Some((_, its)) => response.with("etag", tag(its.modified)),
@@ -187,7 +182,7 @@ pub fn answer(question: &Question, result: Result<Reply, Error>) -> Response {
         (_, Some(Outcome::Deleted(true))) => Response::text(Status::Done, ""),
         (_, Some(Outcome::Deleted(false))) => missing(),
         (_, other) => {
-            let why = format!("the cluster has answered something else: {other:?}\n");
+            let why = format!("unexpected reply from the cluster: {other:?}\n");
             Response::text(Status::Unknown, why)
         }
     }
@@ -201,7 +196,7 @@ fn escaped(key: &[u8]) -> String {
     percent_encode(key, ESCAPED).to_string()
 }
 
-/// One key in a list. Bytes that are no text are shown as such; the path has all of them.
+/// A list entry. A key that is not UTF-8 is shown escaped; `path` is always exact.
 fn listed(key: &[u8], its: &Versioned) -> Value {
     let (ttl_ms, lease) = match its.expiry {
         Expiry::Never => (None, None),
@@ -221,7 +216,7 @@ fn listed(key: &[u8], its: &Versioned) -> Value {
     })
 }
 
-/// The value of a key. It is never a page with a program, whatever somebody has put there.
+/// A value is never served as HTML, so stored scripts cannot run.
 fn value(found: Versioned) -> Response {
     let kind = match std::str::from_utf8(&found.value) {
         Ok(_) => "text/plain; charset=utf-8",

@@ -1,6 +1,6 @@
-//! The numbers of a node for Prometheus, in its text format.
+//! Renders a node's metrics in the Prometheus text format.
 //!
-//! `docs/metrics.md` lists them all; a test compares it with what is written here.
+//! A test checks that `docs/metrics.md` lists them all.
 
 use std::fmt::{Display, Write};
 
@@ -11,12 +11,12 @@ use crate::raft::RoleName;
 /// The media type of the text.
 pub const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What a number counts in, and by what it has to be divided to be in the unit of its metric.
+/// Divisors that convert to a metric's base unit.
 const NS: f64 = 1e9;
 const MS: f64 = 1e3;
 const ONE: f64 = 1.0;
 
-/// All numbers of a node.
+/// Renders all metrics.
 pub fn text(overview: &Overview) -> String {
     let mut page = Page(String::with_capacity(32 << 10));
     page.node(overview);
@@ -33,7 +33,7 @@ pub fn text(overview: &Overview) -> String {
 
 struct Page(String);
 
-/// Writes a value of a label.
+/// Quotes and escapes a label value.
 fn quoted(value: &dyn Display) -> String {
     let text = value.to_string();
     let text = text.replace('\\', r"\\").replace('"', "\\\"");
@@ -50,13 +50,13 @@ impl Page {
         self.line(&format_args!("# HELP {name} {help}\n# TYPE {name} {kind}"));
     }
 
-    /// A metric that has one number.
+    /// A metric without labels.
     fn one(&mut self, name: &str, help: &str, value: impl Display) {
         self.head((name, kind_of(name), help));
         self.line(&format_args!("{name} {value}"));
     }
 
-    /// A metric that has a number for each value of a label.
+    /// A metric with one label.
     fn each<L: Display, V: Display>(
         &mut self,
         (name, label, help): (&str, &str, &str),
@@ -68,8 +68,7 @@ impl Page {
         }
     }
 
-    /// A histogram for each value of a label, or one without a label. What was noted is divided by
-    /// `unit`.
+    /// One histogram per label value; an empty label is omitted. Samples are divided by `unit`.
     fn histogram<'a, const FIRST: u64>(
         &mut self,
         (name, label, help): (&str, &str, &str),
@@ -123,7 +122,11 @@ impl Page {
         let (status, totals) = (&overview.status, &overview.totals);
         let is_leader = u8::from(status.role == RoleName::Leader);
         let has_leader = u8::from(status.leader.is_some());
-        self.one("raftkv_is_leader", "1 if this node leads.", is_leader);
+        self.one(
+            "raftkv_is_leader",
+            "1 if this node is the leader.",
+            is_leader,
+        );
         self.one(
             "raftkv_has_leader",
             "1 if this node knows a leader.",
@@ -131,25 +134,21 @@ impl Page {
         );
         self.one(
             "raftkv_leader_changes_total",
-            "How often this node has heard of another leader than the one before.",
+            "Leader changes seen by this node.",
             totals.leader_changes,
         );
         self.one(
             "raftkv_elections_total",
-            "How often this node has asked for votes.",
+            "Elections started by this node.",
             totals.elections,
         );
         self.one("raftkv_term", "The term of this node.", status.term);
-        self.one(
-            "raftkv_last_index",
-            "The last entry of the log.",
-            status.last_index,
-        );
-        let help = "The last entry that is on the disk of this node.";
+        self.one("raftkv_last_index", "Last log index.", status.last_index);
+        let help = "Last log index synced to this node's disk.";
         self.one("raftkv_durable_index", help, overview.durable);
-        let help = "The last entry that this node knows to be committed.";
+        let help = "Commit index known to this node.";
         self.one("raftkv_commit_index", help, status.commit);
-        let help = "The last entry that this node has executed.";
+        let help = "Last log index applied by this node.";
         self.one("raftkv_applied_index", help, status.applied);
     }
 
@@ -157,15 +156,10 @@ impl Page {
         let (status, report) = (&overview.status, &overview.members);
         let voters = status.members.len().saturating_sub(status.learners.len());
         self.each(
-            (
-                "raftkv_members",
-                "role",
-                "How many members the cluster has.",
-            ),
+            ("raftkv_members", "role", "Cluster members by role."),
             [("voter", voters), ("learner", status.learners.len())],
         );
-        let help = "How many entries of the leader's log another member has not acknowledged. \
-                    Only at the leader.";
+        let help = "Log entries that a follower has not acknowledged. Leader only.";
         let lag = |matched: u64| report.last_index.saturating_sub(matched);
         let members = report.members.iter();
         let members = members.filter(|it| it.id != status.id && !it.is_departing);
@@ -173,7 +167,7 @@ impl Page {
             ("raftkv_follower_lag_entries", "follower", help),
             members.clone().map(|it| (it.id, lag(it.matched))),
         );
-        let help = "How long another member has not answered. Only at the leader.";
+        let help = "Time since a follower last responded. Leader only.";
         self.each(
             ("raftkv_follower_silent_seconds", "follower", help),
             members.map(|it| (it.id, it.silent_ms as f64 / MS)),
@@ -185,7 +179,7 @@ impl Page {
         self.head((
             "raftkv_requests_total",
             "counter",
-            "Requests by their end. Those that another node must answer end as not_leader.",
+            "Requests by kind and outcome. Redirects count as not_leader.",
         ));
         let executed = totals.executed.iter();
         let executed = executed.map(|(kind, times)| (*kind, "ok", times.count()));
@@ -197,24 +191,19 @@ impl Page {
             (
                 "raftkv_request_duration_seconds",
                 "kind",
-                "How long executed requests took, from their arrival to the answer.",
+                "Latency of executed requests, from arrival to reply.",
             ),
             NS,
             totals.executed.iter().map(|(kind, times)| (*kind, times)),
         );
         let (writes, reads) = overview.waiting;
         self.each(
-            (
-                "raftkv_requests_waiting",
-                "kind",
-                "Requests that wait for their end.",
-            ),
+            ("raftkv_requests_waiting", "kind", "Requests in flight."),
             [("write", writes), ("read", reads)],
         );
-        let help = "Clients that are connected, whatever protocol they speak.";
+        let help = "Client connections, across all protocols.";
         self.one("raftkv_clients", help, overview.clients);
-        let help = "How long batches took in each stage; see docs/performance.md. The stage sync \
-                    is what the disk takes.";
+        let help = "Batch latency by pipeline stage. The sync stage is disk sync latency.";
         self.histogram(
             ("raftkv_stage_duration_seconds", "stage", help),
             NS,
@@ -224,9 +213,9 @@ impl Page {
 
     fn access(&mut self, overview: &Overview) {
         let access = &overview.status.access;
-        let help = "1 if whoever reaches the node may do everything (--insecure).";
+        let help = "1 if anonymous clients have full access (--insecure).";
         self.one("raftkv_insecure", help, u8::from(access.is_open));
-        let help = "For how long the node's certificate is good. Infinite without one that ends.";
+        let help = "Time until the node's certificate expires; +Inf if none expires.";
         let left = access.certificate_left_s.map(|left| left.to_string());
         let left = left.unwrap_or_else(|| "+Inf".into());
         self.one("raftkv_certificate_left_seconds", help, left);
@@ -235,34 +224,26 @@ impl Page {
     fn disk(&mut self, overview: &Overview) {
         let (status, disk) = (&overview.status, &overview.status.disk);
         self.histogram(
-            (
-                "raftkv_write_entries",
-                "",
-                "How many entries each write of the log had.",
-            ),
+            ("raftkv_write_entries", "", "Entries per log write."),
             ONE,
             [("", &overview.totals.batches)],
         );
         self.one(
             "raftkv_write_pending_seconds",
-            "How long the present write of the log has been under way.",
+            "Age of the log write in flight.",
             disk.write_ms as f64 / MS,
         );
-        self.one(
-            "raftkv_log_bytes",
-            "What the log takes on disk.",
-            status.log_bytes,
-        );
+        self.one("raftkv_log_bytes", "Log size on disk.", status.log_bytes);
         if let Some(free) = disk.free_bytes {
-            self.one("raftkv_disk_free_bytes", "What is free on the disk.", free);
+            self.one("raftkv_disk_free_bytes", "Free disk space.", free);
         }
         let help = "1 if the log cannot grow for lack of space.";
         self.one("raftkv_disk_full", help, u8::from(disk.no_space.is_some()));
-        let help = "1 if damage was found in the log or in a snapshot and is not repaired.";
+        let help = "1 if the log or a snapshot has unrepaired corruption.";
         self.one("raftkv_disk_damaged", help, u8::from(disk.damage.is_some()));
         self.one(
             "raftkv_verified_bytes_total",
-            "How much of the log and of snapshots was read again and verified.",
+            "Log and snapshot bytes verified by the scrubber.",
             disk.verified_bytes,
         );
     }
@@ -273,16 +254,15 @@ impl Page {
             (
                 "raftkv_snapshots_total",
                 "from",
-                "Snapshots of the node's own state, and those that a leader has sent.",
+                "Snapshots taken locally or received from a leader.",
             ),
             overview.totals.snapshots,
         );
         let name = "raftkv_snapshot_duration_seconds";
-        let help = "How long the node took for a snapshot of its own state: to write it, with the \
-                    rests that it takes for the sake of requests, and to make it durable.";
+        let help = "Time to write and sync a local snapshot, including throttling.";
         let times = &overview.totals.snapshot_times;
         self.histogram((name, "", help), MS, [("", times)]);
-        let help = "The last entry that the newest snapshot covers.";
+        let help = "Last log index in the newest snapshot.";
         self.one("raftkv_snapshot_index", help, status.snapshot_index);
         let help = "The size of the newest snapshot.";
         self.one("raftkv_snapshot_bytes", help, status.snapshot_bytes);
@@ -297,7 +277,6 @@ impl Page {
         );
     }
 
-    /// What the store says of itself.
     fn store(&mut self, overview: &Overview) {
         for (gauge, name, help) in GAUGES {
             let mut gauges = overview.status.gauges.iter();
@@ -314,7 +293,6 @@ impl Page {
     }
 }
 
-/// What only grows has a name that ends so.
 fn kind_of(name: &str) -> &'static str {
     match name.ends_with("_total") {
         true => "counter",
@@ -322,45 +300,33 @@ fn kind_of(name: &str) -> &'static str {
     }
 }
 
-/// The gauges of the store, by their names in a status: the metric and what it says.
+/// The status gauge, metric name and help text of each store metric.
 const GAUGES: &[(&str, &str, &str)] = &[
     ("keys", "raftkv_keys", "Keys in the store."),
-    (
-        "expiring_keys",
-        "raftkv_expiring_keys",
-        "Keys with a time to live.",
-    ),
+    ("expiring_keys", "raftkv_expiring_keys", "Keys with a TTL."),
     (
         "bytes",
         "raftkv_store_bytes",
         "The size of all keys and values.",
     ),
-    (
-        "sessions",
-        "raftkv_sessions",
-        "Sessions in which clients number their writes.",
-    ),
+    ("sessions", "raftkv_sessions", "Open client sessions."),
     (
         "reply_bytes",
         "raftkv_session_reply_bytes",
-        "The size of the replies that are kept.",
+        "Size of the replies cached for deduplication.",
     ),
     (
         "duplicates",
         "raftkv_session_duplicates_total",
-        "Repeated writes that were answered and not executed again.",
+        "Retried writes that were deduplicated.",
     ),
     ("leases", "raftkv_leases", "Leases."),
     (
         "change_bytes",
         "raftkv_history_bytes",
-        "The size of the changes that are kept.",
+        "Size of the watch history.",
     ),
-    (
-        "watches",
-        "raftkv_watches",
-        "Questions of clients that wait for a change.",
-    ),
+    ("watches", "raftkv_watches", "Pending watch requests."),
     (
         "verify_index",
         "raftkv_verify_revision",

@@ -1,28 +1,22 @@
-//! A node answers HTTP on its port, or on one apart (`kvnode --admin-listen`), so that operators
-//! can watch the cluster with the tools that they have: Prometheus reads metrics, a load balancer
-//! asks whether the node serves, and a browser shows the whole cluster and its keys.
+//! The HTTP front end: health probes, metrics, a key API and the web page. It is served on the
+//! node's port, or on a separate one (`kvnode --admin-listen`).
 //!
-//! | path | what | answered |
-//! | --- | --- | --- |
-//! | `/` | the cluster in a browser | by the thread `http` |
-//! | `/livez` | whether this node runs, with a quorum or without | by the event loop |
-//! | `/readyz` | whether the leader confirms a read, and this node has applied the log up to it | by the thread `http` |
-//! | `/metrics` | [numbers](metrics) for Prometheus | by the thread `http` |
-//! | `/user` | who asks, and what he may do | by the thread `http` |
-//! | `/keys`, `/keys/KEY` | [keys](keys), which can be changed, too | by the leader |
-//! | `/status` | the same as `kvcli -o json status` has of a node, and how far the others are | by the thread `http` |
+//! | path | content |
+//! | --- | --- |
+//! | `/` | the web page |
+//! | `/livez` | liveness, with or without a quorum |
+//! | `/readyz` | whether the leader confirms a read and this node has applied up to it |
+//! | `/metrics` | Prometheus [metrics] |
+//! | `/user` | the authenticated user and its permissions |
+//! | `/keys`, `/keys/KEY` | list, get, put and delete [keys] through the leader |
+//! | `/status` | the node's `kvcli -o json status`, and replication progress |
 //!
-//! All but `/livez` is answered only to who asks for a [name](names) that the node knows. If the
-//! cluster has users, whoever asks for more than whether the node serves logs in with each request
-//! (`Authorization: Basic`). A page of another site can change nothing: a browser asks before it
-//! sends such a request, and names the page with it.
+//! Every route but `/livez` requires a [known host name](hosts). If the cluster has users, all but
+//! the page and the plain probes require `Authorization: Basic`. Other origins cannot change keys.
 //!
-//! A request is bounded in bytes and in time. One connection has one request under way at a time;
-//! further ones wait, in order.
-//!
-//! The event loop only takes a request apart. What it takes to answer it, to look at the node, to
-//! write a hundred lines, to ask the leader, happens on a thread of its own ([`office`]), once for
-//! all who wait. So however many scrape, the node has no more to do than one thread can ask for.
+//! Requests are bounded in size and time, and each [`connection`] has one in flight. The event loop
+//! only parses them and serves `/livez`. The [`worker`] thread does the rest, once for all waiting
+//! clients, so scraping costs at most one thread.
 
 mod conversation;
 mod errands;
@@ -46,13 +40,13 @@ use response::{Response, Status};
 
 use crate::net::{Guest, Home, Host, Line, Service};
 
-/// Receives clients that speak HTTP.
+/// Accepts HTTP connections and owns the worker thread.
 struct Porter {
     office: Arc<Office>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// Makes the host of a node whose machine is the [store](crate::kv::Kv).
+/// Starts the HTTP front end for a node that runs the [key/value store](crate::kv::Kv).
 ///
 /// ```no_run
 /// use raftkv::kv::{Kv, Limits};
@@ -66,7 +60,7 @@ struct Porter {
 /// ```
 ///
 /// # Errors
-/// If the system refuses a thread or a file descriptor.
+/// If a thread or a file descriptor cannot be created.
 pub fn host(home: Home) -> io::Result<Box<dyn Host>> {
     let (office, thread) = Office::open(home)?;
     let thread = Some(thread);
@@ -74,8 +68,7 @@ pub fn host(home: Home) -> io::Result<Box<dyn Host>> {
 }
 
 impl Host for Porter {
-    /// The third word of a request line is the version of HTTP. What a person types for Redis may
-    /// begin alike: `GET key`.
+    /// Looks for the HTTP version, because an inline Redis command can also start with `GET`.
     fn knows(&self, first: &[u8]) -> Option<bool> {
         if !first.first()?.is_ascii_uppercase() {
             return Some(false);
@@ -107,7 +100,7 @@ impl Host for Porter {
     }
 
     fn turn_away(&self) -> Vec<u8> {
-        let why = "as many clients are connected as this node serves: try again later\n";
+        let why = "connection limit reached: try again later\n";
         Response::text(Status::Unavailable, why).bytes(false, true)
     }
 

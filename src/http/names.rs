@@ -1,12 +1,8 @@
-//! By which host names a node is asked over HTTP.
+//! Validates the `Host` header, against DNS rebinding.
 //!
-//! A browser lets a page read what comes from the host name that the page itself came from. Whoever
-//! owns a name can have it point at a page of theirs first and at a node later: at one on the
-//! reader's own machine, or in a network that only the reader reaches (*DNS rebinding*). The node
-//! can tell that from the header `Host`, which a page cannot choose: it has the other site's name.
-//! So a node answers requests for its own names only.
-//!
-//! With TLS there is nothing to tell: the browser has compared the name with the certificate.
+//! A site can point its own name at a node that only the victim's browser reaches, which defeats
+//! the same-origin policy. Such requests still carry that site's name in `Host`, so a node serves
+//! only its own names. TLS needs no check: the browser verifies the name against the certificate.
 
 use std::net::IpAddr;
 
@@ -21,9 +17,8 @@ pub fn host(address: &str) -> &str {
     port.map_or(address, |(host, _)| host)
 }
 
-/// Whether a request for this host is one for the node: the host is an IP address or this machine,
-/// or the node's own name, another member's, or one of the settings. Programs that are no browser
-/// may name none.
+/// Accepts IP addresses, this machine's names, member names and `--http-host` names. Clients other
+/// than browsers may omit the header.
 pub fn is_known(asked: &str, home: &Home, overview: &Overview) -> bool {
     let asked = host(asked).trim_end_matches('.').to_ascii_lowercase();
     let is_address = asked.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
@@ -41,13 +36,12 @@ pub fn is_known(asked: &str, home: &Home, overview: &Overview) -> bool {
             .eq_ignore_ascii_case(asked.as_bytes())
 }
 
-/// What whoever has asked for a host that is not [known](is_known) is told.
+/// The error text for an unknown host.
 pub fn explain(asked: &str) -> String {
     let name = host(asked);
     format!(
-        "this node does not know the name \"{name}\", so a page of another site may have sent this \
-         request. If the name is the node's: start it with --http-host {name}, or ask for its IP \
-         address\n"
+        "unknown host \"{name}\", rejected to prevent DNS rebinding. Start the node with \
+         --http-host {name}, or use its IP address\n"
     )
 }
 

@@ -1,4 +1,4 @@
-//! The thread that answers what the event loop has no time for.
+//! The `http` thread, which authorizes and serves requests off the event loop.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,11 +23,10 @@ use crate::wire::client::Ask;
 use crate::wire::codec;
 use crate::wire::handshake::Login;
 
-/// How long the leader may take to confirm a read. Those who watch over a node wait for a second or
-/// more.
+/// The timeout of the readiness read. Probes usually wait at least a second.
 const PATIENCE: Duration = Duration::from_millis(800);
 
-/// The cluster in a browser: one page that needs nothing from elsewhere.
+/// The self-contained web page.
 const PAGE: &str = concat!(
     "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>raftkv</title>",
     "<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">",
@@ -42,27 +41,22 @@ const PAGE: &str = concat!(
     "</script></body></html>\n",
 );
 
-/// What a client has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Matter {
-    /// The cluster in a browser.
     Page,
-    /// Whether the node serves.
-    Ready { is_verbose: bool },
-    /// What the node knows, as JSON.
+    Ready {
+        is_verbose: bool,
+    },
     Status,
-    /// Numbers for Prometheus.
     Metrics,
-    /// Who the client is, and what it may do.
     User,
-    /// Something about keys.
     Keys,
-    /// Whether a page of another place may send a request.
+    /// A CORS preflight request.
     Preflight,
 }
 
 impl Matter {
-    /// Whether also those are answered who have not logged in.
+    /// Whether the route needs no authentication.
     fn is_for_strangers(self) -> bool {
         matches!(
             self,
@@ -71,7 +65,7 @@ impl Matter {
     }
 }
 
-/// What the node has to find out before a request goes on.
+/// What the node must verify before a request proceeds.
 enum Check {
     Login(Login),
     /// Whether a provisional login is valid by the current users.
@@ -80,24 +74,23 @@ enum Check {
     Readiness,
 }
 
-/// A client that waits for an answer.
+/// A request that awaits its response.
 pub struct Asker {
     line: Line,
     request: Request,
-    /// The page of another place that may read the answer.
+    /// The origin that CORS allows to read the response.
     reader: Option<String>,
-    /// What came of the client's login, as soon as that has ended.
+    /// The authentication result, once known.
     proved: Option<Result<Who, Denial>>,
-    /// The result of [`Check::Readiness`].
+    /// The node's confirmation that it follows the log, once known.
     is_current: Option<Result<Who, Denial>>,
-    /// Set as soon as one of the client's logins was right.
+    /// Shared with the connection; set by its first successful login.
     is_known: Arc<AtomicBool>,
-    /// Dropped after the answer is in the connection's buffer.
+    /// Pauses reading until the response is in the output buffer.
     _hold: Hold,
 }
 
 impl Asker {
-    /// A client that waits from now on.
     pub fn new(line: &Line, is_known: &Arc<AtomicBool>, request: Request) -> Self {
         Self {
             _hold: line.hold(),
@@ -110,7 +103,6 @@ impl Asker {
         }
     }
 
-    /// Answers the client.
     pub fn tell(self, response: Response) {
         let response = response
             .read_by(self.reader.as_deref())
@@ -124,34 +116,30 @@ impl Asker {
     }
 }
 
-/// What the event loop leaves to the thread. There is no more than one matter for each connection.
+/// The queues between the event loop and the thread, with at most one request per connection.
 pub struct Office {
     home: Home,
     inbox: Mutex<Vec<(Matter, Asker)>>,
-    /// What the event loop is to ask the node.
+    /// Checks for the event loop to submit to the node.
     checks: Mutex<Vec<(Check, Matter, Asker)>>,
     waker: Waker,
     closes: AtomicBool,
 }
 
-/// The clients that wait for each read. Clients that ask at the same time whether the node is ready
-/// share one read, so that many of them cost the leader no more than one.
+/// Readiness probes by read id. Concurrent probes share one read on the leader.
 type Waiting = BTreeMap<usize, (Overview, Vec<(Tells, Asker)>)>;
 
-/// What a client is told besides whether the node is ready.
+/// The detail in a readiness response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tells {
     Nothing,
-    /// What is wrong, if anything is.
+    /// List the checks only if one fails.
     Trouble,
     All,
 }
 
 impl Office {
     /// Starts the thread.
-    ///
-    /// # Errors
-    /// If the system refuses a thread or a file descriptor.
     pub fn open(home: Home) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
         let carrier = Carrier::of_node(home.cluster.clone(), &home.address, home.tls.clone())?;
         let to_leader = ToLeader::new(&home)?;
@@ -165,28 +153,27 @@ impl Office {
         let shared = office.clone();
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
             if let Err(error) = shared.work(carrier, to_leader) {
-                log::error!("cannot answer requests of HTTP any more: {error}");
+                log::error!("the HTTP worker stopped: {error}");
             }
         })?;
         Ok((office, thread))
     }
 
-    /// The node.
     pub fn home(&self) -> &Home {
         &self.home
     }
 
-    /// Leaves a matter to the thread.
+    /// Queues a request for the thread.
     pub fn leave(&self, matter: Matter, asker: Asker) {
         let mut inbox = self.inbox.lock();
         inbox.push((matter, asker));
-        // Further ones are found with the first one.
+        // If the inbox was not empty, a wake-up is already pending.
         if inbox.len() == 1 {
             self.wake();
         }
     }
 
-    /// Has the node verify logins and confirm its state, after which the matters come back.
+    /// Submits the queued checks, on the event loop. Each request is requeued with its result.
     pub fn check_access(self: &Arc<Self>, node: &mut dyn Service) {
         for (check, matter, mut asker) in std::mem::take(&mut *self.checks.lock()) {
             let (office, from) = (self.clone(), asker.line.address());
@@ -209,13 +196,13 @@ impl Office {
         }
     }
 
-    /// Leaves a check to the event loop.
+    /// Queues a check for the event loop.
     fn check(&self, check: Check, matter: Matter, asker: Asker) {
         self.checks.lock().push((check, matter, asker));
         (self.home.wake)();
     }
 
-    /// Ends the thread.
+    /// Stops the thread.
     pub fn close(&self) {
         self.closes.store(true, Ordering::SeqCst);
         self.wake();
@@ -223,7 +210,7 @@ impl Office {
 
     fn wake(&self) {
         if let Err(error) = self.waker.wake() {
-            log::error!("cannot wake the thread that answers requests of HTTP: {error}");
+            log::error!("cannot wake the HTTP worker: {error}");
         }
     }
 
@@ -264,8 +251,7 @@ impl Office {
         Ok(())
     }
 
-    /// Has the leader confirm a read, whichever node that is. Without one, this node is asked, and
-    /// says so.
+    /// Sends the readiness read to the leader, or to this node if no leader is known.
     fn ask_leader(&self, overview: &Overview, tag: usize, carrier: &mut Carrier) {
         let status = &overview.status;
         let mut members = status.members.iter();
@@ -284,24 +270,24 @@ impl Office {
     }
 }
 
-/// The matters that have come since the thread looked last, and what one look at the node says.
+/// Serves one drained inbox from a single overview of the node.
 struct Desk<'a> {
     office: &'a Office,
     overview: &'a Overview,
     now: Duration,
     to_leader: &'a mut ToLeader,
-    /// Those who ask whether the node is ready.
+    /// The readiness probes in this batch.
     ready: Vec<(Tells, Asker)>,
     metrics: Option<Bytes>,
     status: Option<Bytes>,
 }
 
 impl Desk<'_> {
-    /// Answers a client, or begins to ask others for it.
+    /// Checks the host, origin and credentials, then serves the request.
     fn take(&mut self, matter: Matter, mut asker: Asker) {
         let (home, overview) = (&self.office.home, self.overview);
         let host = &asker.request.host;
-        // This comes first: a page of another site learns nothing, nor whether a password is right.
+        // Check this first, so that another site cannot even test passwords.
         if !asker.line.is_encrypted() && !names::is_known(host, home, overview) {
             let why = names::explain(host);
             return asker.tell(Response::text(Status::Misdirected, why));
@@ -310,8 +296,7 @@ impl Desk<'_> {
         asker.reader = status::reader(home, overview, (&asker.request, is_encrypted));
         let is_foreign = asker.request.origin.is_some() && asker.reader.is_none();
         if is_foreign && matches!(matter, Matter::Keys | Matter::Preflight) {
-            let why = "a page of another site has sent this request: this node serves only pages \
-                       of its own cluster";
+            let why = "cross-origin request denied: the origin is not a member of this cluster";
             return asker.refuse(Status::Denied, why);
         }
         let by = match home.turns_strangers_away() && !matter.is_for_strangers() {
@@ -384,7 +369,6 @@ impl Desk<'_> {
     }
 }
 
-/// Tells those who wait whether the node is ready.
 fn tell_readiness(overview: &Overview, told: Told, askers: Vec<(Tells, Asker)>) {
     let checks = status::checks(overview, told.result.map(|answered| answered.answer));
     let is_ready = checks.iter().all(|check| check.result.is_ok());

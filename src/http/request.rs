@@ -1,4 +1,4 @@
-//! What a client asks for, from the bytes that it sends.
+//! Parses and validates HTTP/1.x requests.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -8,76 +8,61 @@ use httparse::{EMPTY_HEADER, Error, Header, Status as Parsed};
 use super::response::Status;
 use crate::wire::handshake::Login;
 
-/// How long a request may be, with all its headers. A browser sends some hundred bytes.
+/// Byte limit on the request line and headers. Browsers send a few hundred.
 pub const MAX_HEAD: usize = 8 << 10;
 
-/// How long the value of a key may be that is put. It has to come within the time of a handshake,
-/// and each connection may have one in memory.
+/// Byte limit on a body. It must arrive within the handshake timeout, and each connection may
+/// buffer one.
 pub const MAX_BODY: usize = 1 << 20;
 
-/// How many headers a request may have.
 const MAX_HEADERS: usize = 64;
 
-/// What a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     Get,
-    /// As `Get`, but only the headers of the answer are wanted.
     Head,
     Put,
     Delete,
-    /// A browser asks whether a page of another place may send a request.
     Options,
 }
 
-/// A request.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request {
-    /// What is to be done.
     pub method: Method,
-    /// The path, without the question mark and what follows it.
+    /// Without the query string.
     pub path: String,
-    /// What follows the question mark.
     pub query: String,
-    /// Whether the connection ends with the answer.
+    /// Whether the connection closes after the response.
     pub is_last: bool,
-    /// The name by which the client reached this node.
     pub host: String,
-    /// The page whose program has sent the request, if it is one of another place. With `PUT` and
-    /// `DELETE`, browsers name the page in any case.
+    /// Browsers send `Origin` on cross-origin requests, and on every `PUT` and `DELETE`.
     pub origin: Option<String>,
-    /// Whether the program of the page asks its own node.
+    /// Whether the web page sent this to its own node (`X-Requested-With`).
     pub is_of_page: bool,
-    /// As whom the client logs in.
     pub login: Option<Login>,
-    /// The header `If-Match`.
     pub if_match: Option<String>,
-    /// The header `If-None-Match`.
     pub if_none_match: Option<String>,
-    /// The value that is put. It is empty until it has come whole.
+    /// Empty until it is fully received.
     pub body: Bytes,
 }
 
-/// A request whose headers have come.
+/// A request whose headers are complete.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Head {
     /// The request, still without its body.
     pub request: Request,
-    /// How long the headers are.
+    /// The length of the request line and headers.
     pub len: usize,
-    /// How long the body is that follows them.
+    /// The length of the body.
     pub body: usize,
-    /// Whether the client sends the body only when it is told to go on.
+    /// Whether the client sent `Expect: 100-continue`.
     pub waits: bool,
 }
 
-/// Why a request is refused, and a sentence for the person who made it.
+/// The status and body of an error response.
 pub type Refusal = (Status, String);
 
-/// Takes the headers of the first request out of the bytes, or `None` if they have not come whole.
-///
-/// # Errors
-/// [`Refusal`], after which nothing on the connection can be understood.
+/// Parses the first request's headers; `None` if incomplete. An error must close the connection.
 pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
     let mut head = httparse::Request::new(&mut headers);
@@ -88,14 +73,14 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
             let most = format!("{MAX_HEAD} bytes and {MAX_HEADERS} headers");
             return Err((
                 Status::HeadTooLarge,
-                format!("a request has {most} at the most\n"),
+                format!("request headers are limited to {most}\n"),
             ));
         }
         Err(Error::Version) => {
-            let why = "this node speaks HTTP/1.1 and HTTP/1.0\n";
+            let why = "only HTTP/1.1 and HTTP/1.0 are supported\n";
             return Err((Status::OtherVersion, why.to_string()));
         }
-        Err(error) => return Err((Status::Bad, format!("this is no request: {error}\n"))),
+        Err(error) => return Err((Status::Bad, format!("malformed request: {error}\n"))),
     };
     let target = head.path.unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -126,7 +111,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
     }))
 }
 
-/// What the method is, if it is served at this path.
+/// Parses the method, and checks that `path` allows it.
 fn method(name: &str, path: &str) -> Result<Method, Refusal> {
     match name {
         "GET" => Ok(Method::Get),
@@ -135,10 +120,8 @@ fn method(name: &str, path: &str) -> Result<Method, Refusal> {
         "PUT" if path.starts_with("/keys/") => Ok(Method::Put),
         "DELETE" if path.starts_with("/keys/") => Ok(Method::Delete),
         _ => {
-            let why = format!(
-                "nothing can be changed in this way by {name}: use GET, or PUT and DELETE for \
-                 /keys/KEY\n"
-            );
+            let why =
+                format!("method {name} not allowed: use GET, or PUT and DELETE for /keys/KEY\n");
             Err((Status::NotAllowed, why))
         }
     }
@@ -150,41 +133,35 @@ fn text(headers: &[Header<'_>], name: &str) -> Option<String> {
     found.map(|header| String::from_utf8_lossy(header.value).trim().to_string())
 }
 
-/// How long the body is.
+/// The validated body length.
 fn body(headers: &[Header<'_>], method: Method) -> Result<usize, Refusal> {
     const LENGTH: &str = "content-length";
     let refuse = |status, why: &str| Err((status, format!("{why}\n")));
     if text(headers, "transfer-encoding").is_some() {
-        let why = "this node takes no body in pieces: send its length in Content-Length";
+        let why = "Transfer-Encoding is not supported: send Content-Length";
         return refuse(Status::NoLength, why);
     }
     let named = headers.iter();
     let named = named.filter(|header| header.name.eq_ignore_ascii_case(LENGTH));
-    // With two lengths, a program between client and node could see other requests than the node.
+    // Duplicate lengths would allow request smuggling through a proxy.
     if named.count() > 1 {
-        return refuse(Status::Bad, "a request has one Content-Length");
+        return refuse(Status::Bad, "duplicate Content-Length");
     }
     let length = match text(headers, LENGTH) {
         Some(text) if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) => {
-            return refuse(Status::Bad, "the Content-Length is no number");
+            return refuse(Status::Bad, "invalid Content-Length");
         }
-        // What is too long for a number is too long for a body.
+        // A length that overflows is too large anyway.
         Some(text) => text.parse().unwrap_or(usize::MAX),
         None if method == Method::Put => {
-            return refuse(
-                Status::NoLength,
-                "the Content-Length of the value is missing",
-            );
+            return refuse(Status::NoLength, "PUT requires Content-Length");
         }
         None => 0,
     };
     match method {
         Method::Put if length > MAX_BODY => refuse(
             Status::TooLarge,
-            &format!(
-                "a value that comes over HTTP has {MAX_BODY} bytes at the most: use kvcli for this \
-                 one"
-            ),
+            &format!("HTTP values are limited to {MAX_BODY} bytes: use kvcli for larger ones"),
         ),
         Method::Put => Ok(length),
         _ if length > 0 => refuse(Status::Bad, "only a PUT has a body here"),
@@ -192,7 +169,7 @@ fn body(headers: &[Header<'_>], method: Method) -> Result<usize, Refusal> {
     }
 }
 
-/// The user and the password in an `Authorization: Basic`. Any other kind of authorization is none.
+/// Parses `Authorization: Basic`. Other schemes count as no credentials.
 fn login(text: &str) -> Option<Login> {
     let (kind, proof) = text.split_once(' ')?;
     let decoded = BASE64_STANDARD.decode(proof.trim());
@@ -201,7 +178,7 @@ fn login(text: &str) -> Option<Login> {
         .filter(|_| kind.eq_ignore_ascii_case("basic"))?;
     let text = String::from_utf8(decoded).ok()?;
     let (user, password) = text.split_once(':')?;
-    // Without a password a client would have to show a certificate, and not a name alone.
+    // An empty password would be taken for a verified client certificate.
     (!password.is_empty()).then(|| Login {
         user: user.to_string(),
         password: password.to_string(),

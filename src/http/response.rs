@@ -1,41 +1,26 @@
-//! What a client gets.
+//! Builds and encodes HTTP responses.
 
 use bytes::Bytes;
 
 use super::request::Request;
 
-/// The kinds of answers, by their numbers in HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// What was asked for.
     Fine = 200,
-    /// It is done, and there is nothing to say.
     Done = 204,
-    /// The request makes no sense.
     Bad = 400,
-    /// The client has to log in.
     LoggedOut = 401,
-    /// The client may not do this.
     Denied = 403,
-    /// There is nothing at this path.
     Missing = 404,
-    /// There is something at this path, and it can only be read.
     NotAllowed = 405,
-    /// The length of the request's body is missing.
     NoLength = 411,
-    /// What was to be changed is not as the client believes.
     Changed = 412,
-    /// The request's body is too long.
     TooLarge = 413,
-    /// This is not where the client wants to be, or it has to come in another way.
     Misdirected = 421,
-    /// The request's headers are too long.
     HeadTooLarge = 431,
-    /// The node does not serve at present.
     Unavailable = 503,
-    /// The node does not know whether it was done.
+    /// The outcome of the request is unknown.
     Unknown = 504,
-    /// The request is of another version of HTTP.
     OtherVersion = 505,
 }
 
@@ -61,23 +46,22 @@ impl Status {
     }
 }
 
-/// An answer.
 #[derive(Clone)]
 pub struct Response {
     status: Status,
     kind: &'static str,
     body: Bytes,
-    /// Headers that not every answer has, each with its line end.
+    /// Extra headers, each ending in CRLF.
     headers: String,
 }
 
-/// What a page may do: nothing but what stands in it, and ask nodes.
+/// The content security policy: inline resources, and requests to nodes.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                       connect-src http: https:; img-src data:; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'";
 
 impl Response {
-    /// An answer whose body has this media type.
+    /// `kind` is the media type.
     pub fn new(status: Status, kind: &'static str, body: impl Into<Bytes>) -> Self {
         let headers = match status {
             Status::NotAllowed => "allow: GET, HEAD\r\n",
@@ -91,18 +75,17 @@ impl Response {
         }
     }
 
-    /// An answer for people.
     pub fn text(status: Status, body: impl Into<Bytes>) -> Self {
         Self::new(status, "text/plain; charset=utf-8", body)
     }
 
-    /// Adds a header. The value is the node's own text, never one that came from outside.
+    /// Adds a header. The value is not escaped, so it must be trusted.
     pub fn with(mut self, name: &str, value: impl std::fmt::Display) -> Self {
         self.headers += &format!("{name}: {value}\r\n");
         self
     }
 
-    /// Lets a page of another place read the answer, with the headers that are about keys.
+    /// Adds the CORS headers for an allowed origin.
     pub fn read_by(self, reader: Option<&str>) -> Self {
         match reader {
             Some(reader) => self.with("access-control-allow-origin", reader).with(
@@ -113,8 +96,8 @@ impl Response {
         }
     }
 
-    /// If the client has to log in, tells it how. A browser shows a window of its own for what it
-    /// knows as `Basic`. The page has a form for that, so it is told something else.
+    /// Adds the challenge to a 401. The web page has its own login form, so it gets a scheme other
+    /// than `Basic`, which would open the browser's dialog.
     pub fn asking(self, request: &Request) -> Self {
         let kind = if request.is_of_page { "Form" } else { "Basic" };
         match self.status {
@@ -126,7 +109,7 @@ impl Response {
         }
     }
 
-    /// The bytes of the answer, without its body if only the headers are wanted.
+    /// Encodes the response, without the body for `HEAD`.
     pub fn bytes(&self, is_head: bool, is_last: bool) -> Vec<u8> {
         let Self {
             status,

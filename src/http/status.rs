@@ -1,4 +1,4 @@
-//! What a node says of itself: as JSON, and whether it serves. And which pages may read that.
+//! The content of `/status`, `/readyz` and `/user`, and the CORS origin check.
 
 use serde_json::{Value, json};
 
@@ -13,8 +13,7 @@ use crate::wire::json::fields;
 use crate::wire::members::MemberReport;
 use crate::wire::replica::gauge;
 
-/// What a node knows: of itself what `kvcli -o json status` has, of the members how far they are,
-/// and how many requests it has executed.
+/// The node's `kvcli -o json status` fields, plus member progress and request latencies.
 pub fn json(home: &Home, overview: &Overview) -> Value {
     let (status, report) = (&overview.status, &overview.members);
     let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
@@ -44,47 +43,42 @@ pub fn json(home: &Home, overview: &Overview) -> Value {
     all.into()
 }
 
-/// How many requests took how long since the start: for each bound in nanoseconds how many did not
-/// take longer. Two answers tell what was in between.
+/// A cumulative latency histogram since startup, with bounds in nanoseconds.
 fn durations(times: &Times) -> Value {
     let buckets: Vec<_> = times.cumulative().collect();
     json!({"count": times.count(), "sum_ns": times.sum(), "buckets": buckets})
 }
 
-/// One thing that must be so for a node to serve.
+/// One readiness check.
 pub struct Check {
-    /// What is checked.
     pub name: &'static str,
-    /// What was found, and whether it is right.
     pub result: Result<String, String>,
 }
 
-/// Whether a node serves, by what the leader has answered to a read.
+/// The readiness checks, given the result of the read on the leader.
 pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check; 2] {
     let status = &overview.status;
     let leader = match status.leader {
         Some(id) => Ok(format!("node {id} leads term {}", status.term)),
-        None => Err("this node knows none: is a majority of the voters up?".to_string()),
+        None => Err("no known leader: is a majority of the voters up?".to_string()),
     };
     let read = match answer {
-        Ok(Answer::Reply(_)) => Ok("a majority has confirmed one".to_string()),
-        Ok(Answer::NotLeader(refusal)) => {
-            Err(format!("node {} was asked and does not lead", refusal.id))
-        }
-        Ok(Answer::Busy) => Err("the leader has too much to do".to_string()),
+        Ok(Answer::Reply(_)) => Ok("confirmed by a quorum".to_string()),
+        Ok(Answer::NotLeader(refusal)) => Err(format!("node {} is not the leader", refusal.id)),
+        Ok(Answer::Busy) => Err("the leader is overloaded".to_string()),
         Ok(Answer::Unknown(Doubt::Timeout)) | Err(CallError::Lost(_)) => {
-            Err("no majority has confirmed one in time".to_string())
+            Err("timed out waiting for a quorum".to_string())
         }
-        Ok(Answer::Unknown(_)) => Err("the leader has lost its office".to_string()),
+        Ok(Answer::Unknown(_)) => Err("leadership was lost".to_string()),
         Ok(Answer::Invalid(why) | Answer::NoSpace(why)) => Err(why),
-        Ok(_) => Err("the leader has answered something else".to_string()),
-        Err(CallError::NotSent(why)) => Err(format!("the leader cannot be asked: {why}")),
+        Ok(_) => Err("unexpected reply from the leader".to_string()),
+        Err(CallError::NotSent(why)) => Err(format!("cannot reach the leader: {why}")),
     };
     let check = |name, result| Check { name, result };
     [check("leader", leader), check("read", read)]
 }
 
-/// Who the client is, and what the user may do. Without users everybody may do everything.
+/// The client's user and permissions. Both are null while authentication is off.
 pub fn user(users: &Users, by: By, request: &Request) -> Value {
     if by.user().is_some_and(|id| Who::User(id).is_provisional()) {
         let name = request.login.as_ref().map(|login| &login.user);
@@ -99,10 +93,9 @@ pub fn user(users: &Users, by: By, request: &Request) -> Value {
     json!({"user": user.map(|user| &user.name), "grants": grants})
 }
 
-/// The page that may read an answer, and change keys: one that a member serves, by the member's
-/// name or by the one that the client has for this machine. Programs of all others are refused by
-/// the browser that runs them. Otherwise any page in the world could look at a cluster that the
-/// reader's browser reaches.
+/// The request's origin, if it may read responses and change keys. Only pages served by a member
+/// qualify, under the member's name or the requested host name. Otherwise any site could use a
+/// cluster that the visitor's browser reaches.
 pub fn reader(
     home: &Home,
     overview: &Overview,
@@ -110,11 +103,11 @@ pub fn reader(
 ) -> Option<String> {
     let origin = request.origin.as_ref()?;
     let (scheme, place) = origin.split_once("://")?;
-    // What came without encryption may have been changed on its way.
+    // A page served without TLS may have been tampered with.
     if is_encrypted && scheme != "https" {
         return None;
     }
-    // Members that serve HTTP apart have the same port for it.
+    // All members are assumed to use the same admin port.
     let apart = home.admin.map(|admin| admin.port().to_string());
     let is_of = |address: &str| {
         let port = apart.as_deref().or(port(address));
@@ -130,7 +123,7 @@ fn port(address: &str) -> Option<&str> {
     address.rsplit_once(':').map(|(_, port)| port)
 }
 
-/// The machine of an address. This machine has many names.
+/// The host of an address, with loopback addresses normalised to `localhost`.
 fn machine(place: &str) -> &str {
     match host(place) {
         "[::1]" => "localhost",

@@ -1,8 +1,7 @@
-//! Which clients are told of which changes of keys. Pure.
+//! Maps key changes to subscribers. No I/O.
 //!
-//! A change is told on two *channels*. `__keyspace@0__:KEY` tells what has happened to the key, and
-//! `__keyevent@0__:EVENT` tells to which key it has happened. A client subscribes to channels, or
-//! to patterns of their names.
+//! Each change is published on two channels: `__keyspace@0__:KEY` carries the event, and
+//! `__keyevent@0__:EVENT` carries the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,36 +13,31 @@ use super::tracking::Copies;
 use super::value::Value;
 use crate::kv::{Change, Changed, Revision};
 
-/// How many bytes the names that one client has subscribed to may have, each counted with
-/// [`NAME_OVERHEAD`].
+/// Byte limit on one client's channel names and patterns, including [`NAME_OVERHEAD`].
 const MAX_NAMES: usize = 1 << 20;
-/// What a name takes besides its own bytes, about.
+/// Approximate bookkeeping bytes per subscription.
 const NAME_OVERHEAD: usize = 128;
 
 /// What a client subscribes to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Name {
-    /// One channel.
     Channel(Bytes),
-    /// All channels that a pattern stands for.
     Pattern(Bytes),
 }
 
-/// The subscriptions of all clients of a node. `T` is what the caller needs to reach a client.
+/// All subscriptions on a node. `T` is the caller's handle to a client.
 pub struct Channels<T> {
     clients: BTreeMap<u64, Client<T>>,
-    /// The clients that have subscribed to each name. A client is told of changes after the
-    /// revision beside its id.
+    /// Subscribers by client id, each with the revision after which its notifications start.
     names: BTreeMap<Name, BTreeMap<u64, Revision>>,
-    /// The clients that keep copies of values, each with the revision after which it is told of
-    /// changes.
+    /// Tracking clients by id, each with the revision after which its invalidations start.
     keepers: BTreeMap<u64, (Revision, T, Arc<Copies>)>,
 }
 
 struct Client<T> {
     reach: T,
     names: BTreeSet<Name>,
-    /// What the names count for.
+    /// Counted against [`MAX_NAMES`].
     bytes: usize,
 }
 
@@ -54,8 +48,7 @@ impl Name {
         }
     }
 
-    /// The answer to a client that has subscribed to a name, or does not any more. `left` is how
-    /// many names it has now.
+    /// The reply to a subscribe or unsubscribe. `left` is the client's subscription count.
     fn confirm(verb: &'static str, text: Value, left: usize) -> Value {
         Value::Push(vec![Value::text(verb), text, Value::Int(left as i64)])
     }
@@ -72,35 +65,32 @@ impl<T> Default for Channels<T> {
 }
 
 impl<T> Channels<T> {
-    /// The revision after which the first change is to be told; `None` if nobody has subscribed.
+    /// The oldest revision after which a client needs changes; `None` without subscribers.
     pub fn after(&self) -> Option<Revision> {
         let names = self.names.values().flat_map(BTreeMap::values);
         let keepers = self.keepers.values().map(|(after, ..)| after);
         names.chain(keepers).min().copied()
     }
 
-    /// Whether nobody has subscribed to anything.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty() && self.keepers.is_empty()
     }
 
-    /// How many names the client has subscribed to.
+    /// The client's subscription count.
     pub fn count(&self, id: u64) -> usize {
         self.clients.get(&id).map_or(0, |client| client.names.len())
     }
 
-    /// The names that clients have subscribed to, in their order.
+    /// The subscribed channels and patterns, sorted.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
         self.names.keys()
     }
 
-    /// How many clients have subscribed to this name.
     pub fn subscribers(&self, name: &Name) -> usize {
         self.names.get(name).map_or(0, BTreeMap::len)
     }
 
-    /// Tells a client of all changes after this revision, under these names. Returns its answers,
-    /// one for each name.
+    /// Subscribes a client to changes after revision `after`. Returns one reply per name.
     pub fn subscribe(
         &mut self,
         (id, reach): (u64, T),
@@ -133,8 +123,7 @@ impl<T> Channels<T> {
         names.into_iter().map(confirm).collect()
     }
 
-    /// Ends subscriptions to channels or to patterns: those named, or all if none is named. Returns
-    /// the client's answers.
+    /// Unsubscribes from `texts`, or from everything of that `kind` if empty. Returns the replies.
     pub fn unsubscribe(&mut self, id: u64, kind: fn(Bytes) -> Name, texts: &[Bytes]) -> Vec<Value> {
         let verb = match kind(Bytes::new()) {
             Name::Channel(_) => "unsubscribe",
@@ -185,19 +174,18 @@ impl<T> Channels<T> {
         self.forget_copies(id);
     }
 
-    /// Tells a client which of its copies are out of date, by changes after this revision.
+    /// Sends the client invalidations for changes after revision `after`.
     pub fn keep(&mut self, id: u64, (reach, copies): (T, Arc<Copies>), after: Revision) {
-        // A client that tracks already still needs the changes that it was not told of yet.
+        // A client that is already tracking still needs its undelivered changes.
         let after = self.keepers.get(&id).map_or(after, |(first, ..)| *first);
         self.keepers.insert(id, (after, reach, copies));
     }
 
-    /// The client keeps no copies any more.
     pub fn forget_copies(&mut self, id: u64) {
         self.keepers.remove(&id);
     }
 
-    /// The clients that are to hear of the changes of a revision because of their copies.
+    /// The tracking clients that need the changes of `revision`.
     pub fn keepers(&self, revision: Revision) -> impl Iterator<Item = (&T, &Copies)> {
         let keepers = self.keepers.values();
         let told = keepers.filter(move |(after, ..)| *after < revision);
@@ -212,7 +200,7 @@ impl<T> Channels<T> {
         clients.chain(keepers).collect()
     }
 
-    /// Tells a change: calls `tell` with each client that is to hear of it, and the message.
+    /// Calls `tell` with each matching subscriber and its message.
     pub fn tell(&self, change: &Change, mut tell: impl FnMut(&T, &Value)) {
         let event = Bytes::from_static(match change.now {
             Changed::Put { .. } => b"set",

@@ -1,4 +1,4 @@
-//! `CLIENT`: what clients say of themselves, and learn of each other.
+//! `CLIENT` and `ACL`.
 
 use std::fmt::Write;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use super::tracking;
 use super::value::{Value, Version};
 use crate::users::{User, UserId, Users};
 
-/// `CLIENT part ...`
+/// `CLIENT subcommand ...`
 pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
     let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
         (b"ID", []) => Value::Int(talk.profile.id as i64),
@@ -30,7 +30,7 @@ pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
         (b"LIST" | b"KILL", _) if let Err(error) = talk.check_admin() => error,
         (b"LIST", options) => list(talk, options),
         (b"KILL", filters) => return kill(talk, filters),
-        // No memory is taken from clients, and no time of use is kept of keys.
+        // No-ops: there is no client eviction and no LRU clock.
         (b"NO-EVICT" | b"NO-TOUCH", [word]) => match &word.to_ascii_uppercase()[..] {
             b"ON" | b"OFF" => Value::OK,
             _ => Value::error(SYNTAX),
@@ -44,7 +44,7 @@ pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
             Value::OK
         }
         (b"TRACKING", options @ [_, ..]) => return tracking::track(talk, options),
-        // All that a client reads counts, whatever it says of single commands.
+        // Every read is tracked, regardless of OPTIN and OPTOUT.
         (b"CACHING", [word]) => match &word.to_ascii_uppercase()[..] {
             b"YES" | b"NO" if talk.copies.is_some() => Value::OK,
             b"YES" | b"NO" => Value::error(
@@ -56,8 +56,8 @@ pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
         (b"TRACKINGINFO", []) => tracking::info(talk),
         // It would have to reach the clients of all nodes, those of other protocols included.
         (b"PAUSE", [_] | [_, _]) => Value::error(
-            "ERR CLIENT PAUSE is not supported: clients of other nodes would go on. Nothing is \
-             lost when the leader changes, so there is no need to pause clients for it",
+            "ERR CLIENT PAUSE is not supported: it would not pause clients of other nodes, and a \
+             leader change loses no writes",
         ),
         (b"UNPAUSE", []) => Value::OK,
         (b"GETREDIR", []) => Value::Int(if talk.copies.is_some() { 0 } else { -1 }),
@@ -88,13 +88,13 @@ pub fn acl(talk: &mut Talk, words: &[Bytes]) -> Plan {
     value.into()
 }
 
-/// The name of a client's user. Redis has a user for those who have not logged in.
+/// The client's user name; `default` if it is unauthenticated, as in Redis.
 fn name_of(profile: &Profile, users: &Users) -> String {
     let user = profile.by().user().and_then(|id| users.get(id));
     user.map_or(DEFAULT, |user| &user.name).to_string()
 }
 
-/// What a client is told if it wants a name that cannot be shown in a list.
+/// The error for a name that would break the `CLIENT LIST` format.
 pub fn refused_name(name: &[u8]) -> Option<Value> {
     let is_plain = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
     let error = "ERR Client names cannot contain spaces, newlines or special characters.";
@@ -153,7 +153,7 @@ fn list(talk: &Talk, options: &[Bytes]) -> Value {
     Value::Text(listed.map(|guest| line_of(guest, &users)).collect())
 }
 
-/// One client in the form that Redis lists it in.
+/// One line of `CLIENT LIST`.
 fn line_of(profile: &Profile, users: &Users) -> String {
     let (said, now) = (profile.said.lock().clone(), Instant::now());
     let mut line = String::new();
@@ -216,9 +216,8 @@ fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
         }
         killed += 1;
         match is_own {
-            // To cut the client's own connection would lose the answer: it ends behind that.
             true => is_itself = true,
-            false => guest.line.cut("another client has ended it"),
+            false => guest.line.cut("killed by CLIENT KILL"),
         }
     }
     let answer = match (by_address, killed) {
@@ -237,17 +236,17 @@ enum Filter {
     Ids(Vec<i64>),
     Address(Bytes),
     Kind(Kind),
-    /// The clients of these users. 0 stands for clients that have not logged in.
+    /// User ids; 0 matches unauthenticated clients.
     Users(Vec<UserId>),
-    /// The clients that have been connected for at least so many seconds.
+    /// Minimum connection age in seconds.
     Age(u64),
 }
 
-/// What a client does, in the words of Redis.
+/// The argument of the `TYPE` filter.
 enum Kind {
     Normal,
     Listener,
-    /// A server. Those are no clients here.
+    /// A master or replica link, which never exists here.
     Server,
 }
 

@@ -1,4 +1,4 @@
-//! Where the leader is, in the three ways in which clients of Redis ask for it; and `RAFT`.
+//! Leader discovery (`CLUSTER`, `ROLE`, `SENTINEL`), `WAIT` and `RAFT`.
 
 use bytes::Bytes;
 
@@ -10,10 +10,10 @@ use super::value::Value;
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::{Answer, Ask, Status};
 
-/// How many slots Redis divides the keys among. Here all of them are the leader's.
+/// The number of Redis Cluster hash slots. The leader owns all of them.
 const SLOTS: u16 = 16384;
 
-/// The slot of a key. Of a key with a part in braces, only that part counts.
+/// The hash slot of a key, or of its `{hash tag}` if it has one.
 pub fn slot(key: &[u8]) -> u16 {
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
         let rest = &key[open + 1..];
@@ -34,7 +34,7 @@ pub fn slot(key: &[u8]) -> u16 {
     crc % SLOTS
 }
 
-/// A node as clients of a cluster know it: 40 digits.
+/// The Redis Cluster node id: 40 hex digits.
 fn name(id: NodeId) -> String {
     format!("{id:040x}")
 }
@@ -53,7 +53,7 @@ fn led(status: &Status) -> Option<Vec<(NodeId, String)>> {
     is_known.then_some(members)
 }
 
-/// `CLUSTER part ...`
+/// `CLUSTER subcommand ...`
 pub fn cluster(talk: &mut Talk, words: &[Bytes]) -> Plan {
     let part = words[1].to_ascii_uppercase();
     talk.knows_clusters |= matches!(&part[..], b"SLOTS" | b"SHARDS" | b"NODES");
@@ -179,8 +179,7 @@ pub fn role(_: &mut Talk, _: &[Bytes]) -> Plan {
     })
 }
 
-/// `SENTINEL part ...`: as a sentinel would answer that watches this cluster. The cluster has the
-/// name that the client uses.
+/// `SENTINEL subcommand ...`: acts as a sentinel for this cluster, under any master name.
 pub fn sentinel(_: &mut Talk, words: &[Bytes]) -> Plan {
     let called = words.get(2).cloned().unwrap_or_default();
     match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
@@ -212,8 +211,8 @@ pub fn sentinel(_: &mut Talk, words: &[Bytes]) -> Plan {
     }
 }
 
-/// Some clients look for the name that they use in this list. So the leader is in it under the
-/// name of the cluster, and under the one that the manual of Redis has in all its examples.
+/// Some clients search this list for their master name, so the leader appears under both the
+/// cluster name and the conventional `mymaster`.
 fn masters(status: &Status) -> Value {
     let mut names = vec![status.cluster.as_bytes(), b"mymaster"];
     names.dedup();
@@ -227,7 +226,7 @@ fn masters(status: &Status) -> Value {
     Value::Array(masters.collect())
 }
 
-/// The nodes that are wanted, by their place behind the leader and their ids.
+/// Sentinel entries for the members selected by position (the leader is 0) and id.
 fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> bool) -> Value {
     let members = led(status).unwrap_or_default().into_iter().enumerate();
     let wanted = members.filter(|(place, (id, _))| is_wanted(*place, *id));
@@ -260,7 +259,7 @@ fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> boo
     Value::Array(nodes.collect())
 }
 
-/// `WAIT replicas timeout`: a write that was answered is on the disks of a majority already.
+/// `WAIT replicas timeout`: never blocks, as acknowledged writes are durable on a majority.
 pub fn wait(_: &mut Talk, words: &[Bytes]) -> Plan {
     for word in &words[1..] {
         match number(word) {
@@ -280,7 +279,7 @@ pub fn wait(_: &mut Talk, words: &[Bytes]) -> Plan {
 pub fn raft(_: &mut Talk, words: &[Bytes]) -> Plan {
     let refused = |answer: Answer| match answer {
         Answer::Invalid(why) => Value::error(format!("ERR {why}")),
-        Answer::NotLeader(_) => Value::error("ERR this node does not lead: ask the leader"),
+        Answer::NotLeader(_) => Value::error("ERR this node is not the leader"),
         _ => Value::error("TRYAGAIN the node cannot do this now"),
     };
     match (&words[1].to_ascii_uppercase()[..], &words[2..]) {

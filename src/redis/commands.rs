@@ -1,6 +1,4 @@
-//! The table of commands. The dispatcher and `COMMAND` are made from it: what is not here is an
-//! unknown command everywhere. `docs/redis.md` lists the same commands, with their differences from
-//! Redis.
+//! The command table, which drives dispatch and `COMMAND`. `docs/redis.md` lists the same commands.
 
 use bytes::Bytes;
 
@@ -22,13 +20,13 @@ const FAST_REMOVE: Flags = &["write", "fast"];
 const TALK: Flags = &["noscript", "loading", "stale", "fast"];
 const ADMIN: Flags = &["admin", "noscript", "loading", "stale"];
 
-// Those that cannot be a part of a transaction.
+// For commands that are not allowed inside `MULTI`.
 const READ_ALONE: Flags = &["readonly", ALONE];
 const REMOVE_ALONE: Flags = &["write", ALONE];
 const TALK_ALONE: Flags = &["noscript", "loading", "stale", "fast", ALONE];
 const ADMIN_ALONE: Flags = &["admin", "noscript", "loading", "stale", ALONE];
 
-/// Which words are keys; see [`Spec::keys`].
+/// See [`Spec::keys`].
 type Keys = (i64, i64, i64);
 
 const NONE: Keys = (0, 0, 0);
@@ -37,7 +35,7 @@ const TWO: Keys = (1, 2, 1);
 const ALL: Keys = (1, -1, 1);
 const PAIRS: Keys = (1, -1, 2);
 
-/// A command on values.
+/// A string command.
 const fn string(name: &'static str, keys: Keys, flags: Flags, plan: fn(&[Bytes]) -> Plan) -> Spec {
     Spec {
         name,
@@ -51,7 +49,7 @@ const fn string(name: &'static str, keys: Keys, flags: Flags, plan: fn(&[Bytes])
     }
 }
 
-/// A command on keys, whatever their values are.
+/// A type-independent key command.
 const fn generic(name: &'static str, keys: Keys, flags: Flags, plan: fn(&[Bytes]) -> Plan) -> Spec {
     Spec {
         group: "generic",
@@ -59,7 +57,7 @@ const fn generic(name: &'static str, keys: Keys, flags: Flags, plan: fn(&[Bytes]
     }
 }
 
-/// A command that concerns the connection, the node or the cluster.
+/// A command that needs the client or server state.
 const fn other(
     name: &'static str,
     group: &'static str,
@@ -79,8 +77,7 @@ const fn other(
 }
 
 impl Spec {
-    /// Adds which words follow the name, with those in brackets that may be left out, and what the
-    /// command does.
+    /// Sets the syntax, which determines the arity, and the summary.
     const fn help(self, words: &'static str, summary: &'static str) -> Self {
         Self {
             arity: arity(words),
@@ -91,7 +88,7 @@ impl Spec {
     }
 }
 
-/// All commands, by their names.
+/// All commands, sorted by name.
 pub const COMMANDS: &[Spec] = &[
     other("acl", "server", TALK, clients::acl)
         .help("WHOAMI|USERS|LIST", "Shows users; kvcli user changes them"),
@@ -105,7 +102,7 @@ pub const COMMANDS: &[Spec] = &[
     ),
     other("cluster", "cluster", TALK_ALONE, cluster::cluster).help(
         "INFO|MYID|NODES|SHARDS|SLOTS|KEYSLOT [key]",
-        "Says which node leads, in the form for clusters",
+        "Reports the leader in Redis Cluster format",
     ),
     other("command", "server", TALK, server::command).help(
         "[COUNT|DOCS|GETKEYS|INFO|LIST [argument ...]]",
@@ -127,16 +124,16 @@ pub const COMMANDS: &[Spec] = &[
     other("echo", "connection", TALK, talk::echo).help("message", "Returns the message"),
     other("eval", "scripting", TALK_ALONE, scripts::eval).help(
         "script numkeys [key ...] [arg ...]",
-        "Does what one of the known scripts of locks does",
+        "Runs a supported lock or counter script",
     ),
     other("evalsha", "scripting", TALK_ALONE, scripts::eval_known).help(
         "sha1 numkeys [key ...] [arg ...]",
         "As EVAL, for a script that this node has seen",
     ),
     other("exec", "transactions", TALK, transactions::execute)
-        .help("", "Executes the commands since MULTI at one moment"),
+        .help("", "Executes the queued commands atomically"),
     generic("exists", ALL, FAST_READ, keys::exist)
-        .help("key [key ...]", "Counts those of the keys that exist"),
+        .help("key [key ...]", "Counts the given keys that exist"),
     generic("expire", ONE, FAST_REMOVE, keys::expire).help(
         "key seconds [NX|XX|GT|LT]",
         "Sets the time to live, in seconds",
@@ -184,10 +181,10 @@ pub const COMMANDS: &[Spec] = &[
         "Estimates the memory that a key takes",
     ),
     string("mget", ALL, FAST_READ, strings::get_many)
-        .help("key [key ...]", "Returns several values of one moment"),
+        .help("key [key ...]", "Returns several values atomically"),
     string("mset", PAIRS, WRITE, strings::set_many).help(
         "key value [key value ...]",
-        "Sets several values at one moment",
+        "Sets several values atomically",
     ),
     string("msetnx", PAIRS, WRITE, strings::set_many_if_missing).help(
         "key value [key value ...]",
@@ -226,7 +223,7 @@ pub const COMMANDS: &[Spec] = &[
         .help("key", "Returns the time to live, in milliseconds"),
     other("pubsub", "pubsub", TALK_ALONE, listen::pubsub).help(
         "CHANNELS|NUMPAT|NUMSUB [argument ...]",
-        "Tells what clients of this node have subscribed to",
+        "Lists the subscriptions on this node",
     ),
     other("punsubscribe", "pubsub", TALK_ALONE, listen::punsubscribe)
         .help("[pattern ...]", "Stops listening to patterns"),
@@ -236,30 +233,27 @@ pub const COMMANDS: &[Spec] = &[
         "Shows the members, changes the leader, takes a snapshot",
     ),
     generic("randomkey", NONE, READ_ALONE, keyspace::random).help("", "Returns any key"),
-    other("readonly", "cluster", TALK, talk::read_here).help(
-        "",
-        "Has this node answer reads, and not send the client to the leader",
-    ),
-    other("readwrite", "cluster", TALK, talk::read_at_leader).help("", "Takes READONLY back"),
+    other("readonly", "cluster", TALK, talk::read_here)
+        .help("", "Disables redirects to the leader for reads"),
+    other("readwrite", "cluster", TALK, talk::read_at_leader).help("", "Cancels READONLY"),
     generic("rename", TWO, REMOVE, keys::rename).help("key new-name", "Renames a key"),
     generic("renamenx", TWO, FAST_REMOVE, keys::rename_if_missing)
         .help("key new-name", "Renames a key if the new name is free"),
-    other("reset", "connection", TALK, talk::reset)
-        .help("", "Makes the connection as it was at its start"),
-    other("role", "server", TALK_ALONE, cluster::role).help("", "Says whether this node leads"),
+    other("reset", "connection", TALK, talk::reset).help("", "Resets the connection state"),
+    other("role", "server", TALK_ALONE, cluster::role).help("", "Returns the replication role"),
     other("scan", "generic", READ, server::scan).help(
         "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         "Returns some keys, and a cursor for the next ones",
     ),
     other("script", "scripting", TALK, scripts::script).help(
         "EXISTS|FLUSH|LOAD [argument ...]",
-        "Remembers the known scripts of locks by their digests",
+        "Manages the script cache",
     ),
     other("select", "connection", TALK, talk::select)
         .help("index", "Chooses a database; there is only 0"),
     other("sentinel", "sentinel", TALK_ALONE, cluster::sentinel).help(
         "subcommand [argument ...]",
-        "Says which node leads, in the form of Sentinel",
+        "Reports the leader in Sentinel format",
     ),
     string("set", ONE, WRITE, strings::set).help(
         "key value [NX|XX] [GET] [EX seconds|PX ms|EXAT unix-time|PXAT unix-time-ms|KEEPTTL]",
@@ -273,10 +267,8 @@ pub const COMMANDS: &[Spec] = &[
         .help("key value", "Sets a value if the key does not exist"),
     string("setrange", ONE, WRITE, strings::set_part)
         .help("key offset value", "Overwrites a part of a value"),
-    other("slowlog", "server", ADMIN, slow::slow_log).help(
-        "GET|LEN|RESET [count]",
-        "Shows the latest requests that took long",
-    ),
+    other("slowlog", "server", ADMIN, slow::slow_log)
+        .help("GET|LEN|RESET [count]", "Shows recent slow requests"),
     string("strlen", ONE, FAST_READ, strings::length)
         .help("key", "Returns the length of a value, in bytes"),
     other("subscribe", "pubsub", TALK_ALONE, listen::subscribe)
@@ -284,7 +276,7 @@ pub const COMMANDS: &[Spec] = &[
     string("substr", ONE, READ, strings::part).help("key start end", "Returns a part of a value"),
     other("time", "server", TALK, server::time).help("", "Returns the clock of this node"),
     generic("touch", ALL, FAST_READ, keys::exist)
-        .help("key [key ...]", "Counts those of the keys that exist"),
+        .help("key [key ...]", "Counts the given keys that exist"),
     generic("ttl", ONE, FAST_READ, keys::time_left)
         .help("key", "Returns the time to live, in seconds"),
     generic("type", ONE, FAST_READ, keys::kind).help("key", "Returns the type of a value"),
@@ -297,8 +289,6 @@ pub const COMMANDS: &[Spec] = &[
         "replicas timeout",
         "Returns how many other nodes have every write",
     ),
-    other("watch", "transactions", TALK, transactions::watch).help(
-        "key [key ...]",
-        "Lets EXEC do nothing if a key changes before it",
-    ),
+    other("watch", "transactions", TALK, transactions::watch)
+        .help("key [key ...]", "Aborts the next EXEC if a key changes"),
 ];

@@ -1,8 +1,7 @@
-//! One client: its commands in order, and their answers in the same order.
+//! One Redis connection: parses, checks and dispatches its commands in order.
 //!
-//! The client has one batch under way at a time. What it sends meanwhile waits, and makes up the
-//! next one. So its commands are executed in the order in which it has sent them, whatever becomes
-//! of the leader, and the commands of different clients do not wait for each other.
+//! A connection has one batch in flight. Commands that arrive meanwhile form the next batch. This
+//! keeps a client's commands in order across leader changes without blocking other clients.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -27,17 +26,16 @@ use crate::net::{Denial, Guest, Heard, Input, Patience, ReplyTo, Service, TellWh
 use crate::users::Who;
 use crate::wire::client::Answer;
 
-/// How many commands are taken out of the input at a time.
+/// How many commands are parsed at a time.
 const MAX_BACKLOG: usize = 4096;
 
-/// How many bytes of a command are kept for a client that has to log in first.
+/// Byte limit on an unauthenticated client's incomplete command.
 const MAX_LOGIN: usize = 16 << 10;
 
-/// A client that speaks the protocol of Redis.
 pub struct Conversation {
     talk: Talk,
     parser: Parser,
-    /// Commands that have come and were not begun.
+    /// Commands that are parsed but not started.
     backlog: VecDeque<Vec<Bytes>>,
     /// The result of the confirmation that the next command has asked for.
     confirmation: Proof,
@@ -46,16 +44,14 @@ pub struct Conversation {
     unconfirmed: Option<Value>,
 }
 
-/// What becomes of the next command.
+/// The result of dispatching a command.
 enum Next {
-    /// It is answered, or it was put into a queue.
+    /// The reply is known (`QUEUED` inside `MULTI`).
     Said(Value),
-    /// It has to be carried out.
     Plan(Plan),
 }
 
 impl Conversation {
-    /// For a client that has just connected.
     pub fn new(door: Arc<Door>, profile: Arc<Profile>) -> Self {
         Self {
             talk: Talk::new(door, profile),
@@ -67,22 +63,22 @@ impl Conversation {
         }
     }
 
-    /// Takes all commands out of the input that have come whole.
+    /// Moves complete commands from the input to the backlog.
     fn read(&mut self, input: &mut Input) -> Result<(), ProtocolError> {
         let (mut len, mut found) = (0, Vec::new());
         let bytes = input.bytes();
         while found.len() < MAX_BACKLOG {
             match self.parser.next(&bytes[len..]) {
                 Ok(Some(command)) => {
-                    // An empty line gets no answer. It must not count: if there were nothing but
-                    // empty lines in the backlog, nobody would look at what comes behind them.
+                    // Empty lines get no reply and must not count: a backlog of only empty lines
+                    // would leave the commands after them unread.
                     if !command.words.is_empty() {
                         found.push((len, command.words));
                     }
                     len += command.len;
                 }
                 Ok(None) => break,
-                // What comes before the nonsense is carried out first.
+                // Run the commands before the protocol error first.
                 Err(_) if !found.is_empty() => break,
                 Err(error) => return Err(error),
             }
@@ -104,16 +100,16 @@ impl Conversation {
         Ok(())
     }
 
-    /// Whether the next command has to wait until those that were gathered are answered.
+    /// Whether the command must wait for the current batch to finish.
     fn must_wait(&self, words: &[Bytes]) -> bool {
         let is_talk = table::find(words).is_ok_and(|spec| matches!(spec.act, Act::Talk(_)));
         is_talk || self.talk.queue.is_some() || self.talk.answers != Answers::All
     }
 
-    /// Finds out what a command needs that the client has sent at this moment.
+    /// Checks and dispatches a command received at `at`.
     fn plan(&mut self, words: &[Bytes], at: Instant) -> Next {
-        // A page in a browser can have it send anything to this port, in the body of a request. So
-        // what begins like a request of a browser gets no further, as in Redis.
+        // Blocks cross-protocol scripting, as Redis does: a web page could otherwise send commands
+        // in the body of an HTTP request.
         if words[0].eq_ignore_ascii_case(b"POST") || words[0].eq_ignore_ascii_case(b"Host:") {
             return Next::Plan(Plan::Farewell(Value::error("ERR this is not HTTP")));
         }
@@ -207,9 +203,9 @@ impl Conversation {
         Some(self.reject(error))
     }
 
-    /// Sends a client that can find the leader itself there. Nodes cannot send a client in a
-    /// circle: each names the leader of its own term, and that leader names another node only in a
-    /// later term. A node that hears no leader serves the client itself.
+    /// Redirects a cluster-aware client to the leader. Redirects cannot loop: each node names the
+    /// leader of its term, which names another node only in a later term. A node without a leader
+    /// serves the client itself.
     fn elsewhere(&self, spec: &Spec, words: &[Bytes]) -> Option<Value> {
         if !self.talk.knows_clusters && !self.talk.can_be_redirected {
             return None;
@@ -225,7 +221,7 @@ impl Conversation {
         }))
     }
 
-    /// Notes what others may learn of the client, and what it reads if it keeps copies.
+    /// Records the command for `CLIENT LIST`, and the keys it reads for client tracking.
     fn note(&self, spec: &'static Spec, words: &[Bytes], at: Instant) {
         let mut said = self.talk.profile.said.lock();
         said.last = (spec.name, at);
@@ -241,8 +237,8 @@ impl Conversation {
         }
     }
 
-    /// Answers commands into `out`, or gathers those that can travel together. Returns what the
-    /// next one needs if it travels alone, and the words of the first one that is under way.
+    /// Writes immediate replies to `out` and batches store commands. Returns the plan of a command
+    /// that must run alone, if any, and the first pending command for the slow log.
     fn gather(
         &mut self,
         now: Instant,
@@ -283,7 +279,7 @@ impl Conversation {
         (None, first)
     }
 
-    /// Begins to carry out a command that travels alone.
+    /// Starts a command that cannot be batched.
     fn begin(&mut self, plan: Plan, timed: Timed, node: &mut dyn Service) -> Heard {
         let (by, back) = (self.talk.profile.by(), Back::new(&self.talk, timed));
         match plan {
@@ -325,7 +321,7 @@ impl Conversation {
         })
     }
 
-    /// What the client has sent is no command, so it is not known where the next one begins.
+    /// Reports a protocol error and closes, because the next command boundary is unknown.
     fn refuse(&self, error: &ProtocolError) -> Heard {
         let said = Value::error(format!("ERR Protocol error: {error}"));
         let talk = &self.talk;
@@ -333,7 +329,7 @@ impl Conversation {
         Heard::Farewell(Some(error.to_string()))
     }
 
-    /// The answer to a command that has come at this moment is known.
+    /// Writes the immediate reply to a command received at `at`.
     fn answer(&mut self, (words, at): (&[Bytes], Instant), value: &Value, out: &mut Vec<u8>) {
         if self.talk.answers == Answers::All {
             value.write(self.talk.version, out);
@@ -343,7 +339,7 @@ impl Conversation {
         log.note(profile, at, words, 0);
     }
 
-    /// One more command was answered, or not.
+    /// Advances `CLIENT REPLY SKIP` by one command.
     fn count_answer(&mut self) {
         self.talk.answers = match self.talk.answers {
             Answers::SkipNext => Answers::Skip,
@@ -406,7 +402,7 @@ impl Guest for Conversation {
         !self.backlog.is_empty()
     }
 
-    /// Who has not logged in does not keep a place that a client could have.
+    /// Unauthenticated connections time out, so they cannot exhaust the connection limit.
     fn must_hurry(&self) -> bool {
         self.talk.is_stranger()
     }

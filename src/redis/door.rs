@@ -1,13 +1,8 @@
-//! What all clients of a node share that speak the protocol of Redis, and the way of their requests
-//! to the leader.
+//! Sends Redis operations to the leader and routes the replies back.
 //!
-//! What clients want at the same time is asked for together: the event loop hears all clients that
-//! have sent something, and then their commands depart as one request. So a write of one of 64
-//! clients costs the cluster a fraction of an entry in the log.
-//!
-//! If this node leads, a request goes straight to it, on the thread of the event loop. Every other
-//! attempt is made by one thread, which has a connection to each node that it needs. Which attempt
-//! comes next, [`Errands`] decides.
+//! Commands from one event loop iteration are merged into one request, so many clients share a log
+//! entry. On the leader, the event loop submits the request directly. Attempts on other nodes go
+//! through the `forward` thread. [`Errands`] handles sessions and retries.
 
 mod alone;
 mod porter;
@@ -38,34 +33,33 @@ use crate::wire::client::{Ask, Request};
 pub use alone::host_alone;
 pub use porter::host;
 
-/// How long a client waits for the cluster at the most. That is more than an election takes, and
-/// less than the time after which most clients give up by themselves: a client that gives up cannot
-/// know what has become of its write.
+/// Longer than an election, but shorter than most client timeouts: a client that times out cannot
+/// know whether its write was applied.
 pub const PATIENCE: Duration = Duration::from_secs(4);
 
-/// How long a node may take to answer before another one is asked.
+/// How long to wait for one node before trying another.
 const ATTEMPT: Duration = Duration::from_millis(500);
 
-/// How many bytes of answers may wait for a client that has more to come. That is more than the
-/// kernel takes at once: so when more wait, the kernel reports when there is room again.
+/// A batch pauses while its client has more unread bytes than this. The limit exceeds the socket
+/// buffer, so a paused client always causes a writable event later.
 const MAX_UNREAD: usize = 32 << 20;
 
-/// What all clients share.
+/// The operations in flight for all Redis clients of a node.
 pub struct Door {
     home: Home,
     errands: Mutex<Errands<Trip>>,
-    /// The moment from which the errands count time.
+    /// The origin of the dispatcher's clock.
     start: Instant,
-    /// What the event loop has heard in this wake-up, and the clients that wait for it.
+    /// Commands collected in this event loop iteration.
     groups: Mutex<Vec<Group>>,
-    /// Journeys whose clients have not read their first answers yet, each with what is asked next.
+    /// Operations waiting for their client to read, each with its next request.
     paused: Mutex<Vec<(Trip, Wish)>>,
-    /// Attempts that the event loop is to make, at this node.
+    /// Attempts on this node, for the event loop.
     inbox: Mutex<Vec<Attempt>>,
-    /// Attempts that the forwarding thread is to make.
+    /// Attempts on other nodes, for the `forward` thread.
     outbox: Mutex<Vec<Attempt>>,
     waker: Waker,
-    /// Whether the thread has been woken and has not looked into the outbox since.
+    /// Set from a wake-up until the thread next drains the outbox.
     is_woken: AtomicBool,
     stops: AtomicBool,
     guests: Mutex<BTreeMap<u64, Arc<Profile>>>,
@@ -77,26 +71,26 @@ pub struct Door {
     commands: AtomicU64,
 }
 
-/// Commands of several clients that go to the leader as one transaction. All these clients have the
-/// same user, because the store judges a whole transaction by the rights of one user.
+/// Several clients' commands, sent as one transaction. The clients share a user, because the store
+/// authorizes a transaction for one principal.
 struct Group {
     by: By,
     commands: Gathered,
     clients: Clients,
 }
 
-/// Commands on their way, and the clients that wait for them.
+/// An operation and the clients waiting for it.
 pub struct Trip {
     by: By,
     journey: Box<dyn Journey>,
     clients: Clients,
 }
 
-/// Clients in the order of their commands, each with the number of its answers.
+/// Clients in command order, each with its reply count.
 type Clients = Vec<(Back, usize)>;
 
-/// The way back to a client that waits for answers. Without them the next answer would be taken for
-/// the one to these commands: so the connection ends if there are none.
+/// A pending reply. Dropping it unsent closes the connection, because the client would otherwise
+/// match later replies to the wrong commands.
 pub struct Back {
     line: Line,
     version: Version,
@@ -104,7 +98,7 @@ pub struct Back {
     is_answered: bool,
     copies: Option<Arc<Copies>>,
     timed: Timed,
-    /// Dropped after the answers are in the connection's buffer.
+    /// Pauses reading until the replies are in the output buffer.
     _hold: Hold,
 }
 
@@ -126,8 +120,7 @@ impl Back {
         }
     }
 
-    /// Tells the client the first of its answers. Returns whether the client reads them, so that
-    /// the next ones may be asked for.
+    /// Sends the replies that are ready. Returns whether the output buffer has room for more.
     fn tell_first(&self, values: &[Value]) -> bool {
         if !values.is_empty() {
             self.line.say(|out| self.write(values, out));
@@ -144,7 +137,7 @@ impl Back {
         told.iter().for_each(|value| value.write(self.version, out));
     }
 
-    /// Tells the client all answers that it has not got yet.
+    /// Sends all remaining replies.
     pub fn tell(mut self, values: &[Value], replies: &mut Replies) {
         self.is_answered = true;
         self.timed.answered();
@@ -161,14 +154,14 @@ impl Back {
 impl Drop for Back {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.line.cut("there is no answer to its last command");
+            self.line
+                .cut("its last command was dropped without a reply");
         }
     }
 }
 
 impl Door {
-    /// Begins a journey that one client makes alone, with one answer at its end. The event loop
-    /// [takes its first step](Self::depart).
+    /// Queues one client's single-reply operation for the next [`Self::depart`].
     pub fn set_out(&self, by: By, journey: Box<dyn Journey>, back: Back) {
         let clients = vec![(back, 1)];
         let trip = Trip {
@@ -179,12 +172,11 @@ impl Door {
         self.travel(trip, None, &mut Replies::new());
     }
 
-    /// Adds a client's commands to those of other clients that the event loop hears in the same
-    /// wake-up. All of them [depart](Self::depart) together.
+    /// Merges a client's commands with others queued for the next [`Self::depart`].
     pub fn join(&self, by: By, commands: Gathered, back: Back) {
         let client = (back, commands.plans.len());
         let mut groups = self.groups.lock();
-        // There is one for reads and one for writes of each user, unless they are large.
+        // Each user has up to two open groups: reads and writes.
         let mut last = groups
             .iter_mut()
             .rev()
@@ -203,8 +195,7 @@ impl Door {
         }
     }
 
-    /// Asks this node, on the thread of the event loop, for everything that clients want of it.
-    /// Returns whether there was anything.
+    /// Submits queued work, on the event loop. Returns whether this node received a request.
     fn depart(self: &Arc<Self>, node: &mut dyn Service) -> bool {
         let mut replies = Replies::new();
         let groups = std::mem::take(&mut *self.groups.lock());
@@ -230,12 +221,11 @@ impl Door {
         has_asked
     }
 
-    /// Takes the next round of a journey.
+    /// Runs the next round of an operation.
     fn travel(&self, mut trip: Trip, answer: Option<Result<Reply, Error>>, replies: &mut Replies) {
         match trip.journey.next(answer) {
             Round::Ask(wish) => {
-                // Of several clients each is told at the end: their commands go on alone if not all
-                // can be done at once.
+                // A shared batch has no partial replies: it completes or splits by client.
                 let line = match &trip.clients[..] {
                     [(back, _)] if !back.tell_first(&trip.journey.first_answers()) => {
                         back.line.clone()
@@ -243,7 +233,7 @@ impl Door {
                     _ => return self.ask(trip, wish),
                 };
                 self.paused.lock().push((trip, wish));
-                // The event loop may have looked for paused journeys just before.
+                // The client may have caught up just after the event loop checked `paused`.
                 if line.queued() <= MAX_UNREAD {
                     (self.home.wake)();
                 }
@@ -281,8 +271,7 @@ impl Door {
         self.errands.lock().begin_for(by, now, wish, trip);
     }
 
-    /// Goes on with the journeys whose clients have read enough. When the kernel has taken what
-    /// waits for a client, or the client has gone, the event loop wakes up and comes here.
+    /// Resumes operations whose clients have caught up or left. Both wake the event loop.
     fn resume(&self) {
         let paused = std::mem::take(&mut *self.paused.lock());
         for (trip, wish) in paused {
@@ -293,8 +282,7 @@ impl Door {
         }
     }
 
-    /// Takes all steps that the errands have, but leaves each attempt to the thread that can make
-    /// it. Returns whether the event loop has to make one.
+    /// Drains the dispatcher, queueing each attempt for its thread. Returns whether one is local.
     fn settle(&self, replies: &mut Replies) -> bool {
         let (mut is_here, mut is_elsewhere) = (false, false);
         loop {
@@ -318,14 +306,13 @@ impl Door {
         is_here
     }
 
-    /// As [`settle`](Self::settle), on any other thread than that of the event loop.
+    /// [`Self::settle`] for callers outside the event loop.
     fn settle_elsewhere(&self, replies: &mut Replies) {
         if self.settle(replies) {
             (self.home.wake)();
         }
     }
 
-    /// Asks this node itself.
     fn ask_here(self: &Arc<Self>, attempt: Attempt, node: &mut dyn Service) {
         let door = self.clone();
         let of = (attempt.errand, attempt.server);
@@ -336,7 +323,7 @@ impl Door {
             let is_early = errands.due().is_some();
             drop(errands);
             door.settle_elsewhere(replies);
-            // A pause has begun, whose end the forwarding thread looks after.
+            // A backoff has started, and the `forward` thread owns the timer.
             if is_early {
                 door.wake();
             }
@@ -354,7 +341,7 @@ impl Door {
         node.request(request, reply);
     }
 
-    /// Asks this node for something that does not concern the store.
+    /// Sends a status or maintenance request to this node.
     pub fn ask_node(&self, ask: Ask, node: &mut dyn Service, reply: ReplyTo) {
         let timeout_ms = PATIENCE.as_millis() as u32;
         let (id, known) = (0, 0);
@@ -377,7 +364,7 @@ impl Door {
         if !self.is_woken.swap(true, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
-            log::error!("cannot wake the thread that asks other nodes: {error}");
+            log::error!("cannot wake the Redis forwarding thread: {error}");
         }
     }
 
@@ -441,12 +428,12 @@ impl Door {
         self.commands.load(Ordering::Relaxed)
     }
 
-    /// The forwarding thread: makes the attempts that are left to it, until the node stops.
+    /// The body of the `forward` thread.
     fn forward(self: &Arc<Self>, mut carrier: Carrier) -> io::Result<()> {
         let (mut told, mut replies) = (Vec::new(), Replies::new());
         let mut fence = Fence::default();
         while !self.stops.load(Ordering::SeqCst) {
-            // In this order: whoever adds an attempt after the outbox was taken wakes this thread.
+            // Clear the flag first, so that an attempt queued after the drain wakes this thread.
             self.is_woken.store(false, Ordering::SeqCst);
             let attempts = std::mem::take(&mut *self.outbox.lock());
             if !attempts.is_empty() && !fence.has_lineage() {

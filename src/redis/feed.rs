@@ -1,14 +1,11 @@
-//! Tells clients that have subscribed to it what happens to keys.
+//! The `feed` thread, which delivers keyspace notifications and cache invalidations.
 //!
-//! One thread has all subscriptions of a node. As long as there are any, it watches the store as
-//! any client may, at its own node. So clients are told what this node executes, in that order, and
-//! a change of leader does not concern them. What a client asks of its subscriptions is an *order*,
-//! which the thread carries out between two changes. So nobody needs a lock, and no message of a
-//! channel overtakes the answer to the client's command.
+//! The thread owns all subscriptions. While there are any, it watches the local store, so clients
+//! see changes in apply order, unaffected by leader changes. Subscription commands run on it as
+//! jobs between changes: they need no lock, and no message overtakes their reply.
 //!
-//! A client that is still connected has missed nothing. If it cannot be told everything, because it
-//! does not read, the history does not reach back far enough, or the node does not follow the log,
-//! its connection ends.
+//! A connected client has missed nothing. It is disconnected if it does not read, if the history it
+//! needs is compacted, or if the node stops following the log.
 
 use std::io;
 use std::sync::Arc;
@@ -29,55 +26,48 @@ use crate::users::{By, Range, Right, Users};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 
-/// How many bytes may wait for a client that does not read, as in Redis.
+/// The output buffer limit for subscribers, as in Redis.
 const MAX_UNREAD: usize = 32 << 20;
 
-/// How many bytes of changes the thread takes at a time, between two looks at its orders.
+/// Bytes of changes delivered between checks for jobs.
 const PAGE: u32 = 64 << 10;
 
-/// How long a question about changes waits for its answer. A node notices that it lags only when it
-/// gets a new question.
+/// The long-poll timeout. A node notices that it lags only when it gets a new poll.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How long the node may refuse questions before its subscribers are disconnected. An election
-/// takes less.
+/// How long polls may fail before subscribers are disconnected. Longer than an election.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
 
-/// How long the thread waits if the node does not answer, for instance because it knows no leader.
+/// The delay after a failed poll, for example without a leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The subscriptions of a node.
 pub type Subscriptions = Channels<Arc<Profile>>;
 
-/// What the thread carries out between two changes.
 type Order = Box<dyn FnOnce(&mut Subscriptions, &mut Replies) + Send>;
 
-/// The way to the thread that tells clients of changes.
+/// A handle to the `feed` thread.
 pub struct Feed {
-    /// A client has one order under way at a time, and one when it leaves. So there are no more
-    /// than clients.
+    /// Bounded: each client has one job in flight, plus one when it disconnects.
     orders: Mutex<Vec<Order>>,
     waker: Waker,
     stops: AtomicBool,
 }
 
-/// How far the thread has told the clients.
+/// The state of the thread's watch.
 #[derive(Default)]
 struct Progress {
-    /// Where to go on; `None` while nobody has subscribed.
+    /// The next change to deliver; `None` without subscribers.
     next: Option<Position>,
-    /// Whether a question is under way.
     is_asking: bool,
-    /// The number of the last question. The answer to an earlier one comes too late.
+    /// The id of the latest poll. Replies to earlier polls are ignored.
     question: usize,
-    /// No question is asked before this moment.
     pause_until: Duration,
-    /// Since when every question has failed.
     failing_since: Option<Duration>,
 }
 
 impl Feed {
-    /// Without a thread: whoever has it [carries the orders out](Self::carry_out).
+    /// Starts no thread: the owner calls [`Self::carry_out`].
     pub fn new(waker: Waker) -> Self {
         Self {
             orders: Mutex::default(),
@@ -94,16 +84,16 @@ impl Feed {
         let thread = thread::Builder::new().name("feed".into());
         let thread = thread.spawn(move || {
             if let Err(error) = shared.run(carrier, &home) {
-                log::error!("cannot tell clients of changes any more: {error}");
+                log::error!("Redis keyspace notifications stopped: {error}");
             }
         })?;
         Ok((feed, thread))
     }
 
-    /// Has the thread carry something out.
+    /// Queues a job for the thread.
     pub fn order(&self, order: impl FnOnce(&mut Subscriptions, &mut Replies) + Send + 'static) {
         let mut orders = self.orders.lock();
-        // When the thread has ended, the order is dropped, and the client's connection ends.
+        // After shutdown the job is dropped, which closes its client's connection.
         if !self.stops.load(Ordering::SeqCst) {
             orders.push(Box::new(order));
             drop(orders);
@@ -111,7 +101,7 @@ impl Feed {
         }
     }
 
-    /// Carries out all orders that have come. Returns whether there were any.
+    /// Runs all queued jobs. Returns whether there were any.
     pub fn carry_out(&self, subscriptions: &mut Subscriptions, replies: &mut Replies) -> bool {
         let orders = std::mem::take(&mut *self.orders.lock());
         let has_orders = !orders.is_empty();
@@ -121,7 +111,6 @@ impl Feed {
         has_orders
     }
 
-    /// Ends the thread.
     pub fn stop(&self) {
         self.stops.store(true, Ordering::SeqCst);
         self.wake();
@@ -129,7 +118,7 @@ impl Feed {
 
     fn wake(&self) {
         if let Err(error) = self.waker.wake() {
-            log::error!("cannot wake the thread that tells clients of changes: {error}");
+            log::error!("cannot wake the Redis notification thread: {error}");
         }
     }
 
@@ -142,8 +131,7 @@ impl Feed {
             replies.flush();
             progress.look_at(&subscriptions);
             if let Some(watch) = progress.ask(carrier.now()) {
-                // No list of members is newer: the answers need not bring any, because only this
-                // node is asked.
+                // `u64::MAX` suppresses member lists in replies, as only this node is polled.
                 let by = match (home.users)().is_empty() {
                     true => By::Nobody,
                     false => By::Node,
@@ -163,7 +151,7 @@ impl Feed {
 }
 
 impl Progress {
-    /// Begins when the first client has subscribed, and stops when the last one has left.
+    /// Starts the watch with the first subscriber and stops it after the last.
     fn look_at(&mut self, subscriptions: &Subscriptions) {
         let after = match self.next {
             Some(_) if !subscriptions.is_empty() => return,
@@ -174,7 +162,7 @@ impl Progress {
         self.is_asking = false;
     }
 
-    /// The next question, if it is time for one.
+    /// The next poll, if one is due.
     fn ask(&mut self, now: Duration) -> Option<Watch> {
         let from = self.next?;
         if self.is_asking || now < self.pause_until {
@@ -190,7 +178,7 @@ impl Progress {
         })
     }
 
-    /// When the thread has to ask, if nothing happens before.
+    /// When the next poll is due.
     fn due(&self) -> Duration {
         match self.next {
             Some(_) if !self.is_asking => self.pause_until,
@@ -198,7 +186,7 @@ impl Progress {
         }
     }
 
-    /// Tells the clients what the node has answered.
+    /// Delivers the changes in a poll's reply.
     fn heard(
         &mut self,
         told: Told,
@@ -219,7 +207,7 @@ impl Progress {
                 self.next = Some(next);
                 self.failing_since = None;
                 for change in &changes {
-                    // Each client is told only of keys that it may read at this moment.
+                    // Read permission is checked at delivery time.
                     let may_know = |client: &Profile| {
                         if client.who().is_provisional() {
                             client
@@ -241,8 +229,7 @@ impl Progress {
                 }
             }
             Some(Reply::Forgotten(_)) => {
-                let why = "more has changed than the history keeps (--history-bytes) before the \
-                           client could be told";
+                let why = "undelivered changes were compacted from the history (--history-bytes)";
                 self.disconnect(subscriptions, why);
             }
             _ => {
@@ -265,11 +252,11 @@ impl Progress {
 }
 
 impl Profile {
-    /// Sends the client a message that it has not asked for.
+    /// Sends a push message, or disconnects a client whose output buffer is full.
     fn push(&self, message: impl FnOnce(Version, &mut Vec<u8>), replies: &mut Replies) {
         let unread = self.line.queued();
         if unread > MAX_UNREAD {
-            let why = format!("it does not read what it has subscribed to: {unread} bytes wait");
+            let why = format!("subscriber output buffer limit exceeded: {unread} bytes unread");
             return self.line.cut(&why);
         }
         let version = self.said.lock().version;

@@ -1,29 +1,26 @@
-//! Commands that can travel together, as one transaction. Pure.
+//! Decides which commands can share one transaction. No I/O.
 
 use super::plan::{Deed, Plan};
 
-/// How many steps and bytes the commands may have, if there are several.
+/// Step and byte limits of a batch with several commands.
 const MAX: (usize, usize) = (1024, 4 << 20);
 
-/// How many commands that only read may travel with some that write. What only reads takes no entry
-/// in the log by itself, but a client that reads and writes in turn would wait for each command.
+/// How many reads may join a batch of writes. Reads need no log entry, but without mixing, a
+/// pipeline that alternates reads and writes would take a round trip per command.
 const MAX_READS: usize = 64;
 
-/// Commands of one client or of several, in the order of their answers.
+/// Commands from one or more clients, in reply order.
 #[derive(Default)]
 pub struct Gathered {
-    /// What becomes of each command.
     pub plans: Vec<Plan>,
     load: Load,
 }
 
-/// What commands make of a transaction.
+/// The size of a batch.
 #[derive(Clone, Copy, Default)]
 struct Load {
-    /// How many commands only read, and how many do not.
     reads: usize,
     writes: usize,
-    /// Whether a command has conditions.
     is_conditional: bool,
     steps: usize,
     bytes: usize,
@@ -58,21 +55,19 @@ impl Load {
 }
 
 impl Gathered {
-    /// Whether the deed may come behind the others, which are of the same client.
+    /// Whether another command of the same client fits.
     pub fn has_room_for(&self, deed: &Deed) -> bool {
         self.load.with(Load::of(deed)).is_bearable()
     }
 
-    /// Whether these commands of another client may come behind the others. Reads need not wait for
-    /// the writes of somebody else. And if it depends on keys what a command does, all have to
-    /// begin again when such a key changes.
+    /// Whether another client's commands fit. Reads do not wait for other clients' writes, and
+    /// conditional commands are never shared, because a conflict restarts the whole batch.
     pub fn has_room_for_all(&self, others: &Self) -> bool {
         let load = self.load.with(others.load);
         let is_alike = (self.load.writes == 0) == (others.load.writes == 0);
         is_alike && !load.is_conditional && load.is_bearable()
     }
 
-    /// Adds a command.
     pub fn add(&mut self, deed: Deed) {
         self.load = self.load.with(Load::of(&deed));
         self.plans.push(Plan::Deed(deed));

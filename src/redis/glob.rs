@@ -1,16 +1,13 @@
-//! Patterns for keys, as `KEYS` and `SCAN` have them: `*`, `?`, `[a-c]`, `[^ab]`, and a backslash
-//! in front of a character that stands for itself.
+//! Redis glob patterns: `*`, `?`, `[a-c]`, `[^ab]` and backslash escapes.
 
 use bytes::Bytes;
 
-/// Whether the whole text is one of those that the pattern stands for.
+/// Whether `pattern` matches all of `text`, in O(pattern × text) time.
 ///
-/// Only the last star is ever tried again: what stands between two stars is found at its first
-/// place, and to look for a later one could not help what follows. So the time is at most the
-/// product of both lengths, whatever a client sends.
+/// Only the last star backtracks: matching an earlier segment later cannot help the rest.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut at, mut place) = (0, 0);
-    // Behind the last star, and where in the text to try next.
+    // The pattern position after the last star, and the text position to retry from.
     let mut again = None;
     loop {
         if pattern.get(at) == Some(&b'*') {
@@ -35,7 +32,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// How long the part of the pattern is that stands for this one byte; `None` if it does not.
+/// The length of the pattern's first element, if it matches `byte`.
 fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
         [] => None,
@@ -46,7 +43,7 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     }
 }
 
-/// As [`one`], behind an opening bracket. A bracket that is not closed ends with the pattern.
+/// As [`one`], after a `[`. An unclosed class ends with the pattern.
 fn class(pattern: &[u8], byte: u8) -> Option<usize> {
     let (negated, mut at) = match pattern.first() {
         Some(b'^') => (true, 1),
@@ -78,8 +75,7 @@ fn class(pattern: &[u8], byte: u8) -> Option<usize> {
     (found != negated).then_some(at)
 }
 
-/// The range of keys that a pattern can stand for: those with the text in front of its first
-/// special character. The end is exclusive.
+/// The key range `[start, end)` of the pattern's literal prefix.
 pub fn range(pattern: &[u8]) -> (Bytes, Option<Bytes>) {
     let special = pattern.iter().position(|byte| b"*?[\\".contains(byte));
     let prefix = &pattern[..special.unwrap_or(pattern.len())];

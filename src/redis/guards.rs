@@ -1,4 +1,4 @@
-//! Which commands need a selected database, and which need confirmed users.
+//! Which commands need a selected database or confirmed users, and which arguments are secret.
 
 use bytes::Bytes;
 
@@ -39,7 +39,7 @@ pub fn needs_confirmation(talk: &Talk, spec: &Spec, words: &[Bytes]) -> bool {
             .get(place)
             .is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
     };
-    // These are judged by this node's users, or served from its state.
+    // These are authorized against this node's users, or served from its state.
     match spec.name {
         "psubscribe" | "pubsub" | "slowlog" | "subscribe" => true,
         "acl" => !is(1, "WHOAMI") || talk.profile.who().is_provisional(),

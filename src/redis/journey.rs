@@ -1,18 +1,12 @@
-//! The way of commands through the store: rounds of question and answer, until the client can be
-//! told. Pure.
+//! Executes a batch of commands as one store transaction. No I/O.
 //!
-//! What arrives together travels together, whether one client has sent it or several. A *batch* is
-//! one transaction, in which each command has its steps: so a pipeline of a thousand commands is a
-//! few entries of the log, as are the commands of a thousand clients, and `EXEC` is one. A batch
-//! that is no transaction of a client's may be taken apart; one that is may not.
+//! A pipeline, or the commands of many clients, takes a few log entries and may be split. A
+//! `MULTI`/`EXEC` block takes one and is never split.
 //!
-//! Some commands depend on whether a key is there, or how long it stays. If such a command is
-//! alone, the store checks that itself, in the same transaction. In a transaction of a client's,
-//! each of several commands may have such conditions, and the store knows only conditions for all.
-//! So there are two rounds. The first one reads the keys without their values. Then it is worked
-//! out here what each command does, in order and with the effects of those before it ([`View`]).
-//! The second round does all of it, provided that what was decided is still right. If it is not,
-//! the batch begins again.
+//! Some commands depend on a key's existence or TTL. The store checks such a command itself if it
+//! is alone. But a store transaction has only one set of conditions, so a larger batch takes two
+//! rounds. The first reads the keys' metadata, and a [`View`] evaluates the commands in order. The
+//! second applies the chosen steps if those decisions still hold; otherwise the batch restarts.
 
 use std::collections::VecDeque;
 
@@ -28,55 +22,52 @@ use crate::kv::{
     Transacted, Transaction, Versioned,
 };
 
-/// Something that asks the store until the client can be told.
+/// A sequence of store requests that ends in replies.
 pub trait Journey: Send {
-    /// The next round, after this answer; `None` before the first one.
+    /// Takes the previous round's result (`None` at first) and returns the next action.
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round;
 
-    /// The answers that are there before the journey is over, and were not returned yet: the first
-    /// ones, in order. To keep them would take as much memory as a client cares to ask for.
+    /// Takes the replies completed so far, in order. Holding them would take unbounded memory.
     fn first_answers(&mut self) -> Vec<Value> {
         Vec::new()
     }
 }
 
-/// What comes next.
+/// An operation's next action.
 pub enum Round {
-    /// Ask the store.
     Ask(Wish),
-    /// The journey is over. The client gets these answers to its last commands, in their order. If
-    /// one was missing, the client would take each later answer for that to another command.
+    /// Finish with exactly one reply for each remaining command, in order.
     Tell(Vec<Value>),
-    /// Another thread tells the client.
+    /// Let another thread reply.
     Pass(Pass),
-    /// These commands of several clients cannot travel together: each client's go on alone.
+    /// Retry a shared batch separately for each client.
     Part(Vec<Plan>),
 }
 
-/// Commands that travel together.
+/// Commands that execute together.
 pub struct Batch {
     plans: Vec<Plan>,
-    /// The session of the client's own in which the write is numbered, and its number.
+    /// The session and sequence number of a `ONCE` write.
     once: Option<(SessionId, u64)>,
-    /// The keys that the client watches. `None` if the batch is no transaction of the client's.
+    /// The watched keys of an `EXEC`; `None` for any other batch.
     watched: Option<Vec<Seen>>,
-    /// Whether the commands are those of several clients.
+    /// Whether the commands come from several clients.
     is_shared: bool,
     stage: Stage,
-    /// Commands that were taken out of the batch because there was no room for all their answers.
+    /// Commands deferred by a split.
     later: VecDeque<Plan>,
-    /// The answers to commands before these.
+    /// Completed replies that are not sent yet.
     told: Vec<Value>,
 }
 
 enum Stage {
-    /// The keys on which commands depend are being read.
+    /// Reading the keys that conditions depend on.
     Reads(Vec<Bytes>),
-    /// The steps are being taken.
+    /// Applying the steps.
     Acts(Vec<Part>),
 }
 
-/// What becomes of one command, when its steps have been taken.
+/// One command's share of the transaction.
 struct Part {
     /// Whether the conditions of the command held; `None` if the store checks them.
     held: Option<bool>,
@@ -86,7 +77,7 @@ struct Part {
 }
 
 impl Batch {
-    /// Commands that a client has sent one after the other.
+    /// One client's pipeline.
     pub fn new(plans: Vec<Plan>) -> Self {
         Self {
             plans,
@@ -107,8 +98,7 @@ impl Batch {
         }
     }
 
-    /// A transaction of a client: all of its commands are done at one moment, and none if a watched
-    /// key has changed. There is one answer.
+    /// An `EXEC`: atomic, with one reply, and aborted if a watched key has changed.
     pub fn transaction(plans: Vec<Plan>, watched: Vec<Seen>) -> Self {
         Self {
             watched: Some(watched),
@@ -116,8 +106,7 @@ impl Batch {
         }
     }
 
-    /// One write, which the client has numbered itself: if it is repeated, by whichever node, it is
-    /// executed once.
+    /// A `ONCE` write, which is applied once even if it is retried through another node.
     pub fn once(plan: Plan, session: SessionId, number: u64) -> Self {
         Self {
             once: Some((session, number)),
@@ -143,7 +132,6 @@ impl Batch {
         Round::Ask(Wish::Read(Query::Transact(read)))
     }
 
-    /// The deeds among the commands.
     fn deeds(&self) -> impl Iterator<Item = &Deed> {
         self.plans.iter().filter_map(|plan| match plan {
             Plan::Deed(deed) => Some(deed),
@@ -151,12 +139,12 @@ impl Batch {
         })
     }
 
-    /// The keys on which it depends what the commands do. None if no command has conditions.
+    /// The keys that the commands' conditions depend on.
     fn decisive_keys(&self) -> Vec<Bytes> {
         let conditions = self.deeds().flat_map(|deed| &deed.conditions);
         let mut keys: Vec<Bytes> = conditions.map(|it| it.key.clone()).collect();
         if !keys.is_empty() {
-            // A key may be a copy by the time it counts.
+            // Also read COPY and RENAME sources: a later condition may test their destination.
             let steps = self
                 .deeds()
                 .flat_map(|deed| deed.then.iter().chain(&deed.otherwise));
@@ -176,7 +164,7 @@ impl Batch {
         watched.flat_map(Seen::unchanged).collect()
     }
 
-    /// Takes the steps of all commands. `seen` is what the keys have on which some commands depend.
+    /// Builds the transaction. `seen` is the result of the read round, if there was one.
     fn act(&mut self, seen: Option<View>) -> Round {
         let mut transaction = Transaction {
             conditions: self.unchanged(),
@@ -188,7 +176,7 @@ impl Batch {
         for plan in &self.plans {
             parts.push(part(plan, seen.as_mut(), &mut transaction));
         }
-        // What was seen was seen at one moment. If nothing follows from it, that is the answer.
+        // The read round was atomic, so a batch that chose no steps is already complete.
         let is_known = seen.is_some() || transaction.conditions.is_empty();
         let is_done = transaction.then.is_empty() && is_known;
         if let Some(seen) = seen {
@@ -209,21 +197,18 @@ impl Batch {
     fn acted(&mut self, answer: Result<Reply, Error>) -> Round {
         let is_refused = matches!(answer, Err(Error::No { .. } | Error::Denied { .. }));
         if is_refused && self.is_shared {
-            // The fault of one client must not concern the others.
+            // One client's error must not fail the others.
             return Round::Part(std::mem::take(&mut self.plans));
         }
         if is_refused && self.may_part() {
-            // One of the commands may be at fault, or there is no room for the answers to all of
-            // them.
+            // One command may be at fault, or the combined reply may be too large.
             return self.halve();
         }
         match transacted(answer) {
-            // Another client has changed a key on which one of the commands depends. With many
-            // such keys that could happen again and again, and the batch would never be done. A
-            // command that travels alone is decided by the store itself.
+            // Another client changed a key that a condition depends on. Retrying the whole batch
+            // could starve; halving ends at single commands, which the store decides itself.
             Ok(done) if !done.held && self.may_part() => self.halve(),
-            // A transaction of a client must not be split, so it begins again. The next round
-            // tells whether a watched key has changed.
+            // An EXEC cannot be split. Its next read round detects a changed watched key.
             Ok(done) if !done.held && self.depends() => self.begin_again(),
             Ok(done) => self.finish(done.held, done.outcomes),
             Err(error) if is_refused && self.watched.is_none() => self.go_on(vec![error]),
@@ -231,12 +216,11 @@ impl Batch {
         }
     }
 
-    /// Whether the commands may be done at several moments.
     fn may_part(&self) -> bool {
         self.watched.is_none() && self.plans.len() > 1
     }
 
-    /// Splits the batch: the second half is asked for when the first half is answered.
+    /// Defers the second half of the batch until the first completes.
     fn halve(&mut self) -> Round {
         let half = self.plans.split_off(self.plans.len() / 2);
         half.into_iter()
@@ -245,7 +229,7 @@ impl Batch {
         self.begin()
     }
 
-    /// Whether the conditions are not those of a command that the store has checked.
+    /// Whether every command's conditions were evaluated here rather than by the store.
     fn depends(&self) -> bool {
         matches!(&self.stage, Stage::Acts(parts) if parts.iter().all(|part| part.held.is_some()))
     }
@@ -260,7 +244,7 @@ impl Batch {
 
     fn finish(&mut self, held: bool, outcomes: Vec<Outcome>) -> Round {
         let Stage::Acts(parts) = &mut self.stage else {
-            return self.fail(&nonsense("an answer came to no question"));
+            return self.fail(&nonsense("no request was pending"));
         };
         let mut outcomes = outcomes.into_iter();
         let mut values = Vec::with_capacity(parts.len());
@@ -270,7 +254,9 @@ impl Batch {
             let finish = match (part.finish, plan) {
                 (Some(finish), _) => finish,
                 (None, Plan::Deed(deed)) => deed.finish,
-                (None, _) => Box::new(|_: &mut Done<'_>| Err(nonsense("no answer was made"))),
+                (None, _) => {
+                    Box::new(|_: &mut Done<'_>| Err(nonsense("the command has no result")))
+                }
             };
             let mut done = Done::new(held, &mut outcomes, count);
             values.push(finish(&mut done).unwrap_or_else(|error| error));
@@ -281,8 +267,7 @@ impl Batch {
         self.go_on(values)
     }
 
-    /// These commands have their answers: goes on with those that were to come later. No more than
-    /// twice as many may fit.
+    /// Records these replies and continues with at most twice as many deferred commands.
     fn go_on(&mut self, mut answers: Vec<Value>) -> Round {
         let most = self.later.len().min(2 * answers.len());
         self.told.append(&mut answers);
@@ -293,7 +278,7 @@ impl Batch {
         }
     }
 
-    /// Everybody who still waits is told the same.
+    /// Fails all remaining commands.
     fn fail(&mut self, error: &Value) -> Round {
         let mut told = std::mem::take(&mut self.told);
         let left = match self.watched {
@@ -376,8 +361,7 @@ fn part(plan: &Plan, seen: Option<&mut View>, transaction: &mut Transaction) -> 
     part
 }
 
-/// The command of a client that numbers its writes itself, and has the last [`WINDOW`] of them
-/// recognised.
+/// Encodes a `ONCE` write. The last [`WINDOW`] sequence numbers are deduplicated.
 fn numbered(op: Op, (session, seq): (SessionId, u64)) -> Bytes {
     let command = Command::Execute {
         session,
@@ -388,8 +372,7 @@ fn numbered(op: Op, (session, seq): (SessionId, u64)) -> Bytes {
     command.to_bytes()
 }
 
-/// Asks for a transaction, in the shortest form that there is for it. The short ones are those that
-/// every version of the store knows.
+/// The simplest request for a transaction. Single-key forms work at every cluster version.
 fn wish(mut transaction: Transaction, only_reads: bool) -> Wish {
     if let ([], [_]) = (&transaction.conditions[..], &transaction.then[..])
         && let Some(step) = transaction.then.pop()
@@ -408,7 +391,7 @@ fn wish(mut transaction: Transaction, only_reads: bool) -> Wish {
     }
     match only_reads {
         true => {
-            // The answers are all there, or the query is refused.
+            // A read returns all its results or fails.
             transaction.on_failure = OnFailure::Undo;
             Wish::Read(Query::Transact(transaction))
         }
@@ -416,7 +399,8 @@ fn wish(mut transaction: Transaction, only_reads: bool) -> Wish {
     }
 }
 
-/// The answer to a [`wish`], as if it had been a transaction in every case.
+/// Converts any reply to a transaction result. For the single-key forms, the revision, version and
+/// expiry are placeholders that callers must not use.
 pub fn transacted(answer: Result<Reply, Error>) -> Result<Transacted, Value> {
     let outcome = match answer.map_err(|error| told(&error))? {
         Reply::Transacted(transacted) => return Ok(transacted),
@@ -430,7 +414,7 @@ pub fn transacted(answer: Result<Reply, Error>) -> Result<Transacted, Value> {
             modified: 0,
             expiry: Expiry::Never,
         })),
-        _ => return Err(nonsense("it is the answer to another question")),
+        _ => return Err(nonsense("wrong reply type")),
     };
     Ok(Transacted {
         revision: 0,
@@ -439,7 +423,7 @@ pub fn transacted(answer: Result<Reply, Error>) -> Result<Transacted, Value> {
     })
 }
 
-/// What a client is told if the cluster has not done what it asked for.
+/// The reply for a failed cluster request.
 pub fn told(error: &Error) -> Value {
     let kind = match error.kind() {
         Kind::No | Kind::Usage => "ERR",
@@ -454,20 +438,18 @@ pub fn told(error: &Error) -> Value {
     })
 }
 
-/// Goes over the keyspace, step by step.
+/// Iterates over the keyspace, one page per step.
 pub trait Walk: Send {
-    /// The next step.
     fn step(&self) -> Step;
 
-    /// Takes what the step has done. Returns the answer when the walk is over.
+    /// Consumes a step's outcome. Returns the reply after the last page.
     fn took(&mut self, outcome: Outcome) -> Option<Value>;
 }
 
-/// A walk as a journey: each step is a transaction of its own.
+/// Runs each step of a [`Walk`] as a separate transaction.
 pub struct Tour<W>(W);
 
 impl<W: Walk + 'static> Tour<W> {
-    /// A command that walks.
     pub fn plan(walk: W) -> Plan {
         Plan::Journey(Box::new(Self(walk)))
     }
@@ -479,7 +461,7 @@ impl<W: Walk> Journey for Tour<W> {
             let outcome = transacted(answer).map(|done| done.outcomes.into_iter().next());
             let told = match outcome {
                 Ok(Some(outcome)) => self.0.took(outcome),
-                Ok(None) => Some(nonsense("no step was taken")),
+                Ok(None) => Some(nonsense("missing step result")),
                 Err(error) => Some(error),
             };
             if let Some(told) = told {

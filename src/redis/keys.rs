@@ -1,4 +1,4 @@
-//! The commands on keys, whatever their values are.
+//! Type-independent key commands: `DEL`, `EXISTS`, `RENAME`, `COPY`, `EXPIRE`, `TTL` and others.
 
 use bytes::Bytes;
 
@@ -29,7 +29,7 @@ pub fn exist(words: &[Bytes]) -> Plan {
     deed.into()
 }
 
-/// How often it is so.
+/// Counts how many of `times` calls return true.
 fn counted(times: usize, mut is_so: impl FnMut() -> Result<bool, Value>) -> Result<Value, Value> {
     let mut count = 0;
     for _ in 0..times {
@@ -129,7 +129,7 @@ pub fn expire_at_millis(words: &[Bytes]) -> Plan {
     expire_in(words, Unit::AtMillis, "pexpireat")
 }
 
-/// On which time that the key has left a new one counts.
+/// The conditions that `EXPIRE` can place on the current TTL.
 #[derive(Clone, Copy, Default)]
 struct Only {
     /// If there is none (`NX`).
@@ -171,14 +171,14 @@ impl Only {
         Err(Value::error(sentence))
     }
 
-    /// The conditions on which a key gets so much time. A key that is missing may fulfil them: it
-    /// gets none all the same.
+    /// The conditions for setting the TTL to `left_ms`. If a missing key passes, the step is a
+    /// no-op.
     fn conditions(self, key: &Bytes, left_ms: i64) -> Vec<Condition> {
         let new = u64::try_from(left_ms).unwrap_or(0);
         let all = [
             (self.without, Comparison::Equal, u64::MAX),
             (self.with, Comparison::NotEqual, u64::MAX),
-            // For good is longer than any time.
+            // No expiry counts as an infinite TTL.
             (self.longer, Comparison::Less, new),
             (self.shorter, Comparison::Greater, new),
         ];
@@ -208,8 +208,7 @@ fn expire_in(words: &[Bytes], unit: Unit, command: &str) -> Plan {
     deed.only_if(only.conditions(key, left), Vec::new()).into()
 }
 
-/// How many milliseconds a key stays; `None` if nobody has said so. A key of a lease stays as long
-/// as its owner renews the lease, so it has no time of its own.
+/// The TTL in milliseconds, if any. A key attached to a lease has no TTL of its own.
 fn left_ms(found: &Versioned) -> Option<i64> {
     match found.expiry {
         Expiry::Never | Expiry::Lease(_) => None,
@@ -255,7 +254,7 @@ pub fn expires_at_millis(words: &[Bytes]) -> Plan {
     })
 }
 
-/// How long a key stays, as `show` shows it; -1: for good, -2: there is none.
+/// The TTL converted by `show`; -1 if the key has none, -2 if it is missing.
 pub fn time_of(found: Option<Versioned>, show: fn(i64) -> i64) -> Value {
     Value::Int(match found.as_ref().map(left_ms) {
         None => -2,
@@ -283,7 +282,7 @@ pub fn object(words: &[Bytes]) -> Plan {
     Deed::new(vec![get(&words[2])], finish).into()
 }
 
-/// How Redis would keep a value that was set.
+/// The encoding that Redis would use after `SET`.
 fn encoding(value: &[u8]) -> &'static str {
     match value.len() {
         ..=20 if number(value).is_ok() => "int",
@@ -299,7 +298,7 @@ pub fn memory(words: &[Bytes]) -> Plan {
     }
     let key_len = words[2].len();
     let finish = move |done: &mut Done<'_>| {
-        // The value with its stamp, the key, and their places in the map.
+        // 80 bytes approximate the metadata and the map entry.
         let of = |found: Versioned| Value::Int((found.value.len() + key_len + 80) as i64);
         Ok(done.found()?.map_or(Value::Null, of))
     };

@@ -1,4 +1,4 @@
-//! The commands that go over all keys.
+//! Whole-keyspace commands: `KEYS`, `RANDOMKEY`, `DBSIZE` and `FLUSHDB`.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -16,7 +16,7 @@ use crate::kv::{Outcome, Query, Reply, Step};
 /// How many keys one step reads.
 pub const PAGE: u32 = 10_000;
 
-/// How many bytes of keys an answer may have.
+/// Byte limit on a `KEYS` reply.
 const MAX_ANSWER: usize = 64 << 20;
 
 /// `KEYS pattern`
@@ -37,7 +37,7 @@ struct Find {
     start: Bytes,
     end: Option<Bytes>,
     found: Vec<Value>,
-    /// How many bytes the answer will have.
+    /// The reply size so far.
     bytes: usize,
 }
 
@@ -59,7 +59,7 @@ impl Walk for Find {
             self.found.push(Value::Bulk(key));
         }
         if self.bytes > MAX_ANSWER {
-            return Some(Value::error("ERR too many keys for one answer: use SCAN"));
+            return Some(Value::error("ERR too many keys for one reply: use SCAN"));
         }
         match next {
             Some(next) => {
@@ -76,7 +76,7 @@ pub fn random(_: &[Bytes]) -> Plan {
     Tour::plan(Random::default())
 }
 
-/// Goes over all keys, so that each of them is as likely as any other.
+/// Picks a key uniformly by reservoir sampling.
 #[derive(Default)]
 struct Random {
     start: Bytes,
@@ -118,7 +118,7 @@ pub fn page(outcome: Outcome) -> Result<(Vec<Bytes>, Option<Bytes>), Value> {
             Ok((keys.collect(), next))
         }
         Outcome::Failed(failure) => Err(told(&failure)),
-        _ => Err(nonsense("a range was not answered as one")),
+        _ => Err(nonsense("expected a range result")),
     }
 }
 
@@ -145,7 +145,7 @@ impl Journey for Size {
         Round::Tell(vec![match answer {
             None => return Round::Ask(Wish::Read(Query::Size)),
             Some(Ok(Reply::Size { keys, .. })) => Value::Int(keys as i64),
-            Some(Ok(_)) => nonsense("a size was asked for"),
+            Some(Ok(_)) => nonsense("expected a size"),
             Some(Err(error)) => told_error(&error),
         }])
     }
@@ -166,7 +166,7 @@ impl Walk for Flush {
             Outcome::DeletedRange { more: true, .. } => None,
             Outcome::DeletedRange { more: false, .. } => Some(Value::OK),
             Outcome::Failed(failure) => Some(told(&failure)),
-            _ => Some(nonsense("a removal was not answered as one")),
+            _ => Some(nonsense("expected a delete result")),
         }
     }
 }

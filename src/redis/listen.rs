@@ -1,5 +1,4 @@
-//! `SUBSCRIBE`, `PSUBSCRIBE`, `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `PUBSUB`: clients that want to be
-//! told what happens to keys.
+//! `SUBSCRIBE`, `PSUBSCRIBE`, `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `PUBSUB`.
 
 use std::sync::Arc;
 
@@ -48,7 +47,7 @@ pub fn pubsub(talk: &mut Talk, words: &[Bytes]) -> Plan {
     if !is_known {
         return unknown_part("PUBSUB", &words[1]).into();
     }
-    // The names of channels are those of keys.
+    // Channel names reveal key names.
     if let Err(error) = talk.check_admin() {
         return error.into();
     }
@@ -78,7 +77,7 @@ pub fn pubsub(talk: &mut Talk, words: &[Bytes]) -> Plan {
     })
 }
 
-/// Ends all subscriptions of a client, and answers the client then.
+/// Removes all of the client's subscriptions, then replies.
 pub fn forget(talk: &Talk, answer: Value) -> Plan {
     order(talk, move |subscriptions, id| {
         subscriptions.leave(id);
@@ -86,7 +85,7 @@ pub fn forget(talk: &Talk, answer: Value) -> Plan {
     })
 }
 
-/// Changes the subscriptions of a client, by its id, and answers the client then.
+/// Runs `change` with the client's id on the notifier thread, and sends its replies.
 pub fn order(
     talk: &Talk,
     change: impl FnOnce(&mut Subscriptions, u64) -> Vec<Value> + Send + 'static,
@@ -101,7 +100,7 @@ pub fn order(
     }))
 }
 
-/// What a client is told that only listens, if it sends another command than it may.
+/// The error for a command that is not allowed in RESP2 subscribed mode.
 pub fn refused(command: &str) -> Value {
     Value::error(format!(
         "ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
@@ -124,20 +123,18 @@ fn end(talk: &mut Talk, words: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
     })
 }
 
-/// Finds out which revision is the present one: the client is told of what changes after it, and of
-/// nothing before, however far this node is behind.
+/// Reads the leader's revision before subscribing, so that even a lagging node delivers only later
+/// changes.
 pub struct Subscribing {
     door: Arc<Door>,
     profile: Arc<Profile>,
     begin: Option<Begin>,
 }
 
-/// Subscribes a client to channels, and returns the answers for the client. The client is told of
-/// changes after the given revision only: it could have read the earlier ones before it subscribed.
+/// Subscribes a client to changes after the given revision, and returns the replies.
 type Begin = Box<dyn FnOnce(&mut Subscriptions, Arc<Profile>, Revision) -> Vec<Value> + Send>;
 
 impl Subscribing {
-    /// A command that subscribes.
     pub fn plan<F>(talk: &Talk, begin: F) -> Plan
     where
         F: FnOnce(&mut Subscriptions, Arc<Profile>, Revision) -> Vec<Value> + Send + 'static,
@@ -163,7 +160,7 @@ impl Journey for Subscribing {
                     subscribe_at(door, profile, begin, present.revision, back);
                 }))
             }
-            (Ok(_), None) => Round::Tell(vec![nonsense("it came twice")]),
+            (Ok(_), None) => Round::Tell(vec![nonsense("duplicate reply")]),
         }
     }
 }
@@ -177,7 +174,7 @@ fn subscribe_at(
 ) {
     let feed = door.feed().clone();
     feed.order(move |subscriptions, replies| {
-        // The order to forget a client that has left has come before this one, or comes later.
+        // If the client has disconnected, its cleanup job may have run already.
         if door.has(profile.id) {
             let answers = begin(subscriptions, profile.clone(), revision);
             profile.count(subscriptions);

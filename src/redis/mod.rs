@@ -1,26 +1,21 @@
-//! Clients of Redis: a node speaks their protocol on its own port.
+//! The Redis front end: serves RESP2 and RESP3 on the node's port.
 //!
-//! ```text
-//!   bytes ─▶ parser ─▶ table ─▶ plan ─▶ journey ─▶ door ─▶ this node, or the leader
-//!   bytes ◀─ value  ◀──────────────────────┘ ◀───────┘
-//! ```
+//! A `SET` takes this path:
 //!
-//! - The [`parser`] finds the commands, and the table ([`commands`]) says what becomes of each: a
-//!   [`plan`], which is a few steps of the store, or an answer that is known.
-//! - A [`journey`] asks the store, in as many rounds as it takes. What clients send at the same
-//!   time makes one journey.
-//! - The [`door`] brings each question to the leader. It is a client of the cluster like any other,
-//!   with sessions and numbers: so a write that a client of Redis sends is executed once, over any
-//!   change of leader, and the client notices no more than a short wait. Only if the very node that
-//!   a client is connected to is lost, the client cannot know what has become of its last command;
-//!   with `ONCE` it can repeat it by itself.
+//! 1. [`acceptor`] creates a [`connection`], which parses the command with [`resp`].
+//! 2. Its handler in [`commands`] returns a plan: store steps, and a closure for the reply.
+//! 3. [`exec`] batches concurrent plans into a transaction and forwards it to the leader.
+//! 4. The [`client`]'s responder writes the reply.
 //!
-//! The module uses what any client can use: requests and answers. The node does not know that it is
-//! there; it is a [host](crate::net::Host) that the program hands over at the start.
+//! The forwarder is an ordinary cluster client with sessions, so a write is applied exactly once
+//! across leader changes. If the client's own connection or node is lost, the outcome of its last
+//! command is unknown; `ONCE` makes the retry safe.
 //!
-//! What is left out: all types but strings, more than one database, and Lua: a few
-//! [`scripts`] of libraries for locks are recognised.
-//! `docs/redis.md` lists every command with its differences from Redis.
+//! [`server`] holds the shared state, and [`pubsub`] delivers keyspace notifications. The node sees
+//! only a [protocol plug-in](crate::net::Host).
+//!
+//! Not supported: types other than strings, multiple databases, and Lua beyond a few known
+//! [`scripts`]. `docs/redis.md` lists each command's differences from Redis.
 
 mod channels;
 mod clients;

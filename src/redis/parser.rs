@@ -1,68 +1,66 @@
-//! Finds the commands in the bytes that a client sends. Pure.
+//! An incremental parser for RESP commands. No I/O.
 //!
-//! A command is an array of byte strings, `*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`, or a line of words, as
-//! a person types it. Nothing is copied: the parser says where the words of a command lie. It keeps
-//! what it has found of an unfinished command, so a command that comes in many pieces is read once.
-//!
-//! Every length that a client names is checked before any memory is taken for it. The sentences of
-//! the errors are those of Redis, because programs compare them.
+//! A command is an array of bulk strings, `*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`, or an inline line.
+//! Array arguments are returned as ranges without copying, and are not parsed again when more bytes
+//! arrive. Every length is checked before allocating. Error texts match those of Redis, because
+//! clients compare them.
 
 use std::ops::Range;
 
-/// How many words a command may have.
+/// The maximum argument count.
 const MAX_WORDS: i64 = 1 << 20;
-/// How long a line may be: a line of words, or one with a length.
+/// Byte limit on an inline command or a length header.
 const MAX_LINE: usize = 64 << 10;
-/// How many bytes one command may take up, all its words together.
+/// Byte limit on a whole command.
 pub const MAX_COMMAND: usize = 32 << 20;
 
-/// What a client has sent that is no command. The connection ends after it.
+/// Malformed input, after which the connection closes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The number of words is no number, or too high.
+    /// The array length is invalid or too large.
     #[error("invalid multibulk length")]
     Words,
-    /// The line with the number of words does not end.
+    /// The array header is too long.
     #[error("too big mbulk count string")]
     WordsLine,
-    /// A word does not begin with its length.
+    /// An argument does not start with `$`.
     #[error("expected '$', got '{}'", char::from(*.0))]
     NoLength(u8),
-    /// The length of a word is no number.
+    /// A bulk string length is invalid.
     #[error("invalid bulk length")]
     Length,
-    /// A command is longer than any may be.
+    /// The command exceeds the size limit.
     #[error("invalid bulk length: a command has at most {MAX_COMMAND} bytes")]
     TooLong,
-    /// The line with the length of a word does not end.
+    /// A bulk string header is too long.
     #[error("too big bulk count string")]
     LengthLine,
-    /// A line of words does not end.
+    /// An inline command is too long.
     #[error("too big inline request")]
     Line,
-    /// A client that has not logged in has begun a command that is longer than a login.
+    /// An unauthenticated client has exceeded its smaller size limit.
     #[error("unauthenticated bulk length")]
     Stranger,
-    /// A quotation in a line of words does not end, or goes on without a space.
+    /// A quote in an inline command is unclosed, or not followed by a space.
     #[error("unbalanced quotes in request")]
     Quotes,
 }
 
-/// A command that has arrived whole.
+/// A complete command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// How many bytes it takes up.
+    /// Its encoded length in bytes.
     pub len: usize,
-    /// Its words. There may be none: that is no command, and gets no answer.
+    /// Its name and arguments. An empty command gets no reply.
     pub words: Words,
 }
 
-/// The words of a command.
+/// A command's name and arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Words {
-    /// Where the words lie, counted from the first byte of the command.
+    /// Byte ranges, relative to the start of the command.
     Places(Vec<Range<usize>>),
-    /// The words of a line, without quotes and escapes.
+    /// The unescaped arguments of an inline command.
     Line(Vec<Vec<u8>>),
 }
 
@@ -76,29 +74,28 @@ impl Words {
     }
 }
 
-/// Reads one command after the other.
+/// Parses a stream of commands.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// The unfinished array, if its first line has come.
+    /// The incomplete array, once its header has arrived.
     array: Option<Array>,
 }
 
 #[derive(Debug)]
 struct Array {
-    /// How many words are to come.
+    /// How many arguments are still expected.
     missing: usize,
-    /// The words that have come whole.
     words: Vec<Range<usize>>,
-    /// Where the next word begins, with its length.
+    /// The offset of the next argument's header.
     at: usize,
 }
 
 impl Parser {
-    /// The next command, if it has arrived whole. `bytes` begins with it: as long as `None` is
-    /// returned, the next call gets the same bytes again, and more behind them.
+    /// Parses the command at the start of `bytes`. After `None`, call again with the same bytes
+    /// plus newly received ones.
     ///
     /// # Errors
-    /// [`ProtocolError`] if what comes next is no command.
+    /// [`ProtocolError`] if the input is malformed.
     pub fn next(&mut self, bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
         if self.array.is_none() {
             match bytes.first() {
@@ -117,11 +114,11 @@ impl Parser {
                 return Err(ProtocolError::Words);
             }
             let missing = usize::try_from(count).unwrap_or(0);
-            // The client says how many words there are; memory is taken as they come.
+            // The count is untrusted, so allocate as arguments arrive.
             let words = Vec::with_capacity(missing.min(16));
             self.array = Some(Array { missing, words, at });
         }
-        let array = self.array.as_mut().expect("it was just there");
+        let array = self.array.as_mut().expect("the header was parsed above");
         if !array.go_on(bytes)? {
             return Ok(None);
         }
@@ -133,7 +130,7 @@ impl Parser {
 }
 
 impl Array {
-    /// Takes the words that have come whole. Returns whether all have.
+    /// Consumes complete arguments. Returns whether the array is complete.
     fn go_on(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
         while self.missing > 0 {
             match bytes.get(self.at) {
@@ -188,7 +185,7 @@ fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> 
     Ok(Some((number, start + end + 2)))
 }
 
-/// A decimal number as Redis reads it: without a plus, a space, or a zero in front.
+/// Parses an integer as Redis does: no plus sign, spaces or leading zeros.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let is_number = match digits {
@@ -200,7 +197,7 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     text.parse().ok()
 }
 
-/// A command that a person has typed.
+/// Parses an inline command.
 fn line(bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
     let within = &bytes[..bytes.len().min(MAX_LINE)];
     let Some(end) = within.iter().position(|byte| *byte == b'\n') else {
@@ -217,7 +214,7 @@ fn line(bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
     }))
 }
 
-/// The words of a line, as a shell would find them. `None` if a quotation does not end.
+/// Splits a line like a shell. `None` if quotes are unbalanced.
 fn split(mut rest: &[u8]) -> Option<Vec<Vec<u8>>> {
     let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
     let mut words = Vec::new();
@@ -247,8 +244,7 @@ fn split(mut rest: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// Reads up to the end of a quotation, and returns what follows it. Within double quotes a
-/// backslash stands for control characters and bytes (`\n`, `\x00`).
+/// Reads a quoted string and returns the rest. Double quotes allow escapes (`\n`, `\x00`).
 fn quotation<'a>(mut rest: &'a [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let (&first, after) = rest.split_first()?;

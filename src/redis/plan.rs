@@ -1,8 +1,7 @@
-//! What commands ask of the store, and how its answers become theirs. Pure.
+//! What a command handler returns: the work to do, and how to build the reply. No I/O.
 //!
-//! Nearly every command is a [`Deed`]: a few [steps](Step) of one transaction, and perhaps
-//! conditions. `SET` is a put, `GETDEL` a get and a delete. So the store decides and writes at one
-//! moment, and a client can number any of these commands with `ONCE`.
+//! Most commands are a [`Deed`]: a few transaction [steps](Step), with optional conditions. `SET`
+//! is a put, `GETDEL` a get and a delete. Each is atomic, and can be wrapped in `ONCE`.
 
 use std::iter::Take;
 use std::vec::IntoIter;
@@ -16,44 +15,42 @@ use crate::kv::{Comparison, Condition, Failure, Life, Outcome, Step, Test, Versi
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::Login;
 
-/// What becomes of a command, or the answer if it asks nothing of the store.
+/// How to execute a command.
 pub enum Plan {
-    /// The answer is known.
+    /// Reply immediately.
     Answer(Value),
-    /// One transaction.
+    /// Run these steps, possibly batched with other commands.
     Deed(Deed),
-    /// Anything else that asks the store until there is an answer.
+    /// Run an operation on its own.
     Journey(Box<dyn Journey>),
-    /// Asks this node itself, whether it leads or not.
+    /// Send a request to this node, leader or not.
     Node(Ask, Tell),
-    /// Another thread answers.
+    /// Let another thread reply.
     Pass(Pass),
-    /// The client logs in first; then the same command comes again.
+    /// Authenticate, then dispatch the command again.
     LogIn(Login),
-    /// The node confirms that its users are current; then the same command comes again.
+    /// Confirm that the node's users are current, then dispatch the command again.
     Confirm,
-    /// The connection ends after this answer.
+    /// Reply, then close the connection.
     Farewell(Value),
 }
 
-/// Takes the way back to a client to a thread that answers the client. It must not block.
+/// Hands the responder to another thread. Must not block.
 pub type Pass = Box<dyn FnOnce(Back) + Send>;
 
-/// Makes the answer to a client of that of the node.
+/// Converts the node's response to a Redis reply.
 pub type Tell = Box<dyn FnOnce(Answer) -> Value + Send>;
 
-/// Steps, of which those in `then` are taken if all conditions hold, and the others if not.
+/// One command's steps: `then` if all conditions hold, else `otherwise`.
 pub struct Deed {
-    /// Conditions that only say whether a key is there, or how long it stays.
+    /// In a batch, these may test only a key's existence or TTL.
     pub conditions: Vec<Condition>,
     pub then: Vec<Step>,
     pub otherwise: Vec<Step>,
-    /// Makes the answer.
     pub finish: Finish,
 }
 
-/// Makes the answer to a command of what its steps have done. An `Err` is an answer, too: the error
-/// that the client gets.
+/// Builds a command's reply from its steps' outcomes. `Err` is an error reply.
 pub type Finish = Box<dyn FnOnce(&mut Done<'_>) -> Result<Value, Value> + Send>;
 
 impl From<Result<Deed, Value>> for Plan {
@@ -78,18 +75,18 @@ impl From<Deed> for Plan {
 }
 
 impl Plan {
-    /// Asks this node for its status, and answers with what `tell` makes of it.
+    /// Builds the reply from this node's status.
     pub fn status(tell: impl FnOnce(&Status) -> Value + Send + 'static) -> Self {
         let tell = |answer| match answer {
             Answer::Status(status) => tell(&status),
-            _ => nonsense("a status was asked for"),
+            _ => nonsense("expected a status"),
         };
         Self::Node(Ask::Status, Box::new(tell))
     }
 }
 
 impl Deed {
-    /// Steps that are taken in any case.
+    /// Unconditional steps.
     pub fn new(
         steps: Vec<Step>,
         finish: impl FnOnce(&mut Done<'_>) -> Result<Value, Value> + Send + 'static,
@@ -102,25 +99,25 @@ impl Deed {
         }
     }
 
-    /// No steps: the answer is known.
+    /// A fixed reply without steps.
     pub fn answer(value: Value) -> Self {
         Self::new(Vec::new(), |_| Ok(value))
     }
 
-    /// Takes the steps only if these conditions hold, and else the other ones.
+    /// Makes the steps conditional.
     pub fn only_if(mut self, conditions: Vec<Condition>, otherwise: Vec<Step>) -> Self {
         self.conditions = conditions;
         self.otherwise = otherwise;
         self
     }
 
-    /// Whether the deed changes nothing, whatever it finds.
+    /// Whether both branches are read-only.
     pub fn only_reads(&self) -> bool {
         let mut steps = self.then.iter().chain(&self.otherwise);
         steps.all(Step::only_reads)
     }
 
-    /// About how many bytes its steps take up, and how many steps and conditions there are.
+    /// The approximate size in bytes, and the number of steps and conditions.
     pub fn weight(&self) -> (usize, usize) {
         let steps = self.then.iter().chain(&self.otherwise);
         let bytes = steps.map(|step| match step {
@@ -137,7 +134,7 @@ impl Deed {
     }
 }
 
-/// What the steps of one deed have done.
+/// The outcomes of one fragment. Each accessor consumes one; a failed step yields its error reply.
 pub struct Done<'a> {
     /// Whether the conditions held.
     pub held: bool,
@@ -145,7 +142,7 @@ pub struct Done<'a> {
 }
 
 impl<'a> Done<'a> {
-    /// The next `count` outcomes are those of the deed.
+    /// Takes the next `count` outcomes.
     pub fn new(held: bool, outcomes: &'a mut IntoIter<Outcome>, count: usize) -> Self {
         Self {
             held,
@@ -153,75 +150,56 @@ impl<'a> Done<'a> {
         }
     }
 
-    /// What the next step has done.
-    ///
-    /// # Errors
-    /// What the client is told if the step could not be done.
     pub fn next(&mut self) -> Result<Outcome, Value> {
         match self.outcomes.next() {
             Some(Outcome::Failed(failure)) => Err(told(&failure)),
             Some(outcome) => Ok(outcome),
-            None => Err(nonsense("fewer steps were done than asked for")),
+            None => Err(nonsense("missing step result")),
         }
     }
 
-    /// What the next step, a get, has found.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
+    /// The record that a get or [`peek`] found.
     pub fn found(&mut self) -> Result<Option<Versioned>, Value> {
         match self.next()? {
             Outcome::Found(found) => Ok(found),
-            // Of a range with one key.
             Outcome::Records { records, .. } => Ok(records.into_iter().next().map(|(_, it)| it)),
-            _ => Err(nonsense("a get was not answered as one")),
+            _ => Err(nonsense("expected a get result")),
         }
     }
 
-    /// The value that the next step, a get, has found, as an answer.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
+    /// The value that a get found, as a reply.
     pub fn value(&mut self) -> Result<Value, Value> {
         let found = self.found()?;
         Ok(found.map_or(Value::Null, |found| Value::Bulk(found.value)))
     }
 
-    /// Whether the next step has found its key. The step is a delete, a copy, a rename, or changes
-    /// how long the key stays.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
+    /// Whether a delete, copy, rename or expire found its key.
     pub fn was_there(&mut self) -> Result<bool, Value> {
         match self.next()? {
             Outcome::Deleted(was_there)
             | Outcome::Expiry(was_there)
             | Outcome::Copied(was_there) => Ok(was_there),
-            _ => Err(nonsense("a delete was not answered as one")),
+            _ => Err(nonsense("expected a delete result")),
         }
     }
 
-    /// How long the value is that the next step has made longer, or written over.
-    ///
-    /// # Errors
-    /// As [`next`](Self::next).
+    /// The value's length after an append or overwrite.
     pub fn length(&mut self) -> Result<Value, Value> {
         match self.next()? {
             Outcome::Length(len) => Ok(Value::Int(len as i64)),
-            _ => Err(nonsense("an append was not answered as one")),
+            _ => Err(nonsense("expected an append result")),
         }
     }
 }
 
 impl Drop for Done<'_> {
-    /// The outcomes that the deed did not care for must not be taken for those of the next one.
+    /// Skips unread outcomes, so that the next fragment starts at its own.
     fn drop(&mut self) {
         self.outcomes.by_ref().for_each(drop);
     }
 }
 
-/// What a client is told if the store cannot take a step. Where Redis has a sentence for it, it is
-/// that sentence.
+/// The reply for a failed step, in Redis's wording where it has one.
 pub fn told(failure: &Failure) -> Value {
     Value::error(match failure {
         Failure::NotANumber => "ERR value is not an integer or out of range".into(),
@@ -235,30 +213,26 @@ pub fn told(failure: &Failure) -> Value {
     })
 }
 
-/// An answer of the store that does not fit the question.
+/// The reply when the store's response does not match the request.
 pub fn nonsense(what: &str) -> Value {
-    Value::error(format!(
-        "ERR the answer of the cluster makes no sense: {what}"
-    ))
+    Value::error(format!("ERR unexpected reply from the cluster: {what}"))
 }
 
-/// Reads a key.
 pub fn get(key: &Bytes) -> Step {
     Step::Get { key: key.clone() }
 }
 
-/// Finds out what is known of a key without reading its value.
+/// Reads a key's metadata without its value.
 pub fn peek(key: &Bytes) -> Step {
     Step::Range {
         start: key.clone(),
-        // No key lies between this one and the same with a zero behind it.
+        // Appending a zero byte gives the key's immediate successor.
         end: Some([&key[..], b"\0"].concat().into()),
         limit: 1,
         keys_only: true,
     }
 }
 
-/// Sets a key.
 pub fn put(key: &Bytes, value: &Bytes, life: Life) -> Step {
     Step::Put {
         key: key.clone(),
@@ -267,18 +241,16 @@ pub fn put(key: &Bytes, value: &Bytes, life: Life) -> Step {
     }
 }
 
-/// Removes a key.
 pub fn delete(key: &Bytes) -> Step {
     Step::Delete { key: key.clone() }
 }
 
-/// Changes how long a key stays.
 pub fn expire(key: &Bytes, life: Life) -> Step {
     let key = key.clone();
     Step::Expire { key, life }
 }
 
-/// The key must be there, or must be missing.
+/// The condition that the key exists, or that it does not.
 pub fn is_there(key: &Bytes, there: bool) -> Condition {
     Condition {
         key: key.clone(),

@@ -1,13 +1,11 @@
 //! `SCAN`.
 //!
-//! A cursor of Redis is a number, and a place between our keys is a key. So the cursor is a hash of
-//! the key where the scan goes on, the same at every node. The node that gave it out remembers the
-//! key. Another one, or one that has forgotten it, finds the key again by going over all keys from
-//! the first one on.
+//! A Redis cursor is a number, but a position in the store is a key. The cursor is therefore a hash
+//! of the next key. The issuing node caches that key; on a cache miss, any node finds it by
+//! scanning from the start.
 //!
-//! If there is no such key any more, the scan begins anew, and if two keys have the same hash, it
-//! goes on at the first one. That keeps the promise of `SCAN`: keys may come twice, and none that
-//! was there all the time is left out.
+//! If the key was deleted, the scan restarts; on a hash collision it resumes at the first match.
+//! Both keep the `SCAN` guarantee: keys may repeat, but none present throughout is missed.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -25,15 +23,13 @@ use super::value::Value;
 use crate::kv::{Digest, Outcome, Step};
 use crate::users::By;
 
-/// How many bytes of keys the cursors of a node may have together, and how many cursors there are
-/// at the most.
+/// Limits of the cursor cache: key bytes and entries.
 const MAX_CURSORS: (usize, usize) = (4 << 20, 16 << 10);
 
-/// How many bits a cursor has. Some clients keep it in a floating-point number, which has no room
-/// for more.
+/// Cursor width. Some clients store the cursor in a double.
 const BITS: u32 = 53;
 
-/// The cursors that a node has given out last, with the keys that they stand for.
+/// Recently issued cursors and their keys.
 #[derive(Default)]
 pub struct Cursors {
     state: Mutex<State>,
@@ -41,14 +37,14 @@ pub struct Cursors {
 
 #[derive(Default)]
 struct State {
-    /// Each cursor belongs to a client's user: the key may be one that others may not know.
+    /// Keyed by principal too, because other users may not be allowed to see the key.
     keys: HashMap<(By, u64), Bytes>,
-    /// The same, the oldest first.
+    /// Eviction order, oldest first.
     order: VecDeque<(By, u64)>,
     bytes: usize,
 }
 
-/// The cursor of a scan that goes on at this key.
+/// The cursor that resumes at `key`.
 fn cursor_at(key: &[u8]) -> u64 {
     let mut digest = Digest::new();
     digest.bytes(key);
@@ -134,7 +130,7 @@ impl Scan {
         next_keys(&self.start, &self.end, self.count)
     }
 
-    /// The answer to the client: the next cursor, and the keys.
+    /// The next cursor and the matching keys.
     fn told(&self, outcome: Outcome) -> Result<Value, Value> {
         let (keys, next) = page(outcome)?;
         let keys = keys.into_iter();
@@ -147,9 +143,9 @@ impl Scan {
     }
 }
 
-/// Looks for the key of a cursor that this node does not know, and goes on there.
+/// Searches for the key of an uncached cursor, then resumes the scan there.
 struct Search {
-    /// `None` as soon as the place is found.
+    /// `None` once the position is found.
     cursor: Option<u64>,
     first: Bytes,
     scan: Scan,
@@ -180,7 +176,7 @@ impl Walk for Search {
     }
 }
 
-/// The pattern, how many keys to look at, and whether strings are looked for.
+/// Parses `MATCH`, `COUNT`, and whether `TYPE` admits strings.
 fn options(words: &[Bytes]) -> Result<(Bytes, u32, bool), Value> {
     let (mut pattern, mut count, mut is_string) = (Bytes::from_static(b"*"), 10, true);
     let (pairs, rest) = words.as_chunks::<2>();

@@ -1,14 +1,10 @@
-//! The scripts with which libraries release and prolong locks. Nothing executes Lua here.
+//! Emulates the Lua scripts of common lock and cache libraries. There is no interpreter.
 //!
-//! Such libraries send the same few scripts to every Redis. A script is recognised by its
-//! [tokens](Tokens), and then its work is done by steps of the store: most are one transaction on
-//! the condition that the key has a certain value. So nobody can take a lock between the comparison
-//! and the deletion, and the work is done once, over any change of leader.
+//! A script is recognised by its [tokens](Tokens), and [`handlers`] does its work natively, usually
+//! as one conditional transaction. It is therefore atomic, and applied once across leader changes.
 //!
-//! A client may send the digest of a script instead of its text, once the node has seen the text.
-//! Nodes do not tell each other: a client that comes to another node is told that there is no such
-//! script, and sends the text again. Libraries do that by themselves, because a Redis that restarts
-//! forgets its scripts, too.
+//! The `EVALSHA` cache is per node. Other nodes reply `NOSCRIPT`, and libraries then resend the
+//! text, as they do after a Redis restart.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -33,19 +29,19 @@ use tokens::Tokens;
 mod deeds;
 mod tokens;
 
-/// The longest text that is read at all. Those that are recognised have a few hundred bytes.
+/// Longer scripts are not tokenised. Known ones have a few hundred bytes.
 const MAX_TEXT: usize = 4 << 10;
 
-/// How many texts a node remembers. Each library has a few.
+/// The capacity of the script cache. Each library needs a few entries.
 const MAX_KNOWN: usize = 1024;
 
 /// A script that is recognised.
 struct Script {
     /// Its text, in parts, because some scripts begin alike.
     text: &'static [&'static str],
-    /// How many keys and how many arguments it needs at least.
+    /// The minimum numbers of keys and arguments.
     needs: (usize, usize),
-    /// What becomes of it with these keys and arguments.
+    /// The handler, which takes the keys and the arguments.
     plan: fn(&[Bytes], &[Bytes]) -> Plan,
 }
 
@@ -53,7 +49,7 @@ struct Script {
 const OWN: &str = "local token = redis.call('get', KEYS[1])
     if not token or token ~= ARGV[1] then return 0 end";
 
-/// How redis-py finds out for how long a lock stays from now on.
+/// How redis-py computes a lock's new TTL.
 const PROLONG: &str = "local expiration = redis.call('pttl', KEYS[1])
     if not expiration then expiration = 0 end
     if expiration < 0 then return 0 end
@@ -62,7 +58,7 @@ const PROLONG: &str = "local expiration = redis.call('pttl', KEYS[1])
 
 /// All scripts that are recognised, as the libraries send them, in a layout of our own.
 static SCRIPTS: &[Script] = &[
-    // The script of the manual of Redis, which most libraries have.
+    // The script from the Redis manual, which most libraries use.
     Script {
         text: &["if redis.call('get', KEYS[1]) == ARGV[1]
             then return redis.call('del', KEYS[1]) else return 0 end"],
@@ -81,7 +77,7 @@ static SCRIPTS: &[Script] = &[
         needs: (1, 2),
         plan: |keys, args| reset(keys, args, Unit::Seconds),
     },
-    // redis-py. Older versions do not look whether the new time is over already.
+    // redis-py. Older versions do not check that the new TTL is positive.
     Script {
         text: &[OWN, "redis.call('del', KEYS[1]) return 1"],
         needs: (1, 1),
@@ -206,14 +202,14 @@ static SCRIPTS: &[Script] = &[
         needs: (1, 0),
         plan: look,
     },
-    // The cache of Laravel. Its locks have the script of the manual.
+    // Laravel's cache. Its locks use the manual's script.
     Script {
         text: &["return redis.call('exists', KEYS[1]) < 1
             and redis.call('setex', KEYS[1], ARGV[2], ARGV[1])"],
         needs: (1, 2),
         plan: set_if_free,
     },
-    // django-redis, which counts.
+    // django-redis counters.
     Script {
         text: &["local exists = redis.call('exists', KEYS[1])
             if (exists == 1) then return redis.call('incrby', KEYS[1], ARGV[1])
@@ -226,7 +222,7 @@ static SCRIPTS: &[Script] = &[
         needs: (1, 1),
         plan: |keys, args| increment_by(&[Bytes::new(), keys[0].clone(), args[0].clone()]),
     },
-    // limits, which counts in windows of time.
+    // The fixed-window rate limiter of limits.
     Script {
         text: &["local current local amount = tonumber(ARGV[2])
             current = redis.call('incrby', KEYS[1], amount)
@@ -238,7 +234,7 @@ static SCRIPTS: &[Script] = &[
 ];
 
 impl Script {
-    /// The script that has this text, but for space, comments and the kind of quotes.
+    /// Finds the script with this text, ignoring whitespace, comments and quote style.
     fn recognise(text: &[u8]) -> Option<&'static Self> {
         let is_same = |script: &&Self| {
             let parts = script.text.iter().map(|part| Tokens::of(part.as_bytes()));
@@ -248,7 +244,7 @@ impl Script {
         is_short.then(|| SCRIPTS.iter().find(is_same)).flatten()
     }
 
-    /// What becomes of a call: the number of keys, the keys, and the arguments.
+    /// Plans a call from `numkeys key... arg...`.
     fn call(&self, words: &[Bytes]) -> Plan {
         let count = match number(&words[0]) {
             Ok(..0) => return Value::error("ERR Number of keys can't be negative").into(),
@@ -266,15 +262,15 @@ impl Script {
     }
 }
 
-/// The scripts whose text this node has seen, by their digests: SHA-1, in small hexadecimal digits.
+/// The scripts that this node has seen, by lowercase hex SHA-1.
 #[derive(Default)]
 pub struct Known(Mutex<BTreeMap<String, &'static Script>>);
 
 impl Known {
-    /// Remembers the script with this text. Returns its digest, too.
+    /// Caches a script and returns it with its digest.
     fn learn(&self, text: &[u8]) -> Result<(String, &'static Script), Value> {
         let script = Script::recognise(text).ok_or(Value::error(
-            "ERR scripts are not executed here, except for those of locks: see docs/redis.md",
+            "ERR scripts are not executed here, except known lock scripts: see docs/redis.md",
         ))?;
         let mut name = String::with_capacity(40);
         for byte in digest(&SHA1_FOR_LEGACY_USE_ONLY, text).as_ref() {
@@ -283,7 +279,7 @@ impl Known {
         }
         let mut known = self.0.lock();
         if known.len() >= MAX_KNOWN && !known.contains_key(&name) {
-            // Somebody makes up new texts. The libraries send theirs again.
+            // Eviction is safe: libraries resend their scripts.
             known.clear();
         }
         known.insert(name.clone(), script);

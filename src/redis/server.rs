@@ -1,4 +1,4 @@
-//! What clients and tools ask about the node and its commands.
+//! Server commands: `CONFIG`, `INFO`, `COMMAND` and `TIME`.
 
 use std::fmt::{Display, Write};
 
@@ -17,13 +17,11 @@ use super::value::Value;
 use crate::raft::RoleName;
 use crate::wire::client::Status;
 
-/// The setting that says of which changes clients are told.
 const NOTICES: &str = "notify-keyspace-events";
 
-/// The settings of Redis that clients and tools look at, as they are here. Besides these there are
-/// those of the [`SlowLog`], which can be changed.
+/// Fixed settings that clients and tools read. Only those of the [`SlowLog`] can change.
 const SETTINGS: &[(&str, &str)] = &[
-    // Every write is on the disks of a majority before it is answered.
+    // Every write is durable on a majority before it is acknowledged.
     ("appendfsync", "always"),
     ("appendonly", "yes"),
     ("cluster-enabled", "no"),
@@ -31,7 +29,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("maxclients", "4096"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
-    // Of all changes that there are, on both channels.
+    // All events, on both the keyspace and keyevent channels.
     (NOTICES, "AKE"),
     ("proto-max-bulk-len", "8388608"),
     ("requirepass", ""),
@@ -64,7 +62,7 @@ pub fn config(talk: &mut Talk, words: &[Bytes]) -> Plan {
     value.into()
 }
 
-/// Most settings may only be set to what they are. Returns the answer.
+/// `CONFIG SET`. Most settings accept only their current value.
 fn set(slow_log: &SlowLog, words: &[Bytes]) -> Value {
     let (pairs, rest) = words.as_chunks::<2>();
     if !rest.is_empty() {
@@ -85,8 +83,7 @@ fn set(slow_log: &SlowLog, words: &[Bytes]) -> Value {
                     "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
                 ));
             }
-            // Programs that listen set this first. It changes nothing: all changes are told, and
-            // each client gets those that it has subscribed to.
+            // Subscribers commonly set this first. It is ignored: all events are always on.
             Some((NOTICES, _)) => {
                 const KINDS: &str = "Ag$lshzxeKEtmdn";
                 if !value.iter().all(|kind| KINDS.as_bytes().contains(kind)) {
@@ -121,7 +118,7 @@ pub fn scan(talk: &mut Talk, words: &[Bytes]) -> Plan {
     scan::scan(talk.door.cursors(), talk.profile.by(), words)
 }
 
-/// `OBJECT part key`
+/// `OBJECT subcommand key`
 pub fn object(_: &mut Talk, words: &[Bytes]) -> Plan {
     of_keys::object(words)
 }
@@ -369,7 +366,7 @@ fn documented(spec: &Spec) -> Value {
     ])
 }
 
-/// The words behind the name of a command, from which `redis-cli` makes its hints.
+/// The argument descriptions from which `redis-cli` builds its hints.
 fn arguments(words: &str) -> Value {
     let mut depth = 0;
     let ends = |letter| {

@@ -1,10 +1,7 @@
-//! `SLOWLOG`: the latest requests for which clients have waited long. `LATENCY`, which has nothing
-//! to show here.
+//! The slow log: the most recent requests that exceeded a latency threshold.
 //!
-//! Redis counts for how long it executes a command. Here a command spends most of its time on the
-//! way to other nodes and to disks. So what counts is the time from the moment at which the node
-//! takes a command out of what the client has sent until it has the answer. Commands that a client
-//! has sent together are answered together, and are one entry.
+//! Redis measures execution time. Here replication and disk syncs dominate, so the time runs from
+//! dispatch until the reply is ready. A pipelined batch is one entry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,14 +18,13 @@ use super::talk::{Profile, Talk};
 use super::time::now_us;
 use super::value::Value;
 
-/// Requests that take this many microseconds are noted, unless somebody sets another limit. As in
-/// Redis.
+/// The default threshold in microseconds, as in Redis.
 const LIMIT_US: i64 = 10_000;
-/// How many entries are kept, unless somebody sets another number. As in Redis.
+/// The default capacity, as in Redis.
 const LENGTH: usize = 128;
-/// How many entries can be kept at the most. With the largest commands they take 6 MiB.
+/// The maximum capacity, which takes up to 6 MiB.
 const MAX_LENGTH: i64 = 1024;
-/// Of how many words of a command, and how many bytes of a word, an entry has a copy. As in Redis.
+/// How many arguments, and bytes per argument, the slow log keeps, as in Redis.
 const SHOWN: (usize, usize) = (32, 128);
 /// In a command that is not about data, what follows one of these words may be a password.
 const BEFORE_SECRETS: [&[u8]; 4] = [b"auth", b"masterauth", b"requirepass", b"setuser"];
@@ -37,9 +33,9 @@ const BEFORE_SECRETS: [&[u8]; 4] = [b"auth", b"masterauth", b"requirepass", b"se
 const LIMIT_NAME: &str = "slowlog-log-slower-than";
 const LENGTH_NAME: &str = "slowlog-max-len";
 
-/// The requests that took long, the latest first.
+/// Slow requests, newest first.
 pub struct SlowLog {
-    /// Below zero nothing is noted.
+    /// A negative threshold disables the log.
     limit_us: AtomicI64,
     kept: Mutex<Kept>,
 }
@@ -59,7 +55,7 @@ struct Entry {
     name: Bytes,
 }
 
-/// A request that is under way.
+/// Times a request in flight.
 pub struct Timed {
     log: Arc<SlowLog>,
     client: Arc<Profile>,
@@ -84,7 +80,7 @@ impl Default for SlowLog {
 }
 
 impl Timed {
-    /// A request that the node has taken from a client at the moment `since`.
+    /// `since` is when the request was dispatched.
     pub fn new(talk: &Talk, since: Instant, words: Vec<Bytes>, others: usize) -> Self {
         Self {
             log: talk.door.slow_log().clone(),
@@ -95,7 +91,7 @@ impl Timed {
         }
     }
 
-    /// The node has the answer.
+    /// Called when the reply is ready.
     pub fn answered(&self) {
         let log = &self.log;
         log.note(&self.client, self.since, &self.words, self.others);
@@ -103,14 +99,13 @@ impl Timed {
 }
 
 impl SlowLog {
-    /// Notes a request that has its answer now, if it took long.
+    /// Records a completed request if it was slow.
     pub fn note(&self, client: &Profile, since: Instant, words: &[Bytes], others: usize) {
         let limit_us = self.limit_us.load(Ordering::Relaxed);
         if limit_us < 0 {
             return;
         }
         let took_us = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
-        // As in Redis, what is no command is not noted, however long the client waits.
         if took_us < limit_us || find(words).is_err() {
             return;
         }
@@ -139,7 +134,7 @@ impl SlowLog {
         ]
     }
 
-    /// Changes a setting, if it is one of these. Returns why the value cannot be.
+    /// Changes a setting. Returns `None` if `name` is not a slow log setting.
     pub fn set(&self, name: &str, value: &[u8]) -> Option<Result<(), String>> {
         let bounds = match name {
             LIMIT_NAME => -1..=i64::MAX,
@@ -190,8 +185,8 @@ impl Entry {
     }
 }
 
-/// What an entry has of the words of a command: copies, so that it does not keep in memory all that
-/// the client has sent with them; and no passwords.
+/// The arguments for a slow log entry: redacted, and copied so as not to pin the input buffer.
+/// `None` for an invalid command, which Redis does not log either.
 fn shown(words: &[Bytes]) -> Vec<Bytes> {
     let (most, room) = SHOWN;
     let is_data = named(&words[0]).is_some_and(|spec| matches!(spec.act, Act::Store(_)));
@@ -242,11 +237,11 @@ pub fn slow_log(talk: &mut Talk, words: &[Bytes]) -> Plan {
     value.into()
 }
 
-/// `LATENCY DOCTOR|HISTORY event|LATEST|RESET [event...]`: as in a Redis that does not measure.
+/// `LATENCY DOCTOR|HISTORY event|LATEST|RESET [event...]`: as Redis with the monitor disabled.
 pub fn latency(_: &mut Talk, words: &[Bytes]) -> Plan {
     let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
         (b"DOCTOR", []) => Value::Text(
-            "No events are measured here. SLOWLOG GET shows the requests that took long, and\n\
+            "No events are measured here. SLOWLOG GET shows slow requests, and\n\
              kvcli status -v how long each stage of a request takes on each node.\n"
                 .into(),
         ),

@@ -1,4 +1,4 @@
-//! The commands on values, as steps of the store.
+//! String commands: `GET`, `SET`, `INCR` and their variants.
 
 use bytes::Bytes;
 
@@ -8,15 +8,11 @@ use super::time::{Unit, left_of_value, life, stay};
 use super::value::Value;
 use crate::kv::{Life, Outcome, Step};
 
-/// The sentence for options that do not fit together.
 pub const SYNTAX: &str = "ERR syntax error";
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
-/// The number that a word is.
-///
-/// # Errors
-/// What the client is told if it is none.
+/// Parses an integer argument, or returns the error reply.
 pub fn number(word: &[u8]) -> Result<i64, Value> {
     integer(word).ok_or(Value::error(NOT_AN_INTEGER))
 }
@@ -36,11 +32,11 @@ pub fn set(words: &[Bytes]) -> Plan {
 
 #[derive(Default)]
 struct Options {
-    /// Whether the key must be there (`XX`) or missing (`NX`).
+    /// Whether the key must exist (`XX`) or not (`NX`).
     there: Option<bool>,
     /// Whether to return the former value.
     get: bool,
-    /// `None` without an option that says how long the key stays.
+    /// `None` without a TTL option.
     stays: Option<Stays>,
 }
 
@@ -59,7 +55,7 @@ fn set_with(words: &[Bytes]) -> Result<Deed, Value> {
     then.push(match options.stays {
         None => put(key, value, Life::UntilDeleted),
         Some(Stays::AsBefore) => put(key, value, Life::AsBefore),
-        // A moment that has passed: the key is set and removed at once.
+        // An expiry time in the past deletes the key.
         Some(Stays::For(left)) => life(left).map_or(delete(key), |life| put(key, value, life)),
     });
     let finish = move |done: &mut Done<'_>| match (options.get, options.there, done.held) {
@@ -72,7 +68,7 @@ fn set_with(words: &[Bytes]) -> Result<Deed, Value> {
     let Some(there) = options.there else {
         return Ok(Deed::new(then, finish));
     };
-    // Of a key that must be missing there is nothing to read, unless it is there.
+    // With NX GET, there is an old value to read only if the condition fails.
     let (then, otherwise) = match (there, options.get) {
         (false, true) => (then.split_off(1), then),
         _ => (then, Vec::new()),
@@ -153,7 +149,7 @@ pub fn get_and_expire(words: &[Bytes]) -> Plan {
         [option, time] if let Some(unit) = Unit::of_option(option) => {
             match left_of_value(unit, time, "getex") {
                 Ok(left) => Some(stay(key, left)),
-                // The time counts for nothing if there is no such key.
+                // An invalid TTL is an error only if the key exists.
                 Err(error) => {
                     let told = |done: &mut Done<'_>| match done.found()? {
                         Some(_) => Err(error),
@@ -198,8 +194,7 @@ pub fn part(words: &[Bytes]) -> Plan {
     deed.into()
 }
 
-/// The bytes from the first to the second place, both included. Places below zero count from the
-/// end.
+/// The bytes in `[start, end]`. Negative offsets count from the end.
 fn slice(value: &Bytes, (start, end): (i64, i64)) -> Bytes {
     let len = value.len() as i64;
     if start < 0 && end < 0 && start > end {
@@ -263,7 +258,7 @@ fn add(key: &Bytes, amount: i64) -> Plan {
     let deed = Deed::new(vec![Step::Add { key, amount }], |done| {
         match done.next()? {
             Outcome::Sum(sum) => Ok(Value::Int(sum)),
-            _ => Err(plan::nonsense("an addition was not answered as one")),
+            _ => Err(plan::nonsense("expected an increment result")),
         }
     });
     deed.into()
@@ -275,7 +270,7 @@ pub fn increment_float(words: &[Bytes]) -> Plan {
     let deed = Deed::new(vec![Step::AddDecimal { key, amount }], |done| {
         match done.next()? {
             Outcome::Decimal(sum) => Ok(Value::Bulk(sum)),
-            _ => Err(plan::nonsense("an addition was not answered as one")),
+            _ => Err(plan::nonsense("expected an increment result")),
         }
     });
     deed.into()

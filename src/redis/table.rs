@@ -1,4 +1,4 @@
-//! What is to be known of a command, and how the command is found that a client means.
+//! A command's metadata and handler.
 
 use bytes::Bytes;
 
@@ -7,52 +7,47 @@ use super::plan::Plan;
 use super::talk::Talk;
 use super::value::Value;
 
-/// One command.
+/// One row of the command table.
 #[derive(Debug)]
 pub struct Spec {
-    /// Its name, in small letters.
+    /// Lowercase.
     pub name: &'static str,
-    /// How many words it has, its name included; below zero: at least so many.
+    /// The argument count, including the name. A negative value is a minimum.
     pub arity: i64,
-    /// What clients may want to know of it, in the words of Redis.
+    /// The flags that `COMMAND INFO` reports.
     pub flags: &'static [&'static str],
-    /// Which words are keys: the first, the last (-1: the last word), and every how many.
+    /// Key positions: first, last (-1 for the final argument) and step.
     pub keys: (i64, i64, i64),
-    /// What it belongs to, in the words of Redis.
+    /// The group that `COMMAND DOCS` reports.
     pub group: &'static str,
-    /// The words that follow its name, as they are shown to people. Words in brackets may be left
-    /// out.
+    /// The arguments after the name, with optional ones in brackets.
     pub words: &'static str,
-    /// What it does.
     pub summary: &'static str,
-    /// What becomes of it.
     pub act: Act,
 }
 
 impl Spec {
-    /// Whether a client may send this command while it is subscribed to a channel in RESP2. There
-    /// the client takes everything that it receives for a message of the channel, so it could not
-    /// recognise the answer to any other command.
+    /// Whether the command is allowed in RESP2 subscribed mode, where a client cannot distinguish
+    /// other replies from messages.
     pub fn is_for_listeners(&self) -> bool {
         let is_question = self.name == "pubsub";
         self.group == "pubsub" && !is_question || matches!(self.name, "ping" | "quit" | "reset")
     }
 }
 
-/// The flag of a command that cannot be a part of a transaction.
+/// The flag of a command that is not allowed inside `MULTI`.
 pub const ALONE: &str = "no_multi";
 
-/// What becomes of a command. It gets all words of the command; their number has been checked.
+/// Takes the command name and arguments, after the arity check.
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
-    /// It concerns keys, and nothing but the words matters.
+    /// A key command that depends only on its arguments.
     Store(fn(&[Bytes]) -> Plan),
-    /// It concerns the connection or the node.
+    /// A command that needs the client or server state.
     Talk(fn(&mut Talk, &[Bytes]) -> Plan),
 }
 
-/// How many words a command has, its name included, if these words follow the name; below zero: at
-/// least so many.
+/// Derives [`Spec::arity`] from a command's syntax.
 pub const fn arity(words: &str) -> i64 {
     let bytes = words.as_bytes();
     let (mut at, mut depth, mut count, mut is_open) = (0, 0, 1, false);
@@ -72,7 +67,7 @@ pub const fn arity(words: &str) -> i64 {
 /// The longest name of a command.
 const LONGEST: usize = 16;
 
-/// The command with this name, in any letters.
+/// Looks up a command by name, ignoring case.
 pub fn named(name: &[u8]) -> Option<&'static Spec> {
     let mut small = [0; LONGEST];
     let small = small.get_mut(..name.len())?;
@@ -82,10 +77,7 @@ pub fn named(name: &[u8]) -> Option<&'static Spec> {
     found.ok().map(|place| &COMMANDS[place])
 }
 
-/// The command that a client means, if it has as many words as it must.
-///
-/// # Errors
-/// What the client is told if there is no such command.
+/// Looks up a command and checks its arity, or returns the error reply.
 pub fn find(words: &[Bytes]) -> Result<&'static Spec, Value> {
     let Some(spec) = words.first().and_then(|name| named(name)) else {
         return Err(unknown(words));
@@ -97,14 +89,13 @@ pub fn find(words: &[Bytes]) -> Result<&'static Spec, Value> {
     }
 }
 
-/// The error for a wrong number of words.
 pub fn too_few(command: &str) -> Value {
     Value::error(format!(
         "ERR wrong number of arguments for '{command}' command"
     ))
 }
 
-/// The error for a command that is not there. Clients compare it to find out what a server can do.
+/// Clients match this text to detect features.
 fn unknown(words: &[Bytes]) -> Value {
     const SHOWN: usize = 128;
     let shown = |word: &[u8], room: usize| {
@@ -126,8 +117,7 @@ fn unknown(words: &[Bytes]) -> Value {
     ))
 }
 
-/// The answer to a command that has parts, such as `CLIENT ID`, and not this one: an error, or the
-/// parts that there are.
+/// The reply to a subcommand that the handler did not accept: the `HELP` text, or an error.
 pub fn unknown_part(command: &str, part: &[u8]) -> Value {
     let spec = named(command.as_bytes());
     if let Some(spec) = spec.filter(|_| part.eq_ignore_ascii_case(b"HELP")) {
@@ -145,7 +135,7 @@ pub fn unknown_part(command: &str, part: &[u8]) -> Value {
     ))
 }
 
-/// The keys among the words of a command.
+/// A command's key arguments.
 pub fn keys_of<'a>(spec: &Spec, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
     let (first, last, step) = spec.keys;
     let last = if last < 0 {

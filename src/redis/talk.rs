@@ -1,5 +1,4 @@
-//! What a node keeps of one client while it is connected, and the commands that concern the
-//! connection.
+//! The state that commands read and change on their own connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -20,67 +19,61 @@ use crate::net::{Denial, Line};
 use crate::users::{By, Who};
 use crate::wire::handshake::Login;
 
-/// The version of Redis whose behaviour the door follows, as clients ask for it.
+/// The Redis version that the front end imitates and reports.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-/// A client, as its own connection knows it.
 pub struct Talk {
     pub door: Arc<Door>,
     pub profile: Arc<Profile>,
-    /// The version of the protocol that the client has chosen.
     pub version: Version,
     pub answers: Answers,
     /// The commands between `MULTI` and `EXEC`.
     pub queue: Option<Queue>,
-    /// What the client watches. The thread that reads a watched key adds it.
+    /// The thread that completes a `WATCH` adds its keys.
     pub watched: Watched,
-    /// Whether the client has asked for the nodes of the cluster, so that it can go to the leader
-    /// itself.
+    /// Whether the client has read the cluster topology, and so understands `MOVED`.
     pub knows_clusters: bool,
-    /// Whether the client can be sent to another node.
+    /// Set by `CLIENT CAPA redirect`.
     pub can_be_redirected: bool,
-    /// Whether the client wants to read at this node, although it could go to the leader.
+    /// Set by `READONLY`: reads are not redirected.
     pub reads_here: bool,
     /// Whether the client has subscribed to anything since it connected.
     pub has_subscribed: bool,
-    /// What the client keeps copies of, if it wants to be told when they are out of date.
+    /// Set by `CLIENT TRACKING ON`.
     pub copies: Option<Arc<Copies>>,
-    /// What came of the login that the present command has asked for.
+    /// The result of the current command's login.
     pub proof: Proof,
-    /// Whether the last `SELECT` named another database than 0. Some clients ignore the error, and
-    /// would change database 0 in the belief that it is theirs.
+    /// Whether the last `SELECT` named a database other than 0. Some clients ignore the error, and
+    /// would then modify database 0 by mistake.
     pub has_no_database: bool,
 }
 
-/// Who a client has proved to be, or why it has not; `None` before a login has ended.
+/// The result of an authentication; `None` while it is pending.
 pub type Proof = Arc<Mutex<Option<Result<Who, Denial>>>>;
 
-/// Which commands are answered.
+/// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answers {
     All,
-    /// None, until the client says otherwise.
     None,
-    /// The command after the present one is not.
+    /// Suppress this reply and the next.
     SkipNext,
-    /// The present one is not, and the next one is.
+    /// Suppress this reply only.
     Skip,
 }
 
-/// What other connections may learn of a client.
 pub struct Profile {
     pub id: u64,
     pub line: Line,
     pub since: Instant,
     pub said: Mutex<Said>,
-    /// How many channels and patterns the client has subscribed to. The thread that tells of
-    /// changes sets it before it answers the client.
+    /// The subscription count. The notifier updates it before replying.
     pub subscribed: AtomicUsize,
     /// The id of the user; 0 if the client has not logged in.
     user: AtomicU64,
 }
 
-/// What a client has said of itself, and what it did last.
+/// The mutable fields of `CLIENT LIST`.
 #[derive(Clone, Debug)]
 pub struct Said {
     pub name: Bytes,
@@ -91,7 +84,6 @@ pub struct Said {
 }
 
 impl Profile {
-    /// A client that has just connected.
     pub fn new(id: u64, line: Line) -> Self {
         let now = Instant::now();
         let said = Said {
@@ -111,7 +103,7 @@ impl Profile {
         }
     }
 
-    /// For whom the node asks when this client does.
+    /// The principal for requests made on this client's behalf.
     pub fn by(&self) -> By {
         match self.user.load(Ordering::SeqCst) {
             0 => By::Nobody,
@@ -119,12 +111,10 @@ impl Profile {
         }
     }
 
-    /// Who the client is.
     pub fn who(&self) -> Who {
         self.by().user().map_or(Who::Nobody, Who::User)
     }
 
-    /// The client has proved who it is.
     pub fn is(&self, who: Who) {
         let id = match who {
             Who::User(id) => id,
@@ -133,20 +123,17 @@ impl Profile {
         self.user.store(id, Ordering::SeqCst);
     }
 
-    /// Notes how many names the client has subscribed to.
     pub fn count(&self, subscriptions: &Subscriptions) {
         let count = subscriptions.count(self.id);
         self.subscribed.store(count, Ordering::SeqCst);
     }
 
-    /// Whether the client has subscribed to anything.
     pub fn has_subscribed(&self) -> bool {
         self.subscribed.load(Ordering::SeqCst) > 0
     }
 }
 
 impl Talk {
-    /// A client that has just connected.
     pub fn new(door: Arc<Door>, profile: Arc<Profile>) -> Self {
         Self {
             door,
@@ -165,26 +152,24 @@ impl Talk {
         }
     }
 
-    /// Whether the client has to log in before anything else.
     pub fn is_stranger(&self) -> bool {
         self.profile.by() == By::Nobody && self.door.home().turns_strangers_away()
     }
 
-    /// Whether the client may do what concerns other clients. Each command that calls this is
-    /// listed in [`needs_confirmation`](super::guards::needs_confirmation).
+    /// Requires administrator rights. Each command that calls this must be listed in
+    /// `guards::needs_confirmation`.
     pub fn check_admin(&self) -> Result<(), Value> {
         let users = (self.door.home().users)();
         let allowed = users.allow_all(self.profile.by());
         allowed.map_err(|why| Value::error(format!("NOPERM {why}")))
     }
 
-    /// Whether every message that the client gets may be one that it has subscribed to. In RESP2
-    /// nothing tells such a message from an answer, so the client may send few commands.
+    /// Whether the client is in RESP2 subscribed mode, which allows only a few commands.
     pub fn only_listens(&self) -> bool {
         self.version == Version::Two && self.profile.has_subscribed()
     }
 
-    /// Everything is as it was when the client connected.
+    /// Restores the state of a new connection.
     fn reset(&mut self) {
         self.profile.is(Who::Nobody);
         self.version = Version::Two;
@@ -270,11 +255,10 @@ pub fn auth(talk: &mut Talk, words: &[Bytes]) -> Plan {
     }
 }
 
-/// The user whom clients mean that name none.
+/// The user of `AUTH password`, and the name shown for anonymous clients.
 pub const DEFAULT: &str = "default";
 
-/// Goes on if the client is this user. The first time, the plan is to find that out; then the same
-/// command comes again.
+/// The first call returns a login plan. The command is then dispatched again and finds the result.
 fn authenticate(talk: &Talk, user: &Bytes, password: &Bytes) -> Result<(), Plan> {
     if !talk.door.home().turns_strangers_away() && &user[..] == DEFAULT.as_bytes() {
         return Ok(());
@@ -288,7 +272,7 @@ fn authenticate(talk: &Talk, user: &Bytes, password: &Bytes) -> Result<(), Plan>
         }
         Some(Err(Denial::Wrong(_))) => Err(Value::error(wrong).into()),
         Some(Err(Denial::NotNow(why))) => Err(Value::error(format!("TRYAGAIN {why}")).into()),
-        // Without a password a client would have to show a certificate, and not a name alone.
+        // An empty password would be taken for a verified client certificate.
         None if password.is_empty() => Err(Value::error(wrong).into()),
         None => Err(Plan::LogIn(Login {
             user: String::from_utf8_lossy(user).into_owned(),
@@ -347,7 +331,7 @@ pub fn hello(talk: &mut Talk, words: &[Bytes]) -> Plan {
     greet(talk, version, name).into()
 }
 
-/// The client speaks this version from now on, and may have a name.
+/// Applies `HELLO` and builds its reply.
 fn greet(talk: &mut Talk, version: Version, name: Option<Bytes>) -> Value {
     talk.version = version;
     let mut said = talk.profile.said.lock();

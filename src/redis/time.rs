@@ -1,6 +1,5 @@
-//! Times as clients of Redis name them. Clients may name moments of the day (`EXAT`, `PXAT`), and
-//! the store counts only how long a key stays. So this is the one place of the door that reads a
-//! wall clock: a moment becomes the time that is left until then.
+//! Converts Redis expiry arguments to TTLs. The store has only relative TTLs, so absolute times
+//! (`EXAT`, `PXAT`) use this node's wall clock. No other part of the front end reads it directly.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,7 +10,7 @@ use super::plan::delete;
 use super::value::Value;
 use crate::kv::{Life, Step};
 
-/// Since the beginning of 1970, in microseconds.
+/// Unix time in microseconds.
 pub fn now_us() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| {
@@ -19,21 +18,17 @@ pub fn now_us() -> i64 {
     })
 }
 
-/// Since the beginning of 1970, in milliseconds.
+/// Unix time in milliseconds.
 pub fn now_ms() -> i64 {
     now_us() / 1000
 }
 
-/// The unit in which a client names a time, and whether it is a moment or a span.
+/// The unit of an expiry argument. The `At` variants are Unix timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// A span in seconds.
     Seconds,
-    /// A span in milliseconds.
     Millis,
-    /// A moment in seconds since 1970.
     AtSeconds,
-    /// A moment in milliseconds since 1970.
     AtMillis,
 }
 
@@ -52,11 +47,7 @@ impl Unit {
         found.map(|(_, unit)| *unit)
     }
 
-    /// How many milliseconds are left until the time that a client has named; below 1 if it is
-    /// past.
-    ///
-    /// # Errors
-    /// What the client is told if the number is none, or too large for the `command`.
+    /// Parses an expiry argument of `command` to a TTL in milliseconds; below 1 if it is past.
     pub fn left_ms(self, number: &[u8], command: &str) -> Result<i64, Value> {
         let invalid = || invalid(command);
         let number = number_of(number)?;
@@ -65,7 +56,7 @@ impl Unit {
             Self::Millis | Self::AtMillis => number,
         };
         match self {
-            // Redis keeps the moment, and refuses one that it cannot count to.
+            // Redis stores the deadline, and rejects one that overflows.
             Self::Seconds | Self::Millis => {
                 ms.checked_add(now_ms()).ok_or_else(invalid)?;
                 Ok(ms)
@@ -75,10 +66,7 @@ impl Unit {
     }
 }
 
-/// As [`Unit::left_ms`], for a command that sets a value: it refuses numbers below 1.
-///
-/// # Errors
-/// As there.
+/// As [`Unit::left_ms`], but rejects numbers below 1, as `SET` does.
 pub fn left_of_value(unit: Unit, number: &[u8], command: &str) -> Result<i64, Value> {
     match number_of(number)? {
         ..1 => Err(invalid(command)),
@@ -94,7 +82,7 @@ fn invalid(command: &str) -> Value {
     Value::error(format!("ERR invalid expire time in '{command}' command"))
 }
 
-/// The step that has a key stay for so long; if the time is over already, it removes the key.
+/// The step that sets a key's TTL, or deletes the key if the TTL is not positive.
 pub fn stay(key: &Bytes, left_ms: i64) -> Step {
     match life(left_ms) {
         Some(life) => super::plan::expire(key, life),
@@ -102,7 +90,7 @@ pub fn stay(key: &Bytes, left_ms: i64) -> Step {
     }
 }
 
-/// The life of a key that stays for so long; `None` if that time is over.
+/// `None` if the TTL is not positive.
 pub fn life(left_ms: i64) -> Option<Life> {
     let left_ms = u64::try_from(left_ms).ok()?;
     (left_ms > 0).then_some(Life::For(left_ms))

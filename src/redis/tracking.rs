@@ -1,12 +1,10 @@
-//! `CLIENT TRACKING`: clients that keep copies of values are told which copies are out of date.
+//! Client-side caching: which keys a client may have cached, and their invalidation.
 //!
-//! A client may be told of a key more often than it needs: it drops a copy in vain. But it must
-//! never miss a change. So what a client has read is remembered roughly, in a table with a bit for
-//! many keys, and a bit that is set stays so. The table takes the same memory however much is read.
+//! A spurious invalidation is harmless, but a missed one is not. Reads are therefore recorded in a
+//! fixed-size bitmap of key hashes, whose bits are never cleared.
 //!
-//! A change must not overtake the answer to a read that was executed before it: the client would
-//! drop its copy first and then keep the old value for good. So while the client waits for an
-//! answer, what it is to be told of changes waits, too, and follows the answer.
+//! An invalidation must not overtake the reply to an earlier read, or the client would cache the
+//! stale value permanently. So invalidations are deferred while a reply is pending.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,20 +19,18 @@ use super::strings::SYNTAX;
 use super::talk::Talk;
 use super::value::{Value, Version};
 
-/// How many numbers of 64 bits the table of what a client has read has: 8 KiB.
+/// The bitmap size in 64-bit words: 8 KiB.
 const TABLE: usize = 1024;
-/// How many keys wait for an answer at the most. If there are more, the client is told that all its
-/// copies are out of date.
+/// With more deferred keys than this, the client's whole cache is invalidated.
 const MAX_LATE: usize = 1024;
 /// How many prefixes a client can accumulate by repeating `CLIENT TRACKING ON`, and how many bytes.
 const MAX_PREFIXES: usize = 1024;
 const MAX_PREFIX_BYTES: usize = 1 << 20;
 
-/// What a client may have copies of.
+/// The keys that one client may have cached.
 pub struct Copies {
     kept: Kept,
-    /// The keys that have changed while the client waits for an answer; `None` if it waits for
-    /// none.
+    /// Keys changed while a reply is pending; `None` if no reply is pending.
     late: Mutex<Option<Vec<Bytes>>>,
 }
 
@@ -102,12 +98,12 @@ impl Copies {
         }
     }
 
-    /// The client waits for an answer from now on.
+    /// Defers invalidations until [`Self::answered`].
     pub fn wait(&self) {
         self.late.lock().get_or_insert_default();
     }
 
-    /// A key has changed. `out` goes to the client.
+    /// Writes or defers the invalidation of `key`, if it is tracked.
     pub fn changed(&self, key: &Bytes, out: &mut Vec<u8>) {
         if !self.may_have(key) {
             return;
@@ -119,7 +115,7 @@ impl Copies {
         }
     }
 
-    /// The answer that the client has waited for is in `out`.
+    /// Appends the deferred invalidations after the reply in `out`.
     pub fn answered(&self, out: &mut Vec<u8>) {
         match self.late.lock().take() {
             Some(late) if late.len() > MAX_LATE => invalidate(Value::Null, out),
@@ -134,13 +130,13 @@ impl Copies {
     }
 }
 
-/// The number in the table that a key belongs to, and its bit.
+/// A key's word index and bit mask in the bitmap.
 fn place(key: &Bytes) -> (usize, u64) {
     let hash = crc32c::crc32c(key) as usize;
     (hash / 64 % TABLE, 1 << (hash % 64))
 }
 
-/// Only RESP3 has messages that nobody has asked for.
+/// Push messages exist only in RESP3.
 fn invalidate(keys: Value, out: &mut Vec<u8>) {
     Value::Push(vec![Value::text("invalidate"), keys]).write(Version::Three, out);
 }
@@ -165,7 +161,7 @@ pub fn track(talk: &mut Talk, words: &[Bytes]) -> Plan {
         return Value::OK.into();
     }
     if !is_on || talk.version == Version::Two {
-        // As in Redis, a client that cannot be told is not told.
+        // As in Redis, a RESP2 client gets OK but no invalidations.
         return order(talk, |subscriptions, id| {
             subscriptions.forget_copies(id);
             vec![Value::OK]
@@ -202,7 +198,7 @@ pub fn info(talk: &Talk) -> Value {
     ])
 }
 
-/// The prefixes of the keys that a client wants to be told of; `None` if it is those that it reads.
+/// Returns the `BCAST` prefixes, or `None` to track the keys that the client reads.
 fn options(mut words: &[Bytes]) -> Result<Option<Vec<Bytes>>, &'static str> {
     let (mut is_broadcast, mut prefixes, mut chosen) = (false, Vec::new(), Vec::new());
     while let Some((word, rest)) = words.split_first() {
@@ -214,7 +210,7 @@ fn options(mut words: &[Bytes]) -> Result<Option<Vec<Bytes>>, &'static str> {
                 words = rest;
             }
             (b"OPTIN" | b"OPTOUT", _) => chosen.push(word.to_ascii_uppercase()),
-            // The client is told of its own changes, too.
+            // Ignored: the client's own writes invalidate too.
             (b"NOLOOP", _) => {}
             (b"REDIRECT", _) => return Err("ERR REDIRECT is not supported: use RESP3"),
             _ => return Err(SYNTAX),

@@ -1,7 +1,6 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, and `ONCE`.
 //!
-//! A transaction becomes one entry of the log. What `WATCH` watches are the revisions of keys: the
-//! transaction is done on the condition that they are still the same.
+//! A transaction is one log entry, conditional on the revisions of the watched keys.
 
 use std::sync::Arc;
 
@@ -19,20 +18,20 @@ use crate::kv::{
     Command, Comparison, Condition, Digest, Reply, Revision, SessionId, Test, Versioned,
 };
 
-/// How many bytes the commands of one transaction may have together.
+/// Byte limit on the commands queued by `MULTI`.
 const MAX_QUEUE: usize = 16 << 20;
 
-/// The commands of a transaction that has not been executed yet.
+/// The commands queued by `MULTI`.
 #[derive(Default)]
 pub struct Queue {
     commands: Vec<(&'static Spec, Vec<Bytes>)>,
     bytes: usize,
-    /// Whether a command was refused, so that nothing will be executed.
+    /// Whether a command was rejected, so that `EXEC` aborts.
     pub is_broken: bool,
 }
 
 impl Queue {
-    /// Adds a command.
+    /// Queues a command and returns its reply.
     pub fn add(&mut self, spec: &'static Spec, words: Vec<Bytes>) -> Value {
         if spec.flags.contains(&ALONE) {
             self.is_broken = true;
@@ -42,31 +41,26 @@ impl Queue {
         if self.bytes > MAX_QUEUE {
             self.is_broken = true;
             self.commands.clear();
-            return Value::error(format!(
-                "ERR a transaction has {MAX_QUEUE} bytes at the most"
-            ));
+            return Value::error(format!("ERR a transaction is limited to {MAX_QUEUE} bytes"));
         }
         self.commands.push((spec, words));
         Value::Simple("QUEUED".into())
     }
 
-    /// The queued commands.
     pub fn commands(&self) -> impl Iterator<Item = &(&'static Spec, Vec<Bytes>)> {
         self.commands.iter()
     }
 
-    /// How many commands there are.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 }
 
-/// How many bits of a client's number are a check.
+/// Checksum bits in a `ONCE` client id.
 const CHECK_BITS: u32 = 12;
 
-/// The number of a client that has this session. Its last bits follow from the others: a client
-/// that makes up a number must not come into the session of another one, whose writes would then be
-/// taken for repeated ones.
+/// The `ONCE` client id of a session. The checksum keeps an invented id out of another client's
+/// session, whose writes would then be dropped as duplicates.
 fn number_of(session: SessionId) -> i128 {
     let mut digest = Digest::new();
     digest.number(session);
@@ -85,28 +79,28 @@ fn opened(session: SessionId) -> Value {
     }
 }
 
-/// The session of the client with this number, if it can be one.
+/// The session of a `ONCE` client id, if its checksum is valid.
 fn session_of(number: i128) -> Option<SessionId> {
     let session = u64::try_from(number >> CHECK_BITS).ok()?;
     (session > 0 && number_of(session) == number).then_some(session)
 }
 
-/// Opens a session for a client that numbers its writes itself.
+/// `ONCE OPEN`
 struct Opening;
 
 impl Journey for Opening {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
         Round::Tell(vec![match answer {
-            // A second copy of the command opens another session, which nobody uses.
+            // A retry only opens an extra, unused session.
             None => return Round::Ask(Wish::Submit(Command::OpenSession.to_bytes())),
             Some(Ok(Reply::Opened(id))) => opened(id),
-            Some(Ok(_)) => nonsense("a session was to be opened"),
+            Some(Ok(_)) => nonsense("expected a session id"),
             Some(Err(error)) => told(&error),
         }])
     }
 }
 
-/// A key that a client watches, as it was when the client began to.
+/// A key's state at the time of `WATCH`.
 pub struct Seen {
     key: Bytes,
     /// The revision of its last change; 0 if it was missing.
@@ -116,7 +110,6 @@ pub struct Seen {
 }
 
 impl Seen {
-    /// What a key has, if it is there.
     pub fn new(key: Bytes, found: Option<&Versioned>) -> Self {
         Self {
             key,
@@ -125,8 +118,8 @@ impl Seen {
         }
     }
 
-    /// The conditions that the key is the same. A change of its time to live leaves the revision as
-    /// it is. What can be told is whether it has more time left than it had.
+    /// The conditions that the key is unchanged. A TTL change keeps the revision, so only an
+    /// extended TTL, or a TTL added to a persistent key, can be detected.
     pub fn unchanged(&self) -> impl Iterator<Item = Condition> {
         let time = match self.left_ms {
             u64::MAX => (Comparison::Equal, u64::MAX),
@@ -178,7 +171,7 @@ pub fn execute(talk: &mut Talk, _: &[Bytes]) -> Plan {
     let plans = commands.map(|(spec, words)| match spec.act {
         Act::Store(plan) => plan(&words),
         Act::Talk(plan) => match plan(talk, &words) {
-            // The connection cannot end before the others are answered.
+            // Do not close before the other commands have replied.
             Plan::Farewell(value) => value.into(),
             plan => plan,
         },
@@ -202,15 +195,15 @@ pub fn watch(talk: &mut Talk, words: &[Bytes]) -> Plan {
         }
         let mut watched = watched.0.lock();
         for seen in seen {
-            // A key that is watched already is watched from the first time on.
+            // The first WATCH of a key counts.
             if !watched.iter().any(|known| known.key == seen.key) {
                 watched.push(seen);
             }
         }
         Ok(Value::OK)
     });
-    // It travels alone: all changes of one transaction have the same revision, so one behind the
-    // reading would look like one before it.
+    // Never batched: all writes in a transaction share a revision, so a write after this read would
+    // look like one before it.
     Plan::Journey(Box::new(Batch::new(vec![deed.into()])))
 }
 
@@ -220,8 +213,8 @@ pub fn unwatch(talk: &mut Talk, _: &[Bytes]) -> Plan {
     Value::OK.into()
 }
 
-/// `ONCE OPEN`: the number of a new client. `ONCE client number command ...`: a write that the
-/// client has numbered itself, so that it may repeat it at any node.
+/// `ONCE OPEN` returns a client id. `ONCE client number command ...` runs a write with a sequence
+/// number, so that it can be retried on any node.
 pub fn once(_: &mut Talk, words: &[Bytes]) -> Plan {
     if words.len() == 2 && words[1].eq_ignore_ascii_case(b"OPEN") {
         return Plan::Journey(Box::new(Opening));
@@ -233,7 +226,7 @@ pub fn once(_: &mut Talk, words: &[Bytes]) -> Plan {
         .ok()
         .and_then(|text| session_of(text.parse().ok()?));
     let (Some(client), Ok(seq @ 1..)) = (client, number(&words[2])) else {
-        let error = "ERR ONCE needs the number of a client, from ONCE OPEN, and that of the write";
+        let error = "ERR ONCE needs a client id from ONCE OPEN and a positive sequence number";
         return Value::error(error).into();
     };
     let command = &words[3..];
@@ -244,7 +237,7 @@ pub fn once(_: &mut Talk, words: &[Bytes]) -> Plan {
     let plan = match spec.act {
         Act::Store(plan) => plan(command),
         Act::Talk(_) => {
-            let error = "ERR only commands on keys can be numbered";
+            let error = "ERR ONCE supports only key commands";
             return Value::error(error).into();
         }
     };

@@ -1,4 +1,4 @@
-//! Answers to clients, in both versions of the protocol.
+//! Reply values and their RESP2 and RESP3 encodings.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -15,43 +15,35 @@ pub enum Version {
     Three,
 }
 
-/// An answer, or a part of one.
+/// A RESP value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// A short text, such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(Cow<'static, str>),
-    /// The first word says which kind of error it is.
+    /// The first word is the error code.
     Error(Cow<'static, str>),
-    /// A number.
     Int(i64),
-    /// Bytes.
     Bulk(Bytes),
-    /// A text for people, of several lines.
+    /// A verbatim string in RESP3, a bulk string in RESP2.
     Text(String),
-    /// There is no such value.
     Null,
-    /// There is no such list.
     NullArray,
-    /// A list.
     Array(Vec<Value>),
-    /// A list in which nothing is twice.
     Set(Vec<Value>),
-    /// Names with their values.
     Map(Vec<(Value, Value)>),
-    /// A list that comes without having been asked for.
+    /// An out-of-band message.
     Push(Vec<Value>),
 }
 
 impl Value {
-    /// The answer to a command that was done.
     pub const OK: Self = Self::Simple(Cow::Borrowed("OK"));
 
-    /// A text as bytes.
+    /// A bulk string.
     pub fn text(text: impl Into<String>) -> Self {
         Self::Bulk(Bytes::from(text.into()))
     }
 
-    /// An error; `text` begins with its kind.
+    /// `text` starts with the error code.
     pub fn error(text: impl Into<Cow<'static, str>>) -> Self {
         Self::Error(text.into())
     }
@@ -117,7 +109,7 @@ fn head(out: &mut Vec<u8>, kind: u8, number: i64) {
     let _ = write!(out, "{number}\r\n");
 }
 
-/// A line break within the text would end the answer early: it becomes a space.
+/// Line breaks would end the reply early, so they become spaces.
 fn line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.push(kind);
     let bytes = text.bytes();

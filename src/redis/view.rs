@@ -1,9 +1,7 @@
-//! Which keys are there, and how long they stay, after steps that are not taken yet. Pure.
+//! Predicts the existence and TTL of keys as a batch's steps are applied. No I/O.
 //!
-//! It follows the steps of a transaction only for the keys that commands of it depend on. The store
-//! takes the same steps later. What follows from the keys as they were read may not be so any more
-//! by then, so each decision leaves a guard: a condition that holds as long as the decision is
-//! right.
+//! Only keys that conditions depend on are tracked. They may change before the store runs the
+//! steps, so each decision adds a guard: a condition that holds while the decision is still valid.
 
 use std::collections::BTreeMap;
 
@@ -12,21 +10,18 @@ use bytes::Bytes;
 use super::plan::is_there;
 use crate::kv::{Comparison, Condition, Life, Step, Test, Versioned, decimal};
 
-/// See the [module](self).
 pub struct View {
     /// `None` for a key that is missing.
     keys: BTreeMap<Bytes, Option<Stay>>,
     guards: Vec<Condition>,
 }
 
-/// How long a key stays.
 #[derive(Clone)]
 struct Stay {
     /// In milliseconds; see [`Test::TimeLeft`].
     left_ms: u64,
-    /// The key that had this time when it was read: the key itself, or the one that it is a copy
-    /// of. `None` if a step has set the time. Others can change a time without changing the key's
-    /// revision, so a decision by this one needs a guard of its own.
+    /// The key from which this TTL was read; `None` if a step set it. A TTL can change without a
+    /// new revision, so a decision based on it needs its own guard.
     of: Option<Bytes>,
 }
 
@@ -45,7 +40,7 @@ impl Stay {
 }
 
 impl View {
-    /// These keys have been read at one moment.
+    /// Starts from an atomic read of the keys.
     pub fn new(found: impl Iterator<Item = (Bytes, Option<Versioned>)>) -> Self {
         let (mut keys, mut guards) = (BTreeMap::new(), Vec::new());
         for (key, found) in found {
@@ -59,12 +54,12 @@ impl View {
         Self { keys, guards }
     }
 
-    /// The conditions on which all that was decided is right.
+    /// The conditions under which all decisions remain valid.
     pub fn guards(self) -> Vec<Condition> {
         self.guards
     }
 
-    /// Whether the conditions hold. They only say whether a key is there, or how long it stays.
+    /// Evaluates conditions on existence or TTL.
     pub fn hold(&mut self, conditions: &[Condition]) -> bool {
         conditions.iter().all(|condition| {
             let stay = self.keys.get(&condition.key).and_then(Option::as_ref);
@@ -81,7 +76,6 @@ impl View {
         })
     }
 
-    /// Follows a step.
     pub fn take(&mut self, step: &Step) {
         match step {
             Step::Put {
@@ -92,7 +86,7 @@ impl View {
             | Step::Append { key, .. }
             | Step::Add { key, .. } => self.make(key),
             Step::Put { key, life, .. } => self.set(key, Some(Stay::new(*life))),
-            // These two make a key unless they change nothing.
+            // These two create the key unless they are no-ops.
             Step::Overwrite { key, value, .. } if !value.is_empty() => self.make(key),
             Step::AddDecimal { key, amount } if decimal::add(b"0", amount).is_ok() => {
                 self.make(key);
@@ -133,7 +127,7 @@ impl View {
         }
     }
 
-    /// Follows a step that makes a key if it is missing, and else leaves how long it stays.
+    /// Creates the key if it is missing, and otherwise keeps its TTL.
     fn make(&mut self, key: &Bytes) {
         if let Some(place) = self.keys.get_mut(key) {
             place.get_or_insert(Stay::FOR_GOOD);
@@ -141,8 +135,7 @@ impl View {
     }
 }
 
-/// The condition that a comparison of the time that a key has left still has this result. `None` if
-/// it has the same result for every time.
+/// The condition that a TTL comparison still yields `holds`; `None` if it always does.
 fn guard(key: Bytes, is: Comparison, wanted: u64, holds: bool) -> Option<Condition> {
     let (is, wanted) = match is {
         is if holds => (is, wanted),

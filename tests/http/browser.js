@@ -110,7 +110,7 @@ async function users(wide) {
   await read("document.querySelector('#login input').focus()");
   await read("document.querySelector('#login input').select()");
   await logIn("ann", "ann's");
-  await until("it does not go on after the login", says("#state", "all 3 nodes answer"));
+  await until("it does not go on after the login", says("#state", "all 3 nodes up"));
   // Reloaded in the same tab, the page still has the login.
   await tell("Page.reload");
   await until("it does not say who looks", says("#user", "ann: write fruit/"));
@@ -127,7 +127,7 @@ async function users(wide) {
   await until("what somebody else has changed is overwritten", `(() => {
     const told = ${find("#list .value [role=alert]")};
     if (told.innerText === "Saved.") ${find("#list .value button")}.click();
-    return told.innerText.includes("somebody else");
+    return told.innerText.includes("precondition failed");
   })()`);
   const first = "#list > :first-child";
   await click("#add");
@@ -140,7 +140,7 @@ async function users(wide) {
     ${find(`${first} select`)})`);
   await until("it does not show bytes", `${find(`${first} textarea`)}.value === '72 69 70 65'`);
   await click(`${first} button:nth-child(2)`);
-  await until("it deletes without a question", says(first, "Delete it for good"));
+  await until("it deletes without a question", says(first, "Confirm delete"));
   await click(`${first} button:nth-child(2)`);
   await until("the key is not deleted", `!${says("#list", "fruit/fig")}`);
   await click("#user button");
@@ -164,10 +164,10 @@ async function main() {
     // Its page knows no leader before the others have answered.
     await tell("Page.navigate", { url: follower });
     await until("a follower's page does not show all nodes",
-      `${state}.includes('all 3 nodes answer')`);
+      `${state}.includes('all 3 nodes up')`);
   }
   await tell("Page.navigate", { url });
-  await until("it does not show all nodes", `${state}.includes('all 3 nodes answer')`);
+  await until("it does not show all nodes", `${state}.includes('all 3 nodes up')`);
   await until("it shows no steps of a write",
     "document.querySelectorAll('#way .step').length === 4");
   console.log("watching");
@@ -186,14 +186,14 @@ async function main() {
   // The node that has served the page leads, and is killed now.
   console.log("kill");
   await until("it does not say that its node is lost",
-    "document.getElementById('lost').innerText.includes('goes on with the others')");
-  await until("it shows no new leader", `/^node \\d leads · 2 of 3 answer/.test(${state})`);
+    "document.getElementById('lost').innerText.includes('using the other nodes')");
+  await until("it shows no new leader", `/^node \\d leads · 2 of 3 up/.test(${state})`);
   await picture("lost", { ...wide, scheme: "light" });
   console.log("restart");
-  await until("it does not see the node again", `${state}.includes('all 3 nodes answer')`);
+  await until("it does not see the node again", `${state}.includes('all 3 nodes up')`);
   const events = await read("document.getElementById('events').innerText");
-  for (const word of ["leads term", "has a new snapshot", "does not answer any more",
-    "answers again"]) {
+  for (const word of ["leads term", "has a new snapshot", "is unreachable",
+    "is reachable again"]) {
     if (!events.includes(word)) throw new Error(`no event "${word}" in: ${events}`);
   }
   await users(wide);

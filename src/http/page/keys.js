@@ -12,7 +12,7 @@ async function firstKeys() {
   const { user, grants } = await answer.json();
   byId("user").hidden = !user;
   const may = (grants ?? []).map(({ right, prefix }) => prefix ? `${right} ${prefix}…` : right);
-  show(byId("user").firstElementChild, `${user}: ${may.join(", ") || "no rights"}`);
+  show(byId("user").firstElementChild, `${user}: ${may.join(", ") || "no permissions"}`);
   const { prefix } = byId("find").elements;
   if (!prefix.value && grants?.length && !grants.some((it) => !it.prefix)) {
     prefix.value = grants[0].prefix;
@@ -28,7 +28,7 @@ async function list(path) {
   const page = answer.ok ? await answer.json() : { keys: [], next: null };
   if (!path) byId("list").replaceChildren();
   byId("list").append(...page.keys.map(keyRow));
-  const none = byId("list").childElementCount ? "" : "there are none";
+  const none = byId("list").childElementCount ? "" : "no keys found";
   show(byId("said"), answer.ok ? none : await answer.text());
   more = page.next;
   byId("more").hidden = !more;
@@ -36,7 +36,7 @@ async function list(path) {
 
 /** For how long a key stays. */
 function stays({ ttl_ms, lease }) {
-  return ttl_ms != null ? `for ${span(ttl_ms)} more` : lease != null ? `with lease ${lease}` : "";
+  return ttl_ms != null ? `TTL ${span(ttl_ms)}` : lease != null ? `with lease ${lease}` : "";
 }
 
 function keyRow(item) {
@@ -118,8 +118,8 @@ function editor({ bytes, condition, name, pathOf, row, says }) {
       kind.value = wanted;
       fill(value);
     }
-    show(told, !value ? "These are no hexadecimal numbers."
-      : kind.value === wanted ? "" : "This value is no text.");
+    show(told, !value ? "Invalid hexadecimal."
+      : kind.value === wanted ? "" : "This value cannot be shown as text.");
     shown = kind.value;
   });
   const change = async (method, body) => {
@@ -138,18 +138,18 @@ function editor({ bytes, condition, name, pathOf, row, says }) {
       show(says, `version ${answer.headers.get("kv-version")}, ${size(body.length)}`);
       show(told, "Saved.");
     } catch {
-      show(told, "No answer came, so this may be done or not: close the key and open it again.");
+      show(told, "No response, so the outcome is unknown. Reopen the key to check.");
     }
   };
   const save = button("Save", () => {
     const value = read();
     if (value) change("PUT", value);
-    else show(told, "These are no hexadecimal numbers.");
+    else show(told, "Invalid hexadecimal.");
   });
   save.disabled = isLong;
-  if (isLong) show(told, "This is only its beginning: use kvcli for a value as long as this.");
+  if (isLong) show(told, "Value truncated. Use kvcli for large values.");
   const remove = button("Delete", () => {
-    if (remove.textContent === "Delete") return show(remove, "Delete it for good");
+    if (remove.textContent === "Delete") return show(remove, "Confirm delete");
     change("DELETE");
   });
   remove.addEventListener("blur", () => show(remove, "Delete"));

@@ -30,7 +30,7 @@ const byHope = () => [...nodes.values()].sort((a, b) => !!a.isGone - !!b.isGone)
 
 /** Asks one node after the other until one answers: for what does no harm if it is done twice. */
 async function askAny(path) {
-  let last = new Response("no node answers", { status: 503 });
+  let last = new Response("no node is reachable", { status: 503 });
   for (const node of byHope()) {
     try {
       last = await send(node, path, { patience: 10 * PERIOD });
@@ -60,7 +60,7 @@ form.addEventListener("submit", async (event) => {
   form.hidden = true;
   isStranger = hasKeys = false;
   document.body.classList.remove("stranger");
-  show(byId("state"), "looking for the nodes…");
+  show(byId("state"), "connecting…");
 });
 
 byId("user").querySelector("button").addEventListener("click", needLogin);

@@ -74,7 +74,7 @@ async function ask(node) {
     node.before = node.status && node.status.uptime_ms <= status.uptime_ms ? node.status : null;
     Object.assign(node, { status, id: status.id, at: performance.now(), isGone: false });
   } catch {
-    if (node.status && !node.isGone) happened(`Node ${node.id} does not answer any more`, true);
+    if (node.status && !node.isGone) happened(`Node ${node.id} is unreachable`, true);
     node.isGone = true;
   }
 }
@@ -82,14 +82,14 @@ async function ask(node) {
 /** Tells what has changed at a node since its last answer. */
 function notice(node, status) {
   const { status: old, id } = node;
-  if (node.isGone && old) happened(`Node ${id} answers again`);
+  if (node.isGone && old) happened(`Node ${id} is reachable again`);
   if (!old) return;
   if (status.snapshot_index > old.snapshot_index) {
     const what = `up to entry ${number(status.snapshot_index)}, ${size(status.snapshot_bytes)}`;
     happened(`Node ${id} has a new snapshot: ${what}`);
   }
   for (const { to } of status.sending) {
-    if (!old.sending.some((it) => it.to === to)) happened(`Node ${id} sends its snapshot to ${to}`);
+    if (!old.sending.some((it) => it.to === to)) happened(`Node ${id} sends a snapshot to ${to}`);
   }
   for (const trouble of ["no_space", "damage"]) {
     if (status[trouble] && !old[trouble]) happened(`Node ${id}: ${status[trouble]}`, true);
@@ -115,7 +115,7 @@ function learn() {
     }
   }
   const ids = best.status.members.map((it) => it.id).join(", ");
-  if (members && members !== ids) happened(`The members are ${ids} now`);
+  if (members && members !== ids) happened(`Membership changed: ${ids}`);
   members = ids;
   const leaders = answers.filter((node) => node.status.role === "leader");
   const newest = leaders.sort((a, b) => b.status.term - a.status.term)[0];
@@ -138,23 +138,23 @@ function summary(known) {
   const state = byId("state");
   if (!known) {
     state.className = "bad";
-    show(state, "no node answers; asking on");
+    show(state, "no node is reachable; retrying");
   } else {
     const votes = (id) => known.best.members.some((it) => it.id === id && it.votes);
     const voters = all.filter((node) => votes(node.id));
     const spare = voters.filter((it) => !it.isGone).length - (voters.length >> 1) - 1;
-    const fail = ["none may fail now", "one may fail"][spare] ?? `${spare} may fail`;
-    const rest = spare < 0 ? "too few for a majority" : voters.length > 2 ? fail : "";
-    const who = known.leads ? `node ${known.leads.id} leads` : "no node leads";
+    const fail = ["no spare voter", "1 spare voter"][spare] ?? `${spare} spare voters`;
+    const rest = spare < 0 ? "no quorum" : voters.length > 2 ? fail : "";
+    const who = known.leads ? `node ${known.leads.id} leads` : "no leader";
     state.className = spare < 0 || !known.leads ? "bad" : up < all.length ? "warn" : "";
-    const count = up === all.length ? `all ${up} nodes answer` : `${up} of ${all.length} answer`;
+    const count = up === all.length ? `all ${up} nodes up` : `${up} of ${all.length} up`;
     show(state, [who, count, rest].filter(Boolean).join(" · "));
     show(byId("cluster"), known.best.cluster);
     document.title = `${known.best.cluster}: ${who}`;
   }
   const here = nodes.get(own);
-  const lost = "The node that served this page does not answer.";
-  const others = up ? " This page goes on with the others." : "";
+  const lost = "The node that served this page is unreachable.";
+  const others = up ? " The page is using the other nodes." : "";
   show(byId("lost"), here?.isGone ? lost + others : "");
   if (here?.status) {
     show(byId("served"), `served by node ${here.id}, raftkv ${here.status.version}`);
@@ -180,16 +180,16 @@ function row(node) {
 function doing(node, known) {
   if (node.isGone) return node.at ? `for ${span(performance.now() - node.at)}` : "";
   const { status } = node, sends = status.sending[0];
-  if (status.no_space) return "its disk is full";
-  if (status.damage) return "has damaged files";
-  if (status.write_ms > 250) return `its disk has not returned for ${span(status.write_ms)}`;
-  if (sends) return `sends a snapshot to ${sends.to}: ${100 * sends.received / sends.bytes | 0} %`;
-  if (status.snapshot_pending) return `writes a snapshot: ${size(status.snapshot_written)}`;
+  if (status.no_space) return "disk full";
+  if (status.damage) return "corrupt files";
+  if (status.write_ms > 250) return `disk stalled for ${span(status.write_ms)}`;
+  if (sends) return `sending snapshot to ${sends.to}: ${100 * sends.received / sends.bytes | 0} %`;
+  if (status.snapshot_pending) return `writing snapshot: ${size(status.snapshot_written)}`;
   if (node === known.leads) return status.change ?? `term ${status.term}`;
   const its = known.leads?.status.members.find((it) => it.id === node.id);
   const behind = its?.matched == null ? 0 : known.leads.status.last_index - its.matched;
   if (behind > grown(known.leads)) return `${number(behind)} entries behind`;
-  return behind > 0 ? "keeps up" : "has all entries";
+  return behind > 0 ? "replicating" : "up to date";
 }
 
 /** By how many entries the log of a node, if there is one, has grown between its last answers. */
@@ -214,9 +214,9 @@ function log(known) {
     const { status } = node;
     node.row.className = node.isGone ? "gone" : node === known.leads ? "leads" : "";
     const votes = known.best.members.find((it) => it.id === node.id)?.votes;
-    const follows = votes === false ? "learns" : "follows";
-    const role = { leader: "leads", follower: follows }[status?.role] ?? "stands for election";
-    show(node.role, node.isGone ? "does not answer" : role);
+    const follows = votes === false ? "learner" : "follower";
+    const role = { leader: "leader", follower: follows }[status?.role] ?? "candidate";
+    show(node.role, node.isGone ? "unreachable" : role);
     show(node.says, doing(node, known));
     if (!status) continue;
     const ends = { last: status.last_index, commit: status.commit, applied: status.applied };
@@ -229,12 +229,12 @@ function log(known) {
 function details({ status, more }) {
   const { gauges } = status, sync = status.stages.find((it) => it.name === "sync");
   const facts = {
-    "executed up to": number(status.applied), "committed up to": number(status.commit),
-    "on disk up to": number(status.durable), "log on disk": size(status.log_bytes),
-    "snapshot up to": status.snapshot_index ? number(status.snapshot_index) : "none",
-    keys: number(gauges.keys), "keys and values": size(gauges.bytes),
+    "applied index": number(status.applied), "commit index": number(status.commit),
+    "durable index": number(status.durable), "log on disk": size(status.log_bytes),
+    "snapshot index": status.snapshot_index ? number(status.snapshot_index) : "none",
+    keys: number(gauges.keys), "data size": size(gauges.bytes),
     sessions: number(gauges.sessions), clients: number(status.clients),
-    "a sync takes": sync.count ? took(sync.p50_ns) : "–", runs: `for ${span(status.uptime_ms)}`,
+    "sync latency": sync.count ? took(sync.p50_ns) : "–", uptime: span(status.uptime_ms),
   };
   const pairs = Object.entries(facts);
   more.replaceChildren(...pairs.map(([name, text]) =>
@@ -310,7 +310,7 @@ function way(known) {
   const times = (node) => Object.fromEntries(node.status.stages.map((it) => [it.name, it]));
   const at = known.leads && times(known.leads);
   if (!at?.sync.count) {
-    const what = "Nothing was written lately. Write something, and see its steps here.";
+    const what = "No recent writes. Write a key to see its stages here.";
     return byId("way").replaceChildren(make("p", "quiet", what));
   }
   const p = (stage) => stage.p50_ns;
@@ -331,7 +331,7 @@ function way(known) {
   const ends = steps.map((step) => step.end).sort((a, b) => a - b);
   const commit = ends[voters >> 1] ?? ends.at(-1);
   const answered = commit + p(at.apply) + p(at.reply);
-  steps.push({ name: "Executed, answered", bars: [bar(commit, answered - commit, "second")],
+  steps.push({ name: "Apply and reply", bars: [bar(commit, answered - commit, "second")],
     end: answered });
   const whole = Math.max(...steps.map((step) => step.end)) * 1.02;
   const percent = (ns) => `${100 * ns / whole}%`;
@@ -349,7 +349,7 @@ function way(known) {
   });
   const text = "The leader writes an entry to its disk, and meanwhile sends it to the others, " +
     `which write it too. As soon as ${(voters >> 1) + 1} of ${voters} disks have it (the dashed ` +
-    "line), it is committed: the leader executes it and answers. The times are medians of the " +
+    "line), it is committed: the leader applies it and replies. The times are medians of the " +
     "last seconds.";
   byId("way").replaceChildren(make("p", "quiet", text), ...rows);
 }
@@ -367,7 +367,7 @@ async function round() {
   log(known);
   const [writes, reads] = [work("write"), work("read")];
   curve("rate", [writes.perSecond, reads.perSecond], ["writes", "reads"], number, 10);
-  curve("time", [writes.median, writes.most], ["median", "99 %"], took, 1e5);
+  curve("time", [writes.median, writes.most], ["median", "p99"], took, 1e5);
   way(known);
   if (!hasKeys) firstKeys();
 }

@@ -1,7 +1,7 @@
 use crate::kv::Limits;
 use crate::testkit::RedisNode;
 
-/// What a client is told that sends all of this at once.
+/// The replies to `sent`, delivered in one write.
 fn told(sent: &str) -> String {
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
@@ -19,7 +19,7 @@ fn what_follows_any_number_of_empty_lines_is_answered() {
     assert_eq!(told("PING\r\n\r\n*x\r\n"), format!("+PONG\r\n{refused}"));
 }
 
-/// Each entry is a round to the other nodes and to the disks, for which the client would wait.
+/// Each extra entry would cost the client a replication round.
 #[test]
 fn what_a_client_sends_together_is_one_entry_whether_it_reads_or_writes_or_has_conditions() {
     let mut node = RedisNode::new(Limits::default()).unwrap();
@@ -60,7 +60,7 @@ fn a_change_by_others_right_behind_watch_is_noticed() {
     assert!(!is_done || !is_old, "it has seen {seen:?}");
 }
 
-/// The answers have more bytes together than may ever wait for a client.
+/// The replies together exceed the output buffer limit.
 #[test]
 fn a_client_that_reads_slowly_gets_the_answers_to_all_that_it_has_sent() {
     let mut node = RedisNode::new(Limits::default()).unwrap();

@@ -1,4 +1,4 @@
-//! Clients of Redis at a node that is alone, in one thread, for tests.
+//! A deterministic Redis front end without threads, for tests.
 
 use std::io;
 use std::sync::Arc;
@@ -12,19 +12,18 @@ use super::porter::Porter;
 use crate::net::{Guest, Home, Host, Line, Replies, Service};
 use crate::redis::feed::{Feed, Subscriptions};
 
-/// A host without threads: it asks no other node, and tells nobody of changes.
 struct Alone {
     porter: Porter,
     subscriptions: Mutex<Subscriptions>,
 }
 
-/// Makes a host that does all its work when it is called, so that the same calls have the same
-/// effects. It is for tests. Its node must lead. Clients may subscribe, but are told of no change.
+/// Creates a front end that works only when called, for deterministic tests. Its node must be the
+/// leader. Clients may subscribe, but receive no notifications.
 ///
 /// # Errors
-/// If the system refuses a file descriptor.
+/// If a file descriptor cannot be created.
 pub fn host_alone(home: Home) -> io::Result<Box<dyn Host>> {
-    // Nobody waits for these wakers: the caller looks for itself whether there is more to do.
+    // Nothing waits on these wakers: the caller polls.
     let waker = || Waker::new(Poll::new()?.registry(), Token(0));
     let feed = Arc::new(Feed::new(waker()?));
     let door = Door::new(home, feed, (Instant::now(), waker()?))?;

@@ -1,4 +1,4 @@
-//! Receives clients that speak the protocol of Redis.
+//! Accepts Redis connections and owns the front end's threads.
 
 use std::io;
 use std::sync::Arc;
@@ -16,16 +16,15 @@ use crate::redis::conversation::Conversation;
 use crate::redis::feed::Feed;
 use crate::redis::talk::Profile;
 
-/// What a node has for all its clients of Redis.
 pub(super) struct Porter {
     pub(super) door: Arc<Door>,
     pub(super) threads: Vec<JoinHandle<()>>,
 }
 
-/// Makes the host of a node whose machine is the [store](crate::kv::Kv).
+/// Starts the Redis front end for a node that runs the [key/value store](crate::kv::Kv).
 ///
 /// # Errors
-/// If the system refuses a thread or a file descriptor.
+/// If a thread or a file descriptor cannot be created.
 pub fn host(home: Home) -> io::Result<Box<dyn Host>> {
     let carrier = Carrier::of_node(home.cluster.clone(), &home.address, home.tls.clone())?;
     let (feed, feeding) = Feed::start(&home)?;
@@ -34,7 +33,7 @@ pub fn host(home: Home) -> io::Result<Box<dyn Host>> {
     let thread = thread::Builder::new().name("forward".into());
     let thread = thread.spawn(move || {
         if let Err(error) = shared.forward(carrier) {
-            log::error!("cannot ask other nodes for clients any more: {error}");
+            log::error!("Redis request forwarding stopped: {error}");
         }
     })?;
     let threads = vec![thread, feeding];
@@ -74,7 +73,7 @@ impl Door {
 }
 
 impl Host for Porter {
-    /// A command is an array or a line that a person can type.
+    /// Accepts RESP arrays and inline commands.
     fn knows(&self, first: &[u8]) -> Option<bool> {
         let first = first.first();
         Some(first.is_some_and(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace()))

@@ -77,7 +77,7 @@ impl Store {
         }
     }
 
-    /// Carries out a journey. `meanwhile` is called before each round.
+    /// Runs an operation to completion, calling `meanwhile` before each round.
     fn travel(
         &mut self,
         journey: &mut dyn Journey,
@@ -126,7 +126,7 @@ fn split(line: &str) -> Vec<Bytes> {
         .collect()
 }
 
-/// A transaction that watches keys which have this revision and stay for good; 0: none is there.
+/// An `EXEC` that watches keys without a TTL at these revisions (0: missing).
 fn transaction(commands: &[&str], watched: &[(&'static str, Revision)]) -> Batch {
     let watched = watched.iter().map(|(key, modified)| {
         let found = Versioned {
@@ -340,7 +340,7 @@ fn a_write_that_the_client_has_numbered_is_executed_once() {
     assert_eq!(store.run(&["EXISTS a b c", "GET c"]), ":2 $4 2.5! ");
 }
 
-/// `EXPIRE` changes no revision, so it was once overlooked if it came after the key had been seen.
+/// `EXPIRE` changes no revision, so the TTL needs its own guard.
 #[test]
 fn of_two_clients_that_set_a_time_where_there_is_none_only_one_does() {
     let expire = "EXPIRE a 100 NX";
@@ -362,7 +362,7 @@ fn of_two_clients_that_set_a_time_where_there_is_none_only_one_does() {
     }
 }
 
-/// The reading step had no room for its answer, and the one behind it was done all the same.
+/// The delete must not run if the get before it overflows the reply.
 #[test]
 fn a_value_that_has_no_room_in_the_answer_is_not_removed() {
     let mut store = Store::new();
@@ -374,8 +374,7 @@ fn a_value_that_has_no_room_in_the_answer_is_not_removed() {
     assert!(answers == format!("${} {value} ", value.len()).repeat(2));
 }
 
-/// The store decides on the conditions of one command, and the door on those of several: both must
-/// come to the same answers.
+/// The store evaluates a single command's conditions and the overlay a batch's: they must agree.
 #[test]
 fn commands_with_conditions_are_answered_alike_alone_and_in_a_transaction() {
     let commands = [
@@ -417,7 +416,7 @@ fn commands_with_conditions_are_answered_alike_alone_and_in_a_transaction() {
     assert!(alone.starts_with(&format!("+OK {told}")), "{alone}");
 }
 
-/// Else a client could have the node gather any number of large values.
+/// Otherwise a client could make the node buffer any number of large values.
 #[test]
 fn answers_are_told_as_soon_as_they_are_there() {
     let mut store = Store::new();

@@ -1,6 +1,6 @@
-//! What the known scripts do, as steps of the store. Pure.
+//! Native implementations of the known scripts. No I/O.
 //!
-//! Each function gets the keys and the arguments of a call, as many as the script needs at least.
+//! Each function takes `KEYS` and `ARGV`, whose minimum lengths the caller has checked.
 
 use bytes::Bytes;
 
@@ -16,13 +16,11 @@ use crate::redis::time::{Unit, left_of_value, life, stay};
 use crate::redis::transactions::Seen;
 use crate::redis::value::Value;
 
-/// How many bytes the tokens of all locks of one call have at the most. The call has the token
-/// once, and the transaction has it for each key: without a limit, megabytes would make gigabytes.
+/// Limit on token size times key count. The transaction repeats the token for each key, so a call
+/// of megabytes could otherwise take gigabytes.
 const MAX_TOKEN_BYTES: usize = 1 << 20;
 
-/// A deed that the store does by itself. It is no [`Plan::Deed`], because its conditions are on
-/// values. For a command that travels with others, only conditions on existence and on the time to
-/// live can be checked.
+/// Runs a fragment unbatched, because a batch cannot evaluate conditions on values.
 fn alone(deed: Result<Deed, Value>) -> Plan {
     match deed {
         Ok(deed) => Plan::Journey(Box::new(Batch::new(vec![deed.into()]))),
@@ -30,7 +28,7 @@ fn alone(deed: Result<Deed, Value>) -> Plan {
     }
 }
 
-/// Takes these steps if the first key has the first argument as its value, and says whether it had.
+/// Runs `steps` if `KEYS[1]` equals `ARGV[1]`, and replies whether it did.
 fn if_own(keys: &[Bytes], args: &[Bytes], steps: Vec<Step>) -> Plan {
     let own = Condition::value(keys[0].clone(), args[0].clone());
     let deed = Deed::new(steps, |done| Ok(Value::flag(done.held)));
@@ -42,7 +40,7 @@ pub fn release(keys: &[Bytes], args: &[Bytes]) -> Plan {
     if_own(keys, args, vec![delete(&keys[0])])
 }
 
-/// Releases a lock, and tells one of somebody else (0) from a free one (-1).
+/// Releases a lock. Replies 0 if it has another owner, -1 if it is free.
 pub fn release_or_miss(keys: &[Bytes], args: &[Bytes]) -> Plan {
     let own = Condition::value(keys[0].clone(), args[0].clone());
     let deed = Deed::new(vec![delete(&keys[0])], |done| {
@@ -70,7 +68,7 @@ pub fn release_all(keys: &[Bytes], args: &[Bytes]) -> Plan {
     })
 }
 
-/// Has a lock stay for a new time from now on.
+/// Resets a lock's TTL.
 pub fn reset(keys: &[Bytes], args: &[Bytes], unit: Unit) -> Plan {
     let command = match unit {
         Unit::Seconds => "expire",
@@ -82,7 +80,7 @@ pub fn reset(keys: &[Bytes], args: &[Bytes], unit: Unit) -> Plan {
     }
 }
 
-/// As [`reset`], but a time that is over changes nothing.
+/// As [`reset`], but ignores a TTL that is not positive.
 pub fn reset_unless_over(keys: &[Bytes], args: &[Bytes]) -> Plan {
     match number(&args[1]) {
         Ok(..=0) => if_own(keys, args, Vec::new()),
@@ -90,8 +88,7 @@ pub fn reset_unless_over(keys: &[Bytes], args: &[Bytes]) -> Plan {
     }
 }
 
-/// Takes a lock that is free, or has one's own stay for a new time. `told` makes the answer of
-/// whether that was possible.
+/// Acquires a free lock or renews the caller's. `told` maps success to the reply.
 pub fn take(keys: &[Bytes], args: &[Bytes], told: fn(bool) -> Value) -> Plan {
     let (key, token) = (&keys[0], &args[0]);
     // This does not hold for a missing key.
@@ -119,7 +116,7 @@ pub fn take_or_reset(keys: &[Bytes], args: &[Bytes]) -> Plan {
     }))
 }
 
-/// Whose a lock is, and for how long.
+/// Returns a lock's token and TTL.
 pub fn look(keys: &[Bytes], _: &[Bytes]) -> Plan {
     let steps = vec![get(&keys[0]), peek(&keys[0])];
     let deed = Deed::new(steps, |done| {
@@ -130,7 +127,7 @@ pub fn look(keys: &[Bytes], _: &[Bytes]) -> Plan {
     deed.into()
 }
 
-/// Sets a key for so many seconds, unless it is there.
+/// Sets a key with a TTL in seconds, unless it exists.
 pub fn set_if_free(keys: &[Bytes], args: &[Bytes]) -> Plan {
     let [name, only, unit] = ["SET", "NX", "EX"].map(Bytes::from);
     set(&[
@@ -143,7 +140,7 @@ pub fn set_if_free(keys: &[Bytes], args: &[Bytes]) -> Plan {
     ])
 }
 
-/// Takes all locks, or none if a condition does not hold. Says how many.
+/// Acquires all locks or none, and replies with the count.
 pub fn take_all(keys: &[Bytes], args: &[Bytes], conditions: Vec<Condition>) -> Plan {
     if keys.len().saturating_mul(args[0].len()) > MAX_TOKEN_BYTES {
         let error = format!(
@@ -162,15 +159,14 @@ pub fn take_all(keys: &[Bytes], args: &[Bytes], conditions: Vec<Condition>) -> P
     }))
 }
 
-/// How long a lock stays that is taken with these arguments.
+/// The TTL in `ARGV[2]`.
 fn life_of_lock(args: &[Bytes]) -> Result<Life, Value> {
     let left = left_of_value(Unit::Millis, &args[1], "set")?;
     Ok(Life::For(left.unsigned_abs()))
 }
 
-/// Has a lock stay longer: by the time in the second argument if the third is 0, else for that time
-/// from now on. A lock that stays for good is left alone, and counts as none. `spares` says whether
-/// a time that is over changes nothing; else it ends the lock.
+/// Adds `ARGV[2]` to a lock's TTL if `ARGV[3]` is 0, else replaces the TTL. A lock without a TTL
+/// counts as not held. A result that is not positive deletes the lock, unless `spares` is set.
 pub fn prolong(keys: &[Bytes], args: &[Bytes], spares: bool) -> Plan {
     let (key, token, adds) = (keys[0].clone(), args[0].clone(), &args[2][..] == b"0");
     let time = match number(&args[1]) {
@@ -196,7 +192,7 @@ pub fn prolong(keys: &[Bytes], args: &[Bytes], spares: bool) -> Plan {
     })
 }
 
-/// Adds to a number that is there.
+/// Increments a counter if it exists.
 pub fn add_if_there(keys: &[Bytes], args: &[Bytes]) -> Plan {
     let key = keys[0].clone();
     alone(number(&args[0]).map(|amount| {
@@ -209,12 +205,12 @@ pub fn add_if_there(keys: &[Bytes], args: &[Bytes]) -> Plan {
     }))
 }
 
-/// Adds to a number. The first addition begins a window of time, at whose end the number vanishes.
+/// Increments a fixed-window counter. The first increment sets its TTL.
 pub fn count_in_window(keys: &[Bytes], args: &[Bytes]) -> Plan {
     let key = keys[0].clone();
     alone(number(&args[1]).and_then(|amount| {
         let ends = stay(&key, Unit::Seconds.left_ms(&args[0], "expire")?);
-        // The sum is the amount if there was no number, or 0. This does not hold for either.
+        // A window starts if the key is missing or 0. This condition fails for both.
         let has_begun = Condition {
             is: Comparison::NotEqual,
             ..Condition::value(key.clone(), Bytes::from_static(b"0"))
@@ -224,23 +220,21 @@ pub fn count_in_window(keys: &[Bytes], args: &[Bytes]) -> Plan {
     }))
 }
 
-/// The answer to an addition.
 fn sum(done: &mut Done<'_>) -> Result<Value, Value> {
     match done.next()? {
         Outcome::Sum(sum) => Ok(Value::Int(sum)),
-        _ => Err(nonsense("an addition was not answered as one")),
+        _ => Err(nonsense("expected an increment result")),
     }
 }
 
-/// Makes steps and the answer of what the keys have. Without steps, the answer is told at once.
+/// Computes the writes and the reply from the keys' records.
 type Decide = Box<dyn Fn(&[Option<Versioned>]) -> (Vec<Step>, Value) + Send>;
 
-/// Reads keys, decides by them, and writes on the condition that none of them has changed since, or
-/// got more time to live. If one has, it begins again.
+/// An optimistic read-modify-write. It retries if a key was modified or its TTL extended.
 struct Careful {
     keys: Vec<Bytes>,
     decide: Decide,
-    /// The answer, while the steps are being taken.
+    /// The reply, held while the write is in flight.
     answer: Option<Value>,
 }
 

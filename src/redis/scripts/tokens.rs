@@ -1,17 +1,15 @@
-//! Takes a script in Lua apart, so that two texts can be compared that mean the same. Pure.
+//! A Lua lexer, just sufficient to compare a script with the known ones.
 //!
-//! Space, comments, semicolons and the kind of quotes make no difference. Small and capital letters
-//! make none in the names of commands and their options, which are all that stands in quotes in the
-//! known scripts, but for what is compared with something.
+//! It ignores whitespace, comments, semicolons and quote style. String literals in known scripts
+//! are command names or options, and so case-insensitive, unless they follow a comparison operator.
 
-/// The words, signs and quoted texts of a script, without what changes nothing.
+/// The significant tokens of a script.
 pub struct Tokens<'a> {
     text: &'a [u8],
-    /// Whether the last token compares what follows.
+    /// Whether the last token was `==` or `~=`.
     compares: bool,
 }
 
-/// One of them.
 #[derive(Debug)]
 pub struct Token<'a> {
     kind: Kind,
@@ -20,7 +18,7 @@ pub struct Token<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// A word or a sign.
+    /// An identifier, number or operator.
     Bare,
     /// In quotes: the name of a command or an option.
     Name,
@@ -39,21 +37,19 @@ impl PartialEq for Token<'_> {
 }
 
 impl<'a> Tokens<'a> {
-    /// Those of this text.
     pub fn of(text: &'a [u8]) -> Self {
         let compares = false;
         Self { text, compares }
     }
 
-    /// Leaves out what changes nothing.
+    /// Skips whitespace, semicolons and comments.
     fn skip(&mut self) {
         loop {
             let is_idle = |byte: &u8| byte.is_ascii_whitespace() || *byte == b';';
             let idle = self.text.iter().take_while(|byte| is_idle(byte)).count();
             self.text = &self.text[idle..];
             let end: &[u8] = match self.text {
-                // A comment with another end, which no known script has: not skipped, so it is a
-                // sign that no known script has.
+                // No known script has a `--[=[` comment. Leaving it in prevents a match.
                 [b'-', b'-', b'[', b'=', ..] => return,
                 [b'-', b'-', b'[', b'[', ..] => b"]]",
                 [b'-', b'-', ..] => b"\n",
@@ -78,7 +74,7 @@ impl<'a> Iterator for Tokens<'a> {
                 match rest.iter().position(is_end) {
                     Some(len) if rest[len] == *quote && self.compares => (Kind::Compared, len + 2),
                     Some(len) if rest[len] == *quote => (Kind::Name, len + 2),
-                    // No known script has such a text: all that is left is one sign.
+                    // No known script has such a string, so the rest becomes one token.
                     _ => (Kind::Bare, self.text.len()),
                 }
             }

@@ -1,4 +1,4 @@
-//! Random transactions whose commands depend on keys that somebody else changes meanwhile.
+//! Random conditional transactions under concurrent writes.
 
 use super::*;
 
