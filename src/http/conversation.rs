@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::office::{Asker, Matter, Office};
+use super::exchange::Asker;
+use super::office::{Matter, Office};
 use super::request::{self, Head, Method, Request};
 use super::response::{Response, Status};
 use crate::net::{Guest, Heard, Input, Line, Service};
@@ -77,13 +78,17 @@ impl Conversation {
             .leave(matter, Asker::new(&self.line, &self.is_known, request));
     }
 
+    fn lacks_credentials(&self, request: &Request) -> bool {
+        request.login.is_none() && self.office.home().turns_strangers_away()
+    }
+
     /// Handles a request whose body is incomplete.
     fn await_body(&mut self, head: &Head) -> Heard {
         self.has_begun = true;
         // Do not buffer a body without credentials.
-        if head.request.login.is_none() && self.office.home().turns_strangers_away() {
+        if self.lacks_credentials(&head.request) {
             let response = Response::text(Status::LoggedOut, format!("{LOG_IN}\n"));
-            return self.refuse(&response.asking(&head.request));
+            return self.refuse(&response.asking(head.request.is_of_page));
         }
         if head.waits && !self.may_go_on {
             self.may_go_on = true;
@@ -120,8 +125,7 @@ impl Guest for Conversation {
         let body = input.take(len).slice(head.len..);
         (self.has_begun, self.may_go_on) = (false, false);
         // No keep-alive without credentials, to free the connection slot.
-        let is_stranger = head.request.login.is_none() && self.office.home().turns_strangers_away();
-        self.has_ended = head.request.is_last || is_stranger;
+        self.has_ended = head.request.is_last || self.lacks_credentials(&head.request);
         self.answer(Request {
             body,
             is_last: self.has_ended,

@@ -7,8 +7,8 @@
 use std::io;
 use std::time::Duration;
 
+use super::exchange::Asker;
 use super::keys::{self, Question};
-use super::office::Asker;
 use crate::client::{Attempt, Carrier, Errands, Fence, Options, Routes, Step, Told, Wish};
 use crate::net::Home;
 use crate::users::By;
@@ -45,12 +45,7 @@ impl ToLeader {
     }
 
     /// Starts a request with the rights of `by`.
-    pub fn begin(
-        &mut self,
-        (by, now): (By, Duration),
-        (question, wish): (Question, Wish),
-        asker: Asker,
-    ) {
+    pub fn begin(&mut self, by: By, now: Duration, question: Question, wish: Wish, asker: Asker) {
         let trip = Trip { asker, question };
         self.errands.begin_for(by, now, wish, trip);
     }
@@ -86,9 +81,10 @@ impl ToLeader {
 
 fn attempt_at(home: &Home, attempt: Attempt, carrier: &mut Carrier) {
     // The advertised address may be unreachable from the node itself.
-    let address = match home.is_at(&attempt.address) {
-        true => home.listens.to_string(),
-        false => attempt.address,
+    let address = if home.is_at(&attempt.address) {
+        home.listens.to_string()
+    } else {
+        attempt.address
     };
     let way = (attempt.server + FIRST, &*address);
     let ask = (attempt.ask, Fence::KNOWN);

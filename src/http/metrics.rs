@@ -279,8 +279,7 @@ impl Page {
 
     fn store(&mut self, overview: &Overview) {
         for (gauge, name, help) in GAUGES {
-            let mut gauges = overview.status.gauges.iter();
-            if let Some((_, value)) = gauges.find(|(known, _)| known == gauge) {
+            if let Some(value) = overview.status.gauge(gauge) {
                 self.one(name, help, value);
             }
         }
@@ -294,9 +293,10 @@ impl Page {
 }
 
 fn kind_of(name: &str) -> &'static str {
-    match name.ends_with("_total") {
-        true => "counter",
-        false => "gauge",
+    if name.ends_with("_total") {
+        "counter"
+    } else {
+        "gauge"
     }
 }
 

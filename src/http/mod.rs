@@ -20,6 +20,7 @@
 
 mod conversation;
 mod errands;
+mod exchange;
 mod keys;
 pub mod metrics;
 mod names;

@@ -12,12 +12,12 @@ use mio::Waker;
 use parking_lot::Mutex;
 
 use super::errands::{self, ToLeader};
-use super::request::{Method, Request};
+use super::exchange::Asker;
 use super::response::{Response, Status};
 use super::{keys, metrics, names, status};
 use crate::client::{Carrier, Told};
 use crate::kv::Query;
-use crate::net::{Denial, Hold, Home, Line, Overview, Patience, Service};
+use crate::net::{Denial, Home, Overview, Patience, Service};
 use crate::users::{By, LOG_IN, Who};
 use crate::wire::client::Ask;
 use crate::wire::codec;
@@ -72,48 +72,6 @@ enum Check {
     Provisional(Who),
     /// Whether the node follows the log.
     Readiness,
-}
-
-/// A request that awaits its response.
-pub struct Asker {
-    line: Line,
-    request: Request,
-    /// The origin that CORS allows to read the response.
-    reader: Option<String>,
-    /// The authentication result, once known.
-    proved: Option<Result<Who, Denial>>,
-    /// The node's confirmation that it follows the log, once known.
-    is_current: Option<Result<Who, Denial>>,
-    /// Shared with the connection; set by its first successful login.
-    is_known: Arc<AtomicBool>,
-    /// Pauses reading until the response is in the output buffer.
-    _hold: Hold,
-}
-
-impl Asker {
-    pub fn new(line: &Line, is_known: &Arc<AtomicBool>, request: Request) -> Self {
-        Self {
-            _hold: line.hold(),
-            line: line.clone(),
-            reader: None,
-            proved: None,
-            is_current: None,
-            is_known: is_known.clone(),
-            request,
-        }
-    }
-
-    pub fn tell(self, response: Response) {
-        let response = response
-            .read_by(self.reader.as_deref())
-            .asking(&self.request);
-        let bytes = response.bytes(self.request.method == Method::Head, self.request.is_last);
-        self.line.say(|out| out.extend_from_slice(&bytes));
-    }
-
-    fn refuse(self, status: Status, why: &str) {
-        self.tell(Response::text(status, format!("{why}\n")));
-    }
 }
 
 /// The queues between the event loop and the thread, with at most one request per connection.
@@ -261,9 +219,10 @@ impl Office {
         let query = Query::Get {
             key: Bytes::from_static(b"readyz"),
         };
-        let by = match (self.home.users)().is_empty() {
-            true => By::Nobody,
-            false => By::Node,
+        let by = if (self.home.users)().is_empty() {
+            By::Nobody
+        } else {
+            By::Node
         };
         let ask = Ask::Query(by.sign(&codec::to_bytes(&query)));
         carrier.ask(0, (0, address), tag, (ask, 0), PATIENCE);
@@ -293,31 +252,31 @@ impl Desk<'_> {
             return asker.tell(Response::text(Status::Misdirected, why));
         }
         let is_encrypted = asker.line.is_encrypted();
-        asker.reader = status::reader(home, overview, (&asker.request, is_encrypted));
+        asker.reader = status::reader(home, overview, &asker.request, is_encrypted);
         let is_foreign = asker.request.origin.is_some() && asker.reader.is_none();
         if is_foreign && matches!(matter, Matter::Keys | Matter::Preflight) {
             let why = "cross-origin request denied: the origin is not a member of this cluster";
             return asker.refuse(Status::Denied, why);
         }
-        let by = match home.turns_strangers_away() && !matter.is_for_strangers() {
-            false => By::Nobody,
-            true => match asker.proved.clone() {
-                Some(Ok(who)) if who.is_provisional() && matter == Matter::Keys => {
-                    // The wait may outlast the time that an unauthenticated connection has.
-                    asker.is_known.store(true, Ordering::SeqCst);
-                    return self.office.check(Check::Provisional(who), matter, asker);
-                }
-                Some(Ok(Who::User(id))) => {
-                    asker.is_known.store(true, Ordering::SeqCst);
-                    By::NodeFor(id)
-                }
-                Some(Err(Denial::NotNow(why))) => return asker.refuse(Status::Unavailable, &why),
-                Some(Err(Denial::Wrong(why))) => return asker.refuse(Status::LoggedOut, &why),
-                None if let Some(login) = asker.request.login.clone() => {
-                    return self.office.check(Check::Login(login), matter, asker);
-                }
-                _ => return asker.refuse(Status::LoggedOut, LOG_IN),
-            },
+        if !home.turns_strangers_away() || matter.is_for_strangers() {
+            return self.answer(matter, By::Nobody, asker);
+        }
+        let by = match asker.proved.clone() {
+            Some(Ok(who)) if who.is_provisional() && matter == Matter::Keys => {
+                // The wait may outlast the time that an unauthenticated connection has.
+                asker.is_known.store(true, Ordering::SeqCst);
+                return self.office.check(Check::Provisional(who), matter, asker);
+            }
+            Some(Ok(Who::User(id))) => {
+                asker.is_known.store(true, Ordering::SeqCst);
+                By::NodeFor(id)
+            }
+            Some(Err(Denial::NotNow(why))) => return asker.refuse(Status::Unavailable, &why),
+            Some(Err(Denial::Wrong(why))) => return asker.refuse(Status::LoggedOut, &why),
+            None if let Some(login) = asker.request.login.clone() => {
+                return self.office.check(Check::Login(login), matter, asker);
+            }
+            _ => return asker.refuse(Status::LoggedOut, LOG_IN),
         };
         self.answer(matter, by, asker);
     }
@@ -331,10 +290,12 @@ impl Desk<'_> {
                 return self.office.check(Check::Readiness, matter, asker);
             }
             Matter::Ready { is_verbose } => {
-                let tells = match is_verbose {
-                    true => Tells::All,
-                    false if home.turns_strangers_away() => Tells::Nothing,
-                    false => Tells::Trouble,
+                let tells = if is_verbose {
+                    Tells::All
+                } else if home.turns_strangers_away() {
+                    Tells::Nothing
+                } else {
+                    Tells::Trouble
                 };
                 return self.ready.push((tells, asker));
             }
@@ -361,7 +322,9 @@ impl Desk<'_> {
                 )
                 .with("access-control-max-age", 600),
             Matter::Keys => match keys::ask(&asker.request) {
-                Ok(asked) => return self.to_leader.begin((by, self.now), asked, asker),
+                Ok((question, wish)) => {
+                    return self.to_leader.begin(by, self.now, question, wish, asker);
+                }
                 Err(response) => response,
             },
         };
@@ -392,9 +355,10 @@ fn tell_readiness(overview: &Overview, told: Told, askers: Vec<(Tells, Asker)>) 
         } else {
             (Status::Unavailable, "not ready\n")
         };
-        let text = match tells == Tells::All || tells == Tells::Trouble && !is_ready {
-            true => format!("{all}{word}"),
-            false => word.to_string(),
+        let text = if tells == Tells::All || tells == Tells::Trouble && !is_ready {
+            format!("{all}{word}")
+        } else {
+            word.to_string()
         };
         asker.tell(Response::text(status, text));
     }

@@ -2,8 +2,6 @@
 
 use bytes::Bytes;
 
-use super::request::Request;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     Fine = 200,
@@ -98,8 +96,8 @@ impl Response {
 
     /// Adds the challenge to a 401. The web page has its own login form, so it gets a scheme other
     /// than `Basic`, which would open the browser's dialog.
-    pub fn asking(self, request: &Request) -> Self {
-        let kind = if request.is_of_page { "Form" } else { "Basic" };
+    pub fn asking(self, is_of_page: bool) -> Self {
+        let kind = if is_of_page { "Form" } else { "Basic" };
         match self.status {
             Status::LoggedOut => self.with(
                 "www-authenticate",

@@ -99,7 +99,8 @@ pub fn user(users: &Users, by: By, request: &Request) -> Value {
 pub fn reader(
     home: &Home,
     overview: &Overview,
-    (request, is_encrypted): (&Request, bool),
+    request: &Request,
+    is_encrypted: bool,
 ) -> Option<String> {
     let origin = request.origin.as_ref()?;
     let (scheme, place) = origin.split_once("://")?;

@@ -175,7 +175,7 @@ impl<T> Channels<T> {
     }
 
     /// Sends the client invalidations for changes after revision `after`.
-    pub fn keep(&mut self, id: u64, (reach, copies): (T, Arc<Copies>), after: Revision) {
+    pub fn keep(&mut self, id: u64, reach: T, copies: Arc<Copies>, after: Revision) {
         // A client that is already tracking still needs its undelivered changes.
         let after = self.keepers.get(&id).map_or(after, |(first, ..)| *first);
         self.keepers.insert(id, (after, reach, copies));

@@ -5,11 +5,12 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::caching;
+use super::errors::SYNTAX;
+use super::parser::integer_arg;
 use super::plan::Plan;
-use super::strings::{SYNTAX, number};
-use super::table::unknown_part;
-use super::talk::{Answers, DEFAULT, Profile, Talk};
-use super::tracking;
+use super::profile::{DEFAULT, Profile};
+use super::talk::{Answers, Talk};
 use super::value::{Value, Version};
 use crate::users::{User, UserId, Users};
 
@@ -26,7 +27,7 @@ pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
             Value::OK
         }),
         (b"SETINFO", [what, text]) => set_info(&talk.profile, what, text),
-        (b"INFO", []) => Value::Text(line_of(&talk.profile, &(talk.door.home().users)())),
+        (b"INFO", []) => Value::Text(line_of(&talk.profile, &(talk.door.home.users)())),
         (b"LIST" | b"KILL", _) if let Err(error) = talk.check_admin() => error,
         (b"LIST", options) => list(talk, options),
         (b"KILL", filters) => return kill(talk, filters),
@@ -43,7 +44,7 @@ pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
             talk.can_be_redirected |= redirect;
             Value::OK
         }
-        (b"TRACKING", options @ [_, ..]) => return tracking::track(talk, options),
+        (b"TRACKING", options @ [_, ..]) => return caching::track(talk, options),
         // Every read is tracked, regardless of OPTIN and OPTOUT.
         (b"CACHING", [word]) => match &word.to_ascii_uppercase()[..] {
             b"YES" | b"NO" if talk.copies.is_some() => Value::OK,
@@ -53,7 +54,7 @@ pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
             ),
             _ => Value::error(SYNTAX),
         },
-        (b"TRACKINGINFO", []) => tracking::info(talk),
+        (b"TRACKINGINFO", []) => caching::info(talk),
         // It would have to reach the clients of all nodes, those of other protocols included.
         (b"PAUSE", [_] | [_, _]) => Value::error(
             "ERR CLIENT PAUSE is not supported: it would not pause clients of other nodes, and a \
@@ -61,14 +62,14 @@ pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
         ),
         (b"UNPAUSE", []) => Value::OK,
         (b"GETREDIR", []) => Value::Int(if talk.copies.is_some() { 0 } else { -1 }),
-        _ => unknown_part("CLIENT", &words[1]),
+        _ => return Plan::UnknownSubcommand,
     };
     value.into()
 }
 
 /// `ACL WHOAMI|USERS|LIST`
 pub fn acl(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let users = (talk.door.home().users)();
+    let users = (talk.door.home.users)();
     let user = |user: &User| {
         let rights = user.grants.iter();
         let rights =
@@ -83,7 +84,7 @@ pub fn acl(talk: &mut Talk, words: &[Bytes]) -> Plan {
             Value::Array(names.collect())
         }
         (b"LIST", []) => Value::Array(users.iter().map(user).collect()),
-        _ => unknown_part("ACL", &words[1]),
+        _ => return Plan::UnknownSubcommand,
     };
     value.into()
 }
@@ -137,7 +138,7 @@ fn list(talk: &Talk, options: &[Bytes]) -> Value {
             Err(error) => return error,
         },
         [word, wanted @ ..] if word.eq_ignore_ascii_case(b"ID") && !wanted.is_empty() => {
-            let wanted = wanted.iter().map(|id| number(id));
+            let wanted = wanted.iter().map(|id| integer_arg(id));
             match wanted.collect::<Result<_, _>>() {
                 Ok(wanted) => vec![Filter::Ids(wanted)],
                 Err(_) => return Value::error("ERR Invalid client ID"),
@@ -149,7 +150,7 @@ fn list(talk: &Talk, options: &[Bytes]) -> Value {
     let listed = guests
         .iter()
         .filter(|guest| filters.iter().all(|filter| filter.fits(guest)));
-    let users = (talk.door.home().users)();
+    let users = (talk.door.home.users)();
     Value::Text(listed.map(|guest| line_of(guest, &users)).collect())
 }
 
@@ -215,9 +216,11 @@ fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
             continue;
         }
         killed += 1;
-        match is_own {
-            true => is_itself = true,
-            false => guest.line.cut("killed by CLIENT KILL"),
+        if is_own {
+            // Closing now would lose the reply.
+            is_itself = true;
+        } else {
+            guest.line.cut("killed by CLIENT KILL");
         }
     }
     let answer = match (by_address, killed) {
@@ -225,9 +228,10 @@ fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
         (true, _) => Value::OK,
         (false, killed) => Value::Int(killed),
     };
-    match is_itself {
-        true => Plan::Farewell(answer),
-        false => answer.into(),
+    if is_itself {
+        Plan::Farewell(answer)
+    } else {
+        answer.into()
     }
 }
 
@@ -268,14 +272,14 @@ impl Filter {
     /// Reads one condition of `CLIENT KILL`.
     fn read(talk: &Talk, name: &Bytes, value: &Bytes) -> Result<Self, Value> {
         Ok(match &name.to_ascii_uppercase()[..] {
-            b"ID" => match number(value) {
+            b"ID" => match integer_arg(value) {
                 Ok(id) if id > 0 => Self::Ids(vec![id]),
                 _ => return Err(Value::error("ERR client-id should be greater than 0")),
             },
             b"ADDR" => Self::Address(value.clone()),
             b"TYPE" => Self::Kind(Kind::named(value)?),
             b"USER" => {
-                let users = (talk.door.home().users)();
+                let users = (talk.door.home.users)();
                 let known = users.iter().map(|user| (&user.name[..], user.id));
                 let known = known.chain([(DEFAULT, 0)]);
                 let ids = known.filter(|(name, _)| name.as_bytes() == &value[..]);
@@ -287,7 +291,7 @@ impl Filter {
                     ids => Self::Users(ids),
                 }
             }
-            b"MAXAGE" => match number(value) {
+            b"MAXAGE" => match integer_arg(value) {
                 Ok(age) if age > 0 => Self::Age(age as u64),
                 _ => return Err(Value::error("ERR maxage should be greater than 0")),
             },

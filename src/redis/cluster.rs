@@ -2,9 +2,8 @@
 
 use bytes::Bytes;
 
+use super::parser::integer_arg;
 use super::plan::Plan;
-use super::strings::number;
-use super::table::unknown_part;
 use super::talk::Talk;
 use super::value::Value;
 use crate::raft::{NodeId, RoleName};
@@ -35,7 +34,7 @@ pub fn slot(key: &[u8]) -> u16 {
 }
 
 /// The Redis Cluster node id: 40 hex digits.
-fn name(id: NodeId) -> String {
+fn node_name(id: NodeId) -> String {
     format!("{id:040x}")
 }
 
@@ -62,9 +61,9 @@ pub fn cluster(talk: &mut Talk, words: &[Bytes]) -> Plan {
         (b"SHARDS", []) => Plan::status(shards),
         (b"NODES", []) => Plan::status(|status| Value::Text(nodes(status))),
         (b"INFO", []) => Plan::status(|status| Value::Text(info(status))),
-        (b"MYID", []) => Plan::status(|status| Value::text(name(status.id))),
+        (b"MYID", []) => Plan::status(|status| Value::text(node_name(status.id))),
         (b"KEYSLOT", [key]) => Value::Int(slot(key).into()).into(),
-        _ => unknown_part("CLUSTER", &words[1]).into(),
+        _ => Plan::UnknownSubcommand,
     }
 }
 
@@ -77,7 +76,7 @@ fn slots(status: &Status) -> Value {
         Value::Array(vec![
             Value::text(host),
             Value::Int(port),
-            Value::text(name(id)),
+            Value::text(node_name(id)),
             Value::Array(Vec::new()),
         ])
     });
@@ -95,7 +94,7 @@ fn shards(status: &Status) -> Value {
         .map(|(place, (id, address))| {
             let (host, port) = host_and_port(&address);
             Value::map([
-                ("id", Value::text(name(id))),
+                ("id", Value::text(node_name(id))),
                 ("port", Value::Int(port)),
                 ("ip", Value::text(host.clone())),
                 ("endpoint", Value::text(host)),
@@ -116,12 +115,15 @@ fn shards(status: &Status) -> Value {
 
 fn nodes(status: &Status) -> String {
     let members = led(status).unwrap_or_default();
-    let leader = members.first().map(|(id, _)| name(*id)).unwrap_or_default();
+    let leader = members
+        .first()
+        .map(|(id, _)| node_name(*id))
+        .unwrap_or_default();
     let lines = members
         .into_iter()
         .enumerate()
         .map(|(place, (id, address))| {
-            let (own, name) = (if id == status.id { "myself," } else { "" }, name(id));
+            let (own, name) = (if id == status.id { "myself," } else { "" }, node_name(id));
             let (host, port) = host_and_port(&address);
             let (role, master, slots) = match place {
                 0 => ("master", "-", " 0-16383"),
@@ -207,7 +209,7 @@ pub fn sentinel(_: &mut Talk, words: &[Bytes]) -> Plan {
             let own = status.id;
             listed(status, &called, |_, id| id != own)
         }),
-        _ => unknown_part("SENTINEL", &words[1]).into(),
+        _ => Plan::UnknownSubcommand,
     }
 }
 
@@ -239,7 +241,7 @@ fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> boo
             ("name", Value::text(called)),
             ("ip", Value::text(host)),
             ("port", Value::text(port.to_string())),
-            ("runid", Value::text(self::name(id))),
+            ("runid", Value::text(node_name(id))),
             ("flags", Value::text(flags)),
             (
                 "num-slaves",
@@ -262,7 +264,7 @@ fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> boo
 /// `WAIT replicas timeout`: never blocks, as acknowledged writes are durable on a majority.
 pub fn wait(_: &mut Talk, words: &[Bytes]) -> Plan {
     for word in &words[1..] {
-        match number(word) {
+        match integer_arg(word) {
             Err(error) => return error.into(),
             Ok(..0) => return Value::error("ERR timeout is negative").into(),
             Ok(_) => {}
@@ -316,7 +318,7 @@ pub fn raft(_: &mut Talk, words: &[Bytes]) -> Plan {
             }),
         ),
         (b"TRANSFER", to) if to.len() < 2 => {
-            let to = match to.first().map(|id| number(id)).transpose() {
+            let to = match to.first().map(|id| integer_arg(id)).transpose() {
                 Ok(to) => to.map(|id| id as NodeId),
                 Err(error) => return error.into(),
             };
@@ -328,7 +330,7 @@ pub fn raft(_: &mut Talk, words: &[Bytes]) -> Plan {
                 }),
             )
         }
-        _ => unknown_part("RAFT", &words[1]).into(),
+        _ => Plan::UnknownSubcommand,
     }
 }
 

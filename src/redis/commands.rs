@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 
+use super::errors::{unknown_command, wrong_arity};
 use super::plan::Plan;
 use super::table::{ALONE, Act, Spec, arity};
 use super::talk::Talk;
+use super::value::Value;
 use super::{
-    clients, cluster, keys, keyspace, listen, scripts, server, slow, strings, talk, transactions,
+    clients, cluster, connection_commands, keys, keyspace, listen, scripting, server, slowlog,
+    strings, transactions,
 };
 
 type Flags = &'static [&'static str];
@@ -94,7 +97,8 @@ pub const COMMANDS: &[Spec] = &[
         .help("WHOAMI|USERS|LIST", "Shows users; kvcli user changes them"),
     string("append", ONE, FAST_WRITE, strings::append)
         .help("key value", "Adds bytes at the end of a value"),
-    other("auth", "connection", TALK, talk::auth).help("[username] password", "Logs in as a user"),
+    other("auth", "connection", TALK, connection_commands::auth)
+        .help("[username] password", "Logs in as a user"),
     other("client", "connection", TALK, clients::client).help(
         "CACHING|CAPA|GETNAME|GETREDIR|ID|INFO|KILL|LIST|NO-EVICT|NO-TOUCH|PAUSE|REPLY|SETINFO|\
          SETNAME|TRACKING|TRACKINGINFO|UNPAUSE [argument ...]",
@@ -121,12 +125,13 @@ pub const COMMANDS: &[Spec] = &[
     generic("del", ALL, REMOVE, keys::remove).help("key [key ...]", "Deletes keys"),
     other("discard", "transactions", TALK, transactions::discard)
         .help("", "Drops the commands since MULTI"),
-    other("echo", "connection", TALK, talk::echo).help("message", "Returns the message"),
-    other("eval", "scripting", TALK_ALONE, scripts::eval).help(
+    other("echo", "connection", TALK, connection_commands::echo)
+        .help("message", "Returns the message"),
+    other("eval", "scripting", TALK_ALONE, scripting::eval).help(
         "script numkeys [key ...] [arg ...]",
         "Runs a supported lock or counter script",
     ),
-    other("evalsha", "scripting", TALK_ALONE, scripts::eval_known).help(
+    other("evalsha", "scripting", TALK_ALONE, scripting::eval_known).help(
         "sha1 numkeys [key ...] [arg ...]",
         "As EVAL, for a script that this node has seen",
     ),
@@ -158,7 +163,7 @@ pub const COMMANDS: &[Spec] = &[
     string("getrange", ONE, READ, strings::part).help("key start end", "Returns a part of a value"),
     string("getset", ONE, FAST_WRITE, strings::get_and_set)
         .help("key value", "Sets a value and returns the old one"),
-    other("hello", "connection", TALK, talk::hello).help(
+    other("hello", "connection", TALK, connection_commands::hello).help(
         "[2|3 [AUTH username password] [SETNAME name]]",
         "Chooses RESP2 or RESP3",
     ),
@@ -172,7 +177,7 @@ pub const COMMANDS: &[Spec] = &[
     ),
     generic("keys", NONE, READ_ALONE, keyspace::find)
         .help("pattern", "Returns all keys that match a pattern"),
-    other("latency", "server", ADMIN, slow::latency).help(
+    other("latency", "server", ADMIN, slowlog::latency).help(
         "DOCTOR|HISTORY|LATEST|RESET [event ...]",
         "Has nothing to show; see SLOWLOG",
     ),
@@ -210,7 +215,8 @@ pub const COMMANDS: &[Spec] = &[
     ),
     generic("pexpiretime", ONE, FAST_READ, keys::expires_at_millis)
         .help("key", "Returns when a key expires, in Unix ms"),
-    other("ping", "connection", TALK, talk::ping).help("[message]", "Returns PONG, or the message"),
+    other("ping", "connection", TALK, connection_commands::ping)
+        .help("[message]", "Returns PONG, or the message"),
     string("psetex", ONE, WRITE, strings::set_for_millis).help(
         "key milliseconds value",
         "Sets a value and its time to live, in milliseconds",
@@ -227,29 +233,37 @@ pub const COMMANDS: &[Spec] = &[
     ),
     other("punsubscribe", "pubsub", TALK_ALONE, listen::punsubscribe)
         .help("[pattern ...]", "Stops listening to patterns"),
-    other("quit", "connection", TALK, talk::quit).help("[...]", "Closes the connection"),
+    other("quit", "connection", TALK, connection_commands::quit)
+        .help("[...]", "Closes the connection"),
     other("raft", "raft", ADMIN_ALONE, cluster::raft).help(
         "STATUS|MEMBERS|SNAPSHOT|TRANSFER [id]",
         "Shows the members, changes the leader, takes a snapshot",
     ),
     generic("randomkey", NONE, READ_ALONE, keyspace::random).help("", "Returns any key"),
-    other("readonly", "cluster", TALK, talk::read_here)
+    other("readonly", "cluster", TALK, connection_commands::read_here)
         .help("", "Disables redirects to the leader for reads"),
-    other("readwrite", "cluster", TALK, talk::read_at_leader).help("", "Cancels READONLY"),
+    other(
+        "readwrite",
+        "cluster",
+        TALK,
+        connection_commands::read_at_leader,
+    )
+    .help("", "Cancels READONLY"),
     generic("rename", TWO, REMOVE, keys::rename).help("key new-name", "Renames a key"),
     generic("renamenx", TWO, FAST_REMOVE, keys::rename_if_missing)
         .help("key new-name", "Renames a key if the new name is free"),
-    other("reset", "connection", TALK, talk::reset).help("", "Resets the connection state"),
+    other("reset", "connection", TALK, connection_commands::reset)
+        .help("", "Resets the connection state"),
     other("role", "server", TALK_ALONE, cluster::role).help("", "Returns the replication role"),
     other("scan", "generic", READ, server::scan).help(
         "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         "Returns some keys, and a cursor for the next ones",
     ),
-    other("script", "scripting", TALK, scripts::script).help(
+    other("script", "scripting", TALK, scripting::script).help(
         "EXISTS|FLUSH|LOAD [argument ...]",
         "Manages the script cache",
     ),
-    other("select", "connection", TALK, talk::select)
+    other("select", "connection", TALK, connection_commands::select)
         .help("index", "Chooses a database; there is only 0"),
     other("sentinel", "sentinel", TALK_ALONE, cluster::sentinel).help(
         "subcommand [argument ...]",
@@ -267,7 +281,7 @@ pub const COMMANDS: &[Spec] = &[
         .help("key value", "Sets a value if the key does not exist"),
     string("setrange", ONE, WRITE, strings::set_part)
         .help("key offset value", "Overwrites a part of a value"),
-    other("slowlog", "server", ADMIN, slow::slow_log)
+    other("slowlog", "server", ADMIN, slowlog::slow_log)
         .help("GET|LEN|RESET [count]", "Shows recent slow requests"),
     string("strlen", ONE, FAST_READ, strings::length)
         .help("key", "Returns the length of a value, in bytes"),
@@ -292,3 +306,89 @@ pub const COMMANDS: &[Spec] = &[
     other("watch", "transactions", TALK, transactions::watch)
         .help("key [key ...]", "Aborts the next EXEC if a key changes"),
 ];
+
+/// The longest name of a command.
+const LONGEST: usize = 16;
+
+/// Looks up a command by name, ignoring case.
+pub fn named(name: &[u8]) -> Option<&'static Spec> {
+    let mut small = [0; LONGEST];
+    let small = small.get_mut(..name.len())?;
+    small.copy_from_slice(name);
+    small.make_ascii_lowercase();
+    let found = COMMANDS.binary_search_by(|spec| spec.name.as_bytes().cmp(small));
+    found.ok().map(|place| &COMMANDS[place])
+}
+
+/// Looks up a command and checks its arity, or returns the error reply.
+pub fn find(words: &[Bytes]) -> Result<&'static Spec, Value> {
+    let Some(spec) = words.first().and_then(|name| named(name)) else {
+        return Err(unknown_command(words));
+    };
+    let count = words.len() as i64;
+    match spec.arity {
+        arity if arity >= 0 && count != arity || count < -arity => Err(wrong_arity(spec.name)),
+        _ => Ok(spec),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::table::keys_of;
+
+    #[test]
+    fn the_table_is_in_order_so_that_every_command_is_found() {
+        assert!(COMMANDS.is_sorted_by_key(|spec| spec.name));
+        for spec in COMMANDS {
+            assert!(spec.name.len() <= LONGEST);
+            let found = named(spec.name.to_ascii_uppercase().as_bytes());
+            assert!(found.is_some_and(|found| found.name == spec.name));
+        }
+        assert!(named(b"lpush").is_none());
+        assert!(named(&[b'a'; 1000]).is_none());
+    }
+
+    #[test]
+    fn errors_are_those_that_clients_compare() {
+        let error = |line: &str| {
+            let words: Vec<Bytes> = line
+                .split(' ')
+                .map(|word| Bytes::from(word.to_string()))
+                .collect();
+            match find(&words) {
+                Err(Value::Error(text)) => text.into_owned(),
+                _ => panic!("{line} is no error"),
+            }
+        };
+        assert_eq!(
+            error("LPUSH a b"),
+            "ERR unknown command 'LPUSH', with args beginning with: 'a' 'b' "
+        );
+        assert_eq!(
+            error("Get"),
+            "ERR wrong number of arguments for 'get' command"
+        );
+        assert_eq!(
+            error("set a"),
+            "ERR wrong number of arguments for 'set' command"
+        );
+    }
+
+    #[test]
+    fn the_keys_of_a_command_are_where_the_table_says() {
+        let keys = |line: &str| {
+            let words: Vec<Bytes> = line
+                .split(' ')
+                .map(|word| Bytes::from(word.to_string()))
+                .collect();
+            let spec = find(&words).unwrap();
+            let keys: Vec<Bytes> = keys_of(spec, &words).cloned().collect();
+            keys
+        };
+        assert_eq!(keys("mset a 1 b 2"), ["a", "b"]);
+        assert_eq!(keys("del a b c"), ["a", "b", "c"]);
+        assert_eq!(keys("get a"), ["a"]);
+        assert!(keys("ping").is_empty());
+    }
+}

@@ -11,17 +11,19 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::cluster::slot;
-use super::door::{Back, Door, PATIENCE};
+use super::commands::find;
+use super::door::PATIENCE;
 use super::gathered::Gathered;
-use super::guards;
 use super::journey::Batch;
-use super::listen;
 use super::parser::{Parser, ProtocolError, Words};
 use super::plan::Plan;
+use super::profile::Profile;
+use super::shared::Door;
 use super::slow::Timed;
-use super::table::{self, Act, Spec};
-use super::talk::{Answers, Profile, Proof, Talk};
+use super::table::{Act, Spec, keys_of};
+use super::talk::{Answers, Proof, Queue, Talk};
 use super::value::Value;
+use super::{guards, listen};
 use crate::net::{Denial, Guest, Heard, Input, Patience, ReplyTo, Service, TellWho};
 use crate::users::Who;
 use crate::wire::client::Answer;
@@ -102,7 +104,7 @@ impl Conversation {
 
     /// Whether the command must wait for the current batch to finish.
     fn must_wait(&self, words: &[Bytes]) -> bool {
-        let is_talk = table::find(words).is_ok_and(|spec| matches!(spec.act, Act::Talk(_)));
+        let is_talk = find(words).is_ok_and(|spec| matches!(spec.act, Act::Talk(_)));
         is_talk || self.talk.queue.is_some() || self.talk.answers != Answers::All
     }
 
@@ -121,7 +123,7 @@ impl Conversation {
         // Whatever refuses this SELECT, even a missing login, the client means another database.
         let is_bad_select = guards::selects_other_database(words);
         self.talk.has_no_database |= is_bad_select;
-        let spec = match table::find(words) {
+        let spec = match find(words) {
             Ok(spec) => spec,
             Err(error) => return self.reject(error),
         };
@@ -154,11 +156,7 @@ impl Conversation {
         {
             return next;
         }
-        let plan = match spec.act {
-            Act::Store(plan) => plan(words),
-            Act::Talk(plan) => plan(&mut self.talk, words),
-        };
-        match plan {
+        match spec.plan(&mut self.talk, words) {
             Plan::Answer(value) => Next::Said(value),
             plan => Next::Plan(plan),
         }
@@ -213,11 +211,12 @@ impl Conversation {
         if self.talk.reads_here && spec.flags.contains(&"readonly") {
             return None;
         }
-        let key = table::keys_of(spec, words).next()?;
-        let leader = self.talk.door.leader_elsewhere()?;
-        Some(Value::error(match self.talk.knows_clusters {
-            true => format!("MOVED {} {leader}", slot(key)),
-            false => format!("REDIRECT {leader}"),
+        let key = keys_of(spec, words).next()?;
+        let leader = (self.talk.door.home.leader_elsewhere)()?;
+        Some(Value::error(if self.talk.knows_clusters {
+            format!("MOVED {} {leader}", slot(key))
+        } else {
+            format!("REDIRECT {leader}")
         }))
     }
 
@@ -225,15 +224,11 @@ impl Conversation {
     fn note(&self, spec: &'static Spec, words: &[Bytes], at: Instant) {
         let mut said = self.talk.profile.said.lock();
         said.last = (spec.name, at);
-        said.queued = self
-            .talk
-            .queue
-            .as_ref()
-            .map(super::transactions::Queue::len);
+        said.queued = self.talk.queue.as_ref().map(Queue::len);
         if let Some(copies) = &self.talk.copies
             && spec.flags.contains(&"readonly")
         {
-            table::keys_of(spec, words).for_each(|key| copies.note(key));
+            keys_of(spec, words).for_each(|key| copies.note(key));
         }
     }
 
@@ -253,7 +248,7 @@ impl Conversation {
             }
             match self.plan(&words, now) {
                 Next::Said(value) if gathered.plans.is_empty() => {
-                    self.answer((&words, now), &value, out);
+                    self.answer(&words, now, &value, out);
                 }
                 Next::Said(value) => gathered.plans.push(Plan::Answer(value)),
                 Next::Plan(Plan::Deed(deed))
@@ -281,9 +276,9 @@ impl Conversation {
 
     /// Starts a command that cannot be batched.
     fn begin(&mut self, plan: Plan, timed: Timed, node: &mut dyn Service) -> Heard {
-        let (by, back) = (self.talk.profile.by(), Back::new(&self.talk, timed));
+        let (by, back) = (self.talk.profile.by(), self.talk.responder(timed));
         match plan {
-            Plan::Journey(journey) => self.talk.door.set_out(by, journey, back),
+            Plan::Journey(journey) => self.talk.door.forwarder.set_out(by, journey, back),
             Plan::Node(ask, tell) => {
                 let reply = ReplyTo::function(move |answer, replies| {
                     let value = match answer {
@@ -293,7 +288,7 @@ impl Conversation {
                     back.tell(&[value], replies);
                 });
                 let reply = reply.made_for(self.talk.profile.who());
-                self.talk.door.ask_node(ask, node, reply);
+                self.talk.door.forwarder.ask_node(ask, node, reply);
             }
             Plan::Pass(pass) => pass(back),
             Plan::Farewell(value) => {
@@ -306,7 +301,7 @@ impl Conversation {
             }
             plan => {
                 let batch = Batch::new(vec![plan]);
-                self.talk.door.set_out(by, Box::new(batch), back);
+                self.talk.door.forwarder.set_out(by, Box::new(batch), back);
             }
         }
         Heard::Message
@@ -330,12 +325,12 @@ impl Conversation {
     }
 
     /// Writes the immediate reply to a command received at `at`.
-    fn answer(&mut self, (words, at): (&[Bytes], Instant), value: &Value, out: &mut Vec<u8>) {
+    fn answer(&mut self, words: &[Bytes], at: Instant, value: &Value, out: &mut Vec<u8>) {
         if self.talk.answers == Answers::All {
             value.write(self.talk.version, out);
         }
         self.count_answer();
-        let (log, profile) = (self.talk.door.slow_log(), &self.talk.profile);
+        let (log, profile) = (&self.talk.door.slow_log, &self.talk.profile);
         log.note(profile, at, words, 0);
     }
 
@@ -357,9 +352,10 @@ impl Guest for Conversation {
             return self.refuse(&error);
         }
         if self.backlog.is_empty() {
-            return match input.bytes().len() > MAX_LOGIN && self.talk.is_stranger() {
-                true => self.refuse(&ProtocolError::Stranger),
-                false => Heard::Incomplete,
+            return if input.bytes().len() > MAX_LOGIN && self.talk.is_stranger() {
+                self.refuse(&ProtocolError::Stranger)
+            } else {
+                Heard::Incomplete
             };
         }
         let (before, now) = (self.backlog.len(), Instant::now());
@@ -371,7 +367,13 @@ impl Guest for Conversation {
             line.say(|buffer| buffer.extend_from_slice(&out));
         }
         let others = gathered.plans.len().saturating_sub(1);
-        let timed = Timed::new(&self.talk, now, first, others);
+        let timed = Timed {
+            log: self.talk.door.slow_log.clone(),
+            client: self.talk.profile.clone(),
+            since: now,
+            words: first,
+            others,
+        };
         let heard = match alone {
             Some(Plan::LogIn(login)) => {
                 let from = self.talk.profile.line.address();
@@ -389,8 +391,8 @@ impl Guest for Conversation {
             None if gathered.plans.is_empty() => return Heard::Message,
             None => {
                 let by = self.talk.profile.by();
-                let back = Back::new(&self.talk, timed);
-                self.talk.door.join(by, gathered, back);
+                let back = self.talk.responder(timed);
+                self.talk.door.forwarder.join(by, gathered, back);
                 Heard::Message
             }
         };
@@ -413,7 +415,7 @@ impl Drop for Conversation {
         let id = self.talk.profile.id;
         self.talk.door.left(id);
         if self.talk.has_subscribed {
-            let feed = self.talk.door.feed();
+            let feed = &self.talk.door.feed;
             feed.order(move |subscriptions, _| subscriptions.leave(id));
         }
     }

@@ -4,34 +4,23 @@
 //! entry. On the leader, the event loop submits the request directly. Attempts on other nodes go
 //! through the `forward` thread. [`Errands`] handles sessions and retries.
 
-mod alone;
-mod porter;
-
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use mio::Waker;
 use parking_lot::Mutex;
 
-use super::feed::Feed;
 use super::gathered::Gathered;
-use super::journey::{Batch, Journey, Round};
-use super::scan::Cursors;
-use super::slow::{SlowLog, Timed};
-use super::talk::{Answers, Profile, Talk};
-use super::tracking::Copies;
-use super::value::{Value, Version};
-use crate::client::{Attempt, Carrier, Errands, Error, Fence, Step, Wish};
+use super::journey::Batch;
+use super::plan::{Journey, Round};
+use super::responder::{Back, MAX_UNREAD};
+use crate::client::{Attempt, Carrier, Errands, Error, Fence, Options, Routes, Step, Wish};
 use crate::kv::Reply;
-use crate::net::{Hold, Home, Line, Replies, ReplyTo, Service};
+use crate::net::{Home, Replies, ReplyTo, Service};
 use crate::users::By;
 use crate::wire::client::{Ask, Request};
-
-pub use alone::host_alone;
-pub use porter::host;
 
 /// Longer than an election, but shorter than most client timeouts: a client that times out cannot
 /// know whether its write was applied.
@@ -40,12 +29,8 @@ pub const PATIENCE: Duration = Duration::from_secs(4);
 /// How long to wait for one node before trying another.
 const ATTEMPT: Duration = Duration::from_millis(500);
 
-/// A batch pauses while its client has more unread bytes than this. The limit exceeds the socket
-/// buffer, so a paused client always causes a writable event later.
-const MAX_UNREAD: usize = 32 << 20;
-
 /// The operations in flight for all Redis clients of a node.
-pub struct Door {
+pub struct Forwarder {
     home: Home,
     errands: Mutex<Errands<Trip>>,
     /// The origin of the dispatcher's clock.
@@ -62,13 +47,6 @@ pub struct Door {
     /// Set from a wake-up until the thread next drains the outbox.
     is_woken: AtomicBool,
     stops: AtomicBool,
-    guests: Mutex<BTreeMap<u64, Arc<Profile>>>,
-    cursors: Arc<Cursors>,
-    pub scripts: super::scripts::Known,
-    feed: Arc<Feed>,
-    slow_log: Arc<SlowLog>,
-    last_guest: AtomicU64,
-    commands: AtomicU64,
 }
 
 /// Several clients' commands, sent as one transaction. The clients share a user, because the store
@@ -89,78 +67,25 @@ pub struct Trip {
 /// Clients in command order, each with its reply count.
 type Clients = Vec<(Back, usize)>;
 
-/// A pending reply. Dropping it unsent closes the connection, because the client would otherwise
-/// match later replies to the wrong commands.
-pub struct Back {
-    line: Line,
-    version: Version,
-    is_muted: bool,
-    is_answered: bool,
-    copies: Option<Arc<Copies>>,
-    timed: Timed,
-    /// Pauses reading until the replies are in the output buffer.
-    _hold: Hold,
-}
-
-impl Back {
-    /// For a client that waits from now on for the answer to this request.
-    pub fn new(talk: &Talk, timed: Timed) -> Self {
-        if let Some(copies) = &talk.copies {
-            copies.wait();
-        }
-        let line = &talk.profile.line;
-        Self {
-            _hold: line.hold(),
-            line: line.clone(),
-            version: talk.version,
-            is_muted: talk.answers != Answers::All,
-            is_answered: false,
-            copies: talk.copies.clone(),
-            timed,
-        }
+impl Forwarder {
+    /// `start` and `waker` belong to the multiplexer that [`Self::forward`] will get.
+    pub fn new(home: Home, start: Instant, waker: Waker) -> io::Result<Arc<Self>> {
+        let routes = Routes::new([home.address.clone()], Options::default().seed);
+        let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Arc::new(Self {
+            errands: Mutex::new(Errands::new(routes, PATIENCE, ATTEMPT)),
+            start,
+            groups: Mutex::default(),
+            paused: Mutex::default(),
+            inbox: Mutex::default(),
+            outbox: Mutex::default(),
+            waker,
+            is_woken: AtomicBool::new(false),
+            stops: AtomicBool::new(false),
+            home,
+        }))
     }
 
-    /// Sends the replies that are ready. Returns whether the output buffer has room for more.
-    fn tell_first(&self, values: &[Value]) -> bool {
-        if !values.is_empty() {
-            self.line.say(|out| self.write(values, out));
-        }
-        self.may_go_on()
-    }
-
-    fn may_go_on(&self) -> bool {
-        self.line.queued() <= MAX_UNREAD
-    }
-
-    fn write(&self, values: &[Value], out: &mut Vec<u8>) {
-        let told = if self.is_muted { &[] } else { values };
-        told.iter().for_each(|value| value.write(self.version, out));
-    }
-
-    /// Sends all remaining replies.
-    pub fn tell(mut self, values: &[Value], replies: &mut Replies) {
-        self.is_answered = true;
-        self.timed.answered();
-        let write = |out: &mut Vec<u8>| {
-            self.write(values, out);
-            if let Some(copies) = &self.copies {
-                copies.answered(out);
-            }
-        };
-        self.line.queue(write, replies);
-    }
-}
-
-impl Drop for Back {
-    fn drop(&mut self) {
-        if !self.is_answered {
-            self.line
-                .cut("its last command was dropped without a reply");
-        }
-    }
-}
-
-impl Door {
     /// Queues one client's single-reply operation for the next [`Self::depart`].
     pub fn set_out(&self, by: By, journey: Box<dyn Journey>, back: Back) {
         let clients = vec![(back, 1)];
@@ -196,7 +121,7 @@ impl Door {
     }
 
     /// Submits queued work, on the event loop. Returns whether this node received a request.
-    fn depart(self: &Arc<Self>, node: &mut dyn Service) -> bool {
+    pub fn depart(self: &Arc<Self>, node: &mut dyn Service) -> bool {
         let mut replies = Replies::new();
         let groups = std::mem::take(&mut *self.groups.lock());
         for group in groups {
@@ -275,9 +200,10 @@ impl Door {
     fn resume(&self) {
         let paused = std::mem::take(&mut *self.paused.lock());
         for (trip, wish) in paused {
-            match trip.clients.iter().all(|(back, _)| back.may_go_on()) {
-                true => self.ask(trip, wish),
-                false => self.paused.lock().push((trip, wish)),
+            if trip.clients.iter().all(|(back, _)| back.may_go_on()) {
+                self.ask(trip, wish)
+            } else {
+                self.paused.lock().push((trip, wish))
             }
         }
     }
@@ -314,30 +240,21 @@ impl Door {
     }
 
     fn ask_here(self: &Arc<Self>, attempt: Attempt, node: &mut dyn Service) {
-        let door = self.clone();
+        let forwarder = self.clone();
         let of = (attempt.errand, attempt.server);
         let reply = ReplyTo::function(move |answer, replies| {
-            let now = door.now();
-            let mut errands = door.errands.lock();
+            let now = forwarder.now();
+            let mut errands = forwarder.errands.lock();
             errands.heard(now, of, Ok(answer));
             let is_early = errands.due().is_some();
             drop(errands);
-            door.settle_elsewhere(replies);
+            forwarder.settle_elsewhere(replies);
             // A backoff has started, and the `forward` thread owns the timer.
             if is_early {
-                door.wake();
+                forwarder.wake();
             }
         });
-        // As on a connection, the node gets less time than it is waited for, so that it can still
-        // say that it does not know.
-        let timeout_ms = (attempt.timeout * 9 / 10).as_millis().max(1) as u32;
-        let (id, known, ask) = (0, attempt.known, attempt.ask);
-        let request = Request {
-            id,
-            timeout_ms,
-            known,
-            ask,
-        };
+        let request = Request::new(0, attempt.ask, attempt.known, attempt.timeout);
         node.request(request, reply);
     }
 
@@ -368,68 +285,25 @@ impl Door {
         }
     }
 
-    /// The address of the leader, if that is believed to be another node.
-    pub fn leader_elsewhere(&self) -> Option<String> {
-        (self.home.leader_elsewhere)()
+    /// Stops the `forward` thread.
+    pub fn stop(&self) {
+        self.stops.store(true, Ordering::SeqCst);
+        self.is_woken.store(false, Ordering::SeqCst);
+        self.wake();
     }
 
-    /// Whether another node is believed to lead.
-    pub fn is_led_elsewhere(&self) -> bool {
-        self.leader_elsewhere().is_some()
-    }
-
-    /// The node.
-    pub fn home(&self) -> &Home {
-        &self.home
-    }
-
-    /// All clients that are connected.
-    pub fn guests(&self) -> Vec<Arc<Profile>> {
-        self.guests.lock().values().cloned().collect()
-    }
-
-    /// A client has left.
-    pub fn left(&self, id: u64) {
-        self.guests.lock().remove(&id);
-    }
-
-    /// Whether the client is still connected.
-    pub fn has(&self, id: u64) -> bool {
-        self.guests.lock().contains_key(&id)
-    }
-
-    /// What tells clients of changes.
-    pub fn feed(&self) -> &Arc<Feed> {
-        &self.feed
-    }
-
-    /// The requests that took long.
-    pub fn slow_log(&self) -> &Arc<SlowLog> {
-        &self.slow_log
-    }
-
-    /// Where scans go on.
-    pub fn cursors(&self) -> &Arc<Cursors> {
-        &self.cursors
-    }
-
-    /// Counts commands.
-    pub fn count(&self, commands: usize) {
-        self.commands.fetch_add(commands as u64, Ordering::Relaxed);
-    }
-
-    /// How many clients have connected since the node started.
-    pub fn guests_so_far(&self) -> u64 {
-        self.last_guest.load(Ordering::Relaxed)
-    }
-
-    /// How many commands have come.
-    pub fn commands(&self) -> u64 {
-        self.commands.load(Ordering::Relaxed)
+    /// Ends the next backoff early, for tests. Returns whether there was one.
+    pub fn skip_pause(&self) -> bool {
+        let mut errands = self.errands.lock();
+        let due = errands.due();
+        if let Some(due) = due {
+            errands.wake(due);
+        }
+        due.is_some()
     }
 
     /// The body of the `forward` thread.
-    fn forward(self: &Arc<Self>, mut carrier: Carrier) -> io::Result<()> {
+    pub fn forward(self: &Arc<Self>, mut carrier: Carrier) -> io::Result<()> {
         let (mut told, mut replies) = (Vec::new(), Replies::new());
         let mut fence = Fence::default();
         while !self.stops.load(Ordering::SeqCst) {

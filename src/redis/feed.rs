@@ -17,7 +17,7 @@ use mio::Waker;
 use parking_lot::Mutex;
 
 use super::channels::Channels;
-use super::talk::Profile;
+use super::profile::Profile;
 use super::value::Version;
 use crate::client::{Carrier, Told};
 use crate::kv::{Changes, Position, Reply, Values, Watch};
@@ -132,9 +132,10 @@ impl Feed {
             progress.look_at(&subscriptions);
             if let Some(watch) = progress.ask(carrier.now()) {
                 // `u64::MAX` suppresses member lists in replies, as only this node is polled.
-                let by = match (home.users)().is_empty() {
-                    true => By::Nobody,
-                    false => By::Node,
+                let by = if (home.users)().is_empty() {
+                    By::Nobody
+                } else {
+                    By::Node
                 };
                 let ask = (Ask::Watch(by.sign(&watch.to_bytes())), u64::MAX);
                 carrier.ask(0, (0, &address), progress.question, ask, PATIENCE);

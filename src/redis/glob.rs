@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::users::prefix_end;
+
 /// Whether `pattern` matches all of `text`, in O(pattern × text) time.
 ///
 /// Only the last star backtracks: matching an earlier segment later cannot help the rest.
@@ -79,13 +81,7 @@ fn class(pattern: &[u8], byte: u8) -> Option<usize> {
 pub fn range(pattern: &[u8]) -> (Bytes, Option<Bytes>) {
     let special = pattern.iter().position(|byte| b"*?[\\".contains(byte));
     let prefix = &pattern[..special.unwrap_or(pattern.len())];
-    // The first text behind all that begin with the prefix: its last byte that can be is raised.
-    let end = prefix.iter().rposition(|byte| *byte < 0xff).map(|last| {
-        let mut end = prefix[..=last].to_vec();
-        end[last] += 1;
-        Bytes::from(end)
-    });
-    (Bytes::copy_from_slice(prefix), end)
+    (Bytes::copy_from_slice(prefix), prefix_end(prefix))
 }
 
 #[cfg(test)]

@@ -2,9 +2,15 @@
 
 use bytes::Bytes;
 
-use super::strings::number;
+use super::commands::find;
+use super::parser::integer_arg;
 use super::table::{Act, Spec};
 use super::talk::Talk;
+
+/// How many arguments, and bytes per argument, the slow log keeps, as in Redis.
+const SHOWN: (usize, usize) = (32, 128);
+/// In a command that is not about data, what follows one of these words may be a password.
+const BEFORE_SECRETS: [&[u8]; 4] = [b"auth", b"masterauth", b"requirepass", b"setuser"];
 
 /// The error for a key command after a refused `SELECT`.
 pub const NO_DATABASE: &str = "ERR SELECT was refused on this connection, so key commands are \
@@ -14,7 +20,7 @@ pub const NO_DATABASE: &str = "ERR SELECT was refused on this connection, so key
 /// Whether this is a `SELECT` of anything but database 0, well-formed or not.
 pub fn selects_other_database(words: &[Bytes]) -> bool {
     words[0].eq_ignore_ascii_case(b"SELECT")
-        && !matches!(&words[1..], [index] if matches!(number(index), Ok(0)))
+        && !matches!(&words[1..], [index] if matches!(integer_arg(index), Ok(0)))
 }
 
 /// Whether the command reads or writes keys.
@@ -52,4 +58,30 @@ pub fn needs_confirmation(talk: &Talk, spec: &Spec, words: &[Bytes]) -> bool {
         }),
         _ => false,
     }
+}
+
+/// The arguments for a slow log entry: redacted, and copied so as not to pin the input buffer.
+/// `None` for an invalid command, which Redis does not log either.
+pub fn redact(words: &[Bytes]) -> Option<Vec<Bytes>> {
+    let (most, room) = SHOWN;
+    let is_data = matches!(find(words).ok()?.act, Act::Store(_));
+    let is_before_secret = |word: &Bytes| {
+        let word = word.to_ascii_lowercase();
+        !is_data && BEFORE_SECRETS.contains(&&*word)
+    };
+    let secret = words.iter().position(is_before_secret);
+    let copy = |(place, word): (usize, &Bytes)| match word.len() {
+        _ if secret.is_some_and(|before| place > before) => Bytes::from_static(b"(redacted)"),
+        len if len > room => {
+            let rest = format!("... ({} more bytes)", len - room);
+            [&word[..room], rest.as_bytes()].concat().into()
+        }
+        _ => Bytes::copy_from_slice(word),
+    };
+    let copied = if words.len() > most { most - 1 } else { most };
+    let mut shown: Vec<Bytes> = words.iter().enumerate().take(copied).map(copy).collect();
+    if words.len() > most {
+        shown.push(format!("... ({} more arguments)", words.len() - copied).into());
+    }
+    Some(shown)
 }

@@ -12,36 +12,49 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::plan::{Deed, Done, Finish, Pass, Plan, nonsense, peek};
-use super::transactions::Seen;
+use super::errors::{cluster_error, unexpected_reply};
+use super::plan::{Deed, Done, Finish, Journey, Plan, Round, peek};
 use super::value::Value;
 use super::view::View;
-use crate::client::{Error, Kind, WINDOW, Wish};
+use crate::client::{Error, WINDOW, Wish};
 use crate::kv::{
-    Command, Condition, Expiry, Life, OnFailure, Op, Outcome, Query, Reply, SessionId, Step,
-    Transacted, Transaction, Versioned,
+    Command, Comparison, Condition, Expiry, Life, OnFailure, Op, Outcome, Query, Reply, Revision,
+    SessionId, Step, Test, Transacted, Transaction, Versioned,
 };
 
-/// A sequence of store requests that ends in replies.
-pub trait Journey: Send {
-    /// Takes the previous round's result (`None` at first) and returns the next action.
-    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round;
-
-    /// Takes the replies completed so far, in order. Holding them would take unbounded memory.
-    fn first_answers(&mut self) -> Vec<Value> {
-        Vec::new()
-    }
+/// A key's state at the time of `WATCH`.
+pub struct Seen {
+    pub key: Bytes,
+    /// The revision of its last change; 0 if it was missing.
+    modified: Revision,
+    /// See [`Test::TimeLeft`].
+    left_ms: u64,
 }
 
-/// An operation's next action.
-pub enum Round {
-    Ask(Wish),
-    /// Finish with exactly one reply for each remaining command, in order.
-    Tell(Vec<Value>),
-    /// Let another thread reply.
-    Pass(Pass),
-    /// Retry a shared batch separately for each client.
-    Part(Vec<Plan>),
+impl Seen {
+    pub fn new(key: Bytes, found: Option<&Versioned>) -> Self {
+        Self {
+            key,
+            modified: found.map_or(0, |found| found.modified),
+            left_ms: found.map_or(0, |found| found.expiry.left_ms()),
+        }
+    }
+
+    /// The conditions that the key is unchanged. A TTL change keeps the revision, so only an
+    /// extended TTL, or a TTL added to a persistent key, can be detected.
+    pub fn unchanged(&self) -> impl Iterator<Item = Condition> {
+        let time = match self.left_ms {
+            u64::MAX => (Comparison::Equal, u64::MAX),
+            left_ms => (Comparison::Less, left_ms + 1),
+        };
+        let time = Condition {
+            key: self.key.clone(),
+            is: time.0,
+            test: Test::TimeLeft(time.1),
+        };
+        let modified = Condition::unchanged(self.key.clone(), self.modified);
+        [modified, time].into_iter()
+    }
 }
 
 /// Commands that execute together.
@@ -116,9 +129,10 @@ impl Batch {
 
     fn begin(&mut self) -> Round {
         let is_alone = self.plans.len() == 1 && self.watched.as_ref().is_none_or(Vec::is_empty);
-        let keys = match is_alone {
-            true => Vec::new(),
-            false => self.decisive_keys(),
+        let keys = if is_alone {
+            Vec::new()
+        } else {
+            self.decisive_keys()
         };
         if keys.is_empty() {
             return self.act(None);
@@ -185,13 +199,13 @@ impl Batch {
         let mut steps = transaction.then.iter().chain(&transaction.otherwise);
         let only_reads = steps.all(|step| step.only_reads());
         self.stage = Stage::Acts(parts);
-        match is_done {
-            true => self.finish(true, Vec::new()),
-            false => Round::Ask(match (wish(transaction, only_reads), self.once) {
-                (Wish::Write(op), Some(number)) => Wish::Submit(numbered(op, number)),
-                (wish, _) => wish,
-            }),
+        if is_done {
+            return self.finish(true, Vec::new());
         }
+        Round::Ask(match (wish(transaction, only_reads), self.once) {
+            (Wish::Write(op), Some(number)) => Wish::Submit(numbered(op, number)),
+            (wish, _) => wish,
+        })
     }
 
     fn acted(&mut self, answer: Result<Reply, Error>) -> Round {
@@ -236,15 +250,16 @@ impl Batch {
 
     fn begin_again(&mut self) -> Round {
         let has_read = self.deeds().any(|deed| !deed.conditions.is_empty());
-        match has_read {
-            true => self.begin(),
-            false => Round::Tell(vec![Value::NullArray]),
+        if has_read {
+            self.begin()
+        } else {
+            Round::Tell(vec![Value::NullArray])
         }
     }
 
     fn finish(&mut self, held: bool, outcomes: Vec<Outcome>) -> Round {
         let Stage::Acts(parts) = &mut self.stage else {
-            return self.fail(&nonsense("no request was pending"));
+            return self.fail(&unexpected_reply("no request was pending"));
         };
         let mut outcomes = outcomes.into_iter();
         let mut values = Vec::with_capacity(parts.len());
@@ -255,7 +270,7 @@ impl Batch {
                 (Some(finish), _) => finish,
                 (None, Plan::Deed(deed)) => deed.finish,
                 (None, _) => {
-                    Box::new(|_: &mut Done<'_>| Err(nonsense("the command has no result")))
+                    Box::new(|_: &mut Done<'_>| Err(unexpected_reply("the command has no result")))
                 }
             };
             let mut done = Done::new(held, &mut outcomes, count);
@@ -272,9 +287,10 @@ impl Batch {
         let most = self.later.len().min(2 * answers.len());
         self.told.append(&mut answers);
         self.plans = self.later.drain(..most).collect();
-        match self.plans.is_empty() {
-            true => Round::Tell(std::mem::take(&mut self.told)),
-            false => self.begin(),
+        if self.plans.is_empty() {
+            Round::Tell(std::mem::take(&mut self.told))
+        } else {
+            self.begin()
         }
     }
 
@@ -389,20 +405,18 @@ fn wish(mut transaction: Transaction, only_reads: bool) -> Wish {
             other => transaction.then.push(other),
         }
     }
-    match only_reads {
-        true => {
-            // A read returns all its results or fails.
-            transaction.on_failure = OnFailure::Undo;
-            Wish::Read(Query::Transact(transaction))
-        }
-        false => Wish::Write(Op::Transact(transaction)),
+    if !only_reads {
+        return Wish::Write(Op::Transact(transaction));
     }
+    // A read returns all its results or fails.
+    transaction.on_failure = OnFailure::Undo;
+    Wish::Read(Query::Transact(transaction))
 }
 
 /// Converts any reply to a transaction result. For the single-key forms, the revision, version and
 /// expiry are placeholders that callers must not use.
 pub fn transacted(answer: Result<Reply, Error>) -> Result<Transacted, Value> {
-    let outcome = match answer.map_err(|error| told(&error))? {
+    let outcome = match answer.map_err(|error| cluster_error(&error))? {
         Reply::Transacted(transacted) => return Ok(transacted),
         Reply::Done => Outcome::Put(0),
         Reply::Appended(len) => Outcome::Length(len),
@@ -414,27 +428,12 @@ pub fn transacted(answer: Result<Reply, Error>) -> Result<Transacted, Value> {
             modified: 0,
             expiry: Expiry::Never,
         })),
-        _ => return Err(nonsense("wrong reply type")),
+        _ => return Err(unexpected_reply("wrong reply type")),
     };
     Ok(Transacted {
         revision: 0,
         held: true,
         outcomes: vec![outcome],
-    })
-}
-
-/// The reply for a failed cluster request.
-pub fn told(error: &Error) -> Value {
-    let kind = match error.kind() {
-        Kind::No | Kind::Usage => "ERR",
-        Kind::Refused => "TRYAGAIN",
-        Kind::Unavailable => "CLUSTERDOWN",
-        Kind::Unknown => "UNKNOWN",
-    };
-    Value::error(match error {
-        Error::No { reason, .. } => format!("{kind} {reason}"),
-        Error::Denied { reason, .. } => format!("NOPERM {reason}"),
-        error => format!("{kind} {error}"),
     })
 }
 
@@ -461,7 +460,7 @@ impl<W: Walk> Journey for Tour<W> {
             let outcome = transacted(answer).map(|done| done.outcomes.into_iter().next());
             let told = match outcome {
                 Ok(Some(outcome)) => self.0.took(outcome),
-                Ok(None) => Some(nonsense("missing step result")),
+                Ok(None) => Some(unexpected_reply("missing step result")),
                 Err(error) => Some(error),
             };
             if let Some(told) = told {

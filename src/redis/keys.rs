@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
+use super::errors::SYNTAX;
+use super::parser::integer_arg;
 use super::plan;
-use super::plan::{Deed, Done, Plan, delete, get, is_there, peek};
-use super::strings::{SYNTAX, number};
-use super::time::{Unit, now_ms, stay};
+use super::plan::{Deed, Done, Plan, delete, get, is_there, peek, stay};
+use super::time::{Unit, now_ms};
 use super::value::Value;
 use crate::kv::{Comparison, Condition, Expiry, Life, Step, Test, Versioned};
 
@@ -63,9 +64,10 @@ pub fn rename_if_missing(words: &[Bytes]) -> Plan {
     let (from, to) = (words[1].clone(), words[2].clone());
     let (missing, otherwise) = (vec![is_there(&to, false)], vec![peek(&from)]);
     let deed = Deed::new(vec![Step::Rename { from, to }], |done| {
-        let was_there = match done.held {
-            true => done.was_there()?,
-            false => done.found()?.is_some(),
+        let was_there = if done.held {
+            done.was_there()?
+        } else {
+            done.found()?.is_some()
         };
         was_there
             .then_some(Value::flag(done.held))
@@ -99,9 +101,10 @@ pub fn copy(words: &[Bytes]) -> Plan {
     if from == to {
         return Value::error("ERR source and destination objects are the same").into();
     }
-    let missing = match replaces {
-        true => Vec::new(),
-        false => vec![is_there(&to, false)],
+    let missing = if replaces {
+        Vec::new()
+    } else {
+        vec![is_there(&to, false)]
     };
     let deed = Deed::new(vec![Step::Copy { from, to }], |done| {
         Ok(Value::flag(done.held && done.was_there()?))
@@ -276,7 +279,7 @@ pub fn object(words: &[Bytes]) -> Plan {
                  will take some time to adjust.",
             )
         },
-        _ => return super::table::unknown_part("OBJECT", &words[1]).into(),
+        _ => return Plan::UnknownSubcommand,
     };
     let finish = move |done: &mut Done<'_>| Ok(done.found()?.as_ref().map_or(Value::Null, told));
     Deed::new(vec![get(&words[2])], finish).into()
@@ -285,7 +288,7 @@ pub fn object(words: &[Bytes]) -> Plan {
 /// The encoding that Redis would use after `SET`.
 fn encoding(value: &[u8]) -> &'static str {
     match value.len() {
-        ..=20 if number(value).is_ok() => "int",
+        ..=20 if integer_arg(value).is_ok() => "int",
         ..=44 => "embstr",
         _ => "raw",
     }
@@ -294,7 +297,7 @@ fn encoding(value: &[u8]) -> &'static str {
 /// `MEMORY USAGE key [SAMPLES count]`
 pub fn memory(words: &[Bytes]) -> Plan {
     if !words[1].eq_ignore_ascii_case(b"USAGE") || words.len() < 3 {
-        return super::table::unknown_part("MEMORY", &words[1]).into();
+        return Plan::UnknownSubcommand;
     }
     let key_len = words[2].len();
     let finish = move |done: &mut Done<'_>| {

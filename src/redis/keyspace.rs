@@ -4,11 +4,11 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 
+use super::errors::{SYNTAX, cluster_error, step_failure, unexpected_reply};
 use super::glob;
-use super::journey::{Journey, Round, Tour, Walk, told as told_error};
+use super::journey::{Tour, Walk};
 use super::keys::next_keys;
-use super::plan::{Plan, nonsense, told};
-use super::strings::SYNTAX;
+use super::plan::{Journey, Plan, Round};
 use super::value::Value;
 use crate::client::{Error, Wish};
 use crate::kv::{Outcome, Query, Reply, Step};
@@ -117,8 +117,8 @@ pub fn page(outcome: Outcome) -> Result<(Vec<Bytes>, Option<Bytes>), Value> {
             let keys = records.into_iter().map(|(key, _)| key);
             Ok((keys.collect(), next))
         }
-        Outcome::Failed(failure) => Err(told(&failure)),
-        _ => Err(nonsense("expected a range result")),
+        Outcome::Failed(failure) => Err(step_failure(&failure)),
+        _ => Err(unexpected_reply("expected a range result")),
     }
 }
 
@@ -145,8 +145,8 @@ impl Journey for Size {
         Round::Tell(vec![match answer {
             None => return Round::Ask(Wish::Read(Query::Size)),
             Some(Ok(Reply::Size { keys, .. })) => Value::Int(keys as i64),
-            Some(Ok(_)) => nonsense("expected a size"),
-            Some(Err(error)) => told_error(&error),
+            Some(Ok(_)) => unexpected_reply("expected a size"),
+            Some(Err(error)) => cluster_error(&error),
         }])
     }
 }
@@ -165,8 +165,8 @@ impl Walk for Flush {
         match outcome {
             Outcome::DeletedRange { more: true, .. } => None,
             Outcome::DeletedRange { more: false, .. } => Some(Value::OK),
-            Outcome::Failed(failure) => Some(told(&failure)),
-            _ => Some(nonsense("expected a delete result")),
+            Outcome::Failed(failure) => Some(step_failure(&failure)),
+            _ => Some(unexpected_reply("expected a delete result")),
         }
     }
 }

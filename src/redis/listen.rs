@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::channels::Name;
-use super::door::{Back, Door};
+use super::errors::unexpected_reply;
 use super::feed::Subscriptions;
 use super::glob;
-use super::journey::{Journey, Round, transacted};
-use super::plan::{Plan, nonsense};
-use super::table::unknown_part;
-use super::talk::{Profile, Talk};
+use super::journey::transacted;
+use super::plan::{Journey, Plan, Round};
+use super::profile::Profile;
+use super::responder::Back;
+use super::shared::Door;
+use super::talk::Talk;
 use super::value::Value;
 use crate::client::{Error, Wish};
 use crate::kv::{Query, Reply, Revision, Transaction};
@@ -45,7 +47,7 @@ pub fn pubsub(talk: &mut Talk, words: &[Bytes]) -> Plan {
         part => part == b"NUMSUB",
     };
     if !is_known {
-        return unknown_part("PUBSUB", &words[1]).into();
+        return Plan::UnknownSubcommand;
     }
     // Channel names reveal key names.
     if let Err(error) = talk.check_admin() {
@@ -90,11 +92,11 @@ pub fn order(
     talk: &Talk,
     change: impl FnOnce(&mut Subscriptions, u64) -> Vec<Value> + Send + 'static,
 ) -> Plan {
-    let (feed, profile) = (talk.door.feed().clone(), talk.profile.clone());
+    let (feed, profile) = (talk.door.feed.clone(), talk.profile.clone());
     Plan::Pass(Box::new(move |back| {
         feed.order(move |subscriptions, replies| {
             let answers = change(subscriptions, profile.id);
-            profile.count(subscriptions);
+            profile.set_subscribed(subscriptions.count(profile.id));
             back.tell(&answers, replies);
         });
     }))
@@ -160,7 +162,7 @@ impl Journey for Subscribing {
                     subscribe_at(door, profile, begin, present.revision, back);
                 }))
             }
-            (Ok(_), None) => Round::Tell(vec![nonsense("duplicate reply")]),
+            (Ok(_), None) => Round::Tell(vec![unexpected_reply("duplicate reply")]),
         }
     }
 }
@@ -172,12 +174,12 @@ fn subscribe_at(
     revision: Revision,
     back: Back,
 ) {
-    let feed = door.feed().clone();
+    let feed = door.feed.clone();
     feed.order(move |subscriptions, replies| {
         // If the client has disconnected, its cleanup job may have run already.
         if door.has(profile.id) {
             let answers = begin(subscriptions, profile.clone(), revision);
-            profile.count(subscriptions);
+            profile.set_subscribed(subscriptions.count(profile.id));
             back.tell(&answers, replies);
         }
     });

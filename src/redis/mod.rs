@@ -17,12 +17,16 @@
 //! Not supported: types other than strings, multiple databases, and Lua beyond a few known
 //! [`scripts`]. `docs/redis.md` lists each command's differences from Redis.
 
+mod alone;
+mod caching;
 mod channels;
 mod clients;
 mod cluster;
 mod commands;
+mod connection_commands;
 mod conversation;
 mod door;
+mod errors;
 mod feed;
 mod gathered;
 mod glob;
@@ -33,10 +37,16 @@ mod keyspace;
 mod listen;
 mod parser;
 mod plan;
+mod porter;
+mod profile;
+mod responder;
 mod scan;
+mod scripting;
 mod scripts;
 mod server;
+mod shared;
 mod slow;
+mod slowlog;
 mod strings;
 mod table;
 mod talk;
@@ -46,5 +56,6 @@ mod transactions;
 mod value;
 mod view;
 
-pub use door::{host, host_alone};
+pub use alone::host_alone;
 pub use parser::{Found, Parser, ProtocolError, Words};
+pub use porter::host;

@@ -7,6 +7,9 @@
 
 use std::ops::Range;
 
+use super::errors::NOT_AN_INTEGER;
+use super::value::Value;
+
 /// The maximum argument count.
 const MAX_WORDS: i64 = 1 << 20;
 /// Byte limit on an inline command or a length header.
@@ -173,9 +176,10 @@ fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> 
     let line = &bytes[start..];
     let within = &line[..line.len().min(MAX_LINE)];
     let Some(end) = within.iter().position(|byte| *byte == b'\r') else {
-        return match line.len() > MAX_LINE {
-            true => Err(NoNumber::Endless),
-            false => Ok(None),
+        return if line.len() > MAX_LINE {
+            Err(NoNumber::Endless)
+        } else {
+            Ok(None)
         };
     };
     if line.len() < end + 2 {
@@ -197,13 +201,19 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     text.parse().ok()
 }
 
+/// Parses an integer argument, or returns the error reply.
+pub fn integer_arg(word: &[u8]) -> Result<i64, Value> {
+    integer(word).ok_or(Value::error(NOT_AN_INTEGER))
+}
+
 /// Parses an inline command.
 fn line(bytes: &[u8]) -> Result<Option<Found>, ProtocolError> {
     let within = &bytes[..bytes.len().min(MAX_LINE)];
     let Some(end) = within.iter().position(|byte| *byte == b'\n') else {
-        return match bytes.len() > MAX_LINE {
-            true => Err(ProtocolError::Line),
-            false => Ok(None),
+        return if bytes.len() > MAX_LINE {
+            Err(ProtocolError::Line)
+        } else {
+            Ok(None)
         };
     };
     let text = &bytes[..end];

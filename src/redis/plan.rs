@@ -8,10 +8,11 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 
-use super::door::Back;
-use super::journey::Journey;
+use super::errors::{step_failure, unexpected_reply};
+use super::responder::Back;
 use super::value::Value;
-use crate::kv::{Comparison, Condition, Failure, Life, Outcome, Step, Test, Versioned};
+use crate::client::{Error, Wish};
+use crate::kv::{Comparison, Condition, Life, Outcome, Reply, Step, Test, Versioned};
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::Login;
 
@@ -33,6 +34,8 @@ pub enum Plan {
     Confirm,
     /// Reply, then close the connection.
     Farewell(Value),
+    /// The handler does not know this subcommand. `Spec::plan` turns that into a reply.
+    UnknownSubcommand,
 }
 
 /// Hands the responder to another thread. Must not block.
@@ -40,6 +43,28 @@ pub type Pass = Box<dyn FnOnce(Back) + Send>;
 
 /// Converts the node's response to a Redis reply.
 pub type Tell = Box<dyn FnOnce(Answer) -> Value + Send>;
+
+/// A sequence of store requests that ends in replies.
+pub trait Journey: Send {
+    /// Takes the previous round's result (`None` at first) and returns the next action.
+    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round;
+
+    /// Takes the replies completed so far, in order. Holding them would take unbounded memory.
+    fn first_answers(&mut self) -> Vec<Value> {
+        Vec::new()
+    }
+}
+
+/// An operation's next action.
+pub enum Round {
+    Ask(Wish),
+    /// Finish with exactly one reply for each remaining command, in order.
+    Tell(Vec<Value>),
+    /// Let another thread reply.
+    Pass(Pass),
+    /// Retry a shared batch separately for each client.
+    Part(Vec<Plan>),
+}
 
 /// One command's steps: `then` if all conditions hold, else `otherwise`.
 pub struct Deed {
@@ -79,7 +104,7 @@ impl Plan {
     pub fn status(tell: impl FnOnce(&Status) -> Value + Send + 'static) -> Self {
         let tell = |answer| match answer {
             Answer::Status(status) => tell(&status),
-            _ => nonsense("expected a status"),
+            _ => unexpected_reply("expected a status"),
         };
         Self::Node(Ask::Status, Box::new(tell))
     }
@@ -152,9 +177,9 @@ impl<'a> Done<'a> {
 
     pub fn next(&mut self) -> Result<Outcome, Value> {
         match self.outcomes.next() {
-            Some(Outcome::Failed(failure)) => Err(told(&failure)),
+            Some(Outcome::Failed(failure)) => Err(step_failure(&failure)),
             Some(outcome) => Ok(outcome),
-            None => Err(nonsense("missing step result")),
+            None => Err(unexpected_reply("missing step result")),
         }
     }
 
@@ -163,7 +188,7 @@ impl<'a> Done<'a> {
         match self.next()? {
             Outcome::Found(found) => Ok(found),
             Outcome::Records { records, .. } => Ok(records.into_iter().next().map(|(_, it)| it)),
-            _ => Err(nonsense("expected a get result")),
+            _ => Err(unexpected_reply("expected a get result")),
         }
     }
 
@@ -179,7 +204,7 @@ impl<'a> Done<'a> {
             Outcome::Deleted(was_there)
             | Outcome::Expiry(was_there)
             | Outcome::Copied(was_there) => Ok(was_there),
-            _ => Err(nonsense("expected a delete result")),
+            _ => Err(unexpected_reply("expected a delete result")),
         }
     }
 
@@ -187,7 +212,7 @@ impl<'a> Done<'a> {
     pub fn length(&mut self) -> Result<Value, Value> {
         match self.next()? {
             Outcome::Length(len) => Ok(Value::Int(len as i64)),
-            _ => Err(nonsense("expected an append result")),
+            _ => Err(unexpected_reply("expected an append result")),
         }
     }
 }
@@ -197,25 +222,6 @@ impl Drop for Done<'_> {
     fn drop(&mut self) {
         self.outcomes.by_ref().for_each(drop);
     }
-}
-
-/// The reply for a failed step, in Redis's wording where it has one.
-pub fn told(failure: &Failure) -> Value {
-    Value::error(match failure {
-        Failure::NotANumber => "ERR value is not an integer or out of range".into(),
-        Failure::Overflow => "ERR increment or decrement would overflow".into(),
-        Failure::NotADecimal => "ERR value is not a valid float".into(),
-        Failure::Infinite => "ERR increment would produce NaN or Infinity".into(),
-        Failure::TooLong { .. } => {
-            "ERR string exceeds maximum allowed size (proto-max-bulk-len)".into()
-        }
-        other => format!("ERR {other}"),
-    })
-}
-
-/// The reply when the store's response does not match the request.
-pub fn nonsense(what: &str) -> Value {
-    Value::error(format!("ERR unexpected reply from the cluster: {what}"))
 }
 
 pub fn get(key: &Bytes) -> Step {
@@ -250,13 +256,28 @@ pub fn expire(key: &Bytes, life: Life) -> Step {
     Step::Expire { key, life }
 }
 
+/// The step that sets a key's TTL, or deletes the key if the TTL is not positive.
+pub fn stay(key: &Bytes, left_ms: i64) -> Step {
+    match life(left_ms) {
+        Some(life) => expire(key, life),
+        None => delete(key),
+    }
+}
+
+/// `None` if the TTL is not positive.
+pub fn life(left_ms: i64) -> Option<Life> {
+    let left_ms = u64::try_from(left_ms).ok()?;
+    (left_ms > 0).then_some(Life::For(left_ms))
+}
+
 /// The condition that the key exists, or that it does not.
 pub fn is_there(key: &Bytes, there: bool) -> Condition {
     Condition {
         key: key.clone(),
-        is: match there {
-            true => Comparison::NotEqual,
-            false => Comparison::Equal,
+        is: if there {
+            Comparison::NotEqual
+        } else {
+            Comparison::Equal
         },
         // A missing key has the version 0.
         test: Test::Version(0),

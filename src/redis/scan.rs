@@ -13,12 +13,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::errors::SYNTAX;
 use super::glob;
 use super::journey::{Tour, Walk};
 use super::keys::next_keys;
 use super::keyspace::{PAGE, page};
+use super::parser::integer_arg;
 use super::plan::{Deed, Plan};
-use super::strings::{SYNTAX, number};
 use super::value::Value;
 use crate::kv::{Digest, Outcome, Step};
 use crate::users::By;
@@ -183,7 +184,7 @@ fn options(words: &[Bytes]) -> Result<(Bytes, u32, bool), Value> {
     for [option, value] in pairs {
         match &option.to_ascii_uppercase()[..] {
             b"MATCH" => pattern = value.clone(),
-            b"COUNT" => match number(value)? {
+            b"COUNT" => match integer_arg(value)? {
                 ..1 => return Err(Value::error(SYNTAX)),
                 wish => count = u32::try_from(wish).unwrap_or(PAGE).min(PAGE),
             },

@@ -13,10 +13,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
+use super::parser::integer_arg;
 use super::plan::{Plan, is_there};
-use super::strings::{increment_by, number};
-use super::table::unknown_part;
-use super::talk::Talk;
+use super::strings::increment_by;
 use super::time::Unit;
 use super::value::Value;
 use crate::kv::Condition;
@@ -36,7 +35,7 @@ const MAX_TEXT: usize = 4 << 10;
 const MAX_KNOWN: usize = 1024;
 
 /// A script that is recognised.
-struct Script {
+pub struct Script {
     /// Its text, in parts, because some scripts begin alike.
     text: &'static [&'static str],
     /// The minimum numbers of keys and arguments.
@@ -245,8 +244,8 @@ impl Script {
     }
 
     /// Plans a call from `numkeys key... arg...`.
-    fn call(&self, words: &[Bytes]) -> Plan {
-        let count = match number(&words[0]) {
+    pub fn call(&self, words: &[Bytes]) -> Plan {
+        let count = match integer_arg(&words[0]) {
             Ok(..0) => return Value::error("ERR Number of keys can't be negative").into(),
             Ok(count) => usize::try_from(count).unwrap_or(usize::MAX),
             Err(error) => return error.into(),
@@ -268,7 +267,7 @@ pub struct Known(Mutex<BTreeMap<String, &'static Script>>);
 
 impl Known {
     /// Caches a script and returns it with its digest.
-    fn learn(&self, text: &[u8]) -> Result<(String, &'static Script), Value> {
+    pub fn learn(&self, text: &[u8]) -> Result<(String, &'static Script), Value> {
         let script = Script::recognise(text).ok_or(Value::error(
             "ERR scripts are not executed here, except known lock scripts: see docs/redis.md",
         ))?;
@@ -286,49 +285,14 @@ impl Known {
         Ok((name, script))
     }
 
-    fn named(&self, name: &[u8]) -> Option<&'static Script> {
+    pub fn named(&self, name: &[u8]) -> Option<&'static Script> {
         let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
         self.0.lock().get(&name).copied()
     }
-}
 
-/// `EVAL script numkeys key... arg...`
-pub fn eval(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    match talk.door.scripts.learn(&words[1]) {
-        Ok((_, script)) => script.call(&words[2..]),
-        Err(error) => error.into(),
+    pub fn clear(&self) {
+        self.0.lock().clear();
     }
-}
-
-/// `EVALSHA digest numkeys key... arg...`
-pub fn eval_known(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    match talk.door.scripts.named(&words[1]) {
-        Some(script) => script.call(&words[2..]),
-        // Libraries look for the first word, and send the text.
-        None => Value::error("NOSCRIPT No matching script. Please use EVAL.").into(),
-    }
-}
-
-/// `SCRIPT LOAD script | EXISTS digest... | FLUSH [ASYNC | SYNC]`
-pub fn script(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let known = &talk.door.scripts;
-    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
-        (b"LOAD", [text]) => known
-            .learn(text)
-            .map_or_else(|error| error, |(name, _)| Value::text(name)),
-        (b"EXISTS", names @ [_, ..]) => {
-            let is_known = names
-                .iter()
-                .map(|name| Value::flag(known.named(name).is_some()));
-            Value::Array(is_known.collect())
-        }
-        (b"FLUSH", [] | [_]) => {
-            known.0.lock().clear();
-            Value::OK
-        }
-        _ => unknown_part("SCRIPT", &words[1]),
-    };
-    value.into()
 }
 
 #[cfg(test)]

@@ -4,16 +4,16 @@ use std::fmt::{Display, Write};
 
 use bytes::Bytes;
 
-use super::commands::COMMANDS;
-use super::glob;
-use super::keys as of_keys;
+use super::commands::{COMMANDS, find, named};
+use super::connection_commands::REDIS_VERSION;
+use super::errors::wrong_arity;
 use super::plan::Plan;
-use super::scan;
 use super::slow::SlowLog;
-use super::table::{self, Spec, too_few, unknown_part};
-use super::talk::{REDIS_VERSION, Talk};
+use super::table::{Spec, keys_of};
+use super::talk::Talk;
 use super::time::now_us;
 use super::value::Value;
+use super::{glob, keys as of_keys, scan};
 use crate::raft::RoleName;
 use crate::wire::client::Status;
 
@@ -49,15 +49,15 @@ pub fn config(talk: &mut Talk, words: &[Bytes]) -> Plan {
             let fixed = SETTINGS
                 .iter()
                 .map(|(name, value)| (*name, value.to_string()));
-            let all = fixed.chain(talk.door.slow_log().settings());
+            let all = fixed.chain(talk.door.slow_log.settings());
             let found = all.filter(|(name, _)| is_wanted(name));
             Value::map(found.map(|(name, value)| (name, Value::text(value))))
         }
         (b"SET", _) if let Err(error) = talk.check_admin() => error,
-        (b"SET", pairs) if !pairs.is_empty() => set(talk.door.slow_log(), pairs),
+        (b"SET", pairs) if !pairs.is_empty() => set(&talk.door.slow_log, pairs),
         (b"RESETSTAT", []) => Value::OK,
         (b"REWRITE", []) => Value::error("ERR The server is running without a config file"),
-        _ => unknown_part("CONFIG", &words[1]),
+        _ => return Plan::UnknownSubcommand,
     };
     value.into()
 }
@@ -66,7 +66,7 @@ pub fn config(talk: &mut Talk, words: &[Bytes]) -> Plan {
 fn set(slow_log: &SlowLog, words: &[Bytes]) -> Value {
     let (pairs, rest) = words.as_chunks::<2>();
     if !rest.is_empty() {
-        return too_few("config|set");
+        return wrong_arity("config|set");
     }
     for [name, value] in pairs {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
@@ -115,7 +115,7 @@ pub fn time(_: &mut Talk, _: &[Bytes]) -> Plan {
 
 /// `SCAN cursor ...`
 pub fn scan(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    scan::scan(talk.door.cursors(), talk.profile.by(), words)
+    scan::scan(&talk.door.cursors, talk.profile.by(), words)
 }
 
 /// `OBJECT subcommand key`
@@ -135,7 +135,7 @@ pub fn info(talk: &mut Talk, words: &[Bytes]) -> Plan {
         .map(|word| word.to_ascii_lowercase())
         .collect();
     let clients = talk.door.guests().len();
-    let stats = lines(&[
+    let stats = info_lines(&[
         ("total_connections_received", &talk.door.guests_so_far()),
         ("total_commands_processed", &talk.door.commands()),
     ]);
@@ -156,30 +156,26 @@ pub fn info(talk: &mut Talk, words: &[Bytes]) -> Plan {
     })
 }
 
-fn gauge(status: &Status, name: &str) -> u64 {
-    let found = status.gauges.iter().find(|(known, _)| known == name);
-    found.map_or(0, |(_, value)| *value)
-}
-
 /// The sections of `INFO`, each with its lines.
 fn sections(status: &Status, clients: usize, stats: &str) -> [(&'static str, String); 8] {
-    let keyspace = match gauge(status, "keys") {
+    let gauge = |name| status.gauge(name).unwrap_or(0);
+    let keyspace = match gauge("keys") {
         0 => String::new(),
         keys => {
-            let expires = gauge(status, "expiring_keys");
+            let expires = gauge("expiring_keys");
             format!("db0:keys={keys},expires={expires},avg_ttl=0\r\n")
         }
     };
-    let bytes = gauge(status, "bytes");
+    let bytes = gauge("bytes");
     [
         ("Server", about_server(status)),
         (
             "Clients",
-            lines(&[("connected_clients", &clients), ("blocked_clients", &0)]),
+            info_lines(&[("connected_clients", &clients), ("blocked_clients", &0)]),
         ),
         (
             "Memory",
-            lines(&[("used_memory", &bytes), ("maxmemory", &0)]),
+            info_lines(&[("used_memory", &bytes), ("maxmemory", &0)]),
         ),
         ("Persistence", about_disk(status)),
         ("Stats", stats.to_owned()),
@@ -189,7 +185,7 @@ fn sections(status: &Status, clients: usize, stats: &str) -> [(&'static str, Str
     ]
 }
 
-fn lines(pairs: &[(&str, &dyn Display)]) -> String {
+fn info_lines(pairs: &[(&str, &dyn Display)]) -> String {
     let lines = pairs
         .iter()
         .map(|(name, value)| format!("{name}:{value}\r\n"));
@@ -198,7 +194,7 @@ fn lines(pairs: &[(&str, &dyn Display)]) -> String {
 
 fn about_server(status: &Status) -> String {
     let uptime = status.uptime_ms / 1000;
-    lines(&[
+    info_lines(&[
         ("redis_version", &REDIS_VERSION),
         ("redis_mode", &"standalone"),
         ("raftkv_version", &env!("CARGO_PKG_VERSION")),
@@ -212,7 +208,7 @@ fn about_server(status: &Status) -> String {
 
 fn about_disk(status: &Status) -> String {
     let is_full = status.disk.no_space.is_some();
-    lines(&[
+    info_lines(&[
         ("loading", &0),
         ("rdb_bgsave_in_progress", &u8::from(status.snapshot_pending)),
         ("aof_enabled", &1),
@@ -224,7 +220,7 @@ fn about_raft(status: &Status) -> String {
     let leader = status
         .leader
         .map_or("none".to_string(), |leader| leader.to_string());
-    lines(&[
+    info_lines(&[
         ("raft_id", &status.id),
         ("raft_cluster", &status.cluster),
         ("raft_role", &status.role),
@@ -282,7 +278,7 @@ fn replication(status: &Status) -> String {
             ("slave_read_only", &0),
             ("connected_slaves", &0),
         ];
-        lines += &self::lines(&follows);
+        lines += &info_lines(&follows);
     }
     let _ = write!(lines, "master_repl_offset:{}\r\n", status.commit);
     lines
@@ -299,7 +295,7 @@ pub fn command(_: &mut Talk, words: &[Bytes]) -> Plan {
         (b"LIST", []) => Value::Array(COMMANDS.iter().map(|spec| Value::text(spec.name)).collect()),
         (b"INFO", []) => Value::Array(COMMANDS.iter().map(described).collect()),
         (b"INFO", names) => {
-            let found = names.iter().map(|name| table::named(name));
+            let found = names.iter().map(|name| named(name));
             Value::Array(
                 found
                     .map(|it| it.map_or(Value::NullArray, described))
@@ -318,9 +314,9 @@ pub fn command(_: &mut Talk, words: &[Bytes]) -> Plan {
                     .map(|spec| (spec.name, documented(spec))),
             )
         }
-        (b"GETKEYS", words) if !words.is_empty() => match table::find(words) {
+        (b"GETKEYS", words) if !words.is_empty() => match find(words) {
             Ok(spec) => {
-                let keys = table::keys_of(spec, words).cloned().map(Value::Bulk);
+                let keys = keys_of(spec, words).cloned().map(Value::Bulk);
                 match keys.collect::<Vec<_>>() {
                     keys if keys.is_empty() => Value::error("ERR The command has no key arguments"),
                     keys => Value::Array(keys),
@@ -328,7 +324,7 @@ pub fn command(_: &mut Talk, words: &[Bytes]) -> Plan {
             }
             Err(_) => Value::error("ERR Invalid command specified"),
         },
-        _ => unknown_part("COMMAND", part),
+        _ => return Plan::UnknownSubcommand,
     };
     value.into()
 }

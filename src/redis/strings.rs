@@ -2,20 +2,12 @@
 
 use bytes::Bytes;
 
-use super::parser::{MAX_COMMAND, integer};
-use super::plan::{self, Deed, Done, Plan, delete, get, is_there, put};
-use super::time::{Unit, left_of_value, life, stay};
+use super::errors::{SYNTAX, TOO_LONG, unexpected_reply, wrong_arity};
+use super::parser::{MAX_COMMAND, integer_arg};
+use super::plan::{self, Deed, Done, Plan, delete, get, is_there, life, put, stay};
+use super::time::{Unit, left_of_value};
 use super::value::Value;
 use crate::kv::{Life, Outcome, Step};
-
-pub const SYNTAX: &str = "ERR syntax error";
-const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-
-/// Parses an integer argument, or returns the error reply.
-pub fn number(word: &[u8]) -> Result<i64, Value> {
-    integer(word).ok_or(Value::error(NOT_AN_INTEGER))
-}
 
 /// `GET key`
 pub fn get_value(words: &[Bytes]) -> Plan {
@@ -48,9 +40,10 @@ enum Stays {
 fn set_with(words: &[Bytes]) -> Result<Deed, Value> {
     let (key, value) = (&words[1], &words[2]);
     let options = options(&words[3..])?;
-    let mut then = match options.get {
-        true => vec![get(key)],
-        false => Vec::new(),
+    let mut then = if options.get {
+        vec![get(key)]
+    } else {
+        Vec::new()
     };
     then.push(match options.stays {
         None => put(key, value, Life::UntilDeleted),
@@ -184,7 +177,7 @@ pub fn length(words: &[Bytes]) -> Plan {
 
 /// `GETRANGE key start end`
 pub fn part(words: &[Bytes]) -> Plan {
-    let bounds = number(&words[2]).and_then(|start| Ok((start, number(&words[3])?)));
+    let bounds = integer_arg(&words[2]).and_then(|start| Ok((start, integer_arg(&words[3])?)));
     let deed = bounds.map(|bounds| {
         Deed::new(vec![get(&words[1])], move |done| {
             let value = done.found()?.map_or(Bytes::new(), |found| found.value);
@@ -208,15 +201,16 @@ fn slice(value: &Bytes, (start, end): (i64, i64)) -> Bytes {
         }
     };
     let (start, end) = (from_front(start), from_front(end).min(len - 1));
-    match start > end || len == 0 {
-        true => Bytes::new(),
-        false => value.slice(start as usize..=end as usize),
+    if start > end || len == 0 {
+        Bytes::new()
+    } else {
+        value.slice(start as usize..=end as usize)
     }
 }
 
 /// `SETRANGE key offset value`
 pub fn set_part(words: &[Bytes]) -> Plan {
-    let offset = match number(&words[2]) {
+    let offset = match integer_arg(&words[2]) {
         Ok(offset) if offset < 0 => return Value::error("ERR offset is out of range").into(),
         Ok(offset) => offset as u64,
         Err(error) => return error.into(),
@@ -241,12 +235,12 @@ pub fn decrement(words: &[Bytes]) -> Plan {
 
 /// `INCRBY key amount`
 pub fn increment_by(words: &[Bytes]) -> Plan {
-    number(&words[2]).map_or_else(Plan::Answer, |amount| add(&words[1], amount))
+    integer_arg(&words[2]).map_or_else(Plan::Answer, |amount| add(&words[1], amount))
 }
 
 /// `DECRBY key amount`
 pub fn decrement_by(words: &[Bytes]) -> Plan {
-    match number(&words[2]).map(i64::checked_neg) {
+    match integer_arg(&words[2]).map(i64::checked_neg) {
         Ok(Some(amount)) => add(&words[1], amount),
         Ok(None) => Value::error("ERR decrement would overflow").into(),
         Err(error) => error.into(),
@@ -258,7 +252,7 @@ fn add(key: &Bytes, amount: i64) -> Plan {
     let deed = Deed::new(vec![Step::Add { key, amount }], |done| {
         match done.next()? {
             Outcome::Sum(sum) => Ok(Value::Int(sum)),
-            _ => Err(plan::nonsense("expected an increment result")),
+            _ => Err(unexpected_reply("expected an increment result")),
         }
     });
     deed.into()
@@ -270,7 +264,7 @@ pub fn increment_float(words: &[Bytes]) -> Plan {
     let deed = Deed::new(vec![Step::AddDecimal { key, amount }], |done| {
         match done.next()? {
             Outcome::Decimal(sum) => Ok(Value::Bulk(sum)),
-            _ => Err(plan::nonsense("expected an increment result")),
+            _ => Err(unexpected_reply("expected an increment result")),
         }
     });
     deed.into()
@@ -291,14 +285,14 @@ pub fn get_many(words: &[Bytes]) -> Plan {
 pub fn set_many(words: &[Bytes]) -> Plan {
     match pairs(words) {
         Some(puts) => Deed::new(puts, |done| done.next().map(|_| Value::OK)).into(),
-        None => Value::error("ERR wrong number of arguments for 'mset' command").into(),
+        None => wrong_arity("mset").into(),
     }
 }
 
 /// `MSETNX key value...`
 pub fn set_many_if_missing(words: &[Bytes]) -> Plan {
     let Some(puts) = pairs(words) else {
-        return Value::error("ERR wrong number of arguments for 'msetnx' command").into();
+        return wrong_arity("msetnx").into();
     };
     let keys = words[1..].iter().step_by(2);
     let missing = keys.map(|key| is_there(key, false)).collect();

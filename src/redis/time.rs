@@ -3,12 +3,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
-
-use super::parser::integer;
-use super::plan::delete;
+use super::parser::integer_arg;
 use super::value::Value;
-use crate::kv::{Life, Step};
 
 /// Unix time in microseconds.
 pub fn now_us() -> i64 {
@@ -50,7 +46,7 @@ impl Unit {
     /// Parses an expiry argument of `command` to a TTL in milliseconds; below 1 if it is past.
     pub fn left_ms(self, number: &[u8], command: &str) -> Result<i64, Value> {
         let invalid = || invalid(command);
-        let number = number_of(number)?;
+        let number = integer_arg(number)?;
         let ms = match self {
             Self::Seconds | Self::AtSeconds => number.checked_mul(1000).ok_or_else(invalid)?,
             Self::Millis | Self::AtMillis => number,
@@ -68,30 +64,12 @@ impl Unit {
 
 /// As [`Unit::left_ms`], but rejects numbers below 1, as `SET` does.
 pub fn left_of_value(unit: Unit, number: &[u8], command: &str) -> Result<i64, Value> {
-    match number_of(number)? {
+    match integer_arg(number)? {
         ..1 => Err(invalid(command)),
         _ => unit.left_ms(number, command),
     }
 }
 
-fn number_of(text: &[u8]) -> Result<i64, Value> {
-    integer(text).ok_or(Value::error("ERR value is not an integer or out of range"))
-}
-
 fn invalid(command: &str) -> Value {
     Value::error(format!("ERR invalid expire time in '{command}' command"))
-}
-
-/// The step that sets a key's TTL, or deletes the key if the TTL is not positive.
-pub fn stay(key: &Bytes, left_ms: i64) -> Step {
-    match life(left_ms) {
-        Some(life) => super::plan::expire(key, life),
-        None => delete(key),
-    }
-}
-
-/// `None` if the TTL is not positive.
-pub fn life(left_ms: i64) -> Option<Life> {
-    let left_ms = u64::try_from(left_ms).ok()?;
-    (left_ms > 0).then_some(Life::For(left_ms))
 }

@@ -6,17 +6,11 @@
 //! An invalidation must not overtake the reply to an earlier read, or the client would cache the
 //! stale value permanently. So invalidations are deferred while a reply is pending.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::feed::Subscriptions;
-use super::listen::{Subscribing, order};
-use super::plan::Plan;
-use super::strings::SYNTAX;
-use super::talk::Talk;
 use super::value::{Value, Version};
 
 /// The bitmap size in 64-bit words: 8 KiB.
@@ -42,7 +36,7 @@ enum Kept {
 }
 
 impl Copies {
-    fn new(prefixes: Option<Vec<Bytes>>) -> Self {
+    pub fn new(prefixes: Option<Vec<Bytes>>) -> Self {
         let table = || (0..TABLE).map(|_| AtomicU64::new(0)).collect();
         Self {
             kept: prefixes
@@ -54,7 +48,7 @@ impl Copies {
 
     /// Handles a repeated `CLIENT TRACKING ON`. The client still has its cache, so everything that
     /// was tracked stays tracked.
-    fn extend(&self, more: Option<Vec<Bytes>>) -> Result<(), &'static str> {
+    pub fn extend(&self, more: Option<Vec<Bytes>>) -> Result<(), &'static str> {
         match (&self.kept, more) {
             (Kept::Read(_), None) => Ok(()),
             (Kept::Prefixes(prefixes), Some(more)) => {
@@ -75,6 +69,14 @@ impl Copies {
                 "ERR You can't switch BCAST mode on/off before disabling tracking for this client, \
                  and then re-enabling it with a different mode.",
             ),
+        }
+    }
+
+    /// The prefixes, in `BCAST` mode.
+    pub fn prefixes(&self) -> Option<Vec<Bytes>> {
+        match &self.kept {
+            Kept::Prefixes(prefixes) => Some(prefixes.lock().clone()),
+            Kept::Read(_) => None,
         }
     }
 
@@ -139,92 +141,6 @@ fn place(key: &Bytes) -> (usize, u64) {
 /// Push messages exist only in RESP3.
 fn invalidate(keys: Value, out: &mut Vec<u8>) {
     Value::Push(vec![Value::text("invalidate"), keys]).write(Version::Three, out);
-}
-
-/// `CLIENT TRACKING ON|OFF [BCAST] [PREFIX prefix]... [OPTIN] [OPTOUT] [NOLOOP]`
-pub fn track(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let is_on = match &words[0].to_ascii_uppercase()[..] {
-        b"ON" => true,
-        b"OFF" => false,
-        _ => return Value::error(SYNTAX).into(),
-    };
-    let copies = options(&words[1..]).and_then(|prefixes| match &talk.copies {
-        Some(copies) if is_on => copies.extend(prefixes).map(|()| copies.clone()),
-        _ => Ok(Arc::new(Copies::new(prefixes))),
-    });
-    let copies = match copies {
-        Ok(copies) => copies,
-        Err(error) => return Value::error(error).into(),
-    };
-    talk.copies = None;
-    if !is_on && !talk.has_subscribed {
-        return Value::OK.into();
-    }
-    if !is_on || talk.version == Version::Two {
-        // As in Redis, a RESP2 client gets OK but no invalidations.
-        return order(talk, |subscriptions, id| {
-            subscriptions.forget_copies(id);
-            vec![Value::OK]
-        });
-    }
-    talk.has_subscribed = true;
-    talk.copies = Some(copies.clone());
-    Subscribing::plan(
-        talk,
-        move |subscriptions: &mut Subscriptions, profile, after| {
-            subscriptions.keep(profile.id, (profile, copies), after);
-            vec![Value::OK]
-        },
-    )
-}
-
-/// `CLIENT TRACKINGINFO`
-pub fn info(talk: &Talk) -> Value {
-    let (flags, redirect, prefixes): (&[&str], _, _) = match &talk.copies {
-        None => (&["off"], -1, Vec::new()),
-        Some(copies) => match &copies.kept {
-            Kept::Prefixes(prefixes) => (&["on", "bcast"], 0, prefixes.lock().clone()),
-            Kept::Read(_) => (&["on"], 0, Vec::new()),
-        },
-    };
-    let prefixes = prefixes.into_iter().map(Value::Bulk);
-    Value::map([
-        (
-            "flags",
-            Value::Set(flags.iter().copied().map(Value::text).collect()),
-        ),
-        ("redirect", Value::Int(redirect)),
-        ("prefixes", Value::Array(prefixes.collect())),
-    ])
-}
-
-/// Returns the `BCAST` prefixes, or `None` to track the keys that the client reads.
-fn options(mut words: &[Bytes]) -> Result<Option<Vec<Bytes>>, &'static str> {
-    let (mut is_broadcast, mut prefixes, mut chosen) = (false, Vec::new(), Vec::new());
-    while let Some((word, rest)) = words.split_first() {
-        words = rest;
-        match (&word.to_ascii_uppercase()[..], rest) {
-            (b"BCAST", _) => is_broadcast = true,
-            (b"PREFIX", [prefix, rest @ ..]) => {
-                prefixes.push(prefix.clone());
-                words = rest;
-            }
-            (b"OPTIN" | b"OPTOUT", _) => chosen.push(word.to_ascii_uppercase()),
-            // Ignored: the client's own writes invalidate too.
-            (b"NOLOOP", _) => {}
-            (b"REDIRECT", _) => return Err("ERR REDIRECT is not supported: use RESP3"),
-            _ => return Err(SYNTAX),
-        }
-    }
-    chosen.dedup();
-    match (is_broadcast, prefixes.is_empty(), chosen.len()) {
-        (false, false, _) => Err("ERR PREFIX option requires BCAST mode to be enabled"),
-        (true, _, 1..) => Err("ERR OPTIN and OPTOUT are not compatible with BCAST"),
-        (_, _, 2..) => Err("ERR You can't specify both OPTIN mode and OPTOUT mode"),
-        (true, true, _) => Ok(Some(vec![Bytes::new()])),
-        (true, false, _) => Ok(Some(prefixes)),
-        (false, ..) => Ok(None),
-    }
 }
 
 #[cfg(test)]

@@ -2,59 +2,18 @@
 //!
 //! A transaction is one log entry, conditional on the revisions of the watched keys.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use parking_lot::Mutex;
 
-use super::journey::{Batch, Journey, Round, told};
-use super::plan::{Deed, Plan, nonsense, peek};
-use super::strings::number;
-use super::table::{self, ALONE, Act, Spec};
-use super::talk::Talk;
+use super::commands::find;
+use super::errors::{cluster_error, unexpected_reply, wrong_arity};
+use super::journey::{Batch, Seen};
+use super::parser::integer_arg;
+use super::plan::{Deed, Journey, Plan, Round, peek};
+use super::table::Act;
+use super::talk::{Queue, Talk, Watched};
 use super::value::Value;
 use crate::client::{Error, Wish};
-use crate::kv::{
-    Command, Comparison, Condition, Digest, Reply, Revision, SessionId, Test, Versioned,
-};
-
-/// Byte limit on the commands queued by `MULTI`.
-const MAX_QUEUE: usize = 16 << 20;
-
-/// The commands queued by `MULTI`.
-#[derive(Default)]
-pub struct Queue {
-    commands: Vec<(&'static Spec, Vec<Bytes>)>,
-    bytes: usize,
-    /// Whether a command was rejected, so that `EXEC` aborts.
-    pub is_broken: bool,
-}
-
-impl Queue {
-    /// Queues a command and returns its reply.
-    pub fn add(&mut self, spec: &'static Spec, words: Vec<Bytes>) -> Value {
-        if spec.flags.contains(&ALONE) {
-            self.is_broken = true;
-            return Value::error("ERR Command not allowed inside a transaction");
-        }
-        self.bytes += words.iter().map(|word| word.len() + 32).sum::<usize>();
-        if self.bytes > MAX_QUEUE {
-            self.is_broken = true;
-            self.commands.clear();
-            return Value::error(format!("ERR a transaction is limited to {MAX_QUEUE} bytes"));
-        }
-        self.commands.push((spec, words));
-        Value::Simple("QUEUED".into())
-    }
-
-    pub fn commands(&self) -> impl Iterator<Item = &(&'static Spec, Vec<Bytes>)> {
-        self.commands.iter()
-    }
-
-    pub fn len(&self) -> usize {
-        self.commands.len()
-    }
-}
+use crate::kv::{Command, Digest, Reply, SessionId};
 
 /// Checksum bits in a `ONCE` client id.
 const CHECK_BITS: u32 = 12;
@@ -94,50 +53,11 @@ impl Journey for Opening {
             // A retry only opens an extra, unused session.
             None => return Round::Ask(Wish::Submit(Command::OpenSession.to_bytes())),
             Some(Ok(Reply::Opened(id))) => opened(id),
-            Some(Ok(_)) => nonsense("expected a session id"),
-            Some(Err(error)) => told(&error),
+            Some(Ok(_)) => unexpected_reply("expected a session id"),
+            Some(Err(error)) => cluster_error(&error),
         }])
     }
 }
-
-/// A key's state at the time of `WATCH`.
-pub struct Seen {
-    key: Bytes,
-    /// The revision of its last change; 0 if it was missing.
-    modified: Revision,
-    /// See [`Test::TimeLeft`].
-    left_ms: u64,
-}
-
-impl Seen {
-    pub fn new(key: Bytes, found: Option<&Versioned>) -> Self {
-        Self {
-            key,
-            modified: found.map_or(0, |found| found.modified),
-            left_ms: found.map_or(0, |found| found.expiry.left_ms()),
-        }
-    }
-
-    /// The conditions that the key is unchanged. A TTL change keeps the revision, so only an
-    /// extended TTL, or a TTL added to a persistent key, can be detected.
-    pub fn unchanged(&self) -> impl Iterator<Item = Condition> {
-        let time = match self.left_ms {
-            u64::MAX => (Comparison::Equal, u64::MAX),
-            left_ms => (Comparison::Less, left_ms + 1),
-        };
-        let time = Condition {
-            key: self.key.clone(),
-            is: time.0,
-            test: Test::TimeLeft(time.1),
-        };
-        let modified = Condition::unchanged(self.key.clone(), self.modified);
-        [modified, time].into_iter()
-    }
-}
-
-/// The keys that a client watches.
-#[derive(Clone, Default)]
-pub struct Watched(Arc<Mutex<Vec<Seen>>>);
 
 /// `MULTI`
 pub fn begin(talk: &mut Talk, _: &[Bytes]) -> Plan {
@@ -168,13 +88,10 @@ pub fn execute(talk: &mut Talk, _: &[Bytes]) -> Plan {
         return Value::error(error).into();
     }
     let commands = queue.commands.into_iter();
-    let plans = commands.map(|(spec, words)| match spec.act {
-        Act::Store(plan) => plan(&words),
-        Act::Talk(plan) => match plan(talk, &words) {
-            // Do not close before the other commands have replied.
-            Plan::Farewell(value) => value.into(),
-            plan => plan,
-        },
+    let plans = commands.map(|(spec, words)| match spec.plan(talk, &words) {
+        // Do not close before the other commands have replied.
+        Plan::Farewell(value) => value.into(),
+        plan => plan,
     });
     let plans = plans.collect();
     let watched = std::mem::take(&mut *watched.0.lock());
@@ -220,17 +137,17 @@ pub fn once(_: &mut Talk, words: &[Bytes]) -> Plan {
         return Plan::Journey(Box::new(Opening));
     }
     if words.len() < 4 {
-        return table::too_few("once").into();
+        return wrong_arity("once").into();
     }
     let client = str::from_utf8(&words[1])
         .ok()
         .and_then(|text| session_of(text.parse().ok()?));
-    let (Some(client), Ok(seq @ 1..)) = (client, number(&words[2])) else {
+    let (Some(client), Ok(seq @ 1..)) = (client, integer_arg(&words[2])) else {
         let error = "ERR ONCE needs a client id from ONCE OPEN and a positive sequence number";
         return Value::error(error).into();
     };
     let command = &words[3..];
-    let spec = match table::find(command) {
+    let spec = match find(command) {
         Ok(spec) => spec,
         Err(error) => return error.into(),
     };

@@ -85,9 +85,10 @@ impl Value {
             Self::Push(items) => list(out, if is_new { b'>' } else { b'*' }, items, version),
             Self::Set(items) => list(out, if is_new { b'~' } else { b'*' }, items, version),
             Self::Map(pairs) => {
-                match is_new {
-                    true => head(out, b'%', pairs.len() as i64),
-                    false => head(out, b'*', 2 * pairs.len() as i64),
+                if is_new {
+                    head(out, b'%', pairs.len() as i64)
+                } else {
+                    head(out, b'*', 2 * pairs.len() as i64)
                 }
                 for (name, value) in pairs {
                     name.write(version, out);

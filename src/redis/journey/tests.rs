@@ -3,10 +3,10 @@ mod random;
 use proptest::prelude::*;
 
 use super::*;
-use crate::kv::{Kv, Limits, Revision};
+use crate::kv::{Kv, Limits};
 use crate::machine::{At, StateMachine};
-use crate::redis::commands::COMMANDS;
-use crate::redis::table::{Act, Spec, find};
+use crate::redis::commands::{COMMANDS, find};
+use crate::redis::table::{Act, Spec};
 
 /// A store in memory, which counts the entries that its log would have.
 struct Store {

@@ -8,12 +8,15 @@ use crate::client::{Error, Wish};
 use crate::kv::{
     Comparison, Condition, Expiry, Life, Op, Outcome, Query, Reply, Step, Transaction, Versioned,
 };
-use crate::redis::journey::{Batch, Journey, Round, transacted};
+use crate::redis::errors::unexpected_reply;
+use crate::redis::journey::{Batch, Seen, transacted};
 use crate::redis::keys::time_of;
-use crate::redis::plan::{Deed, Done, Plan, delete, expire, get, is_there, nonsense, peek, put};
-use crate::redis::strings::{number, set};
-use crate::redis::time::{Unit, left_of_value, life, stay};
-use crate::redis::transactions::Seen;
+use crate::redis::parser::integer_arg;
+use crate::redis::plan::{
+    Deed, Done, Journey, Plan, Round, delete, expire, get, is_there, life, peek, put, stay,
+};
+use crate::redis::strings::set;
+use crate::redis::time::{Unit, left_of_value};
 use crate::redis::value::Value;
 
 /// Limit on token size times key count. The transaction repeats the token for each key, so a call
@@ -82,7 +85,7 @@ pub fn reset(keys: &[Bytes], args: &[Bytes], unit: Unit) -> Plan {
 
 /// As [`reset`], but ignores a TTL that is not positive.
 pub fn reset_unless_over(keys: &[Bytes], args: &[Bytes]) -> Plan {
-    match number(&args[1]) {
+    match integer_arg(&args[1]) {
         Ok(..=0) => if_own(keys, args, Vec::new()),
         _ => reset(keys, args, Unit::Millis),
     }
@@ -169,7 +172,7 @@ fn life_of_lock(args: &[Bytes]) -> Result<Life, Value> {
 /// counts as not held. A result that is not positive deletes the lock, unless `spares` is set.
 pub fn prolong(keys: &[Bytes], args: &[Bytes], spares: bool) -> Plan {
     let (key, token, adds) = (keys[0].clone(), args[0].clone(), &args[2][..] == b"0");
-    let time = match number(&args[1]) {
+    let time = match integer_arg(&args[1]) {
         Ok(time) => time,
         Err(error) => return error.into(),
     };
@@ -195,11 +198,14 @@ pub fn prolong(keys: &[Bytes], args: &[Bytes], spares: bool) -> Plan {
 /// Increments a counter if it exists.
 pub fn add_if_there(keys: &[Bytes], args: &[Bytes]) -> Plan {
     let key = keys[0].clone();
-    alone(number(&args[0]).map(|amount| {
+    alone(integer_arg(&args[0]).map(|amount| {
         let there = is_there(&key, true);
-        let deed = Deed::new(vec![Step::Add { key, amount }], |done| match done.held {
-            true => sum(done),
-            false => Ok(Value::Null),
+        let deed = Deed::new(vec![Step::Add { key, amount }], |done| {
+            if done.held {
+                sum(done)
+            } else {
+                Ok(Value::Null)
+            }
         });
         deed.only_if(vec![there], Vec::new())
     }))
@@ -208,7 +214,7 @@ pub fn add_if_there(keys: &[Bytes], args: &[Bytes]) -> Plan {
 /// Increments a fixed-window counter. The first increment sets its TTL.
 pub fn count_in_window(keys: &[Bytes], args: &[Bytes]) -> Plan {
     let key = keys[0].clone();
-    alone(number(&args[1]).and_then(|amount| {
+    alone(integer_arg(&args[1]).and_then(|amount| {
         let ends = stay(&key, Unit::Seconds.left_ms(&args[0], "expire")?);
         // A window starts if the key is missing or 0. This condition fails for both.
         let has_begun = Condition {
@@ -223,7 +229,7 @@ pub fn count_in_window(keys: &[Bytes], args: &[Bytes]) -> Plan {
 fn sum(done: &mut Done<'_>) -> Result<Value, Value> {
     match done.next()? {
         Outcome::Sum(sum) => Ok(Value::Int(sum)),
-        _ => Err(nonsense("expected an increment result")),
+        _ => Err(unexpected_reply("expected an increment result")),
     }
 }
 

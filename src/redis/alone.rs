@@ -7,10 +7,12 @@ use std::time::Instant;
 use mio::{Poll, Token, Waker};
 use parking_lot::Mutex;
 
-use super::Door;
+use super::door::Forwarder;
+use super::feed::{Feed, Subscriptions};
+use super::guards::redact;
 use super::porter::Porter;
+use super::shared::Door;
 use crate::net::{Guest, Home, Host, Line, Replies, Service};
-use crate::redis::feed::{Feed, Subscriptions};
 
 struct Alone {
     porter: Porter,
@@ -26,24 +28,13 @@ pub fn host_alone(home: Home) -> io::Result<Box<dyn Host>> {
     // Nothing waits on these wakers: the caller polls.
     let waker = || Waker::new(Poll::new()?.registry(), Token(0));
     let feed = Arc::new(Feed::new(waker()?));
-    let door = Door::new(home, feed, (Instant::now(), waker()?))?;
+    let forwarder = Forwarder::new(home.clone(), Instant::now(), waker()?)?;
+    let door = Arc::new(Door::new(home, forwarder, feed, redact));
     let threads = Vec::new();
     Ok(Box::new(Alone {
         porter: Porter { door, threads },
         subscriptions: Mutex::default(),
     }))
-}
-
-impl Alone {
-    /// Has the next errand that pauses go on at once. Returns whether there may be one.
-    fn skip_pause(&self) -> bool {
-        let mut errands = self.porter.door.errands.lock();
-        let due = errands.due();
-        if let Some(due) = due {
-            errands.wake(due);
-        }
-        due.is_some()
-    }
 }
 
 impl Host for Alone {
@@ -61,10 +52,10 @@ impl Host for Alone {
 
     fn flush(&self, node: &mut dyn Service) -> bool {
         let door = &self.porter.door;
-        let has_asked = door.depart(node);
+        let has_asked = door.forwarder.depart(node);
         let mut subscriptions = self.subscriptions.lock();
         let has_orders = door.feed.carry_out(&mut subscriptions, &mut Replies::new());
-        has_asked || has_orders || self.skip_pause()
+        has_asked || has_orders || door.forwarder.skip_pause()
     }
 
     fn turn_away(&self) -> Vec<u8> {

@@ -1,0 +1,71 @@
+//! Error replies shared by several commands.
+
+use bytes::Bytes;
+
+use super::value::Value;
+use crate::client::{Error, Kind};
+use crate::kv::Failure;
+
+pub const SYNTAX: &str = "ERR syntax error";
+pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+pub const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+
+pub fn wrong_arity(command: &str) -> Value {
+    Value::error(format!(
+        "ERR wrong number of arguments for '{command}' command"
+    ))
+}
+
+/// Clients match this text to detect features.
+pub fn unknown_command(words: &[Bytes]) -> Value {
+    const SHOWN: usize = 128;
+    let shown = |word: &[u8], room: usize| {
+        String::from_utf8_lossy(&word[..word.len().min(room)]).into_owned()
+    };
+    let name = words
+        .first()
+        .map_or(String::new(), |name| shown(name, SHOWN));
+    let mut rest = String::new();
+    for word in words.iter().skip(1) {
+        if rest.len() >= SHOWN {
+            break;
+        }
+        let word = shown(word, SHOWN - rest.len());
+        rest += &format!("'{word}' ");
+    }
+    Value::error(format!(
+        "ERR unknown command '{name}', with args beginning with: {rest}"
+    ))
+}
+
+/// The reply for a failed step, in Redis's wording where it has one.
+pub fn step_failure(failure: &Failure) -> Value {
+    Value::error(match failure {
+        Failure::NotANumber => NOT_AN_INTEGER.into(),
+        Failure::Overflow => "ERR increment or decrement would overflow".into(),
+        Failure::NotADecimal => "ERR value is not a valid float".into(),
+        Failure::Infinite => "ERR increment would produce NaN or Infinity".into(),
+        Failure::TooLong { .. } => TOO_LONG.into(),
+        other => format!("ERR {other}"),
+    })
+}
+
+/// The reply when the store's response does not match the request.
+pub fn unexpected_reply(what: &str) -> Value {
+    Value::error(format!("ERR unexpected reply from the cluster: {what}"))
+}
+
+/// The reply for a failed cluster request.
+pub fn cluster_error(error: &Error) -> Value {
+    let kind = match error.kind() {
+        Kind::No | Kind::Usage => "ERR",
+        Kind::Refused => "TRYAGAIN",
+        Kind::Unavailable => "CLUSTERDOWN",
+        Kind::Unknown => "UNKNOWN",
+    };
+    Value::error(match error {
+        Error::No { reason, .. } => format!("{kind} {reason}"),
+        Error::Denied { reason, .. } => format!("NOPERM {reason}"),
+        error => format!("{kind} {error}"),
+    })
+}
