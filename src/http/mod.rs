@@ -18,26 +18,26 @@
 //! only parses them and serves `/livez`. The [`worker`] thread does the rest, once for all waiting
 //! clients, so scraping costs at most one thread.
 
-mod conversation;
-mod errands;
+mod connection;
 mod exchange;
+mod forwarder;
+mod hosts;
 mod keys;
 pub mod metrics;
-mod names;
-mod office;
 mod process;
 mod request;
 mod response;
 mod status;
+mod worker;
 
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use conversation::Conversation;
-use office::Office;
+use connection::Conversation;
 use request::MAX_HEAD;
 use response::{Response, Status};
+use worker::Office;
 
 use crate::net::{Guest, Home, Host, Line, Service};
 

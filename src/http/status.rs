@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::names::host;
+use super::hosts::host;
 use super::request::Request;
 use crate::client::CallError;
 use crate::net::{Home, Overview, Times};

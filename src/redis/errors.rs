@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::value::Value;
+use super::resp::value::Value;
 use crate::client::{Error, Kind};
 use crate::kv::Failure;
 

@@ -17,45 +17,21 @@
 //! Not supported: types other than strings, multiple databases, and Lua beyond a few known
 //! [`scripts`]. `docs/redis.md` lists each command's differences from Redis.
 
-mod alone;
-mod caching;
-mod channels;
-mod clients;
-mod cluster;
+mod acceptor;
+mod client;
 mod commands;
-mod connection_commands;
-mod conversation;
-mod door;
+mod connection;
 mod errors;
-mod feed;
-mod gathered;
+mod exec;
 mod glob;
-mod guards;
-mod journey;
-mod keys;
-mod keyspace;
-mod listen;
-mod parser;
-mod plan;
-mod porter;
-mod profile;
-mod responder;
-mod scan;
-mod scripting;
+mod pubsub;
+mod resp;
 mod scripts;
 mod server;
-mod shared;
-mod slow;
-mod slowlog;
-mod strings;
-mod table;
-mod talk;
+mod slow_log;
+mod test_acceptor;
 mod time;
-mod tracking;
-mod transactions;
-mod value;
-mod view;
 
-pub use alone::host_alone;
-pub use parser::{Found, Parser, ProtocolError, Words};
-pub use porter::host;
+pub use acceptor::host;
+pub use resp::parser::{Found, Parser, ProtocolError, Words};
+pub use test_acceptor::host_alone;

@@ -1,387 +1,75 @@
-//! Server commands: `CONFIG`, `INFO`, `COMMAND` and `TIME`.
+//! The state shared by all Redis connections of a node.
 
-use std::fmt::{Display, Write};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
+use parking_lot::Mutex;
 
-use super::commands::{COMMANDS, find, named};
-use super::connection_commands::REDIS_VERSION;
-use super::errors::wrong_arity;
-use super::plan::Plan;
-use super::slow::SlowLog;
-use super::table::{Spec, keys_of};
-use super::talk::Talk;
-use super::time::now_us;
-use super::value::Value;
-use super::{glob, keys as of_keys, scan};
-use crate::raft::RoleName;
-use crate::wire::client::Status;
+use super::client::info::Profile;
+use super::commands::scan::Cursors;
+use super::exec::forwarder::Forwarder;
+use super::pubsub::notifier::Feed;
+use super::scripts::Known;
+use super::slow_log::{Redact, SlowLog};
+use crate::net::{Home, Line};
 
-const NOTICES: &str = "notify-keyspace-events";
-
-/// Fixed settings that clients and tools read. Only those of the [`SlowLog`] can change.
-const SETTINGS: &[(&str, &str)] = &[
-    // Every write is durable on a majority before it is acknowledged.
-    ("appendfsync", "always"),
-    ("appendonly", "yes"),
-    ("cluster-enabled", "no"),
-    ("databases", "1"),
-    ("maxclients", "4096"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    // All events, on both the keyspace and keyevent channels.
-    (NOTICES, "AKE"),
-    ("proto-max-bulk-len", "8388608"),
-    ("requirepass", ""),
-    ("save", ""),
-    ("tcp-keepalive", "0"),
-    ("timeout", "0"),
-];
-
-/// `CONFIG GET pattern...`, `CONFIG SET name value...`
-pub fn config(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
-        (b"GET", patterns) if !patterns.is_empty() => {
-            let is_wanted = |name: &str| {
-                let mut patterns = patterns.iter().map(|it| it.to_ascii_lowercase());
-                patterns.any(|pattern| glob::matches(&pattern, name.as_bytes()))
-            };
-            let fixed = SETTINGS
-                .iter()
-                .map(|(name, value)| (*name, value.to_string()));
-            let all = fixed.chain(talk.door.slow_log.settings());
-            let found = all.filter(|(name, _)| is_wanted(name));
-            Value::map(found.map(|(name, value)| (name, Value::text(value))))
-        }
-        (b"SET", _) if let Err(error) = talk.check_admin() => error,
-        (b"SET", pairs) if !pairs.is_empty() => set(&talk.door.slow_log, pairs),
-        (b"RESETSTAT", []) => Value::OK,
-        (b"REWRITE", []) => Value::error("ERR The server is running without a config file"),
-        _ => return Plan::UnknownSubcommand,
-    };
-    value.into()
+pub struct Door {
+    pub home: Home,
+    pub forwarder: Arc<Forwarder>,
+    pub feed: Arc<Feed>,
+    pub cursors: Arc<Cursors>,
+    pub scripts: Known,
+    pub slow_log: Arc<SlowLog>,
+    guests: Mutex<BTreeMap<u64, Arc<Profile>>>,
+    last_guest: AtomicU64,
+    commands: AtomicU64,
 }
 
-/// `CONFIG SET`. Most settings accept only their current value.
-fn set(slow_log: &SlowLog, words: &[Bytes]) -> Value {
-    let (pairs, rest) = words.as_chunks::<2>();
-    if !rest.is_empty() {
-        return wrong_arity("config|set");
-    }
-    for [name, value] in pairs {
-        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-        if let Some(done) = slow_log.set(&name, value) {
-            match done {
-                Ok(()) => continue,
-                Err(why) => return not_set(&name, &why),
-            }
-        }
-        let known = SETTINGS.iter().find(|(known, _)| *known == name);
-        match known {
-            None => {
-                return Value::error(format!(
-                    "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
-                ));
-            }
-            // Subscribers commonly set this first. It is ignored: all events are always on.
-            Some((NOTICES, _)) => {
-                const KINDS: &str = "Ag$lshzxeKEtmdn";
-                if !value.iter().all(|kind| KINDS.as_bytes().contains(kind)) {
-                    let why = format!("Invalid event class character. Use '{KINDS}'.");
-                    return not_set(&name, &why);
-                }
-            }
-            Some((_, present)) if present.as_bytes() != &value[..] => {
-                return not_set(&name, "can't set immutable config");
-            }
-            Some(_) => {}
+impl Door {
+    pub fn new(home: Home, forwarder: Arc<Forwarder>, feed: Arc<Feed>, redact: Redact) -> Self {
+        Self {
+            home,
+            forwarder,
+            feed,
+            cursors: Arc::default(),
+            scripts: Known::default(),
+            slow_log: Arc::new(SlowLog::new(redact)),
+            guests: Mutex::default(),
+            last_guest: AtomicU64::new(0),
+            commands: AtomicU64::new(0),
         }
     }
-    Value::OK
-}
 
-fn not_set(name: &str, why: &str) -> Value {
-    Value::error(format!(
-        "ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"
-    ))
-}
-
-/// `TIME`
-pub fn time(_: &mut Talk, _: &[Bytes]) -> Plan {
-    let now = now_us();
-    let parts = [now / 1_000_000, now % 1_000_000];
-    Value::Array(parts.map(|part| Value::text(part.to_string())).into()).into()
-}
-
-/// `SCAN cursor ...`
-pub fn scan(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    scan::scan(&talk.door.cursors, talk.profile.by(), words)
-}
-
-/// `OBJECT subcommand key`
-pub fn object(_: &mut Talk, words: &[Bytes]) -> Plan {
-    of_keys::object(words)
-}
-
-/// `MEMORY USAGE key`
-pub fn memory(_: &mut Talk, words: &[Bytes]) -> Plan {
-    of_keys::memory(words)
-}
-
-/// `INFO [section...]`
-pub fn info(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let wanted: Vec<Vec<u8>> = words[1..]
-        .iter()
-        .map(|word| word.to_ascii_lowercase())
-        .collect();
-    let clients = talk.door.guests().len();
-    let stats = info_lines(&[
-        ("total_connections_received", &talk.door.guests_so_far()),
-        ("total_commands_processed", &talk.door.commands()),
-    ]);
-    Plan::status(move |status| {
-        let is_all = |word: &Vec<u8>| [&b"all"[..], b"default", b"everything"].contains(&&word[..]);
-        let mut text = String::new();
-        for (name, lines) in sections(status, clients, &stats) {
-            let is_named = wanted
-                .iter()
-                .any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-            if wanted.is_empty() || is_named || wanted.iter().any(is_all) {
-                let gap = if text.is_empty() { "" } else { "\r\n" };
-                // Writing into memory does not fail.
-                let _ = write!(text, "{gap}# {name}\r\n{lines}");
-            }
-        }
-        Value::Text(text)
-    })
-}
-
-/// The sections of `INFO`, each with its lines.
-fn sections(status: &Status, clients: usize, stats: &str) -> [(&'static str, String); 8] {
-    let gauge = |name| status.gauge(name).unwrap_or(0);
-    let keyspace = match gauge("keys") {
-        0 => String::new(),
-        keys => {
-            let expires = gauge("expiring_keys");
-            format!("db0:keys={keys},expires={expires},avg_ttl=0\r\n")
-        }
-    };
-    let bytes = gauge("bytes");
-    [
-        ("Server", about_server(status)),
-        (
-            "Clients",
-            info_lines(&[("connected_clients", &clients), ("blocked_clients", &0)]),
-        ),
-        (
-            "Memory",
-            info_lines(&[("used_memory", &bytes), ("maxmemory", &0)]),
-        ),
-        ("Persistence", about_disk(status)),
-        ("Stats", stats.to_owned()),
-        ("Replication", replication(status)),
-        ("Raft", about_raft(status)),
-        ("Keyspace", keyspace),
-    ]
-}
-
-fn info_lines(pairs: &[(&str, &dyn Display)]) -> String {
-    let lines = pairs
-        .iter()
-        .map(|(name, value)| format!("{name}:{value}\r\n"));
-    lines.collect()
-}
-
-fn about_server(status: &Status) -> String {
-    let uptime = status.uptime_ms / 1000;
-    info_lines(&[
-        ("redis_version", &REDIS_VERSION),
-        ("redis_mode", &"standalone"),
-        ("raftkv_version", &env!("CARGO_PKG_VERSION")),
-        ("os", &std::env::consts::OS),
-        ("arch_bits", &usize::BITS),
-        ("process_id", &std::process::id()),
-        ("uptime_in_seconds", &uptime),
-        ("uptime_in_days", &(uptime / 86400)),
-    ])
-}
-
-fn about_disk(status: &Status) -> String {
-    let is_full = status.disk.no_space.is_some();
-    info_lines(&[
-        ("loading", &0),
-        ("rdb_bgsave_in_progress", &u8::from(status.snapshot_pending)),
-        ("aof_enabled", &1),
-        ("aof_last_write_status", &if is_full { "err" } else { "ok" }),
-    ])
-}
-
-fn about_raft(status: &Status) -> String {
-    let leader = status
-        .leader
-        .map_or("none".to_string(), |leader| leader.to_string());
-    info_lines(&[
-        ("raft_id", &status.id),
-        ("raft_cluster", &status.cluster),
-        ("raft_role", &status.role),
-        ("raft_term", &status.term),
-        ("raft_leader", &leader),
-        ("raft_members", &status.members.len()),
-        ("raft_commit", &status.commit),
-        ("raft_applied", &status.applied),
-        ("raft_log_bytes", &status.log_bytes),
-        ("raft_snapshot_index", &status.snapshot_index),
-    ])
-}
-
-/// Clients that look for a master find the leader.
-fn replication(status: &Status) -> String {
-    let mut lines = String::new();
-    let others = status.members.iter().filter(|(id, _)| *id != status.id);
-    let split = |address: &str| {
-        let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
-        (host.to_string(), port.to_string())
-    };
-    // Writing into memory does not fail, here and below.
-    if status.role == RoleName::Leader {
-        let _ = write!(
-            lines,
-            "role:master\r\nconnected_slaves:{}\r\n",
-            others.clone().count()
-        );
-        for (number, (id, address)) in others.enumerate() {
-            let (host, port) = split(address);
-            let state = if status.active.contains(id) {
-                "online"
-            } else {
-                "wait_bgsave"
-            };
-            let _ = write!(
-                lines,
-                "slave{number}:ip={host},port={port},state={state},offset={},lag=0\r\n",
-                status.commit
-            );
-        }
-    } else {
-        let leader = status
-            .members
-            .iter()
-            .find(|(id, _)| Some(*id) == status.leader);
-        let (host, port) = leader.map_or(("?".into(), "0".into()), |(_, address)| split(address));
-        let link = if leader.is_some() { "up" } else { "down" };
-        let follows: [(&str, &dyn Display); 7] = [
-            ("role", &"slave"),
-            ("master_host", &host),
-            ("master_port", &port),
-            ("master_link_status", &link),
-            ("slave_repl_offset", &status.applied),
-            ("slave_read_only", &0),
-            ("connected_slaves", &0),
-        ];
-        lines += &info_lines(&follows);
+    /// Assigns an id to a new connection and adds it to the client list.
+    pub fn register(&self, line: Line) -> Arc<Profile> {
+        let id = self.last_guest.fetch_add(1, Ordering::Relaxed) + 1;
+        let profile = Arc::new(Profile::new(id, line));
+        self.guests.lock().insert(id, profile.clone());
+        profile
     }
-    let _ = write!(lines, "master_repl_offset:{}\r\n", status.commit);
-    lines
-}
 
-/// `COMMAND [COUNT | LIST | INFO name... | DOCS name... | GETKEYS command...]`
-pub fn command(_: &mut Talk, words: &[Bytes]) -> Plan {
-    let Some(part) = words.get(1) else {
-        return Value::Array(COMMANDS.iter().map(described).collect()).into();
-    };
-    let names = &words[2..];
-    let value = match (&part.to_ascii_uppercase()[..], names) {
-        (b"COUNT", []) => Value::Int(COMMANDS.len() as i64),
-        (b"LIST", []) => Value::Array(COMMANDS.iter().map(|spec| Value::text(spec.name)).collect()),
-        (b"INFO", []) => Value::Array(COMMANDS.iter().map(described).collect()),
-        (b"INFO", names) => {
-            let found = names.iter().map(|name| named(name));
-            Value::Array(
-                found
-                    .map(|it| it.map_or(Value::NullArray, described))
-                    .collect(),
-            )
-        }
-        (b"DOCS", names) => {
-            let is_wanted = |spec: &&Spec| {
-                let name = spec.name.as_bytes();
-                names.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(name))
-            };
-            Value::map(
-                COMMANDS
-                    .iter()
-                    .filter(is_wanted)
-                    .map(|spec| (spec.name, documented(spec))),
-            )
-        }
-        (b"GETKEYS", words) if !words.is_empty() => match find(words) {
-            Ok(spec) => {
-                let keys = keys_of(spec, words).cloned().map(Value::Bulk);
-                match keys.collect::<Vec<_>>() {
-                    keys if keys.is_empty() => Value::error("ERR The command has no key arguments"),
-                    keys => Value::Array(keys),
-                }
-            }
-            Err(_) => Value::error("ERR Invalid command specified"),
-        },
-        _ => return Plan::UnknownSubcommand,
-    };
-    value.into()
-}
+    pub fn guests(&self) -> Vec<Arc<Profile>> {
+        self.guests.lock().values().cloned().collect()
+    }
 
-fn described(spec: &Spec) -> Value {
-    let simple = |text: &str| Value::Simple(text.to_string().into());
-    let (first, last, step) = spec.keys;
-    let category = |name: &str| simple(&format!("@{name}"));
-    let kind = if spec.flags.contains(&"write") {
-        "write"
-    } else {
-        "read"
-    };
-    Value::Array(vec![
-        Value::text(spec.name),
-        Value::Int(spec.arity),
-        Value::Set(spec.flags.iter().map(|flag| simple(flag)).collect()),
-        Value::Int(first),
-        Value::Int(last),
-        Value::Int(step),
-        Value::Set(vec![category(kind), category(spec.group)]),
-        Value::Array(Vec::new()),
-        Value::Array(Vec::new()),
-        Value::Array(Vec::new()),
-    ])
-}
+    pub fn left(&self, id: u64) {
+        self.guests.lock().remove(&id);
+    }
 
-fn documented(spec: &Spec) -> Value {
-    Value::map([
-        ("summary", Value::text(spec.summary)),
-        ("since", Value::text("1.0.0")),
-        ("group", Value::text(spec.group)),
-        ("complexity", Value::text("")),
-        ("arguments", arguments(spec.words)),
-    ])
-}
+    pub fn has(&self, id: u64) -> bool {
+        self.guests.lock().contains_key(&id)
+    }
 
-/// The argument descriptions from which `redis-cli` builds its hints.
-fn arguments(words: &str) -> Value {
-    let mut depth = 0;
-    let ends = |letter| {
-        match letter {
-            '[' => depth += 1,
-            ']' => depth -= 1,
-            _ => {}
-        }
-        letter == ' ' && depth == 0
-    };
-    let words = words.split(ends).filter(|word| !word.is_empty());
-    let described = words.map(|word| {
-        let inner = word.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-        let flags = inner.map(|_| Value::Simple("optional".into()));
-        Value::map([
-            ("name", Value::text(inner.unwrap_or(word))),
-            ("type", Value::text("string")),
-            ("flags", Value::Set(flags.into_iter().collect())),
-        ])
-    });
-    Value::Array(described.collect())
+    pub fn count(&self, commands: usize) {
+        self.commands.fetch_add(commands as u64, Ordering::Relaxed);
+    }
+
+    pub fn guests_so_far(&self) -> u64 {
+        self.last_guest.load(Ordering::Relaxed)
+    }
+
+    pub fn commands(&self) -> u64 {
+        self.commands.load(Ordering::Relaxed)
+    }
 }

@@ -3,8 +3,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::parser::integer_arg;
-use super::value::Value;
+use super::resp::parser::integer_arg;
+use super::resp::value::Value;
 
 /// Unix time in microseconds.
 pub fn now_us() -> i64 {

@@ -1,0 +1,146 @@
+//! One HTTP connection: parses and routes its requests on the event loop.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::exchange::Asker;
+use super::request::{self, Head, Method, Request};
+use super::response::{Response, Status};
+use super::worker::{Matter, Office};
+use crate::net::{Guest, Heard, Input, Line, Service};
+use crate::users::LOG_IN;
+
+/// The body of a 404 response.
+const PATHS: &str = "not found. Available paths:\n\
+                     /          web page\n\
+                     /livez     liveness probe\n\
+                     /readyz    readiness probe; details: /readyz?verbose\n\
+                     /status    node status as JSON\n\
+                     /metrics   Prometheus metrics\n\
+                     /user      current user and permissions\n\
+                     /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
+                     /keys/KEY  the value of a key; PUT and DELETE change it\n";
+
+/// The response to `Expect: 100-continue`.
+const GO_ON: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+
+pub struct Conversation {
+    office: Arc<Office>,
+    line: Line,
+    /// Whether a request is partly received.
+    has_begun: bool,
+    may_go_on: bool,
+    /// Whether the connection closes after the current response.
+    has_ended: bool,
+    /// Whether any request on this connection has authenticated.
+    is_known: Arc<AtomicBool>,
+}
+
+impl Conversation {
+    pub fn new(office: Arc<Office>, line: Line) -> Self {
+        Self {
+            office,
+            line,
+            has_begun: false,
+            may_go_on: false,
+            has_ended: false,
+            is_known: Arc::default(),
+        }
+    }
+
+    fn answer(&mut self, request: Request) {
+        let matter = match &*request.path {
+            _ if request.method == Method::Options => Matter::Preflight,
+            "/" => Matter::Page,
+            "/readyz" => Matter::Ready {
+                is_verbose: request
+                    .query
+                    .split('&')
+                    .any(|word| word.starts_with("verbose")),
+            },
+            "/status" => Matter::Status,
+            "/metrics" => Matter::Metrics,
+            "/user" => Matter::User,
+            "/keys" => Matter::Keys,
+            path if path.starts_with("/keys/") => Matter::Keys,
+            path => {
+                let response = match path {
+                    // No Host check: a supervisor may use any name, and kills the process if the
+                    // probe fails.
+                    "/livez" => Response::text(Status::Fine, "ok\n"),
+                    _ => Response::text(Status::Missing, PATHS),
+                };
+                let bytes = response.bytes(request.method == Method::Head, request.is_last);
+                return self.line.say(|out| out.extend_from_slice(&bytes));
+            }
+        };
+        self.office
+            .leave(matter, Asker::new(&self.line, &self.is_known, request));
+    }
+
+    fn lacks_credentials(&self, request: &Request) -> bool {
+        request.login.is_none() && self.office.home().turns_strangers_away()
+    }
+
+    /// Handles a request whose body is incomplete.
+    fn await_body(&mut self, head: &Head) -> Heard {
+        self.has_begun = true;
+        // Do not buffer a body without credentials.
+        if self.lacks_credentials(&head.request) {
+            let response = Response::text(Status::LoggedOut, format!("{LOG_IN}\n"));
+            return self.refuse(&response.asking(head.request.is_of_page));
+        }
+        if head.waits && !self.may_go_on {
+            self.may_go_on = true;
+            self.line.say(|out| out.extend_from_slice(GO_ON));
+        }
+        Heard::Incomplete
+    }
+
+    /// Sends an error and closes the connection.
+    fn refuse(&self, response: &Response) -> Heard {
+        let bytes = response.bytes(false, true);
+        self.line.say(|out| out.extend_from_slice(&bytes));
+        Heard::Farewell(None)
+    }
+}
+
+impl Guest for Conversation {
+    fn hear(&mut self, input: &mut Input, _: &mut dyn Service) -> Heard {
+        if self.has_ended {
+            return Heard::Farewell(None);
+        }
+        let head = match request::parse(input.bytes()) {
+            Ok(Some(head)) => head,
+            Ok(None) => {
+                self.has_begun = !input.bytes().is_empty();
+                return Heard::Incomplete;
+            }
+            Err((status, why)) => return self.refuse(&Response::text(status, why)),
+        };
+        let len = head.len + head.body;
+        if input.bytes().len() < len {
+            return self.await_body(&head);
+        }
+        let body = input.take(len).slice(head.len..);
+        (self.has_begun, self.may_go_on) = (false, false);
+        // No keep-alive without credentials, to free the connection slot.
+        self.has_ended = head.request.is_last || self.lacks_credentials(&head.request);
+        self.answer(Request {
+            body,
+            is_last: self.has_ended,
+            ..head.request
+        });
+        Heard::Message
+    }
+
+    fn is_behind(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Partial requests and unauthenticated connections time out, to free their slots.
+    fn must_hurry(&self) -> bool {
+        let is_known = || self.is_known.load(Ordering::SeqCst);
+        self.has_begun || self.office.home().turns_strangers_away() && !is_known()
+    }
+}

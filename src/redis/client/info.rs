@@ -1,0 +1,84 @@
+//! The part of a client's state that other connections and threads can see.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::net::Line;
+use crate::redis::resp::value::Version;
+use crate::users::{By, Who};
+
+/// The user of `AUTH password`, and the name shown for anonymous clients.
+pub const DEFAULT: &str = "default";
+
+pub struct Profile {
+    pub id: u64,
+    pub line: Line,
+    pub since: Instant,
+    pub said: Mutex<Said>,
+    /// The subscription count. The notifier updates it before replying.
+    pub subscribed: AtomicUsize,
+    /// The id of the user; 0 if the client has not logged in.
+    user: AtomicU64,
+}
+
+/// The mutable fields of `CLIENT LIST`.
+#[derive(Clone, Debug)]
+pub struct Said {
+    pub name: Bytes,
+    pub library: (Bytes, Bytes),
+    pub version: Version,
+    pub last: (&'static str, Instant),
+    pub queued: Option<usize>,
+}
+
+impl Profile {
+    pub fn new(id: u64, line: Line) -> Self {
+        let now = Instant::now();
+        let said = Said {
+            name: Bytes::new(),
+            library: (Bytes::new(), Bytes::new()),
+            version: Version::Two,
+            last: ("NULL", now),
+            queued: None,
+        };
+        Self {
+            id,
+            line,
+            since: now,
+            said: Mutex::new(said),
+            subscribed: AtomicUsize::new(0),
+            user: AtomicU64::new(0),
+        }
+    }
+
+    /// The principal for requests made on this client's behalf.
+    pub fn by(&self) -> By {
+        match self.user.load(Ordering::SeqCst) {
+            0 => By::Nobody,
+            id => By::NodeFor(id),
+        }
+    }
+
+    pub fn who(&self) -> Who {
+        self.by().user().map_or(Who::Nobody, Who::User)
+    }
+
+    pub fn is(&self, who: Who) {
+        let id = match who {
+            Who::User(id) => id,
+            Who::Nobody | Who::Node => 0,
+        };
+        self.user.store(id, Ordering::SeqCst);
+    }
+
+    pub fn set_subscribed(&self, count: usize) {
+        self.subscribed.store(count, Ordering::SeqCst);
+    }
+
+    pub fn has_subscribed(&self) -> bool {
+        self.subscribed.load(Ordering::SeqCst) > 0
+    }
+}

@@ -1,0 +1,313 @@
+//! `CLIENT` and `ACL`.
+
+use std::fmt::Write;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::caching;
+use crate::redis::client::info::{DEFAULT, Profile};
+use crate::redis::client::state::{Answers, Talk};
+use crate::redis::errors::SYNTAX;
+use crate::redis::exec::plan::Plan;
+use crate::redis::resp::parser::integer_arg;
+use crate::redis::resp::value::{Value, Version};
+use crate::users::{User, UserId, Users};
+
+/// `CLIENT subcommand ...`
+pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
+    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+        (b"ID", []) => Value::Int(talk.profile.id as i64),
+        (b"GETNAME", []) => match talk.profile.said.lock().name.clone() {
+            name if name.is_empty() => Value::Null,
+            name => Value::Bulk(name),
+        },
+        (b"SETNAME", [name]) => refused_name(name).unwrap_or_else(|| {
+            talk.profile.said.lock().name = name.clone();
+            Value::OK
+        }),
+        (b"SETINFO", [what, text]) => set_info(&talk.profile, what, text),
+        (b"INFO", []) => Value::Text(line_of(&talk.profile, &(talk.door.home.users)())),
+        (b"LIST" | b"KILL", _) if let Err(error) = talk.check_admin() => error,
+        (b"LIST", options) => list(talk, options),
+        (b"KILL", filters) => return kill(talk, filters),
+        // No-ops: there is no client eviction and no LRU clock.
+        (b"NO-EVICT" | b"NO-TOUCH", [word]) => match &word.to_ascii_uppercase()[..] {
+            b"ON" | b"OFF" => Value::OK,
+            _ => Value::error(SYNTAX),
+        },
+        (b"REPLY", [word]) => return reply(talk, word),
+        (b"CAPA", options) if !options.is_empty() => {
+            let redirect = options
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(b"redirect"));
+            talk.can_be_redirected |= redirect;
+            Value::OK
+        }
+        (b"TRACKING", options @ [_, ..]) => return caching::track(talk, options),
+        // Every read is tracked, regardless of OPTIN and OPTOUT.
+        (b"CACHING", [word]) => match &word.to_ascii_uppercase()[..] {
+            b"YES" | b"NO" if talk.copies.is_some() => Value::OK,
+            b"YES" | b"NO" => Value::error(
+                "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
+                 OPTIN or OPTOUT mode enabled",
+            ),
+            _ => Value::error(SYNTAX),
+        },
+        (b"TRACKINGINFO", []) => caching::info(talk),
+        // It would have to reach the clients of all nodes, those of other protocols included.
+        (b"PAUSE", [_] | [_, _]) => Value::error(
+            "ERR CLIENT PAUSE is not supported: it would not pause clients of other nodes, and a \
+             leader change loses no writes",
+        ),
+        (b"UNPAUSE", []) => Value::OK,
+        (b"GETREDIR", []) => Value::Int(if talk.copies.is_some() { 0 } else { -1 }),
+        _ => return Plan::UnknownSubcommand,
+    };
+    value.into()
+}
+
+/// `ACL WHOAMI|USERS|LIST`
+pub fn acl(talk: &mut Talk, words: &[Bytes]) -> Plan {
+    let users = (talk.door.home.users)();
+    let user = |user: &User| {
+        let rights = user.grants.iter();
+        let rights =
+            rights.map(|grant| format!(" {} {}*", grant.right, grant.prefix.escape_ascii()));
+        Value::text(format!("user {}{}", user.name, rights.collect::<String>()))
+    };
+    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+        (b"WHOAMI", []) => Value::text(name_of(&talk.profile, &users)),
+        (b"USERS" | b"LIST", []) if let Err(error) = talk.check_admin() => error,
+        (b"USERS", []) => {
+            let names = users.iter().map(|user| Value::text(user.name.clone()));
+            Value::Array(names.collect())
+        }
+        (b"LIST", []) => Value::Array(users.iter().map(user).collect()),
+        _ => return Plan::UnknownSubcommand,
+    };
+    value.into()
+}
+
+/// The client's user name; `default` if it is unauthenticated, as in Redis.
+fn name_of(profile: &Profile, users: &Users) -> String {
+    let user = profile.by().user().and_then(|id| users.get(id));
+    user.map_or(DEFAULT, |user| &user.name).to_string()
+}
+
+/// The error for a name that would break the `CLIENT LIST` format.
+pub fn refused_name(name: &[u8]) -> Option<Value> {
+    let is_plain = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
+    let error = "ERR Client names cannot contain spaces, newlines or special characters.";
+    (!is_plain).then(|| Value::error(error))
+}
+
+fn set_info(profile: &Profile, what: &Bytes, text: &Bytes) -> Value {
+    let name = what.to_ascii_lowercase();
+    if refused_name(text).is_some() {
+        let name = name.escape_ascii();
+        return Value::error(format!(
+            "ERR {name} cannot contain spaces, newlines or special characters."
+        ));
+    }
+    let library = &mut profile.said.lock().library;
+    match &name[..] {
+        b"lib-name" => library.0 = text.clone(),
+        b"lib-ver" => library.1 = text.clone(),
+        _ => return Value::error(format!("ERR Unrecognized option '{}'", what.escape_ascii())),
+    }
+    Value::OK
+}
+
+fn reply(talk: &mut Talk, word: &Bytes) -> Plan {
+    talk.answers = match &word.to_ascii_uppercase()[..] {
+        b"ON" => Answers::All,
+        b"OFF" => Answers::None,
+        b"SKIP" if talk.answers == Answers::None => Answers::None,
+        b"SKIP" => Answers::SkipNext,
+        _ => return Value::error(SYNTAX).into(),
+    };
+    Value::OK.into()
+}
+
+fn list(talk: &Talk, options: &[Bytes]) -> Value {
+    let filters = match options {
+        [] => Vec::new(),
+        [word, kind] if word.eq_ignore_ascii_case(b"TYPE") => match Kind::named(kind) {
+            Ok(kind) => vec![Filter::Kind(kind)],
+            Err(error) => return error,
+        },
+        [word, wanted @ ..] if word.eq_ignore_ascii_case(b"ID") && !wanted.is_empty() => {
+            let wanted = wanted.iter().map(|id| integer_arg(id));
+            match wanted.collect::<Result<_, _>>() {
+                Ok(wanted) => vec![Filter::Ids(wanted)],
+                Err(_) => return Value::error("ERR Invalid client ID"),
+            }
+        }
+        _ => return Value::error(SYNTAX),
+    };
+    let guests = talk.door.guests();
+    let listed = guests
+        .iter()
+        .filter(|guest| filters.iter().all(|filter| filter.fits(guest)));
+    let users = (talk.door.home.users)();
+    Value::Text(listed.map(|guest| line_of(guest, &users)).collect())
+}
+
+/// One line of `CLIENT LIST`.
+fn line_of(profile: &Profile, users: &Users) -> String {
+    let (said, now) = (profile.said.lock().clone(), Instant::now());
+    let mut line = String::new();
+    // Writing into memory does not fail.
+    let _ = writeln!(
+        line,
+        "id={} addr={} name={} age={} idle={} flags={} db=0 multi={} cmd={} user={} \
+         lib-name={} lib-ver={} resp={}",
+        profile.id,
+        profile.line.address(),
+        said.name.escape_ascii(),
+        now.saturating_duration_since(profile.since).as_secs(),
+        now.saturating_duration_since(said.last.1).as_secs(),
+        match said.queued {
+            Some(_) => 'x',
+            None if profile.has_subscribed() => 'P',
+            None => 'N',
+        },
+        said.queued.map_or(-1, |queued| queued as i64),
+        said.last.0,
+        name_of(profile, users),
+        said.library.0.escape_ascii(),
+        said.library.1.escape_ascii(),
+        if said.version == Version::Three { 3 } else { 2 },
+    );
+    line
+}
+
+/// `CLIENT KILL address` or `CLIENT KILL filter value ...`
+fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
+    let (by_address, mut filters) = match words {
+        [address] => (true, vec![Filter::Address(address.clone())]),
+        _ => (false, Vec::new()),
+    };
+    let mut spares_itself = !by_address;
+    if !by_address {
+        let (pairs, rest) = words.as_chunks::<2>();
+        if !rest.is_empty() || pairs.is_empty() {
+            return Value::error(SYNTAX).into();
+        }
+        for [name, value] in pairs {
+            match (
+                &name.to_ascii_uppercase()[..],
+                &value.to_ascii_lowercase()[..],
+            ) {
+                (b"SKIPME", b"yes") => spares_itself = true,
+                (b"SKIPME", b"no") => spares_itself = false,
+                _ => match Filter::read(talk, name, value) {
+                    Ok(filter) => filters.push(filter),
+                    Err(error) => return error.into(),
+                },
+            }
+        }
+    }
+    let (mut killed, mut is_itself) = (0, false);
+    for guest in talk.door.guests() {
+        let is_own = guest.id == talk.profile.id;
+        if is_own && spares_itself || !filters.iter().all(|filter| filter.fits(&guest)) {
+            continue;
+        }
+        killed += 1;
+        if is_own {
+            // Closing now would lose the reply.
+            is_itself = true;
+        } else {
+            guest.line.cut("killed by CLIENT KILL");
+        }
+    }
+    let answer = match (by_address, killed) {
+        (true, 0) => Value::error("ERR No such client"),
+        (true, _) => Value::OK,
+        (false, killed) => Value::Int(killed),
+    };
+    if is_itself {
+        Plan::Farewell(answer)
+    } else {
+        answer.into()
+    }
+}
+
+/// A condition by which `CLIENT LIST` and `CLIENT KILL` choose clients.
+enum Filter {
+    Ids(Vec<i64>),
+    Address(Bytes),
+    Kind(Kind),
+    /// User ids; 0 matches unauthenticated clients.
+    Users(Vec<UserId>),
+    /// Minimum connection age in seconds.
+    Age(u64),
+}
+
+/// The argument of the `TYPE` filter.
+enum Kind {
+    Normal,
+    Listener,
+    /// A master or replica link, which never exists here.
+    Server,
+}
+
+impl Kind {
+    fn named(word: &Bytes) -> Result<Self, Value> {
+        match &word.to_ascii_lowercase()[..] {
+            b"normal" => Ok(Self::Normal),
+            b"pubsub" => Ok(Self::Listener),
+            b"master" | b"replica" | b"slave" => Ok(Self::Server),
+            _ => {
+                let word = word.escape_ascii();
+                Err(Value::error(format!("ERR Unknown client type '{word}'")))
+            }
+        }
+    }
+}
+
+impl Filter {
+    /// Reads one condition of `CLIENT KILL`.
+    fn read(talk: &Talk, name: &Bytes, value: &Bytes) -> Result<Self, Value> {
+        Ok(match &name.to_ascii_uppercase()[..] {
+            b"ID" => match integer_arg(value) {
+                Ok(id) if id > 0 => Self::Ids(vec![id]),
+                _ => return Err(Value::error("ERR client-id should be greater than 0")),
+            },
+            b"ADDR" => Self::Address(value.clone()),
+            b"TYPE" => Self::Kind(Kind::named(value)?),
+            b"USER" => {
+                let users = (talk.door.home.users)();
+                let known = users.iter().map(|user| (&user.name[..], user.id));
+                let known = known.chain([(DEFAULT, 0)]);
+                let ids = known.filter(|(name, _)| name.as_bytes() == &value[..]);
+                match ids.map(|(_, id)| id).collect::<Vec<_>>() {
+                    ids if ids.is_empty() => {
+                        let name = value.escape_ascii();
+                        return Err(Value::error(format!("ERR No such user '{name}'")));
+                    }
+                    ids => Self::Users(ids),
+                }
+            }
+            b"MAXAGE" => match integer_arg(value) {
+                Ok(age) if age > 0 => Self::Age(age as u64),
+                _ => return Err(Value::error("ERR maxage should be greater than 0")),
+            },
+            _ => return Err(Value::error(SYNTAX)),
+        })
+    }
+
+    fn fits(&self, guest: &Profile) -> bool {
+        match self {
+            Self::Ids(ids) => ids.contains(&(guest.id as i64)),
+            Self::Address(address) => guest.line.address().to_string().as_bytes() == &address[..],
+            Self::Kind(Kind::Normal) => !guest.has_subscribed(),
+            Self::Kind(Kind::Listener) => guest.has_subscribed(),
+            Self::Kind(Kind::Server) => false,
+            Self::Users(ids) => ids.contains(&guest.by().user().unwrap_or(0)),
+            Self::Age(seconds) => guest.since.elapsed().as_secs() >= *seconds,
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! Leader discovery (`CLUSTER`, `ROLE`, `SENTINEL`), `WAIT` and `RAFT`.
+
+use bytes::Bytes;
+
+use crate::raft::{NodeId, RoleName};
+use crate::redis::client::state::Talk;
+use crate::redis::exec::plan::Plan;
+use crate::redis::resp::parser::integer_arg;
+use crate::redis::resp::value::Value;
+use crate::wire::client::{Answer, Ask, Status};
+
+/// The number of Redis Cluster hash slots. The leader owns all of them.
+const SLOTS: u16 = 16384;
+
+/// The hash slot of a key, or of its `{hash tag}` if it has one.
+pub fn slot(key: &[u8]) -> u16 {
+    let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {
+        let rest = &key[open + 1..];
+        let close = rest.iter().position(|byte| *byte == b'}')?;
+        (close > 0).then(|| &rest[..close])
+    });
+    let mut crc: u16 = 0;
+    for byte in tag.unwrap_or(key) {
+        crc ^= u16::from(*byte) << 8;
+        for _ in 0..8 {
+            crc = if crc & 0x8000 != 0 {
+                crc << 1 ^ 0x1021
+            } else {
+                crc << 1
+            };
+        }
+    }
+    crc % SLOTS
+}
+
+/// The Redis Cluster node id: 40 hex digits.
+fn node_name(id: NodeId) -> String {
+    format!("{id:040x}")
+}
+
+fn host_and_port(address: &str) -> (String, i64) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
+    (host.to_string(), port.parse().unwrap_or(0))
+}
+
+/// The members, the leader first; `None` without a leader.
+fn led(status: &Status) -> Option<Vec<(NodeId, String)>> {
+    let leader = status.leader?;
+    let mut members = status.members.clone();
+    members.sort_by_key(|(id, _)| (*id != leader, *id));
+    let is_known = members.first().is_some_and(|(id, _)| *id == leader);
+    is_known.then_some(members)
+}
+
+/// `CLUSTER subcommand ...`
+pub fn cluster(talk: &mut Talk, words: &[Bytes]) -> Plan {
+    let part = words[1].to_ascii_uppercase();
+    talk.knows_clusters |= matches!(&part[..], b"SLOTS" | b"SHARDS" | b"NODES");
+    match (&part[..], &words[2..]) {
+        (b"SLOTS", []) => Plan::status(slots),
+        (b"SHARDS", []) => Plan::status(shards),
+        (b"NODES", []) => Plan::status(|status| Value::Text(nodes(status))),
+        (b"INFO", []) => Plan::status(|status| Value::Text(info(status))),
+        (b"MYID", []) => Plan::status(|status| Value::text(node_name(status.id))),
+        (b"KEYSLOT", [key]) => Value::Int(slot(key).into()).into(),
+        _ => Plan::UnknownSubcommand,
+    }
+}
+
+fn slots(status: &Status) -> Value {
+    let Some(members) = led(status) else {
+        return Value::Array(Vec::new());
+    };
+    let nodes = members.into_iter().map(|(id, address)| {
+        let (host, port) = host_and_port(&address);
+        Value::Array(vec![
+            Value::text(host),
+            Value::Int(port),
+            Value::text(node_name(id)),
+            Value::Array(Vec::new()),
+        ])
+    });
+    let range = [Value::Int(0), Value::Int(i64::from(SLOTS) - 1)];
+    Value::Array(vec![Value::Array(range.into_iter().chain(nodes).collect())])
+}
+
+fn shards(status: &Status) -> Value {
+    let Some(members) = led(status) else {
+        return Value::Array(Vec::new());
+    };
+    let nodes = members
+        .into_iter()
+        .enumerate()
+        .map(|(place, (id, address))| {
+            let (host, port) = host_and_port(&address);
+            Value::map([
+                ("id", Value::text(node_name(id))),
+                ("port", Value::Int(port)),
+                ("ip", Value::text(host.clone())),
+                ("endpoint", Value::text(host)),
+                (
+                    "role",
+                    Value::text(if place == 0 { "master" } else { "replica" }),
+                ),
+                ("replication-offset", Value::Int(status.commit as i64)),
+                ("health", Value::text("online")),
+            ])
+        });
+    let range = [Value::Int(0), Value::Int(i64::from(SLOTS) - 1)];
+    Value::Array(vec![Value::map([
+        ("slots", Value::Array(range.into())),
+        ("nodes", Value::Array(nodes.collect())),
+    ])])
+}
+
+fn nodes(status: &Status) -> String {
+    let members = led(status).unwrap_or_default();
+    let leader = members
+        .first()
+        .map(|(id, _)| node_name(*id))
+        .unwrap_or_default();
+    let lines = members
+        .into_iter()
+        .enumerate()
+        .map(|(place, (id, address))| {
+            let (own, name) = (if id == status.id { "myself," } else { "" }, node_name(id));
+            let (host, port) = host_and_port(&address);
+            let (role, master, slots) = match place {
+                0 => ("master", "-", " 0-16383"),
+                _ => ("slave", &*leader, ""),
+            };
+            let term = status.term;
+            format!(
+                "{name} {host}:{port}@{port} {own}{role} {master} 0 0 {term} connected{slots}\n"
+            )
+        });
+    lines.collect()
+}
+
+fn info(status: &Status) -> String {
+    let is_led = led(status).is_some();
+    let (state, slots) = if is_led { ("ok", SLOTS) } else { ("fail", 0) };
+    format!(
+        "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{slots}\r\n\
+         cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{}\r\n\
+         cluster_size:1\r\ncluster_current_epoch:{}\r\ncluster_my_epoch:{}\r\n",
+        status.members.len(),
+        status.term,
+        status.term
+    )
+}
+
+/// `ROLE`
+pub fn role(_: &mut Talk, _: &[Bytes]) -> Plan {
+    Plan::status(|status| {
+        let commit = status.commit as i64;
+        if status.role == RoleName::Leader {
+            let others = status.members.iter().filter(|(id, _)| *id != status.id);
+            let others = others.map(|(_, address)| {
+                let (host, port) = host_and_port(address);
+                let parts = [host, port.to_string(), commit.to_string()];
+                Value::Array(parts.map(Value::text).into())
+            });
+            let others = Value::Array(others.collect());
+            return Value::Array(vec![Value::text("master"), Value::Int(commit), others]);
+        }
+        let leader = led(status).and_then(|members| members.into_iter().next());
+        let state = if leader.is_some() {
+            "connected"
+        } else {
+            "connect"
+        };
+        let (host, port) = leader.map_or((String::new(), 0), |(_, at)| host_and_port(&at));
+        Value::Array(vec![
+            Value::text("slave"),
+            Value::text(host),
+            Value::Int(port),
+            Value::text(state),
+            Value::Int(status.applied as i64),
+        ])
+    })
+}
+
+/// `SENTINEL subcommand ...`: acts as a sentinel for this cluster, under any master name.
+pub fn sentinel(_: &mut Talk, words: &[Bytes]) -> Plan {
+    let called = words.get(2).cloned().unwrap_or_default();
+    match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+        (b"GET-MASTER-ADDR-BY-NAME", [_]) => Plan::status(|status| {
+            let leader = led(status).and_then(|members| members.into_iter().next());
+            leader.map_or(Value::NullArray, |(_, address)| {
+                let (host, port) = host_and_port(&address);
+                Value::Array([host, port.to_string()].map(Value::text).into())
+            })
+        }),
+        (b"MASTERS", []) => Plan::status(masters),
+        (b"MASTER", [_]) => {
+            Plan::status(
+                move |status| match listed(status, &called, |place, _| place == 0) {
+                    Value::Array(mut masters) if !masters.is_empty() => masters.remove(0),
+                    _ => Value::error("ERR No such master with that name"),
+                },
+            )
+        }
+        (b"REPLICAS" | b"SLAVES", [_]) => {
+            Plan::status(move |status| listed(status, &called, |place, _| place > 0))
+        }
+        // Each node is a sentinel, and does not name itself.
+        (b"SENTINELS", [_]) => Plan::status(move |status| {
+            let own = status.id;
+            listed(status, &called, |_, id| id != own)
+        }),
+        _ => Plan::UnknownSubcommand,
+    }
+}
+
+/// Some clients search this list for their master name, so the leader appears under both the
+/// cluster name and the conventional `mymaster`.
+fn masters(status: &Status) -> Value {
+    let mut names = vec![status.cluster.as_bytes(), b"mymaster"];
+    names.dedup();
+    let masters =
+        names
+            .into_iter()
+            .flat_map(|name| match listed(status, name, |place, _| place == 0) {
+                Value::Array(masters) => masters,
+                _ => Vec::new(),
+            });
+    Value::Array(masters.collect())
+}
+
+/// Sentinel entries for the members selected by position (the leader is 0) and id.
+fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> bool) -> Value {
+    let members = led(status).unwrap_or_default().into_iter().enumerate();
+    let wanted = members.filter(|(place, (id, _))| is_wanted(*place, *id));
+    let name = String::from_utf8_lossy(name).into_owned();
+    let nodes = wanted.map(|(place, (id, address))| {
+        let (host, port) = host_and_port(&address);
+        let flags = if place == 0 { "master" } else { "slave" };
+        let called = if place == 0 { name.clone() } else { address };
+        Value::map([
+            ("name", Value::text(called)),
+            ("ip", Value::text(host)),
+            ("port", Value::text(port.to_string())),
+            ("runid", Value::text(node_name(id))),
+            ("flags", Value::text(flags)),
+            (
+                "num-slaves",
+                Value::text((status.members.len() - 1).to_string()),
+            ),
+            (
+                "num-other-sentinels",
+                Value::text((status.members.len() - 1).to_string()),
+            ),
+            (
+                "quorum",
+                Value::text((status.members.len() / 2 + 1).to_string()),
+            ),
+            ("master-link-status", Value::text("ok")),
+        ])
+    });
+    Value::Array(nodes.collect())
+}
+
+/// `WAIT replicas timeout`: never blocks, as acknowledged writes are durable on a majority.
+pub fn wait(_: &mut Talk, words: &[Bytes]) -> Plan {
+    for word in &words[1..] {
+        match integer_arg(word) {
+            Err(error) => return error.into(),
+            Ok(..0) => return Value::error("ERR timeout is negative").into(),
+            Ok(_) => {}
+        }
+    }
+    Plan::status(|status| {
+        let voters = status.members.len() - status.learners.len().min(status.members.len());
+        // A majority, without the leader.
+        Value::Int((voters / 2) as i64)
+    })
+}
+
+/// `RAFT STATUS | MEMBERS | SNAPSHOT | TRANSFER [id]`
+pub fn raft(_: &mut Talk, words: &[Bytes]) -> Plan {
+    let refused = |answer: Answer| match answer {
+        Answer::Invalid(why) => Value::error(format!("ERR {why}")),
+        Answer::NotLeader(_) => Value::error("ERR this node is not the leader"),
+        _ => Value::error("TRYAGAIN the node cannot do this now"),
+    };
+    match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+        (b"STATUS", []) => Plan::status(|status| {
+            let leader = status
+                .leader
+                .map_or(Value::Null, |leader| Value::Int(leader as i64));
+            Value::map([
+                ("id", Value::Int(status.id as i64)),
+                ("cluster", Value::text(status.cluster.clone())),
+                ("role", Value::text(status.role.to_string())),
+                ("term", Value::Int(status.term as i64)),
+                ("leader", leader),
+                ("commit", Value::Int(status.commit as i64)),
+                ("applied", Value::Int(status.applied as i64)),
+            ])
+        }),
+        (b"MEMBERS", []) => Plan::status(|status| {
+            let members = status.members.iter().map(|(id, address)| {
+                let is_learner = status.learners.contains(id);
+                Value::map([
+                    ("id", Value::Int(*id as i64)),
+                    ("address", Value::text(address.clone())),
+                    ("votes", Value::flag(!is_learner)),
+                ])
+            });
+            Value::Array(members.collect())
+        }),
+        (b"SNAPSHOT", []) => Plan::Node(
+            Ask::Snapshot,
+            Box::new(move |answer| match answer {
+                Answer::Snapshot { up_to, .. } => Value::Int(up_to as i64),
+                other => refused(other),
+            }),
+        ),
+        (b"TRANSFER", to) if to.len() < 2 => {
+            let to = match to.first().map(|id| integer_arg(id)).transpose() {
+                Ok(to) => to.map(|id| id as NodeId),
+                Err(error) => return error.into(),
+            };
+            Plan::Node(
+                Ask::Transfer(to),
+                Box::new(move |answer| match answer {
+                    Answer::Transferring => Value::OK,
+                    other => refused(other),
+                }),
+            )
+        }
+        _ => Plan::UnknownSubcommand,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_those_of_redis() {
+        assert_eq!(slot(b"123456789"), 12739);
+        assert_eq!(slot(b"foo"), 12182);
+        assert_eq!(slot(b"{foo}.bar"), slot(b"foo"));
+        assert_ne!(
+            slot(b"{}foo"),
+            slot(b"{}bar"),
+            "nothing in the braces: all of it counts"
+        );
+    }
+}

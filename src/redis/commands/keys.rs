@@ -1,0 +1,336 @@
+//! Type-independent key commands: `DEL`, `EXISTS`, `RENAME`, `COPY`, `EXPIRE`, `TTL` and others.
+
+use bytes::Bytes;
+
+use crate::kv::{Comparison, Condition, Expiry, Life, Step, Test, Versioned};
+use crate::redis::errors::SYNTAX;
+use crate::redis::exec::plan;
+use crate::redis::exec::plan::{Deed, Done, Plan, delete, get, is_there, peek, stay};
+use crate::redis::resp::parser::integer_arg;
+use crate::redis::resp::value::Value;
+use crate::redis::time::{Unit, now_ms};
+
+/// `DEL key...`
+pub fn remove(words: &[Bytes]) -> Plan {
+    let keys = &words[1..];
+    let count = keys.len();
+    let deed = Deed::new(keys.iter().map(delete).collect(), move |done| {
+        counted(count, || done.was_there())
+    });
+    deed.into()
+}
+
+/// `EXISTS key...`
+pub fn exist(words: &[Bytes]) -> Plan {
+    let keys = &words[1..];
+    let count = keys.len();
+    let deed = Deed::new(keys.iter().map(peek).collect(), move |done| {
+        counted(count, || Ok(done.found()?.is_some()))
+    });
+    deed.into()
+}
+
+/// Counts how many of `times` calls return true.
+fn counted(times: usize, mut is_so: impl FnMut() -> Result<bool, Value>) -> Result<Value, Value> {
+    let mut count = 0;
+    for _ in 0..times {
+        count += i64::from(is_so()?);
+    }
+    Ok(Value::Int(count))
+}
+
+/// `TYPE key`
+pub fn kind(words: &[Bytes]) -> Plan {
+    peeking(&words[1], |found| {
+        Value::Simple(found.map_or("none", |_| "string").into())
+    })
+}
+
+fn peeking(key: &Bytes, told: fn(Option<Versioned>) -> Value) -> Plan {
+    Deed::new(vec![peek(key)], move |done| Ok(told(done.found()?))).into()
+}
+
+/// `RENAME key newkey`
+pub fn rename(words: &[Bytes]) -> Plan {
+    let (from, to) = (words[1].clone(), words[2].clone());
+    let deed = Deed::new(vec![Step::Rename { from, to }], |done| {
+        done.was_there()?.then_some(Value::OK).ok_or_else(no_key)
+    });
+    deed.into()
+}
+
+/// `RENAMENX key newkey`
+pub fn rename_if_missing(words: &[Bytes]) -> Plan {
+    let (from, to) = (words[1].clone(), words[2].clone());
+    let (missing, otherwise) = (vec![is_there(&to, false)], vec![peek(&from)]);
+    let deed = Deed::new(vec![Step::Rename { from, to }], |done| {
+        let was_there = if done.held {
+            done.was_there()?
+        } else {
+            done.found()?.is_some()
+        };
+        was_there
+            .then_some(Value::flag(done.held))
+            .ok_or_else(no_key)
+    });
+    deed.only_if(missing, otherwise).into()
+}
+
+fn no_key() -> Value {
+    Value::error("ERR no such key")
+}
+
+/// `COPY source destination [DB 0] [REPLACE]`
+pub fn copy(words: &[Bytes]) -> Plan {
+    let (from, to) = (words[1].clone(), words[2].clone());
+    let (mut replaces, mut rest) = (false, &words[3..]);
+    loop {
+        rest = match rest {
+            [] => break,
+            [word, rest @ ..] if word.eq_ignore_ascii_case(b"REPLACE") => {
+                replaces = true;
+                rest
+            }
+            [word, number, rest @ ..] if word.eq_ignore_ascii_case(b"DB") => match &number[..] {
+                b"0" => rest,
+                _ => return Value::error("ERR DB index is out of range").into(),
+            },
+            _ => return Value::error(SYNTAX).into(),
+        };
+    }
+    if from == to {
+        return Value::error("ERR source and destination objects are the same").into();
+    }
+    let missing = if replaces {
+        Vec::new()
+    } else {
+        vec![is_there(&to, false)]
+    };
+    let deed = Deed::new(vec![Step::Copy { from, to }], |done| {
+        Ok(Value::flag(done.held && done.was_there()?))
+    });
+    deed.only_if(missing, Vec::new()).into()
+}
+
+/// `EXPIRE key seconds [NX | XX | GT | LT]`
+pub fn expire(words: &[Bytes]) -> Plan {
+    expire_in(words, Unit::Seconds, "expire")
+}
+
+/// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
+pub fn expire_millis(words: &[Bytes]) -> Plan {
+    expire_in(words, Unit::Millis, "pexpire")
+}
+
+/// `EXPIREAT key seconds-since-1970 [NX | XX | GT | LT]`
+pub fn expire_at(words: &[Bytes]) -> Plan {
+    expire_in(words, Unit::AtSeconds, "expireat")
+}
+
+/// `PEXPIREAT key milliseconds-since-1970 [NX | XX | GT | LT]`
+pub fn expire_at_millis(words: &[Bytes]) -> Plan {
+    expire_in(words, Unit::AtMillis, "pexpireat")
+}
+
+/// The conditions that `EXPIRE` can place on the current TTL.
+#[derive(Clone, Copy, Default)]
+struct Only {
+    /// If there is none (`NX`).
+    without: bool,
+    /// If there is one (`XX`).
+    with: bool,
+    /// If the new one is longer (`GT`).
+    longer: bool,
+    /// If the new one is shorter (`LT`).
+    shorter: bool,
+}
+
+impl Only {
+    fn read(words: &[Bytes]) -> Result<Self, Value> {
+        let mut only = Self::default();
+        for word in words {
+            match &word.to_ascii_uppercase()[..] {
+                b"NX" => only.without = true,
+                b"XX" => only.with = true,
+                b"GT" => only.longer = true,
+                b"LT" => only.shorter = true,
+                _ => {
+                    let word = word.escape_ascii();
+                    return Err(Value::error(format!("ERR Unsupported option {word}")));
+                }
+            }
+        }
+        let sentence = match only {
+            Self { without: true, .. } if only.with || only.longer || only.shorter => {
+                "ERR NX and XX, GT or LT options at the same time are not compatible"
+            }
+            Self {
+                longer: true,
+                shorter: true,
+                ..
+            } => "ERR GT and LT options at the same time are not compatible",
+            _ => return Ok(only),
+        };
+        Err(Value::error(sentence))
+    }
+
+    /// The conditions for setting the TTL to `left_ms`. If a missing key passes, the step is a
+    /// no-op.
+    fn conditions(self, key: &Bytes, left_ms: i64) -> Vec<Condition> {
+        let new = u64::try_from(left_ms).unwrap_or(0);
+        let all = [
+            (self.without, Comparison::Equal, u64::MAX),
+            (self.with, Comparison::NotEqual, u64::MAX),
+            // No expiry counts as an infinite TTL.
+            (self.longer, Comparison::Less, new),
+            (self.shorter, Comparison::Greater, new),
+        ];
+        let asked = all.into_iter().filter(|(is_asked, ..)| *is_asked);
+        let condition = |(_, is, left_ms)| Condition {
+            key: key.clone(),
+            is,
+            test: Test::TimeLeft(left_ms),
+        };
+        asked.map(condition).collect()
+    }
+}
+
+fn expire_in(words: &[Bytes], unit: Unit, command: &str) -> Plan {
+    let key = &words[1];
+    let only = match Only::read(&words[3..]) {
+        Ok(only) => only,
+        Err(error) => return error.into(),
+    };
+    let left = match unit.left_ms(&words[2], command) {
+        Ok(left) => left,
+        Err(error) => return error.into(),
+    };
+    let deed = Deed::new(vec![stay(key, left)], |done| {
+        Ok(Value::flag(done.held && done.was_there()?))
+    });
+    deed.only_if(only.conditions(key, left), Vec::new()).into()
+}
+
+/// The TTL in milliseconds, if any. A key attached to a lease has no TTL of its own.
+fn left_ms(found: &Versioned) -> Option<i64> {
+    match found.expiry {
+        Expiry::Never | Expiry::Lease(_) => None,
+        Expiry::In(left) => Some(i64::try_from(left).unwrap_or(i64::MAX)),
+    }
+}
+
+/// `PERSIST key`
+pub fn persist(words: &[Bytes]) -> Plan {
+    let key = &words[1];
+    let steps = vec![peek(key), plan::expire(key, Life::UntilDeleted)];
+    let deed = Deed::new(steps, |done| {
+        let found = done.found()?;
+        let had_a_time = found.is_some_and(|found| found.expiry != Expiry::Never);
+        Ok(Value::flag(had_a_time))
+    });
+    deed.into()
+}
+
+/// `TTL key`
+pub fn time_left(words: &[Bytes]) -> Plan {
+    peeking(&words[1], |found| {
+        time_of(found, |left| (left.saturating_add(500)) / 1000)
+    })
+}
+
+/// `PTTL key`
+pub fn millis_left(words: &[Bytes]) -> Plan {
+    peeking(&words[1], |found| time_of(found, |left| left))
+}
+
+/// `EXPIRETIME key`
+pub fn expires_at(words: &[Bytes]) -> Plan {
+    peeking(&words[1], |found| {
+        time_of(found, |left| (left.saturating_add(now_ms() + 500)) / 1000)
+    })
+}
+
+/// `PEXPIRETIME key`
+pub fn expires_at_millis(words: &[Bytes]) -> Plan {
+    peeking(&words[1], |found| {
+        time_of(found, |left| left.saturating_add(now_ms()))
+    })
+}
+
+/// The TTL converted by `show`; -1 if the key has none, -2 if it is missing.
+pub fn time_of(found: Option<Versioned>, show: fn(i64) -> i64) -> Value {
+    Value::Int(match found.as_ref().map(left_ms) {
+        None => -2,
+        Some(None) => -1,
+        Some(Some(left)) => show(left),
+    })
+}
+
+/// `OBJECT ENCODING | REFCOUNT | IDLETIME | FREQ key`
+pub fn object(words: &[Bytes]) -> Plan {
+    let told: fn(&Versioned) -> Value = match (&words[1].to_ascii_uppercase()[..], words.len()) {
+        (b"ENCODING", 3) => |found| Value::text(encoding(&found.value)),
+        (b"REFCOUNT", 3) => |_| Value::Int(1),
+        (b"IDLETIME", 3) => |_| Value::Int(0),
+        (b"FREQ", 3) => |_| {
+            Value::error(
+                "ERR An LFU maxmemory policy is not selected, access frequency not tracked. \
+                 Please note that when switching between policies at runtime LRU and LFU data \
+                 will take some time to adjust.",
+            )
+        },
+        _ => return Plan::UnknownSubcommand,
+    };
+    let finish = move |done: &mut Done<'_>| Ok(done.found()?.as_ref().map_or(Value::Null, told));
+    Deed::new(vec![get(&words[2])], finish).into()
+}
+
+/// The encoding that Redis would use after `SET`.
+fn encoding(value: &[u8]) -> &'static str {
+    match value.len() {
+        ..=20 if integer_arg(value).is_ok() => "int",
+        ..=44 => "embstr",
+        _ => "raw",
+    }
+}
+
+/// `MEMORY USAGE key [SAMPLES count]`
+pub fn memory(words: &[Bytes]) -> Plan {
+    if !words[1].eq_ignore_ascii_case(b"USAGE") || words.len() < 3 {
+        return Plan::UnknownSubcommand;
+    }
+    let key_len = words[2].len();
+    let finish = move |done: &mut Done<'_>| {
+        // 80 bytes approximate the metadata and the map entry.
+        let of = |found: Versioned| Value::Int((found.value.len() + key_len + 80) as i64);
+        Ok(done.found()?.map_or(Value::Null, of))
+    };
+    Deed::new(vec![get(&words[2])], finish).into()
+}
+
+/// A step that reads the next keys of a range, without their values.
+pub fn next_keys(start: &Bytes, end: &Option<Bytes>, limit: u32) -> Step {
+    Step::Range {
+        start: start.clone(),
+        end: end.clone(),
+        limit,
+        keys_only: true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_that_contradict_each_other_are_refused() {
+        let read = |words: &[&'static str]| {
+            let words: Vec<Bytes> = words.iter().copied().map(Bytes::from).collect();
+            Only::read(&words).is_ok()
+        };
+        assert!(read(&["nx"]) && read(&["XX", "GT"]) && read(&["LT", "xx"]));
+        for words in [["NX", "GT"], ["GT", "LT"], ["NX", "XX"], ["XX", "??"]] {
+            assert!(!read(&words), "{words:?}");
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Whole-keyspace commands: `KEYS`, `RANDOMKEY`, `DBSIZE` and `FLUSHDB`.
+
+use std::hash::{BuildHasher, RandomState};
+
+use bytes::Bytes;
+
+use super::keys::next_keys;
+use crate::client::{Error, Wish};
+use crate::kv::{Outcome, Query, Reply, Step};
+use crate::redis::errors::{SYNTAX, cluster_error, step_failure, unexpected_reply};
+use crate::redis::exec::batch::{Tour, Walk};
+use crate::redis::exec::plan::{Journey, Plan, Round};
+use crate::redis::glob;
+use crate::redis::resp::value::Value;
+
+/// How many keys one step reads.
+pub const PAGE: u32 = 10_000;
+
+/// Byte limit on a `KEYS` reply.
+const MAX_ANSWER: usize = 64 << 20;
+
+/// `KEYS pattern`
+pub fn find(words: &[Bytes]) -> Plan {
+    let pattern = words[1].clone();
+    let (start, end) = glob::range(&pattern);
+    Tour::plan(Find {
+        pattern,
+        start,
+        end,
+        found: Vec::new(),
+        bytes: 0,
+    })
+}
+
+struct Find {
+    pattern: Bytes,
+    start: Bytes,
+    end: Option<Bytes>,
+    found: Vec<Value>,
+    /// The reply size so far.
+    bytes: usize,
+}
+
+impl Walk for Find {
+    fn step(&self) -> Step {
+        next_keys(&self.start, &self.end, PAGE)
+    }
+
+    fn took(&mut self, outcome: Outcome) -> Option<Value> {
+        let (records, next) = match page(outcome) {
+            Ok(page) => page,
+            Err(error) => return Some(error),
+        };
+        for key in records
+            .into_iter()
+            .filter(|key| glob::matches(&self.pattern, key))
+        {
+            self.bytes += key.len() + 8;
+            self.found.push(Value::Bulk(key));
+        }
+        if self.bytes > MAX_ANSWER {
+            return Some(Value::error("ERR too many keys for one reply: use SCAN"));
+        }
+        match next {
+            Some(next) => {
+                self.start = next;
+                None
+            }
+            None => Some(Value::Array(std::mem::take(&mut self.found))),
+        }
+    }
+}
+
+/// `RANDOMKEY`
+pub fn random(_: &[Bytes]) -> Plan {
+    Tour::plan(Random::default())
+}
+
+/// Picks a key uniformly by reservoir sampling.
+#[derive(Default)]
+struct Random {
+    start: Bytes,
+    seen: u64,
+    chosen: Option<Bytes>,
+}
+
+impl Walk for Random {
+    fn step(&self) -> Step {
+        next_keys(&self.start, &None, PAGE)
+    }
+
+    fn took(&mut self, outcome: Outcome) -> Option<Value> {
+        let (keys, next) = match page(outcome) {
+            Ok(page) => page,
+            Err(error) => return Some(error),
+        };
+        self.seen += keys.len() as u64;
+        // The standard library has no random numbers, but random hashes.
+        let drawn = RandomState::new().hash_one(self.seen) % self.seen.max(1);
+        if let Some(key) = keys.get(drawn as usize) {
+            self.chosen = Some(key.clone());
+        }
+        match next {
+            Some(next) => {
+                self.start = next;
+                None
+            }
+            None => Some(self.chosen.take().map_or(Value::Null, Value::Bulk)),
+        }
+    }
+}
+
+/// The keys of a page, and where the next one begins.
+pub fn page(outcome: Outcome) -> Result<(Vec<Bytes>, Option<Bytes>), Value> {
+    match outcome {
+        Outcome::Records { records, next } => {
+            let keys = records.into_iter().map(|(key, _)| key);
+            Ok((keys.collect(), next))
+        }
+        Outcome::Failed(failure) => Err(step_failure(&failure)),
+        _ => Err(unexpected_reply("expected a range result")),
+    }
+}
+
+/// `FLUSHDB [ASYNC | SYNC]`
+pub fn flush(words: &[Bytes]) -> Plan {
+    let is_known =
+        |word: &Bytes| word.eq_ignore_ascii_case(b"ASYNC") || word.eq_ignore_ascii_case(b"SYNC");
+    match &words[1..] {
+        [] => Tour::plan(Flush),
+        [word] if is_known(word) => Tour::plan(Flush),
+        _ => Value::error(SYNTAX).into(),
+    }
+}
+
+/// `DBSIZE`
+pub fn size(_: &[Bytes]) -> Plan {
+    Plan::Journey(Box::new(Size))
+}
+
+struct Size;
+
+impl Journey for Size {
+    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
+        Round::Tell(vec![match answer {
+            None => return Round::Ask(Wish::Read(Query::Size)),
+            Some(Ok(Reply::Size { keys, .. })) => Value::Int(keys as i64),
+            Some(Ok(_)) => unexpected_reply("expected a size"),
+            Some(Err(error)) => cluster_error(&error),
+        }])
+    }
+}
+
+struct Flush;
+
+impl Walk for Flush {
+    fn step(&self) -> Step {
+        Step::DeleteRange {
+            start: Bytes::new(),
+            end: None,
+        }
+    }
+
+    fn took(&mut self, outcome: Outcome) -> Option<Value> {
+        match outcome {
+            Outcome::DeletedRange { more: true, .. } => None,
+            Outcome::DeletedRange { more: false, .. } => Some(Value::OK),
+            Outcome::Failed(failure) => Some(step_failure(&failure)),
+            _ => Some(unexpected_reply("expected a delete result")),
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! `SLOWLOG`, and a stub of `LATENCY`.
+
+use bytes::Bytes;
+
+use crate::redis::client::state::Talk;
+use crate::redis::exec::plan::Plan;
+use crate::redis::resp::parser::integer_arg;
+use crate::redis::resp::value::Value;
+
+/// `SLOWLOG GET [count]`, `SLOWLOG LEN`, `SLOWLOG RESET`
+pub fn slow_log(talk: &mut Talk, words: &[Bytes]) -> Plan {
+    // The log shows keys and values that other clients have sent.
+    if let Err(error) = talk.check_admin() {
+        return error.into();
+    }
+    let log = &talk.door.slow_log;
+    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+        (b"GET", []) => log.newest(10),
+        (b"GET", [count]) => match integer_arg(count) {
+            Ok(-1) => log.newest(usize::MAX),
+            Ok(count) if count >= 0 => log.newest(count as usize),
+            _ => Value::error("ERR count should be greater than or equal to -1"),
+        },
+        (b"LEN", []) => Value::Int(log.len() as i64),
+        (b"RESET", []) => {
+            log.clear();
+            Value::OK
+        }
+        _ => return Plan::UnknownSubcommand,
+    };
+    value.into()
+}
+
+/// `LATENCY DOCTOR|HISTORY event|LATEST|RESET [event...]`: as Redis with the monitor disabled.
+pub fn latency(_: &mut Talk, words: &[Bytes]) -> Plan {
+    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+        (b"DOCTOR", []) => Value::Text(
+            "No events are measured here. SLOWLOG GET shows slow requests, and\n\
+             kvcli status -v how long each stage of a request takes on each node.\n"
+                .into(),
+        ),
+        (b"HISTORY", [_]) | (b"LATEST", []) => Value::Array(Vec::new()),
+        (b"RESET", _) => Value::Int(0),
+        _ => return Plan::UnknownSubcommand,
+    };
+    value.into()
+}

@@ -1,0 +1,176 @@
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, and `ONCE`.
+//!
+//! A transaction is one log entry, conditional on the revisions of the watched keys.
+
+use bytes::Bytes;
+
+use super::spec::Act;
+use super::table::find;
+use crate::client::{Error, Wish};
+use crate::kv::{Command, Digest, Reply, SessionId};
+use crate::redis::client::state::{Queue, Talk, Watched};
+use crate::redis::errors::{cluster_error, unexpected_reply, wrong_arity};
+use crate::redis::exec::batch::{Batch, Seen};
+use crate::redis::exec::plan::{Deed, Journey, Plan, Round, peek};
+use crate::redis::resp::parser::integer_arg;
+use crate::redis::resp::value::Value;
+
+/// Checksum bits in a `ONCE` client id.
+const CHECK_BITS: u32 = 12;
+
+/// The `ONCE` client id of a session. The checksum keeps an invented id out of another client's
+/// session, whose writes would then be dropped as duplicates.
+fn number_of(session: SessionId) -> i128 {
+    let mut digest = Digest::new();
+    digest.number(session);
+    let check = digest.finish() >> (u64::BITS - CHECK_BITS);
+    (i128::from(session) << CHECK_BITS) | i128::from(check)
+}
+
+/// The reply to `ONCE OPEN`. After a restore the number exceeds 2^53, where clients in JavaScript
+/// would round an integer.
+fn opened(session: SessionId) -> Value {
+    let number = number_of(session);
+    if number < 1 << 53 {
+        Value::Int(number as i64)
+    } else {
+        Value::text(number.to_string())
+    }
+}
+
+/// The session of a `ONCE` client id, if its checksum is valid.
+fn session_of(number: i128) -> Option<SessionId> {
+    let session = u64::try_from(number >> CHECK_BITS).ok()?;
+    (session > 0 && number_of(session) == number).then_some(session)
+}
+
+/// `ONCE OPEN`
+struct Opening;
+
+impl Journey for Opening {
+    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
+        Round::Tell(vec![match answer {
+            // A retry only opens an extra, unused session.
+            None => return Round::Ask(Wish::Submit(Command::OpenSession.to_bytes())),
+            Some(Ok(Reply::Opened(id))) => opened(id),
+            Some(Ok(_)) => unexpected_reply("expected a session id"),
+            Some(Err(error)) => cluster_error(&error),
+        }])
+    }
+}
+
+/// `MULTI`
+pub fn begin(talk: &mut Talk, _: &[Bytes]) -> Plan {
+    if talk.queue.is_some() {
+        return Value::error("ERR MULTI calls can not be nested").into();
+    }
+    talk.queue = Some(Queue::default());
+    Value::OK.into()
+}
+
+/// `DISCARD`
+pub fn discard(talk: &mut Talk, _: &[Bytes]) -> Plan {
+    if talk.queue.take().is_none() {
+        return Value::error("ERR DISCARD without MULTI").into();
+    }
+    talk.watched = Watched::default();
+    Value::OK.into()
+}
+
+/// `EXEC`
+pub fn execute(talk: &mut Talk, _: &[Bytes]) -> Plan {
+    let Some(queue) = talk.queue.take() else {
+        return Value::error("ERR EXEC without MULTI").into();
+    };
+    let watched = std::mem::take(&mut talk.watched);
+    if queue.is_broken {
+        let error = "EXECABORT Transaction discarded because of previous errors.";
+        return Value::error(error).into();
+    }
+    let commands = queue.commands.into_iter();
+    let plans = commands.map(|(spec, words)| match spec.plan(talk, &words) {
+        // Do not close before the other commands have replied.
+        Plan::Farewell(value) => value.into(),
+        plan => plan,
+    });
+    let plans = plans.collect();
+    let watched = std::mem::take(&mut *watched.0.lock());
+    Plan::Journey(Box::new(Batch::transaction(plans, watched)))
+}
+
+/// `WATCH key...`
+pub fn watch(talk: &mut Talk, words: &[Bytes]) -> Plan {
+    if talk.queue.is_some() {
+        return Value::error("ERR WATCH inside MULTI is not allowed").into();
+    }
+    let keys = words[1..].to_vec();
+    let watched = talk.watched.clone();
+    let deed = Deed::new(keys.iter().map(peek).collect(), move |done| {
+        let mut seen = Vec::with_capacity(keys.len());
+        for key in keys {
+            seen.push(Seen::new(key, done.found()?.as_ref()));
+        }
+        let mut watched = watched.0.lock();
+        for seen in seen {
+            // The first WATCH of a key counts.
+            if !watched.iter().any(|known| known.key == seen.key) {
+                watched.push(seen);
+            }
+        }
+        Ok(Value::OK)
+    });
+    // Never batched: all writes in a transaction share a revision, so a write after this read would
+    // look like one before it.
+    Plan::Journey(Box::new(Batch::new(vec![deed.into()])))
+}
+
+/// `UNWATCH`
+pub fn unwatch(talk: &mut Talk, _: &[Bytes]) -> Plan {
+    talk.watched = Watched::default();
+    Value::OK.into()
+}
+
+/// `ONCE OPEN` returns a client id. `ONCE client number command ...` runs a write with a sequence
+/// number, so that it can be retried on any node.
+pub fn once(_: &mut Talk, words: &[Bytes]) -> Plan {
+    if words.len() == 2 && words[1].eq_ignore_ascii_case(b"OPEN") {
+        return Plan::Journey(Box::new(Opening));
+    }
+    if words.len() < 4 {
+        return wrong_arity("once").into();
+    }
+    let client = str::from_utf8(&words[1])
+        .ok()
+        .and_then(|text| session_of(text.parse().ok()?));
+    let (Some(client), Ok(seq @ 1..)) = (client, integer_arg(&words[2])) else {
+        let error = "ERR ONCE needs a client id from ONCE OPEN and a positive sequence number";
+        return Value::error(error).into();
+    };
+    let command = &words[3..];
+    let spec = match find(command) {
+        Ok(spec) => spec,
+        Err(error) => return error.into(),
+    };
+    let plan = match spec.act {
+        Act::Store(plan) => plan(command),
+        Act::Talk(_) => {
+            let error = "ERR ONCE supports only key commands";
+            return Value::error(error).into();
+        }
+    };
+    Plan::Journey(Box::new(Batch::once(plan, client, seq as u64)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_that_clients_make_up_are_no_clients() {
+        for session in [1, 52, 1 << 40, (1 << 53) - 1] {
+            assert_eq!(session_of(number_of(session)), Some(session));
+        }
+        let made_up = (-10..100_000).filter_map(session_of).count();
+        assert!(made_up < 50, "{made_up} of 100,000");
+    }
+}

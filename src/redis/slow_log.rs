@@ -1,0 +1,187 @@
+//! The slow log: the most recent requests that exceeded a latency threshold.
+//!
+//! Redis measures execution time. Here replication and disk syncs dominate, so the time runs from
+//! dispatch until the reply is ready. A pipelined batch is one entry.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::client::info::Profile;
+use super::resp::parser::integer_arg;
+use super::resp::value::Value;
+use super::time::now_us;
+
+/// The default threshold in microseconds, as in Redis.
+const LIMIT_US: i64 = 10_000;
+/// The default capacity, as in Redis.
+const LENGTH: usize = 128;
+/// The maximum capacity, which takes up to 6 MiB.
+const MAX_LENGTH: i64 = 1024;
+/// The settings for `CONFIG`.
+const LIMIT_NAME: &str = "slowlog-log-slower-than";
+const LENGTH_NAME: &str = "slowlog-max-len";
+
+/// Returns the loggable form of a command, or `None` to leave it out.
+pub type Redact = fn(&[Bytes]) -> Option<Vec<Bytes>>;
+
+/// Slow requests, newest first.
+pub struct SlowLog {
+    /// A negative threshold disables the log.
+    limit_us: AtomicI64,
+    kept: Mutex<Kept>,
+    redact: Redact,
+}
+
+struct Kept {
+    entries: VecDeque<Entry>,
+    length: usize,
+    next: i64,
+}
+
+struct Entry {
+    id: i64,
+    at_s: i64,
+    took_us: i64,
+    words: Vec<Bytes>,
+    address: String,
+    name: Bytes,
+}
+
+/// Times a request in flight.
+pub struct Timed {
+    pub log: Arc<SlowLog>,
+    pub client: Arc<Profile>,
+    pub since: Instant,
+    /// The first of its commands, and how many others there are.
+    pub words: Vec<Bytes>,
+    pub others: usize,
+}
+
+impl Timed {
+    /// Called when the reply is ready.
+    pub fn answered(&self) {
+        let log = &self.log;
+        log.note(&self.client, self.since, &self.words, self.others);
+    }
+}
+
+impl SlowLog {
+    pub fn new(redact: Redact) -> Self {
+        let kept = Kept {
+            entries: VecDeque::new(),
+            length: LENGTH,
+            next: 0,
+        };
+        Self {
+            limit_us: AtomicI64::new(LIMIT_US),
+            kept: Mutex::new(kept),
+            redact,
+        }
+    }
+
+    /// The newest `count` entries, as the reply to `SLOWLOG GET`.
+    pub fn newest(&self, count: usize) -> Value {
+        let kept = self.kept.lock();
+        Value::Array(kept.entries.iter().take(count).map(Entry::value).collect())
+    }
+
+    pub fn len(&self) -> usize {
+        self.kept.lock().entries.len()
+    }
+
+    pub fn clear(&self) {
+        self.kept.lock().entries.clear();
+    }
+
+    /// Records a completed request if it was slow.
+    pub fn note(&self, client: &Profile, since: Instant, words: &[Bytes], others: usize) {
+        let limit_us = self.limit_us.load(Ordering::Relaxed);
+        if limit_us < 0 {
+            return;
+        }
+        let took_us = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
+        if took_us < limit_us {
+            return;
+        }
+        let Some(mut words) = (self.redact)(words) else {
+            return;
+        };
+        if others > 0 {
+            words.push(format!("... ({others} more commands)").into());
+        }
+        let entry = Entry {
+            id: 0,
+            at_s: now_us() / 1_000_000,
+            took_us,
+            words,
+            address: client.line.address().to_string(),
+            name: client.said.lock().name.clone(),
+        };
+        self.kept.lock().add(entry);
+    }
+
+    /// The settings that `CONFIG` shows, with their values.
+    pub fn settings(&self) -> [(&'static str, String); 2] {
+        let limit_us = self.limit_us.load(Ordering::Relaxed);
+        let length = self.kept.lock().length;
+        [
+            (LIMIT_NAME, limit_us.to_string()),
+            (LENGTH_NAME, length.to_string()),
+        ]
+    }
+
+    /// Changes a setting. Returns `None` if `name` is not a slow log setting.
+    pub fn set(&self, name: &str, value: &[u8]) -> Option<Result<(), String>> {
+        let bounds = match name {
+            LIMIT_NAME => -1..=i64::MAX,
+            LENGTH_NAME => 0..=MAX_LENGTH,
+            _ => return None,
+        };
+        let Ok(value) = integer_arg(value) else {
+            return Some(Err("argument couldn't be parsed into an integer".into()));
+        };
+        if !bounds.contains(&value) {
+            let (least, most) = bounds.into_inner();
+            return Some(Err(format!(
+                "argument must be between {least} and {most} inclusive"
+            )));
+        }
+        match name {
+            LIMIT_NAME => self.limit_us.store(value, Ordering::Relaxed),
+            _ => self.kept.lock().resize(value as usize),
+        }
+        Some(Ok(()))
+    }
+}
+
+impl Kept {
+    fn add(&mut self, entry: Entry) {
+        let id = self.next;
+        self.next += 1;
+        self.entries.push_front(Entry { id, ..entry });
+        self.entries.truncate(self.length);
+    }
+
+    fn resize(&mut self, length: usize) {
+        self.length = length;
+        self.entries.truncate(length);
+    }
+}
+
+impl Entry {
+    fn value(&self) -> Value {
+        Value::Array(vec![
+            Value::Int(self.id),
+            Value::Int(self.at_s),
+            Value::Int(self.took_us),
+            Value::Array(self.words.iter().cloned().map(Value::Bulk).collect()),
+            Value::text(&*self.address),
+            Value::Bulk(self.name.clone()),
+        ])
+    }
+}
