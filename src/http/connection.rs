@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::exchange::Asker;
+use super::exchange::Exchange;
 use super::request::{self, Head, Method, Request};
 use super::response::{Response, Status};
-use super::worker::{Matter, Office};
+use super::worker::{Route, Worker};
 use crate::net::{Guest, Heard, Input, Line, Service};
 use crate::users::LOG_IN;
 
@@ -22,64 +22,66 @@ const PATHS: &str = "not found. Available paths:\n\
                      /keys/KEY  the value of a key; PUT and DELETE change it\n";
 
 /// The response to `Expect: 100-continue`.
-const GO_ON: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-pub struct Conversation {
-    office: Arc<Office>,
-    line: Line,
+pub struct Connection {
+    worker: Arc<Worker>,
+    conn: Line,
     /// Whether a request is partly received.
     has_begun: bool,
-    may_go_on: bool,
+    sent_continue: bool,
     /// Whether the connection closes after the current response.
     has_ended: bool,
     /// Whether any request on this connection has authenticated.
-    is_known: Arc<AtomicBool>,
+    is_authenticated: Arc<AtomicBool>,
 }
 
-impl Conversation {
-    pub fn new(office: Arc<Office>, line: Line) -> Self {
+impl Connection {
+    pub fn new(worker: Arc<Worker>, conn: Line) -> Self {
         Self {
-            office,
-            line,
+            worker,
+            conn,
             has_begun: false,
-            may_go_on: false,
+            sent_continue: false,
             has_ended: false,
-            is_known: Arc::default(),
+            is_authenticated: Arc::default(),
         }
     }
 
     fn answer(&mut self, request: Request) {
-        let matter = match &*request.path {
-            _ if request.method == Method::Options => Matter::Preflight,
-            "/" => Matter::Page,
-            "/readyz" => Matter::Ready {
+        let route = match &*request.path {
+            _ if request.method == Method::Options => Route::Preflight,
+            "/" => Route::Page,
+            "/readyz" => Route::Ready {
                 is_verbose: request
                     .query
                     .split('&')
                     .any(|word| word.starts_with("verbose")),
             },
-            "/status" => Matter::Status,
-            "/metrics" => Matter::Metrics,
-            "/user" => Matter::User,
-            "/keys" => Matter::Keys,
-            path if path.starts_with("/keys/") => Matter::Keys,
+            "/status" => Route::Status,
+            "/metrics" => Route::Metrics,
+            "/user" => Route::User,
+            "/keys" => Route::Keys,
+            path if path.starts_with("/keys/") => Route::Keys,
             path => {
                 let response = match path {
                     // No Host check: a supervisor may use any name, and kills the process if the
                     // probe fails.
-                    "/livez" => Response::text(Status::Fine, "ok\n"),
-                    _ => Response::text(Status::Missing, PATHS),
+                    "/livez" => Response::text(Status::Ok, "ok\n"),
+                    _ => Response::text(Status::NotFound, PATHS),
                 };
                 let bytes = response.bytes(request.method == Method::Head, request.is_last);
-                return self.line.say(|out| out.extend_from_slice(&bytes));
+                return self.conn.say(|out| out.extend_from_slice(&bytes));
             }
         };
-        self.office
-            .leave(matter, Asker::new(&self.line, &self.is_known, request));
+        self.worker.submit(
+            route,
+            Exchange::new(&self.conn, &self.is_authenticated, request),
+        );
     }
 
     fn lacks_credentials(&self, request: &Request) -> bool {
-        request.login.is_none() && self.office.home().turns_strangers_away()
+        request.login.is_none() && self.worker.context().turns_strangers_away()
     }
 
     /// Handles a request whose body is incomplete.
@@ -87,12 +89,12 @@ impl Conversation {
         self.has_begun = true;
         // Do not buffer a body without credentials.
         if self.lacks_credentials(&head.request) {
-            let response = Response::text(Status::LoggedOut, format!("{LOG_IN}\n"));
-            return self.refuse(&response.asking(head.request.is_of_page));
+            let response = Response::text(Status::Unauthorized, format!("{LOG_IN}\n"));
+            return self.refuse(&response.with_challenge(head.request.is_from_page));
         }
-        if head.waits && !self.may_go_on {
-            self.may_go_on = true;
-            self.line.say(|out| out.extend_from_slice(GO_ON));
+        if head.expects_continue && !self.sent_continue {
+            self.sent_continue = true;
+            self.conn.say(|out| out.extend_from_slice(CONTINUE));
         }
         Heard::Incomplete
     }
@@ -100,12 +102,12 @@ impl Conversation {
     /// Sends an error and closes the connection.
     fn refuse(&self, response: &Response) -> Heard {
         let bytes = response.bytes(false, true);
-        self.line.say(|out| out.extend_from_slice(&bytes));
+        self.conn.say(|out| out.extend_from_slice(&bytes));
         Heard::Farewell(None)
     }
 }
 
-impl Guest for Conversation {
+impl Guest for Connection {
     fn hear(&mut self, input: &mut Input, _: &mut dyn Service) -> Heard {
         if self.has_ended {
             return Heard::Farewell(None);
@@ -123,7 +125,7 @@ impl Guest for Conversation {
             return self.await_body(&head);
         }
         let body = input.take(len).slice(head.len..);
-        (self.has_begun, self.may_go_on) = (false, false);
+        (self.has_begun, self.sent_continue) = (false, false);
         // No keep-alive without credentials, to free the connection slot.
         self.has_ended = head.request.is_last || self.lacks_credentials(&head.request);
         self.answer(Request {
@@ -140,7 +142,7 @@ impl Guest for Conversation {
 
     /// Partial requests and unauthenticated connections time out, to free their slots.
     fn must_hurry(&self) -> bool {
-        let is_known = || self.is_known.load(Ordering::SeqCst);
-        self.has_begun || self.office.home().turns_strangers_away() && !is_known()
+        let is_authenticated = || self.is_authenticated.load(Ordering::SeqCst);
+        self.has_begun || self.worker.context().turns_strangers_away() && !is_authenticated()
     }
 }

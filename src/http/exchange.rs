@@ -9,43 +9,43 @@ use crate::net::{Denial, Hold, Line};
 use crate::users::Who;
 
 /// A request that awaits its response.
-pub struct Asker {
-    pub line: Line,
+pub struct Exchange {
+    pub conn: Line,
     pub request: Request,
     /// The origin that CORS allows to read the response.
-    pub reader: Option<String>,
+    pub allowed_origin: Option<String>,
     /// The authentication result, once known.
-    pub proved: Option<Result<Who, Denial>>,
+    pub auth_result: Option<Result<Who, Denial>>,
     /// The node's confirmation that it follows the log, once known.
     pub is_current: Option<Result<Who, Denial>>,
     /// Shared with the connection; set by its first successful login.
-    pub is_known: Arc<AtomicBool>,
+    pub is_authenticated: Arc<AtomicBool>,
     /// Pauses reading until the response is in the output buffer.
     _hold: Hold,
 }
 
-impl Asker {
-    pub fn new(line: &Line, is_known: &Arc<AtomicBool>, request: Request) -> Self {
+impl Exchange {
+    pub fn new(conn: &Line, is_authenticated: &Arc<AtomicBool>, request: Request) -> Self {
         Self {
-            _hold: line.hold(),
-            line: line.clone(),
-            reader: None,
-            proved: None,
+            _hold: conn.hold(),
+            conn: conn.clone(),
+            allowed_origin: None,
+            auth_result: None,
             is_current: None,
-            is_known: is_known.clone(),
+            is_authenticated: is_authenticated.clone(),
             request,
         }
     }
 
-    pub fn tell(self, response: Response) {
+    pub fn respond(self, response: Response) {
         let response = response
-            .read_by(self.reader.as_deref())
-            .asking(self.request.is_of_page);
+            .with_cors(self.allowed_origin.as_deref())
+            .with_challenge(self.request.is_from_page);
         let bytes = response.bytes(self.request.method == Method::Head, self.request.is_last);
-        self.line.say(|out| out.extend_from_slice(&bytes));
+        self.conn.say(|out| out.extend_from_slice(&bytes));
     }
 
     pub fn refuse(self, status: Status, why: &str) {
-        self.tell(Response::text(status, format!("{why}\n")));
+        self.respond(Response::text(status, format!("{why}\n")));
     }
 }

@@ -7,86 +7,94 @@
 use std::io;
 use std::time::Duration;
 
-use super::exchange::Asker;
-use super::keys::{self, Question};
+use super::exchange::Exchange;
+use super::keys::{self, KeyOp};
 use crate::client::{Attempt, Carrier, Errands, Fence, Options, Routes, Step, Told, Wish};
 use crate::net::Home;
 use crate::users::By;
 
 /// Longer than an election.
-pub const PATIENCE: Duration = Duration::from_secs(4);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long to wait for one node before trying another.
-const ATTEMPT: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The multiplexer's server 0 is reserved for the readiness probe.
 const FIRST: usize = 1;
 
 /// The key requests in flight, at most one per connection.
-pub struct ToLeader {
-    errands: Errands<Trip>,
+pub struct Forwarder {
+    dispatcher: Errands<InFlight>,
     pub fence: Fence,
 }
 
-struct Trip {
-    asker: Asker,
-    question: Question,
+struct InFlight {
+    exchange: Exchange,
+    op: KeyOp,
 }
 
-impl ToLeader {
+impl Forwarder {
     /// Fails if the node's own address is invalid.
-    pub fn new(home: &Home) -> io::Result<Self> {
-        let routes = Routes::new([home.address.clone()], Options::default().seed);
+    pub fn new(context: &Home) -> io::Result<Self> {
+        let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self {
-            errands: Errands::new(routes, PATIENCE, ATTEMPT),
+            dispatcher: Errands::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT),
             fence: Fence::default(),
         })
     }
 
-    /// Starts a request with the rights of `by`.
-    pub fn begin(&mut self, by: By, now: Duration, question: Question, wish: Wish, asker: Asker) {
-        let trip = Trip { asker, question };
-        self.errands.begin_for(by, now, wish, trip);
+    /// Starts a request with the rights of `principal`.
+    pub fn begin(
+        &mut self,
+        principal: By,
+        now: Duration,
+        op: KeyOp,
+        kind: Wish,
+        exchange: Exchange,
+    ) {
+        let in_flight = InFlight { exchange, op };
+        self.dispatcher.begin_for(principal, now, kind, in_flight);
     }
 
     /// Sends the attempts that are due, and responds to completed requests.
-    pub fn go_on(&mut self, home: &Home, carrier: &mut Carrier) {
-        self.errands.wake(carrier.now());
-        while let Some(step) = self.errands.step() {
+    pub fn poll(&mut self, context: &Home, multiplexer: &mut Carrier) {
+        self.dispatcher.wake(multiplexer.now());
+        while let Some(step) = self.dispatcher.step() {
             match step {
-                Step::Ask(attempt) => attempt_at(home, attempt, carrier),
-                Step::Done(Trip { asker, question }, result) => {
-                    asker.tell(keys::answer(&question, result));
+                Step::Ask(attempt) => attempt_at(context, attempt, multiplexer),
+                Step::Done(InFlight { exchange, op }, result) => {
+                    exchange.respond(keys::answer(&op, result));
                 }
             }
         }
     }
 
-    /// When [`Self::go_on`] must run next, unless a reply arrives first.
+    /// When [`Self::poll`] must run next, unless a reply arrives first.
     pub fn due(&self) -> Duration {
-        self.errands.due().unwrap_or(Duration::MAX)
+        self.dispatcher.due().unwrap_or(Duration::MAX)
     }
 
     /// Records an attempt's result. Returns it unchanged if it belongs to the readiness probe.
-    pub fn heard(&mut self, told: Told) -> Option<Told> {
-        let Some(server) = told.server.checked_sub(FIRST) else {
-            return Some(told);
+    pub fn on_completion(&mut self, completion: Told) -> Option<Told> {
+        let Some(server) = completion.server.checked_sub(FIRST) else {
+            return Some(completion);
         };
-        let result = self.fence.check(server, told.result);
-        self.errands.heard(told.at, (told.tag, server), result);
+        let result = self.fence.check(server, completion.result);
+        self.dispatcher
+            .heard(completion.at, (completion.tag, server), result);
         None
     }
 }
 
-fn attempt_at(home: &Home, attempt: Attempt, carrier: &mut Carrier) {
+fn attempt_at(context: &Home, attempt: Attempt, multiplexer: &mut Carrier) {
     // The advertised address may be unreachable from the node itself.
-    let address = if home.is_at(&attempt.address) {
-        home.listens.to_string()
+    let address = if context.is_at(&attempt.address) {
+        context.listens.to_string()
     } else {
         attempt.address
     };
-    let way = (attempt.server + FIRST, &*address);
+    let target = (attempt.server + FIRST, &*address);
     let ask = (attempt.ask, Fence::KNOWN);
-    carrier.ask(0, way, attempt.errand, ask, attempt.timeout);
+    multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
 }

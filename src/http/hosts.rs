@@ -19,7 +19,7 @@ pub fn host(address: &str) -> &str {
 
 /// Accepts IP addresses, this machine's names, member names and `--http-host` names. Clients other
 /// than browsers may omit the header.
-pub fn is_known(asked: &str, home: &Home, overview: &Overview) -> bool {
+pub fn is_known(asked: &str, context: &Home, overview: &Overview) -> bool {
     let asked = host(asked).trim_end_matches('.').to_ascii_lowercase();
     let is_address = asked.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     if asked.is_empty() || is_address || asked == "localhost" || asked.ends_with(".localhost") {
@@ -27,8 +27,8 @@ pub fn is_known(asked: &str, home: &Home, overview: &Overview) -> bool {
     }
     let members = overview.status.members.iter();
     let members = members.map(|(_, address)| host(address));
-    let settings = home.names.iter().map(String::as_str);
-    let mut names = members.chain(settings).chain([host(&home.address)]);
+    let settings = context.names.iter().map(String::as_str);
+    let mut names = members.chain(settings).chain([host(&context.address)]);
     names.any(|name| name.eq_ignore_ascii_case(&asked))
         || uname()
             .nodename()

@@ -27,7 +27,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 #[derive(Debug)]
-pub enum Question {
+pub enum KeyOp {
     /// List keys: the prefix and the page size.
     Page(Bytes, u32),
     Value,
@@ -36,8 +36,8 @@ pub enum Question {
 }
 
 /// Translates a request, or returns its 400 response.
-pub fn ask(request: &Request) -> Result<(Question, Wish), Response> {
-    let bad = |why: String| Response::text(Status::Bad, format!("{why}\n"));
+pub fn translate(request: &Request) -> Result<(KeyOp, Wish), Response> {
+    let bad = |why: String| Response::text(Status::BadRequest, format!("{why}\n"));
     let name = request.path.strip_prefix("/keys/");
     let key: Bytes = match name {
         None | Some("") => return page(request).map_err(bad),
@@ -52,7 +52,7 @@ pub fn ask(request: &Request) -> Result<(Question, Wish), Response> {
         Method::Delete => Step::Delete { key: key.clone() },
         Method::Get | Method::Head | Method::Options => {
             let read = reading(Step::Get { key });
-            return Ok((Question::Value, read));
+            return Ok((KeyOp::Value, read));
         }
     };
     let change = Transaction {
@@ -67,7 +67,7 @@ pub fn ask(request: &Request) -> Result<(Question, Wish), Response> {
         }],
         ..Transaction::default()
     };
-    Ok((Question::Change, Wish::Write(Op::Transact(change))))
+    Ok((KeyOp::Change, Wish::Write(Op::Transact(change))))
 }
 
 fn reading(step: Step) -> Wish {
@@ -89,10 +89,15 @@ fn decoded(text: &str) -> Bytes {
     percent_decode_str(text).collect()
 }
 
-fn page(request: &Request) -> Result<(Question, Wish), String> {
+fn page(request: &Request) -> Result<(KeyOp, Wish), String> {
     let words = request.query.split('&');
     let words = words.filter_map(|word| word.split_once('='));
-    let word = |name: &str| words.clone().find(|(its, _)| *its == name).map(|it| it.1);
+    let word = |name: &str| {
+        words
+            .clone()
+            .find(|(entry, _)| *entry == name)
+            .map(|it| it.1)
+    };
     let prefix = decoded(word("prefix").unwrap_or_default());
     let limit = match word("limit").map(str::parse) {
         None => PAGE.0,
@@ -111,7 +116,7 @@ fn page(request: &Request) -> Result<(Question, Wish), String> {
         limit,
         keys_only: true,
     };
-    Ok((Question::Page(prefix, limit), reading(step)))
+    Ok((KeyOp::Page(prefix, limit), reading(step)))
 }
 
 /// The preconditions from `If-Match` and `If-None-Match`.
@@ -141,7 +146,7 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
 }
 
 /// Builds the response from the store's result.
-pub fn answer(question: &Question, result: Result<Reply, Error>) -> Response {
+pub fn answer(op: &KeyOp, result: Result<Reply, Error>) -> Response {
     let Transacted {
         revision,
         held,
@@ -150,40 +155,43 @@ pub fn answer(question: &Question, result: Result<Reply, Error>) -> Response {
         Ok(Reply::Transacted(done)) => done,
         Ok(other) => {
             let why = format!("unexpected reply from the cluster: {other:?}\n");
-            return Response::text(Status::Unknown, why);
+            return Response::text(Status::GatewayTimeout, why);
         }
         Err(error) => return failed(&error),
     };
-    let missing = || Response::text(Status::Missing, "key not found\n");
-    match (question, outcomes.into_iter().next()) {
-        (Question::Page(prefix, limit), Some(Outcome::Records { records, next })) => {
+    let missing = || Response::text(Status::NotFound, "key not found\n");
+    match (op, outcomes.into_iter().next()) {
+        (KeyOp::Page(prefix, limit), Some(Outcome::Records { records, next })) => {
             let more = records.last().filter(|_| next.is_some());
             let next = more.map(|(last, _)| {
                 let (prefix, last) = (escaped(prefix), escaped(last));
                 format!("/keys?prefix={prefix}&after={last}&limit={limit}")
             });
-            let keys: Vec<Value> = records.iter().map(|(key, its)| listed(key, its)).collect();
+            let keys: Vec<Value> = records
+                .iter()
+                .map(|(key, entry)| listed(key, entry))
+                .collect();
             let page = json!({"keys": keys, "next": next}).to_string();
-            Response::new(Status::Fine, "application/json", page)
+            Response::new(Status::Ok, "application/json", page)
         }
-        (Question::Value, Some(Outcome::Found(found))) => found.map_or_else(missing, value),
+        (KeyOp::Value, Some(Outcome::Found(found))) => found.map_or_else(missing, value),
         (_, Some(Outcome::Records { records, .. })) if !held => {
             let why = "precondition failed; the key was not changed. Another client may have \
                        created, modified or deleted it\n";
-            let response = Response::text(Status::Changed, why);
+            let response = Response::text(Status::PreconditionFailed, why);
             match records.first() {
-                Some((_, its)) => response.with("etag", tag(its.modified)),
+                Some((_, entry)) => response.with("etag", tag(entry.modified)),
                 None => response,
             }
         }
-        (_, Some(Outcome::Put(version))) => Response::text(Status::Done, "")
+        (_, Some(Outcome::Put(version))) => Response::text(Status::NoContent, "")
             .with("etag", tag(revision))
             .with("kv-version", version),
-        (_, Some(Outcome::Deleted(true))) => Response::text(Status::Done, ""),
+        (_, Some(Outcome::Deleted(true))) => Response::text(Status::NoContent, ""),
         (_, Some(Outcome::Deleted(false))) => missing(),
         (_, other) => {
             let why = format!("unexpected reply from the cluster: {other:?}\n");
-            Response::text(Status::Unknown, why)
+            Response::text(Status::GatewayTimeout, why)
         }
     }
 }
@@ -197,8 +205,8 @@ fn escaped(key: &[u8]) -> String {
 }
 
 /// A list entry. A key that is not UTF-8 is shown escaped; `path` is always exact.
-fn listed(key: &[u8], its: &Versioned) -> Value {
-    let (ttl_ms, lease) = match its.expiry {
+fn listed(key: &[u8], entry: &Versioned) -> Value {
+    let (ttl_ms, lease) = match entry.expiry {
         Expiry::Never => (None, None),
         Expiry::In(ms) => (Some(ms), None),
         Expiry::Lease(lease) => (None, Some(lease)),
@@ -209,8 +217,8 @@ fn listed(key: &[u8], its: &Versioned) -> Value {
             Err(_) => key.escape_ascii().to_string(),
         },
         "path": format!("/keys/{}", escaped(key)),
-        "version": its.version,
-        "revision": its.modified,
+        "version": entry.version,
+        "revision": entry.modified,
         "ttl_ms": ttl_ms,
         "lease": lease,
     })
@@ -222,7 +230,7 @@ fn value(found: Versioned) -> Response {
         Ok(_) => "text/plain; charset=utf-8",
         Err(_) => "application/octet-stream",
     };
-    let response = Response::new(Status::Fine, kind, found.value)
+    let response = Response::new(Status::Ok, kind, found.value)
         .with("etag", tag(found.modified))
         .with("kv-version", found.version);
     match found.expiry {
@@ -236,12 +244,12 @@ fn failed(error: &Error) -> Response {
     let (status, why) = match (error, error.kind()) {
         // This node has not heard of the first user yet.
         (Error::Denied { reason, .. }, _) if reason == LOG_IN => {
-            (Status::LoggedOut, reason.clone())
+            (Status::Unauthorized, reason.clone())
         }
-        (Error::Denied { reason, .. }, _) => (Status::Denied, reason.clone()),
-        (Error::No { reason, .. }, _) => (Status::Bad, reason.clone()),
-        (_, Kind::Unknown) => (Status::Unknown, error.to_string()),
-        (_, Kind::No) => (Status::Bad, error.to_string()),
+        (Error::Denied { reason, .. }, _) => (Status::Forbidden, reason.clone()),
+        (Error::No { reason, .. }, _) => (Status::BadRequest, reason.clone()),
+        (_, Kind::Unknown) => (Status::GatewayTimeout, error.to_string()),
+        (_, Kind::No) => (Status::BadRequest, error.to_string()),
         _ => (Status::Unavailable, error.to_string()),
     };
     Response::text(status, format!("{why}\n"))

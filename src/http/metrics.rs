@@ -286,7 +286,7 @@ impl Page {
     }
 
     fn process(&mut self) {
-        for (name, help, value) in process::numbers() {
+        for (name, help, value) in process::metrics() {
             self.one(name, help, value);
         }
     }

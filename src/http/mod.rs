@@ -34,16 +34,16 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use connection::Conversation;
+use connection::Connection;
 use request::MAX_HEAD;
 use response::{Response, Status};
-use worker::Office;
+use worker::Worker;
 
 use crate::net::{Guest, Home, Host, Line, Service};
 
 /// Accepts HTTP connections and owns the worker thread.
-struct Porter {
-    office: Arc<Office>,
+struct Acceptor {
+    worker: Arc<Worker>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -62,13 +62,13 @@ struct Porter {
 ///
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
-pub fn host(home: Home) -> io::Result<Box<dyn Host>> {
-    let (office, thread) = Office::open(home)?;
+pub fn host(context: Home) -> io::Result<Box<dyn Host>> {
+    let (worker, thread) = Worker::start(context)?;
     let thread = Some(thread);
-    Ok(Box::new(Porter { office, thread }))
+    Ok(Box::new(Acceptor { worker, thread }))
 }
 
-impl Host for Porter {
+impl Host for Acceptor {
     /// Looks for the HTTP version, because an inline Redis command can also start with `GET`.
     fn knows(&self, first: &[u8]) -> Option<bool> {
         if !first.first()?.is_ascii_uppercase() {
@@ -87,8 +87,8 @@ impl Host for Porter {
         }
     }
 
-    fn receive(&self, line: Line) -> Box<dyn Guest> {
-        Box::new(Conversation::new(self.office.clone(), line))
+    fn receive(&self, conn: Line) -> Box<dyn Guest> {
+        Box::new(Connection::new(self.worker.clone(), conn))
     }
 
     fn is_for_operators(&self) -> bool {
@@ -96,7 +96,7 @@ impl Host for Porter {
     }
 
     fn flush(&self, node: &mut dyn Service) -> bool {
-        self.office.check_access(node);
+        self.worker.check_access(node);
         false
     }
 
@@ -110,9 +110,9 @@ impl Host for Porter {
     }
 }
 
-impl Drop for Porter {
+impl Drop for Acceptor {
     fn drop(&mut self) {
-        self.office.close();
+        self.worker.close();
         if let Some(thread) = self.thread.take() {
             // A thread that panicked has reported the panic itself.
             let _ = thread.join();

@@ -6,9 +6,9 @@ use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The name, help text and value of each available metric.
-pub fn numbers() -> Vec<(&'static str, &'static str, f64)> {
+pub fn metrics() -> Vec<(&'static str, &'static str, f64)> {
     let used = clock_gettime(ClockId::ProcessCPUTime);
-    let mut numbers = vec![(
+    let mut metrics = vec![(
         "process_cpu_seconds_total",
         "User and system CPU time.",
         used.tv_sec as f64 + used.tv_nsec as f64 / 1e9,
@@ -21,20 +21,20 @@ pub fn numbers() -> Vec<(&'static str, &'static str, f64)> {
     };
     if let Some(kib) = field("VmRSS:") {
         let help = "Resident memory size.";
-        numbers.push(("process_resident_memory_bytes", help, kib * 1024.0));
+        metrics.push(("process_resident_memory_bytes", help, kib * 1024.0));
     }
     if let Some(threads) = field("Threads:") {
-        numbers.push(("process_threads", "Threads of this process.", threads));
+        metrics.push(("process_threads", "Threads of this process.", threads));
     }
     if let Ok(files) = fs::read_dir("/proc/self/fd") {
         // One descriptor is this directory listing.
         let open = files.count().saturating_sub(1);
         let help = "Open file descriptors.";
-        numbers.push(("process_open_fds", help, open as f64));
+        metrics.push(("process_open_fds", help, open as f64));
     }
     if let Some(most) = getrlimit(Resource::Nofile).current {
         let help = "File descriptor limit.";
-        numbers.push(("process_max_fds", help, most as f64));
+        metrics.push(("process_max_fds", help, most as f64));
     }
-    numbers
+    metrics
 }

@@ -38,7 +38,7 @@ pub struct Request {
     /// Browsers send `Origin` on cross-origin requests, and on every `PUT` and `DELETE`.
     pub origin: Option<String>,
     /// Whether the web page sent this to its own node (`X-Requested-With`).
-    pub is_of_page: bool,
+    pub is_from_page: bool,
     pub login: Option<Login>,
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
@@ -56,7 +56,7 @@ pub struct Head {
     /// The length of the body.
     pub body: usize,
     /// Whether the client sent `Expect: 100-continue`.
-    pub waits: bool,
+    pub expects_continue: bool,
 }
 
 /// The status and body of an error response.
@@ -72,15 +72,15 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
         Ok(_) | Err(Error::TooManyHeaders) => {
             let most = format!("{MAX_HEAD} bytes and {MAX_HEADERS} headers");
             return Err((
-                Status::HeadTooLarge,
+                Status::HeadersTooLarge,
                 format!("request headers are limited to {most}\n"),
             ));
         }
         Err(Error::Version) => {
             let why = "only HTTP/1.1 and HTTP/1.0 are supported\n";
-            return Err((Status::OtherVersion, why.to_string()));
+            return Err((Status::VersionNotSupported, why.to_string()));
         }
-        Err(error) => return Err((Status::Bad, format!("malformed request: {error}\n"))),
+        Err(error) => return Err((Status::BadRequest, format!("malformed request: {error}\n"))),
     };
     let target = head.path.unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -97,7 +97,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
         },
         host: text("host").unwrap_or_default(),
         origin: text("origin"),
-        is_of_page: text("x-requested-with").is_some(),
+        is_from_page: text("x-requested-with").is_some(),
         login: text("authorization").and_then(|text| login(&text)),
         if_match: text("if-match"),
         if_none_match: text("if-none-match"),
@@ -107,7 +107,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
         request,
         len,
         body: body(head.headers, method)?,
-        waits: text("expect").is_some_and(|text| text.eq_ignore_ascii_case("100-continue")),
+        expects_continue: text("expect")
+            .is_some_and(|text| text.eq_ignore_ascii_case("100-continue")),
     }))
 }
 
@@ -122,7 +123,7 @@ fn method(name: &str, path: &str) -> Result<Method, Refusal> {
         _ => {
             let why =
                 format!("method {name} not allowed: use GET, or PUT and DELETE for /keys/KEY\n");
-            Err((Status::NotAllowed, why))
+            Err((Status::MethodNotAllowed, why))
         }
     }
 }
@@ -139,32 +140,32 @@ fn body(headers: &[Header<'_>], method: Method) -> Result<usize, Refusal> {
     let refuse = |status, why: &str| Err((status, format!("{why}\n")));
     if text(headers, "transfer-encoding").is_some() {
         let why = "Transfer-Encoding is not supported: send Content-Length";
-        return refuse(Status::NoLength, why);
+        return refuse(Status::LengthRequired, why);
     }
     let named = headers.iter();
     let named = named.filter(|header| header.name.eq_ignore_ascii_case(LENGTH));
     // Duplicate lengths would allow request smuggling through a proxy.
     if named.count() > 1 {
-        return refuse(Status::Bad, "duplicate Content-Length");
+        return refuse(Status::BadRequest, "duplicate Content-Length");
     }
     let length = match text(headers, LENGTH) {
         Some(text) if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) => {
-            return refuse(Status::Bad, "invalid Content-Length");
+            return refuse(Status::BadRequest, "invalid Content-Length");
         }
         // A length that overflows is too large anyway.
         Some(text) => text.parse().unwrap_or(usize::MAX),
         None if method == Method::Put => {
-            return refuse(Status::NoLength, "PUT requires Content-Length");
+            return refuse(Status::LengthRequired, "PUT requires Content-Length");
         }
         None => 0,
     };
     match method {
         Method::Put if length > MAX_BODY => refuse(
-            Status::TooLarge,
+            Status::ContentTooLarge,
             &format!("HTTP values are limited to {MAX_BODY} bytes: use kvcli for larger ones"),
         ),
         Method::Put => Ok(length),
-        _ if length > 0 => refuse(Status::Bad, "only a PUT has a body here"),
+        _ if length > 0 => refuse(Status::BadRequest, "only a PUT has a body here"),
         _ => Ok(0),
     }
 }
@@ -223,18 +224,24 @@ mod tests {
 
     #[test]
     fn what_is_not_served_is_refused_by_its_own_status() {
-        assert_eq!(refused("POST / HTTP/1.1\r\n\r\n"), Status::NotAllowed);
-        assert_eq!(refused("GET / HTTP/2.0\r\n\r\n"), Status::OtherVersion);
-        assert_eq!(refused("GET / HTTP/1.1\r\nno colon\r\n\r\n"), Status::Bad);
+        assert_eq!(refused("POST / HTTP/1.1\r\n\r\n"), Status::MethodNotAllowed);
+        assert_eq!(
+            refused("GET / HTTP/2.0\r\n\r\n"),
+            Status::VersionNotSupported
+        );
+        assert_eq!(
+            refused("GET / HTTP/1.1\r\nno colon\r\n\r\n"),
+            Status::BadRequest
+        );
         let with_body = "GET / HTTP/1.1\r\ncontent-length: 3\r\n\r\n";
-        assert_eq!(refused(with_body), Status::Bad);
+        assert_eq!(refused(with_body), Status::BadRequest);
         let long = format!("GET /{} HTTP/1.1\r\n", "a".repeat(MAX_HEAD));
-        assert_eq!(refused(&long), Status::HeadTooLarge);
+        assert_eq!(refused(&long), Status::HeadersTooLarge);
         let many = format!(
             "GET / HTTP/1.1\r\n{}\r\n",
             "a: b\r\n".repeat(MAX_HEADERS + 1)
         );
-        assert_eq!(refused(&many), Status::HeadTooLarge);
+        assert_eq!(refused(&many), Status::HeadersTooLarge);
     }
 
     #[test]
@@ -242,24 +249,30 @@ mod tests {
         let put = |headers: &str| format!("PUT /keys/k HTTP/1.1\r\n{headers}\r\n");
         let head = parse(put("Content-Length: 3\r\nExpect: 100-continue\r\n").as_bytes());
         let head = head.unwrap().unwrap();
-        assert_eq!((head.body, head.waits), (3, true));
+        assert_eq!((head.body, head.expects_continue), (3, true));
         let cases = [
-            ("", Status::NoLength),
-            ("transfer-encoding: chunked\r\n", Status::NoLength),
-            ("content-length: +3\r\n", Status::Bad),
-            ("content-length: 3\r\nContent-Length: 4\r\n", Status::Bad),
-            ("content-length: 1048577\r\n", Status::TooLarge),
+            ("", Status::LengthRequired),
+            ("transfer-encoding: chunked\r\n", Status::LengthRequired),
+            ("content-length: +3\r\n", Status::BadRequest),
+            (
+                "content-length: 3\r\nContent-Length: 4\r\n",
+                Status::BadRequest,
+            ),
+            ("content-length: 1048577\r\n", Status::ContentTooLarge),
             (
                 "content-length: 99999999999999999999999\r\n",
-                Status::TooLarge,
+                Status::ContentTooLarge,
             ),
         ];
         for (headers, status) in cases {
             assert_eq!(refused(&put(headers)), status, "{headers}");
         }
-        assert_eq!(refused("PUT /status HTTP/1.1\r\n\r\n"), Status::NotAllowed);
+        assert_eq!(
+            refused("PUT /status HTTP/1.1\r\n\r\n"),
+            Status::MethodNotAllowed
+        );
         let with_body = "DELETE /keys/k HTTP/1.1\r\ncontent-length: 3\r\n\r\n";
-        assert_eq!(refused(with_body), Status::Bad);
+        assert_eq!(refused(with_body), Status::BadRequest);
     }
 
     #[test]

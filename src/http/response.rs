@@ -4,42 +4,42 @@ use bytes::Bytes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    Fine = 200,
-    Done = 204,
-    Bad = 400,
-    LoggedOut = 401,
-    Denied = 403,
-    Missing = 404,
-    NotAllowed = 405,
-    NoLength = 411,
-    Changed = 412,
-    TooLarge = 413,
+    Ok = 200,
+    NoContent = 204,
+    BadRequest = 400,
+    Unauthorized = 401,
+    Forbidden = 403,
+    NotFound = 404,
+    MethodNotAllowed = 405,
+    LengthRequired = 411,
+    PreconditionFailed = 412,
+    ContentTooLarge = 413,
     Misdirected = 421,
-    HeadTooLarge = 431,
+    HeadersTooLarge = 431,
     Unavailable = 503,
     /// The outcome of the request is unknown.
-    Unknown = 504,
-    OtherVersion = 505,
+    GatewayTimeout = 504,
+    VersionNotSupported = 505,
 }
 
 impl Status {
     fn reason(self) -> &'static str {
         match self {
-            Self::Fine => "OK",
-            Self::Done => "No Content",
-            Self::Bad => "Bad Request",
-            Self::LoggedOut => "Unauthorized",
-            Self::Denied => "Forbidden",
-            Self::Missing => "Not Found",
-            Self::NotAllowed => "Method Not Allowed",
-            Self::NoLength => "Length Required",
-            Self::Changed => "Precondition Failed",
-            Self::TooLarge => "Content Too Large",
+            Self::Ok => "OK",
+            Self::NoContent => "No Content",
+            Self::BadRequest => "Bad Request",
+            Self::Unauthorized => "Unauthorized",
+            Self::Forbidden => "Forbidden",
+            Self::NotFound => "Not Found",
+            Self::MethodNotAllowed => "Method Not Allowed",
+            Self::LengthRequired => "Length Required",
+            Self::PreconditionFailed => "Precondition Failed",
+            Self::ContentTooLarge => "Content Too Large",
             Self::Misdirected => "Misdirected Request",
-            Self::HeadTooLarge => "Request Header Fields Too Large",
+            Self::HeadersTooLarge => "Request Header Fields Too Large",
             Self::Unavailable => "Service Unavailable",
-            Self::Unknown => "Gateway Timeout",
-            Self::OtherVersion => "HTTP Version Not Supported",
+            Self::GatewayTimeout => "Gateway Timeout",
+            Self::VersionNotSupported => "HTTP Version Not Supported",
         }
     }
 }
@@ -62,7 +62,7 @@ impl Response {
     /// `kind` is the media type.
     pub fn new(status: Status, kind: &'static str, body: impl Into<Bytes>) -> Self {
         let headers = match status {
-            Status::NotAllowed => "allow: GET, HEAD\r\n",
+            Status::MethodNotAllowed => "allow: GET, HEAD\r\n",
             _ => "",
         };
         Self {
@@ -84,22 +84,24 @@ impl Response {
     }
 
     /// Adds the CORS headers for an allowed origin.
-    pub fn read_by(self, reader: Option<&str>) -> Self {
-        match reader {
-            Some(reader) => self.with("access-control-allow-origin", reader).with(
-                "access-control-expose-headers",
-                "etag, kv-version, kv-ttl-ms",
-            ),
+    pub fn with_cors(self, allowed_origin: Option<&str>) -> Self {
+        match allowed_origin {
+            Some(allowed_origin) => self
+                .with("access-control-allow-origin", allowed_origin)
+                .with(
+                    "access-control-expose-headers",
+                    "etag, kv-version, kv-ttl-ms",
+                ),
             None => self,
         }
     }
 
     /// Adds the challenge to a 401. The web page has its own login form, so it gets a scheme other
     /// than `Basic`, which would open the browser's dialog.
-    pub fn asking(self, is_of_page: bool) -> Self {
-        let kind = if is_of_page { "Form" } else { "Basic" };
+    pub fn with_challenge(self, is_from_page: bool) -> Self {
+        let kind = if is_from_page { "Form" } else { "Basic" };
         match self.status {
-            Status::LoggedOut => self.with(
+            Status::Unauthorized => self.with(
                 "www-authenticate",
                 format_args!("{kind} realm=\"raftkv\", charset=\"UTF-8\""),
             ),
@@ -117,7 +119,7 @@ impl Response {
         } = self;
         let (number, reason, length) = (*status as u16, status.reason(), body.len());
         let mut text = format!("HTTP/1.1 {number} {reason}\r\n");
-        if *status != Status::Done {
+        if *status != Status::NoContent {
             text += &format!("content-type: {kind}\r\ncontent-length: {length}\r\n");
         }
         text += &format!(
@@ -142,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_length_is_that_of_the_body_also_without_it() {
-        let response = Response::text(Status::NotAllowed, "nö\n");
+        let response = Response::text(Status::MethodNotAllowed, "nö\n");
         let whole = String::from_utf8(response.bytes(false, true)).unwrap();
         assert!(
             whole.starts_with("HTTP/1.1 405 Method Not Allowed\r\n"),

@@ -14,12 +14,12 @@ use crate::wire::members::MemberReport;
 use crate::wire::replica::gauge;
 
 /// The node's `kvcli -o json status` fields, plus member progress and request latencies.
-pub fn json(home: &Home, overview: &Overview) -> Value {
+pub fn json(context: &Home, overview: &Overview) -> Value {
     let (status, report) = (&overview.status, &overview.members);
     let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
     let member = |(id, address): &(NodeId, String)| {
-        let its = report.members.iter().find(|member| member.id == *id);
-        let of = |part: fn(&MemberReport) -> u64| its.map(part);
+        let entry = report.members.iter().find(|member| member.id == *id);
+        let of = |part: fn(&MemberReport) -> u64| entry.map(part);
         json!({
             "id": id,
             "address": address,
@@ -33,7 +33,7 @@ pub fn json(home: &Home, overview: &Overview) -> Value {
     all.insert("version".into(), json!(env!("CARGO_PKG_VERSION")));
     let members: Vec<Value> = status.members.iter().map(member).collect();
     all.insert("members".into(), json!(members));
-    all.insert("http_port".into(), json!(home.admin.map(|it| it.port())));
+    all.insert("http_port".into(), json!(context.admin.map(|it| it.port())));
     all.insert("durable".into(), json!(overview.durable));
     all.insert("change".into(), json!(report.blocker));
     all.insert("clients".into(), json!(overview.clients));
@@ -79,12 +79,15 @@ pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check;
 }
 
 /// The client's user and permissions. Both are null while authentication is off.
-pub fn user(users: &Users, by: By, request: &Request) -> Value {
-    if by.user().is_some_and(|id| Who::User(id).is_provisional()) {
+pub fn user(users: &Users, principal: By, request: &Request) -> Value {
+    if principal
+        .user()
+        .is_some_and(|id| Who::User(id).is_provisional())
+    {
         let name = request.login.as_ref().map(|login| &login.user);
         return json!({"user": name, "grants": []});
     }
-    let user = by.user().and_then(|id| users.get(id));
+    let user = principal.user().and_then(|id| users.get(id));
     let grant = |grant: &Grant| {
         let prefix = String::from_utf8_lossy(&grant.prefix);
         json!({"right": grant.right.to_string(), "prefix": prefix})
@@ -96,8 +99,8 @@ pub fn user(users: &Users, by: By, request: &Request) -> Value {
 /// The request's origin, if it may read responses and change keys. Only pages served by a member
 /// qualify, under the member's name or the requested host name. Otherwise any site could use a
 /// cluster that the visitor's browser reaches.
-pub fn reader(
-    home: &Home,
+pub fn allowed_origin(
+    context: &Home,
     overview: &Overview,
     request: &Request,
     is_encrypted: bool,
@@ -109,9 +112,9 @@ pub fn reader(
         return None;
     }
     // All members are assumed to use the same admin port.
-    let apart = home.admin.map(|admin| admin.port().to_string());
+    let admin_port = context.admin.map(|admin| admin.port().to_string());
     let is_of = |address: &str| {
-        let port = apart.as_deref().or(port(address));
+        let port = admin_port.as_deref().or(port(address));
         let hosts = [machine(&request.host), machine(address)];
         port == self::port(place) && hosts.contains(&machine(place))
     };

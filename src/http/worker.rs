@@ -11,8 +11,8 @@ use bytes::Bytes;
 use mio::Waker;
 use parking_lot::Mutex;
 
-use super::exchange::Asker;
-use super::forwarder::{self, ToLeader};
+use super::exchange::Exchange;
+use super::forwarder::{self, Forwarder};
 use super::response::{Response, Status};
 use super::{hosts, keys, metrics, status};
 use crate::client::{Carrier, Told};
@@ -24,7 +24,7 @@ use crate::wire::codec;
 use crate::wire::handshake::Login;
 
 /// The timeout of the readiness read. Probes usually wait at least a second.
-const PATIENCE: Duration = Duration::from_millis(800);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The self-contained web page.
 const PAGE: &str = concat!(
@@ -42,7 +42,7 @@ const PAGE: &str = concat!(
 );
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Matter {
+pub enum Route {
     Page,
     Ready {
         is_verbose: bool,
@@ -55,9 +55,9 @@ pub enum Matter {
     Preflight,
 }
 
-impl Matter {
+impl Route {
     /// Whether the route needs no authentication.
-    fn is_for_strangers(self) -> bool {
+    fn is_public(self) -> bool {
         matches!(
             self,
             Self::Page | Self::Preflight | Self::Ready { is_verbose: false }
@@ -75,56 +75,60 @@ enum Check {
 }
 
 /// The queues between the event loop and the thread, with at most one request per connection.
-pub struct Office {
-    home: Home,
-    inbox: Mutex<Vec<(Matter, Asker)>>,
+pub struct Worker {
+    context: Home,
+    inbox: Mutex<Vec<(Route, Exchange)>>,
     /// Checks for the event loop to submit to the node.
-    checks: Mutex<Vec<(Check, Matter, Asker)>>,
+    checks: Mutex<Vec<(Check, Route, Exchange)>>,
     waker: Waker,
-    closes: AtomicBool,
+    is_stopping: AtomicBool,
 }
 
 /// Readiness probes by read id. Concurrent probes share one read on the leader.
-type Waiting = BTreeMap<usize, (Overview, Vec<(Tells, Asker)>)>;
+type Waiting = BTreeMap<usize, (Overview, Vec<(Verbosity, Exchange)>)>;
 
 /// The detail in a readiness response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tells {
+enum Verbosity {
     Nothing,
     /// List the checks only if one fails.
-    Trouble,
+    OnFailure,
     All,
 }
 
-impl Office {
+impl Worker {
     /// Starts the thread.
-    pub fn open(home: Home) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
-        let carrier = Carrier::of_node(home.cluster.clone(), &home.address, home.tls.clone())?;
-        let to_leader = ToLeader::new(&home)?;
-        let office = Arc::new(Self {
-            home,
+    pub fn start(context: Home) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+        let multiplexer = Carrier::of_node(
+            context.cluster.clone(),
+            &context.address,
+            context.tls.clone(),
+        )?;
+        let forwarder = Forwarder::new(&context)?;
+        let worker = Arc::new(Self {
+            context,
             inbox: Mutex::default(),
             checks: Mutex::default(),
-            waker: carrier.waker()?,
-            closes: AtomicBool::new(false),
+            waker: multiplexer.waker()?,
+            is_stopping: AtomicBool::new(false),
         });
-        let shared = office.clone();
+        let shared = worker.clone();
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
-            if let Err(error) = shared.work(carrier, to_leader) {
+            if let Err(error) = shared.run(multiplexer, forwarder) {
                 log::error!("the HTTP worker stopped: {error}");
             }
         })?;
-        Ok((office, thread))
+        Ok((worker, thread))
     }
 
-    pub fn home(&self) -> &Home {
-        &self.home
+    pub fn context(&self) -> &Home {
+        &self.context
     }
 
     /// Queues a request for the thread.
-    pub fn leave(&self, matter: Matter, asker: Asker) {
+    pub fn submit(&self, route: Route, exchange: Exchange) {
         let mut inbox = self.inbox.lock();
-        inbox.push((matter, asker));
+        inbox.push((route, exchange));
         // If the inbox was not empty, a wake-up is already pending.
         if inbox.len() == 1 {
             self.wake();
@@ -133,36 +137,40 @@ impl Office {
 
     /// Submits the queued checks, on the event loop. Each request is requeued with its result.
     pub fn check_access(self: &Arc<Self>, node: &mut dyn Service) {
-        for (check, matter, mut asker) in std::mem::take(&mut *self.checks.lock()) {
-            let (office, from) = (self.clone(), asker.line.address());
+        for (check, route, mut exchange) in std::mem::take(&mut *self.checks.lock()) {
+            let (worker, from) = (self.clone(), exchange.conn.address());
             let is_readiness = matches!(check, Check::Readiness);
-            let tell = Box::new(move |result| {
+            let on_result = Box::new(move |result| {
                 if is_readiness {
-                    asker.is_current = Some(result);
+                    exchange.is_current = Some(result);
                 } else {
-                    asker.proved = Some(result);
+                    exchange.auth_result = Some(result);
                 }
-                office.leave(matter, asker);
+                worker.submit(route, exchange);
             });
             match check {
-                Check::Login(login) => node.log_in(login, from, tell),
-                Check::Provisional(who) => {
-                    node.confirm(who, Patience::AcrossElections(forwarder::PATIENCE), tell)
+                Check::Login(login) => node.log_in(login, from, on_result),
+                Check::Provisional(who) => node.confirm(
+                    who,
+                    Patience::AcrossElections(forwarder::REQUEST_TIMEOUT),
+                    on_result,
+                ),
+                Check::Readiness => {
+                    node.confirm(Who::Nobody, Patience::WhileLed(PROBE_TIMEOUT), on_result)
                 }
-                Check::Readiness => node.confirm(Who::Nobody, Patience::WhileLed(PATIENCE), tell),
             }
         }
     }
 
     /// Queues a check for the event loop.
-    fn check(&self, check: Check, matter: Matter, asker: Asker) {
-        self.checks.lock().push((check, matter, asker));
-        (self.home.wake)();
+    fn check(&self, check: Check, route: Route, exchange: Exchange) {
+        self.checks.lock().push((check, route, exchange));
+        (self.context.wake)();
     }
 
     /// Stops the thread.
     pub fn close(&self) {
-        self.closes.store(true, Ordering::SeqCst);
+        self.is_stopping.store(true, Ordering::SeqCst);
         self.wake();
     }
 
@@ -172,37 +180,40 @@ impl Office {
         }
     }
 
-    fn work(&self, mut carrier: Carrier, mut to_leader: ToLeader) -> io::Result<()> {
-        let (mut told, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
-        while !self.closes.load(Ordering::SeqCst) {
+    fn run(&self, mut multiplexer: Carrier, mut forwarder: Forwarder) -> io::Result<()> {
+        let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
+        while !self.is_stopping.load(Ordering::SeqCst) {
             let inbox = std::mem::take(&mut *self.inbox.lock());
             if !inbox.is_empty() {
-                let overview = (self.home.look)();
-                to_leader.fence.learn(&overview.members);
-                let mut desk = Desk {
-                    office: self,
+                let overview = (self.context.look)();
+                forwarder.fence.learn(&overview.members);
+                let mut batch = Batch {
+                    worker: self,
                     overview: &overview,
-                    now: carrier.now(),
-                    to_leader: &mut to_leader,
+                    now: multiplexer.now(),
+                    forwarder: &mut forwarder,
                     ready: Vec::new(),
                     metrics: None,
                     status: None,
                 };
                 inbox
                     .into_iter()
-                    .for_each(|(it, asker)| desk.take(it, asker));
-                let ready = desk.ready;
+                    .for_each(|(it, exchange)| batch.authorize(it, exchange));
+                let ready = batch.ready;
                 if !ready.is_empty() {
                     last += 1;
-                    self.ask_leader(&overview, last, &mut carrier);
+                    self.ask_leader(&overview, last, &mut multiplexer);
                     waiting.insert(last, (overview, ready));
                 }
             }
-            to_leader.go_on(&self.home, &mut carrier);
-            carrier.wait(to_leader.due(), &mut told)?;
-            for told in told.drain(..).filter_map(|told| to_leader.heard(told)) {
-                if let Some((overview, askers)) = waiting.remove(&told.tag) {
-                    tell_readiness(&overview, told, askers);
+            forwarder.poll(&self.context, &mut multiplexer);
+            multiplexer.wait(forwarder.due(), &mut completions)?;
+            for completion in completions
+                .drain(..)
+                .filter_map(|completion| forwarder.on_completion(completion))
+            {
+                if let Some((overview, probes)) = waiting.remove(&completion.tag) {
+                    respond_to_probes(&overview, completion, probes);
                 }
             }
         }
@@ -210,130 +221,133 @@ impl Office {
     }
 
     /// Sends the readiness read to the leader, or to this node if no leader is known.
-    fn ask_leader(&self, overview: &Overview, tag: usize, carrier: &mut Carrier) {
+    fn ask_leader(&self, overview: &Overview, tag: usize, multiplexer: &mut Carrier) {
         let status = &overview.status;
         let mut members = status.members.iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
-        let here = self.home.listens.to_string();
+        let here = self.context.listens.to_string();
         let address = leader.map_or(&here, |(_, address)| address);
         let query = Query::Get {
             key: Bytes::from_static(b"readyz"),
         };
-        let by = if (self.home.users)().is_empty() {
+        let principal = if (self.context.users)().is_empty() {
             By::Nobody
         } else {
             By::Node
         };
-        let ask = Ask::Query(by.sign(&codec::to_bytes(&query)));
-        carrier.ask(0, (0, address), tag, (ask, 0), PATIENCE);
+        let ask = Ask::Query(principal.sign(&codec::to_bytes(&query)));
+        multiplexer.ask(0, (0, address), tag, (ask, 0), PROBE_TIMEOUT);
     }
 }
 
 /// Serves one drained inbox from a single overview of the node.
-struct Desk<'a> {
-    office: &'a Office,
+struct Batch<'a> {
+    worker: &'a Worker,
     overview: &'a Overview,
     now: Duration,
-    to_leader: &'a mut ToLeader,
+    forwarder: &'a mut Forwarder,
     /// The readiness probes in this batch.
-    ready: Vec<(Tells, Asker)>,
+    ready: Vec<(Verbosity, Exchange)>,
     metrics: Option<Bytes>,
     status: Option<Bytes>,
 }
 
-impl Desk<'_> {
+impl Batch<'_> {
     /// Checks the host, origin and credentials, then serves the request.
-    fn take(&mut self, matter: Matter, mut asker: Asker) {
-        let (home, overview) = (&self.office.home, self.overview);
-        let host = &asker.request.host;
+    fn authorize(&mut self, route: Route, mut exchange: Exchange) {
+        let (context, overview) = (&self.worker.context, self.overview);
+        let host = &exchange.request.host;
         // Check this first, so that another site cannot even test passwords.
-        if !asker.line.is_encrypted() && !hosts::is_known(host, home, overview) {
+        if !exchange.conn.is_encrypted() && !hosts::is_known(host, context, overview) {
             let why = hosts::explain(host);
-            return asker.tell(Response::text(Status::Misdirected, why));
+            return exchange.respond(Response::text(Status::Misdirected, why));
         }
-        let is_encrypted = asker.line.is_encrypted();
-        asker.reader = status::reader(home, overview, &asker.request, is_encrypted);
-        let is_foreign = asker.request.origin.is_some() && asker.reader.is_none();
-        if is_foreign && matches!(matter, Matter::Keys | Matter::Preflight) {
+        let is_encrypted = exchange.conn.is_encrypted();
+        exchange.allowed_origin =
+            status::allowed_origin(context, overview, &exchange.request, is_encrypted);
+        let is_foreign = exchange.request.origin.is_some() && exchange.allowed_origin.is_none();
+        if is_foreign && matches!(route, Route::Keys | Route::Preflight) {
             let why = "cross-origin request denied: the origin is not a member of this cluster";
-            return asker.refuse(Status::Denied, why);
+            return exchange.refuse(Status::Forbidden, why);
         }
-        if !home.turns_strangers_away() || matter.is_for_strangers() {
-            return self.answer(matter, By::Nobody, asker);
+        if !context.turns_strangers_away() || route.is_public() {
+            return self.answer(route, By::Nobody, exchange);
         }
-        let by = match asker.proved.clone() {
-            Some(Ok(who)) if who.is_provisional() && matter == Matter::Keys => {
+        let principal = match exchange.auth_result.clone() {
+            Some(Ok(who)) if who.is_provisional() && route == Route::Keys => {
                 // The wait may outlast the time that an unauthenticated connection has.
-                asker.is_known.store(true, Ordering::SeqCst);
-                return self.office.check(Check::Provisional(who), matter, asker);
+                exchange.is_authenticated.store(true, Ordering::SeqCst);
+                return self.worker.check(Check::Provisional(who), route, exchange);
             }
             Some(Ok(Who::User(id))) => {
-                asker.is_known.store(true, Ordering::SeqCst);
+                exchange.is_authenticated.store(true, Ordering::SeqCst);
                 By::NodeFor(id)
             }
-            Some(Err(Denial::NotNow(why))) => return asker.refuse(Status::Unavailable, &why),
-            Some(Err(Denial::Wrong(why))) => return asker.refuse(Status::LoggedOut, &why),
-            None if let Some(login) = asker.request.login.clone() => {
-                return self.office.check(Check::Login(login), matter, asker);
+            Some(Err(Denial::NotNow(why))) => return exchange.refuse(Status::Unavailable, &why),
+            Some(Err(Denial::Wrong(why))) => return exchange.refuse(Status::Unauthorized, &why),
+            None if let Some(login) = exchange.request.login.clone() => {
+                return self.worker.check(Check::Login(login), route, exchange);
             }
-            _ => return asker.refuse(Status::LoggedOut, LOG_IN),
+            _ => return exchange.refuse(Status::Unauthorized, LOG_IN),
         };
-        self.answer(matter, by, asker);
+        self.answer(route, principal, exchange);
     }
 
-    fn answer(&mut self, matter: Matter, by: By, asker: Asker) {
-        let (home, overview) = (&self.office.home, self.overview);
-        let json = |text: &Bytes| Response::new(Status::Fine, "application/json", text.clone());
-        let response = match matter {
-            Matter::Page => Response::new(Status::Fine, "text/html; charset=utf-8", PAGE),
-            Matter::Ready { .. } if asker.is_current.is_none() => {
-                return self.office.check(Check::Readiness, matter, asker);
+    fn answer(&mut self, route: Route, principal: By, exchange: Exchange) {
+        let (context, overview) = (&self.worker.context, self.overview);
+        let json = |text: &Bytes| Response::new(Status::Ok, "application/json", text.clone());
+        let response = match route {
+            Route::Page => Response::new(Status::Ok, "text/html; charset=utf-8", PAGE),
+            Route::Ready { .. } if exchange.is_current.is_none() => {
+                return self.worker.check(Check::Readiness, route, exchange);
             }
-            Matter::Ready { is_verbose } => {
-                let tells = if is_verbose {
-                    Tells::All
-                } else if home.turns_strangers_away() {
-                    Tells::Nothing
+            Route::Ready { is_verbose } => {
+                let verbosity = if is_verbose {
+                    Verbosity::All
+                } else if context.turns_strangers_away() {
+                    Verbosity::Nothing
                 } else {
-                    Tells::Trouble
+                    Verbosity::OnFailure
                 };
-                return self.ready.push((tells, asker));
+                return self.ready.push((verbosity, exchange));
             }
-            Matter::Metrics => {
+            Route::Metrics => {
                 let text = self
                     .metrics
                     .get_or_insert_with(|| metrics::text(overview).into());
-                Response::new(Status::Fine, metrics::MEDIA_TYPE, text.clone())
+                Response::new(Status::Ok, metrics::MEDIA_TYPE, text.clone())
             }
-            Matter::Status => json(
+            Route::Status => json(
                 self.status
-                    .get_or_insert_with(|| status::json(home, overview).to_string().into()),
+                    .get_or_insert_with(|| status::json(context, overview).to_string().into()),
             ),
-            Matter::User => json(
-                &status::user(&(home.users)(), by, &asker.request)
+            Route::User => json(
+                &status::user(&(context.users)(), principal, &exchange.request)
                     .to_string()
                     .into(),
             ),
-            Matter::Preflight => Response::text(Status::Done, "")
+            Route::Preflight => Response::text(Status::NoContent, "")
                 .with("access-control-allow-methods", "GET, PUT, DELETE")
                 .with(
                     "access-control-allow-headers",
                     "authorization, if-match, if-none-match",
                 )
                 .with("access-control-max-age", 600),
-            Matter::Keys => match keys::ask(&asker.request) {
-                Ok((question, wish)) => {
-                    return self.to_leader.begin(by, self.now, question, wish, asker);
+            Route::Keys => match keys::translate(&exchange.request) {
+                Ok((op, kind)) => {
+                    return self
+                        .forwarder
+                        .begin(principal, self.now, op, kind, exchange);
                 }
                 Err(response) => response,
             },
         };
-        asker.tell(response);
+        exchange.respond(response);
     }
 }
 
-fn tell_readiness(overview: &Overview, told: Told, askers: Vec<(Tells, Asker)>) {
-    let checks = status::checks(overview, told.result.map(|answered| answered.answer));
+fn respond_to_probes(overview: &Overview, completion: Told, probes: Vec<(Verbosity, Exchange)>) {
+    let checks = status::checks(overview, completion.result.map(|answered| answered.answer));
     let is_ready = checks.iter().all(|check| check.result.is_ok());
     let mut all = String::new();
     for check in &checks {
@@ -343,23 +357,24 @@ fn tell_readiness(overview: &Overview, told: Told, askers: Vec<(Tells, Asker)>) 
         };
         all += &format!("[{mark}] {}: {text}\n", check.name);
     }
-    for (tells, asker) in askers {
+    for (verbosity, exchange) in probes {
         let (mut all, mut is_ready) = (all.clone(), is_ready);
         // The leader also answers a node that was removed, or that does not apply its log.
-        if is_ready && let Some(Err(Denial::NotNow(why))) = &asker.is_current {
+        if is_ready && let Some(Err(Denial::NotNow(why))) = &exchange.is_current {
             all += &format!("[-] log: {why}\n");
             is_ready = false;
         }
         let (status, word) = if is_ready {
-            (Status::Fine, "ready\n")
+            (Status::Ok, "ready\n")
         } else {
             (Status::Unavailable, "not ready\n")
         };
-        let text = if tells == Tells::All || tells == Tells::Trouble && !is_ready {
+        let text = if verbosity == Verbosity::All || verbosity == Verbosity::OnFailure && !is_ready
+        {
             format!("{all}{word}")
         } else {
             word.to_string()
         };
-        asker.tell(Response::text(status, text));
+        exchange.respond(Response::text(status, text));
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use super::commands::guards::redact;
-use super::connection::Conversation;
+use super::connection::Connection;
 use super::exec::forwarder::Forwarder;
-use super::pubsub::notifier::Feed;
-use super::server::Door;
+use super::pubsub::notifier::Notifier;
+use super::server::Server;
 use crate::client::Carrier;
 use crate::net::{Guest, Home, Host, Line, Service};
 
-pub(super) struct Porter {
-    pub(super) door: Arc<Door>,
+pub(super) struct Acceptor {
+    pub(super) server: Arc<Server>,
     pub(super) threads: Vec<JoinHandle<()>>,
 }
 
@@ -21,31 +21,35 @@ pub(super) struct Porter {
 ///
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
-pub fn host(home: Home) -> io::Result<Box<dyn Host>> {
-    let carrier = Carrier::of_node(home.cluster.clone(), &home.address, home.tls.clone())?;
-    let (feed, feeding) = Feed::start(&home)?;
-    let forwarder = Forwarder::new(home.clone(), carrier.start(), carrier.waker()?)?;
-    let door = Arc::new(Door::new(home, forwarder.clone(), feed, redact));
+pub fn host(context: Home) -> io::Result<Box<dyn Host>> {
+    let multiplexer = Carrier::of_node(
+        context.cluster.clone(),
+        &context.address,
+        context.tls.clone(),
+    )?;
+    let (notifier, notifier_thread) = Notifier::start(&context)?;
+    let forwarder = Forwarder::new(context.clone(), multiplexer.start(), multiplexer.waker()?)?;
+    let server = Arc::new(Server::new(context, forwarder.clone(), notifier, redact));
     let thread = thread::Builder::new().name("forward".into());
     let thread = thread.spawn(move || {
-        if let Err(error) = forwarder.forward(carrier) {
+        if let Err(error) = forwarder.forward(multiplexer) {
             log::error!("Redis request forwarding stopped: {error}");
         }
     })?;
-    let threads = vec![thread, feeding];
-    Ok(Box::new(Porter { door, threads }))
+    let threads = vec![thread, notifier_thread];
+    Ok(Box::new(Acceptor { server, threads }))
 }
 
-impl Host for Porter {
+impl Host for Acceptor {
     /// Accepts RESP arrays and inline commands.
     fn knows(&self, first: &[u8]) -> Option<bool> {
         let first = first.first();
         Some(first.is_some_and(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace()))
     }
 
-    fn receive(&self, line: Line) -> Box<dyn Guest> {
-        let profile = self.door.register(line);
-        Box::new(Conversation::new(self.door.clone(), profile))
+    fn receive(&self, conn: Line) -> Box<dyn Guest> {
+        let info = self.server.register(conn);
+        Box::new(Connection::new(self.server.clone(), info))
     }
 
     fn refuse(&self, why: &str) -> Vec<u8> {
@@ -53,7 +57,7 @@ impl Host for Porter {
     }
 
     fn flush(&self, node: &mut dyn Service) -> bool {
-        self.door.forwarder.depart(node)
+        self.server.forwarder.flush(node)
     }
 
     fn turn_away(&self) -> Vec<u8> {
@@ -61,10 +65,10 @@ impl Host for Porter {
     }
 }
 
-impl Drop for Porter {
+impl Drop for Acceptor {
     fn drop(&mut self) {
-        self.door.forwarder.stop();
-        self.door.feed.stop();
+        self.server.forwarder.stop();
+        self.server.notifier.stop();
         for thread in self.threads.drain(..) {
             // A thread that panicked has reported the panic itself.
             let _ = thread.join();

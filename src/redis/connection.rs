@@ -10,20 +10,20 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::client::info::Profile;
-use super::client::state::{Answers, Proof, Queue, Talk};
+use super::client::info::ClientInfo;
+use super::client::state::{AuthResult, ClientState, Queue, ReplyMode};
 use super::commands::cluster::slot;
-use super::commands::spec::{Act, Spec, keys_of};
+use super::commands::spec::{Handler, Spec, keys_of};
 use super::commands::table::find;
 use super::commands::{guards, pubsub};
 use super::exec::batch::Batch;
-use super::exec::batch_builder::Gathered;
-use super::exec::forwarder::PATIENCE;
+use super::exec::batch_builder::BatchBuilder;
+use super::exec::forwarder::REQUEST_TIMEOUT;
 use super::exec::plan::Plan;
 use super::resp::parser::{Parser, ProtocolError, Words};
 use super::resp::value::Value;
-use super::server::Door;
-use super::slow_log::Timed;
+use super::server::Server;
+use super::slow_log::Timer;
 use crate::net::{Denial, Guest, Heard, Input, Patience, ReplyTo, Service, TellWho};
 use crate::users::Who;
 use crate::wire::client::Answer;
@@ -34,13 +34,13 @@ const MAX_BACKLOG: usize = 4096;
 /// Byte limit on an unauthenticated client's incomplete command.
 const MAX_LOGIN: usize = 16 << 10;
 
-pub struct Conversation {
-    talk: Talk,
+pub struct Connection {
+    client: ClientState,
     parser: Parser,
     /// Commands that are parsed but not started.
     backlog: VecDeque<Vec<Bytes>>,
     /// The result of the confirmation that the next command has asked for.
-    confirmation: Proof,
+    confirmation: AuthResult,
     is_confirming: bool,
     /// The error of a failed confirmation. The rest of the backlog gets it without waiting again.
     unconfirmed: Option<Value>,
@@ -49,17 +49,17 @@ pub struct Conversation {
 /// The result of dispatching a command.
 enum Next {
     /// The reply is known (`QUEUED` inside `MULTI`).
-    Said(Value),
+    Reply(Value),
     Plan(Plan),
 }
 
-impl Conversation {
-    pub fn new(door: Arc<Door>, profile: Arc<Profile>) -> Self {
+impl Connection {
+    pub fn new(server: Arc<Server>, info: Arc<ClientInfo>) -> Self {
         Self {
-            talk: Talk::new(door, profile),
+            client: ClientState::new(server, info),
             parser: Parser::default(),
             backlog: VecDeque::new(),
-            confirmation: Proof::default(),
+            confirmation: AuthResult::default(),
             is_confirming: false,
             unconfirmed: None,
         }
@@ -89,12 +89,11 @@ impl Conversation {
             return Ok(());
         }
         let block = input.take(len);
-        let commands = found.into_iter().map(|(start, words)| match words {
-            Words::Line(words) => words.into_iter().map(Bytes::from).collect(),
+        let commands = found.into_iter().map(|(start, args)| match args {
+            Words::Line(args) => args.into_iter().map(Bytes::from).collect(),
             Words::Places(places) => {
-                let word =
-                    |place: Range<usize>| block.slice(start + place.start..start + place.end);
-                places.into_iter().map(word).collect::<Vec<_>>()
+                let arg = |index: Range<usize>| block.slice(start + index.start..start + index.end);
+                places.into_iter().map(arg).collect::<Vec<_>>()
             }
         });
         self.unconfirmed = None;
@@ -103,17 +102,17 @@ impl Conversation {
     }
 
     /// Whether the command must wait for the current batch to finish.
-    fn must_wait(&self, words: &[Bytes]) -> bool {
-        let is_talk = find(words).is_ok_and(|spec| matches!(spec.act, Act::Talk(_)));
-        is_talk || self.talk.queue.is_some() || self.talk.answers != Answers::All
+    fn must_wait(&self, args: &[Bytes]) -> bool {
+        let needs_state = find(args).is_ok_and(|spec| matches!(spec.handler, Handler::Client(_)));
+        needs_state || self.client.queue.is_some() || self.client.reply_mode != ReplyMode::All
     }
 
     /// Checks and dispatches a command received at `at`.
-    fn plan(&mut self, words: &[Bytes], at: Instant) -> Next {
+    fn plan(&mut self, args: &[Bytes], at: Instant) -> Next {
         // Blocks cross-protocol scripting, as Redis does: a web page could otherwise send commands
         // in the body of an HTTP request.
-        if words[0].eq_ignore_ascii_case(b"POST") || words[0].eq_ignore_ascii_case(b"Host:") {
-            return Next::Plan(Plan::Farewell(Value::error("ERR this is not HTTP")));
+        if args[0].eq_ignore_ascii_case(b"POST") || args[0].eq_ignore_ascii_case(b"Host:") {
+            return Next::Plan(Plan::Close(Value::error("ERR this is not HTTP")));
         }
         // Taken first, so that it cannot count for a later command if this one is refused.
         let was_confirming = std::mem::take(&mut self.is_confirming);
@@ -121,53 +120,53 @@ impl Conversation {
             .then(|| self.confirmation.lock().take())
             .flatten();
         // Whatever refuses this SELECT, even a missing login, the client means another database.
-        let is_bad_select = guards::selects_other_database(words);
-        self.talk.has_no_database |= is_bad_select;
-        let spec = match find(words) {
+        let is_bad_select = guards::selects_other_database(args);
+        self.client.has_no_database |= is_bad_select;
+        let spec = match find(args) {
             Ok(spec) => spec,
             Err(error) => return self.reject(error),
         };
-        if self.talk.is_stranger() && !matches!(spec.name, "auth" | "hello" | "quit" | "reset") {
-            return Next::Said(Value::error("NOAUTH Authentication required."));
+        if self.client.needs_auth() && !matches!(spec.name, "auth" | "hello" | "quit" | "reset") {
+            return Next::Reply(Value::error("NOAUTH Authentication required."));
         }
-        self.note(spec, words, at);
-        if self.talk.only_listens() && !spec.is_for_listeners() {
-            return Next::Said(pubsub::refused(spec.name));
+        self.record(spec, args, at);
+        if self.client.in_subscribed_mode() && !spec.is_allowed_when_subscribed() {
+            return Next::Reply(pubsub::refused(spec.name));
         }
-        if self.talk.has_no_database && guards::uses_keys(spec) {
+        if self.client.has_no_database && guards::uses_keys(spec) {
             return self.reject(Value::error(guards::NO_DATABASE));
         }
-        if is_bad_select && self.talk.queue.is_some() {
+        if is_bad_select && self.client.queue.is_some() {
             return self.reject(Value::error("ERR DB index is out of range"));
         }
-        if let Some(queue) = &mut self.talk.queue
+        if let Some(queue) = &mut self.client.queue
             && !matches!(
                 spec.name,
                 "exec" | "discard" | "multi" | "watch" | "quit" | "reset"
             )
         {
-            return Next::Said(queue.add(spec, words.to_vec()));
+            return Next::Reply(queue.add(spec, args.to_vec()));
         }
-        if let Some(elsewhere) = self.elsewhere(spec, words) {
-            return Next::Said(elsewhere);
+        if let Some(redirect) = self.redirect(spec, args) {
+            return Next::Reply(redirect);
         }
-        if guards::needs_confirmation(&self.talk, spec, words)
+        if guards::needs_confirmation(&self.client, spec, args)
             && let Some(next) = self.unless_confirmed(spec, confirmation)
         {
             return next;
         }
-        match spec.plan(&mut self.talk, words) {
-            Plan::Answer(value) => Next::Said(value),
+        match spec.plan(&mut self.client, args) {
+            Plan::Reply(value) => Next::Reply(value),
             plan => Next::Plan(plan),
         }
     }
 
     /// Refuses a command, and with it the transaction that it belongs to.
     fn reject(&mut self, error: Value) -> Next {
-        if let Some(queue) = &mut self.talk.queue {
+        if let Some(queue) = &mut self.client.queue {
             queue.is_broken = true;
         }
-        Next::Said(error)
+        Next::Reply(error)
     }
 
     /// What happens instead of a command that needs confirmed users; `None` if it may run.
@@ -178,13 +177,13 @@ impl Conversation {
     ) -> Option<Next> {
         match confirmation {
             Some(Ok(who)) => {
-                self.talk.profile.is(who);
+                self.client.info.set_user(who);
                 return None;
             }
             // Client libraries log in only when they connect.
             Some(Err(Denial::Wrong(why))) => {
                 let error = Value::error(format!("NOAUTH {why}"));
-                return Some(Next::Plan(Plan::Farewell(error)));
+                return Some(Next::Plan(Plan::Close(error)));
             }
             Some(Err(Denial::NotNow(why))) => {
                 self.unconfirmed = Some(Value::error(format!("CLUSTERDOWN {why}")));
@@ -195,8 +194,8 @@ impl Conversation {
             return Some(Next::Plan(Plan::Confirm));
         };
         if spec.name == "exec" {
-            super::commands::transactions::discard(&mut self.talk, &[]);
-            return Some(Next::Said(error));
+            super::commands::transactions::discard(&mut self.client, &[]);
+            return Some(Next::Reply(error));
         }
         Some(self.reject(error))
     }
@@ -204,16 +203,16 @@ impl Conversation {
     /// Redirects a cluster-aware client to the leader. Redirects cannot loop: each node names the
     /// leader of its term, which names another node only in a later term. A node without a leader
     /// serves the client itself.
-    fn elsewhere(&self, spec: &Spec, words: &[Bytes]) -> Option<Value> {
-        if !self.talk.knows_clusters && !self.talk.can_be_redirected {
+    fn redirect(&self, spec: &Spec, args: &[Bytes]) -> Option<Value> {
+        if !self.client.is_cluster_aware && !self.client.can_be_redirected {
             return None;
         }
-        if self.talk.reads_here && spec.flags.contains(&"readonly") {
+        if self.client.is_readonly && spec.flags.contains(&"readonly") {
             return None;
         }
-        let key = keys_of(spec, words).next()?;
-        let leader = (self.talk.door.home.leader_elsewhere)()?;
-        Some(Value::error(if self.talk.knows_clusters {
+        let key = keys_of(spec, args).next()?;
+        let leader = (self.client.server.context.leader_elsewhere)()?;
+        Some(Value::error(if self.client.is_cluster_aware {
             format!("MOVED {} {leader}", slot(key))
         } else {
             format!("REDIRECT {leader}")
@@ -221,14 +220,14 @@ impl Conversation {
     }
 
     /// Records the command for `CLIENT LIST`, and the keys it reads for client tracking.
-    fn note(&self, spec: &'static Spec, words: &[Bytes], at: Instant) {
-        let mut said = self.talk.profile.said.lock();
-        said.last = (spec.name, at);
-        said.queued = self.talk.queue.as_ref().map(Queue::len);
-        if let Some(copies) = &self.talk.copies
+    fn record(&self, spec: &'static Spec, args: &[Bytes], at: Instant) {
+        let mut attrs = self.client.info.attrs.lock();
+        attrs.last = (spec.name, at);
+        attrs.queued = self.client.queue.as_ref().map(Queue::len);
+        if let Some(tracking) = &self.client.tracking
             && spec.flags.contains(&"readonly")
         {
-            keys_of(spec, words).for_each(|key| copies.note(key));
+            keys_of(spec, args).for_each(|key| tracking.record(key));
         }
     }
 
@@ -238,35 +237,35 @@ impl Conversation {
         &mut self,
         now: Instant,
         out: &mut Vec<u8>,
-        gathered: &mut Gathered,
+        builder: &mut BatchBuilder,
     ) -> (Option<Plan>, Vec<Bytes>) {
         let mut first = Vec::new();
-        while let Some(words) = self.backlog.pop_front() {
-            if !gathered.plans.is_empty() && self.must_wait(&words) {
-                self.backlog.push_front(words);
+        while let Some(args) = self.backlog.pop_front() {
+            if !builder.plans.is_empty() && self.must_wait(&args) {
+                self.backlog.push_front(args);
                 break;
             }
-            match self.plan(&words, now) {
-                Next::Said(value) if gathered.plans.is_empty() => {
-                    self.answer(&words, now, &value, out);
+            match self.plan(&args, now) {
+                Next::Reply(value) if builder.plans.is_empty() => {
+                    self.answer(&args, now, &value, out);
                 }
-                Next::Said(value) => gathered.plans.push(Plan::Answer(value)),
-                Next::Plan(Plan::Deed(deed))
-                    if gathered.plans.is_empty() || gathered.has_room_for(&deed) =>
+                Next::Reply(value) => builder.plans.push(Plan::Reply(value)),
+                Next::Plan(Plan::Txn(fragment))
+                    if builder.plans.is_empty() || builder.has_room_for(&fragment) =>
                 {
-                    gathered.add(deed);
-                    if gathered.plans.len() == 1 {
-                        first = words;
+                    builder.add(fragment);
+                    if builder.plans.len() == 1 {
+                        first = args;
                     }
                 }
-                Next::Plan(plan) if gathered.plans.is_empty() => {
+                Next::Plan(plan) if builder.plans.is_empty() => {
                     if let Plan::LogIn(_) | Plan::Confirm = &plan {
-                        self.backlog.push_front(words.clone());
+                        self.backlog.push_front(args.clone());
                     }
-                    return (Some(plan), words);
+                    return (Some(plan), args);
                 }
                 Next::Plan(_) => {
-                    self.backlog.push_front(words);
+                    self.backlog.push_front(args);
                     break;
                 }
             }
@@ -275,41 +274,48 @@ impl Conversation {
     }
 
     /// Starts a command that cannot be batched.
-    fn begin(&mut self, plan: Plan, timed: Timed, node: &mut dyn Service) -> Heard {
-        let (by, back) = (self.talk.profile.by(), self.talk.responder(timed));
+    fn begin(&mut self, plan: Plan, timer: Timer, node: &mut dyn Service) -> Heard {
+        let (principal, responder) = (self.client.info.principal(), self.client.responder(timer));
         match plan {
-            Plan::Journey(journey) => self.talk.door.forwarder.set_out(by, journey, back),
-            Plan::Node(ask, tell) => {
+            Plan::Operation(operation) => self
+                .client
+                .server
+                .forwarder
+                .submit(principal, operation, responder),
+            Plan::Node(ask, to_reply) => {
                 let reply = ReplyTo::function(move |answer, replies| {
                     let value = match answer {
                         Answer::Denied(why) => Value::error(format!("NOPERM {why}")),
-                        answer => tell(answer),
+                        answer => to_reply(answer),
                     };
-                    back.tell(&[value], replies);
+                    responder.send(&[value], replies);
                 });
-                let reply = reply.made_for(self.talk.profile.who());
-                self.talk.door.forwarder.ask_node(ask, node, reply);
+                let reply = reply.made_for(self.client.info.who());
+                self.client.server.forwarder.ask_node(ask, node, reply);
             }
-            Plan::Pass(pass) => pass(back),
-            Plan::Farewell(value) => {
+            Plan::Handoff(handoff) => handoff(responder),
+            Plan::Close(value) => {
                 let why = match &value {
                     Value::Error(why) => Some(why.to_string()),
                     _ => None,
                 };
-                back.tell(&[value], &mut crate::net::Replies::new());
+                responder.send(&[value], &mut crate::net::Replies::new());
                 return Heard::Farewell(why);
             }
             plan => {
                 let batch = Batch::new(vec![plan]);
-                self.talk.door.forwarder.set_out(by, Box::new(batch), back);
+                self.client
+                    .server
+                    .forwarder
+                    .submit(principal, Box::new(batch), responder);
             }
         }
         Heard::Message
     }
 
     /// Reads nothing more from the client until the node has put its result into `slot`.
-    fn await_result(&self, slot: &Proof) -> TellWho {
-        let (slot, hold) = (slot.clone(), self.talk.profile.line.hold());
+    fn await_result(&self, slot: &AuthResult) -> TellWho {
+        let (slot, hold) = (slot.clone(), self.client.info.conn.hold());
         Box::new(move |result| {
             *slot.lock() = Some(result);
             drop(hold);
@@ -318,33 +324,33 @@ impl Conversation {
 
     /// Reports a protocol error and closes, because the next command boundary is unknown.
     fn refuse(&self, error: &ProtocolError) -> Heard {
-        let said = Value::error(format!("ERR Protocol error: {error}"));
-        let talk = &self.talk;
-        talk.profile.line.say(|out| said.write(talk.version, out));
+        let reply = Value::error(format!("ERR Protocol error: {error}"));
+        let client = &self.client;
+        client.info.conn.say(|out| reply.write(client.version, out));
         Heard::Farewell(Some(error.to_string()))
     }
 
     /// Writes the immediate reply to a command received at `at`.
-    fn answer(&mut self, words: &[Bytes], at: Instant, value: &Value, out: &mut Vec<u8>) {
-        if self.talk.answers == Answers::All {
-            value.write(self.talk.version, out);
+    fn answer(&mut self, args: &[Bytes], at: Instant, value: &Value, out: &mut Vec<u8>) {
+        if self.client.reply_mode == ReplyMode::All {
+            value.write(self.client.version, out);
         }
-        self.count_answer();
-        let (log, profile) = (&self.talk.door.slow_log, &self.talk.profile);
-        log.note(profile, at, words, 0);
+        self.advance_reply_mode();
+        let (log, info) = (&self.client.server.slow_log, &self.client.info);
+        log.record(info, at, args, 0);
     }
 
     /// Advances `CLIENT REPLY SKIP` by one command.
-    fn count_answer(&mut self) {
-        self.talk.answers = match self.talk.answers {
-            Answers::SkipNext => Answers::Skip,
-            Answers::Skip => Answers::All,
+    fn advance_reply_mode(&mut self) {
+        self.client.reply_mode = match self.client.reply_mode {
+            ReplyMode::SkipNext => ReplyMode::Skip,
+            ReplyMode::Skip => ReplyMode::All,
             answers => answers,
         };
     }
 }
 
-impl Guest for Conversation {
+impl Guest for Connection {
     fn hear(&mut self, input: &mut Input, node: &mut dyn Service) -> Heard {
         if self.backlog.is_empty()
             && let Err(error) = self.read(input)
@@ -352,51 +358,58 @@ impl Guest for Conversation {
             return self.refuse(&error);
         }
         if self.backlog.is_empty() {
-            return if input.bytes().len() > MAX_LOGIN && self.talk.is_stranger() {
+            return if input.bytes().len() > MAX_LOGIN && self.client.needs_auth() {
                 self.refuse(&ProtocolError::Stranger)
             } else {
                 Heard::Incomplete
             };
         }
         let (before, now) = (self.backlog.len(), Instant::now());
-        let (mut out, mut gathered) = (Vec::new(), Gathered::default());
-        let (alone, first) = self.gather(now, &mut out, &mut gathered);
-        self.talk.door.count(before - self.backlog.len());
+        let (mut out, mut builder) = (Vec::new(), BatchBuilder::default());
+        let (alone, first) = self.gather(now, &mut out, &mut builder);
+        self.client
+            .server
+            .count_commands(before - self.backlog.len());
         if !out.is_empty() {
-            let line = &self.talk.profile.line;
-            line.say(|buffer| buffer.extend_from_slice(&out));
+            let conn = &self.client.info.conn;
+            conn.say(|buffer| buffer.extend_from_slice(&out));
         }
-        let others = gathered.plans.len().saturating_sub(1);
-        let timed = Timed {
-            log: self.talk.door.slow_log.clone(),
-            client: self.talk.profile.clone(),
+        let others = builder.plans.len().saturating_sub(1);
+        let timer = Timer {
+            log: self.client.server.slow_log.clone(),
+            client: self.client.info.clone(),
             since: now,
-            words: first,
+            args: first,
             others,
         };
         let heard = match alone {
             Some(Plan::LogIn(login)) => {
-                let from = self.talk.profile.line.address();
-                node.log_in(login, from, self.await_result(&self.talk.proof));
+                let from = self.client.info.conn.address();
+                node.log_in(login, from, self.await_result(&self.client.auth_result));
                 return Heard::Message;
             }
             Some(Plan::Confirm) => {
                 self.is_confirming = true;
-                let (who, patience) =
-                    (self.talk.profile.who(), Patience::AcrossElections(PATIENCE));
+                let (who, patience) = (
+                    self.client.info.who(),
+                    Patience::AcrossElections(REQUEST_TIMEOUT),
+                );
                 node.confirm(who, patience, self.await_result(&self.confirmation));
                 return Heard::Message;
             }
-            Some(plan) => self.begin(plan, timed, node),
-            None if gathered.plans.is_empty() => return Heard::Message,
+            Some(plan) => self.begin(plan, timer, node),
+            None if builder.plans.is_empty() => return Heard::Message,
             None => {
-                let by = self.talk.profile.by();
-                let back = self.talk.responder(timed);
-                self.talk.door.forwarder.join(by, gathered, back);
+                let principal = self.client.info.principal();
+                let responder = self.client.responder(timer);
+                self.client
+                    .server
+                    .forwarder
+                    .join(principal, builder, responder);
                 Heard::Message
             }
         };
-        self.count_answer();
+        self.advance_reply_mode();
         heard
     }
 
@@ -406,17 +419,17 @@ impl Guest for Conversation {
 
     /// Unauthenticated connections time out, so they cannot exhaust the connection limit.
     fn must_hurry(&self) -> bool {
-        self.talk.is_stranger()
+        self.client.needs_auth()
     }
 }
 
-impl Drop for Conversation {
+impl Drop for Connection {
     fn drop(&mut self) {
-        let id = self.talk.profile.id;
-        self.talk.door.left(id);
-        if self.talk.has_subscribed {
-            let feed = &self.talk.door.feed;
-            feed.order(move |subscriptions, _| subscriptions.leave(id));
+        let id = self.client.info.id;
+        self.client.server.unregister(id);
+        if self.client.has_subscribed {
+            let notifier = &self.client.server.notifier;
+            notifier.submit(move |subscriptions, _| subscriptions.leave(id));
         }
     }
 }

@@ -17,21 +17,20 @@ pub fn wrong_arity(command: &str) -> Value {
 }
 
 /// Clients match this text to detect features.
-pub fn unknown_command(words: &[Bytes]) -> Value {
+pub fn unknown_command(args: &[Bytes]) -> Value {
     const SHOWN: usize = 128;
-    let shown = |word: &[u8], room: usize| {
-        String::from_utf8_lossy(&word[..word.len().min(room)]).into_owned()
-    };
-    let name = words
+    let shown =
+        |arg: &[u8], room: usize| String::from_utf8_lossy(&arg[..arg.len().min(room)]).into_owned();
+    let name = args
         .first()
         .map_or(String::new(), |name| shown(name, SHOWN));
     let mut rest = String::new();
-    for word in words.iter().skip(1) {
+    for arg in args.iter().skip(1) {
         if rest.len() >= SHOWN {
             break;
         }
-        let word = shown(word, SHOWN - rest.len());
-        rest += &format!("'{word}' ");
+        let arg = shown(arg, SHOWN - rest.len());
+        rest += &format!("'{arg}' ");
     }
     Value::error(format!(
         "ERR unknown command '{name}', with args beginning with: {rest}"

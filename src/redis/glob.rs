@@ -8,26 +8,26 @@ use crate::users::prefix_end;
 ///
 /// Only the last star backtracks: matching an earlier segment later cannot help the rest.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut place) = (0, 0);
+    let (mut at, mut index) = (0, 0);
     // The pattern position after the last star, and the text position to retry from.
     let mut again = None;
     loop {
         if pattern.get(at) == Some(&b'*') {
             at += 1;
-            again = Some((at, place));
+            again = Some((at, index));
             continue;
         }
-        let next = text.get(place);
+        let next = text.get(index);
         let one = next.and_then(|byte| one(&pattern[at..], *byte));
         match (one, &mut again) {
             (Some(len), _) => {
                 at += len;
-                place += 1;
+                index += 1;
             }
             (None, _) if next.is_none() && at == pattern.len() => return true,
             (None, Some((behind, start))) if *start < text.len() => {
                 *start += 1;
-                (at, place) = (*behind, *start);
+                (at, index) = (*behind, *start);
             }
             _ => return false,
         }

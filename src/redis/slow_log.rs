@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::client::info::Profile;
+use super::client::info::ClientInfo;
 use super::resp::parser::integer_arg;
 use super::resp::value::Value;
 use super::time::now_us;
@@ -33,11 +33,11 @@ pub type Redact = fn(&[Bytes]) -> Option<Vec<Bytes>>;
 pub struct SlowLog {
     /// A negative threshold disables the log.
     limit_us: AtomicI64,
-    kept: Mutex<Kept>,
+    ring: Mutex<Ring>,
     redact: Redact,
 }
 
-struct Kept {
+struct Ring {
     entries: VecDeque<Entry>,
     length: usize,
     next: i64,
@@ -47,59 +47,59 @@ struct Entry {
     id: i64,
     at_s: i64,
     took_us: i64,
-    words: Vec<Bytes>,
+    args: Vec<Bytes>,
     address: String,
     name: Bytes,
 }
 
 /// Times a request in flight.
-pub struct Timed {
+pub struct Timer {
     pub log: Arc<SlowLog>,
-    pub client: Arc<Profile>,
+    pub client: Arc<ClientInfo>,
     pub since: Instant,
     /// The first of its commands, and how many others there are.
-    pub words: Vec<Bytes>,
+    pub args: Vec<Bytes>,
     pub others: usize,
 }
 
-impl Timed {
+impl Timer {
     /// Called when the reply is ready.
     pub fn answered(&self) {
         let log = &self.log;
-        log.note(&self.client, self.since, &self.words, self.others);
+        log.record(&self.client, self.since, &self.args, self.others);
     }
 }
 
 impl SlowLog {
     pub fn new(redact: Redact) -> Self {
-        let kept = Kept {
+        let ring = Ring {
             entries: VecDeque::new(),
             length: LENGTH,
             next: 0,
         };
         Self {
             limit_us: AtomicI64::new(LIMIT_US),
-            kept: Mutex::new(kept),
+            ring: Mutex::new(ring),
             redact,
         }
     }
 
     /// The newest `count` entries, as the reply to `SLOWLOG GET`.
     pub fn newest(&self, count: usize) -> Value {
-        let kept = self.kept.lock();
-        Value::Array(kept.entries.iter().take(count).map(Entry::value).collect())
+        let ring = self.ring.lock();
+        Value::Array(ring.entries.iter().take(count).map(Entry::value).collect())
     }
 
     pub fn len(&self) -> usize {
-        self.kept.lock().entries.len()
+        self.ring.lock().entries.len()
     }
 
     pub fn clear(&self) {
-        self.kept.lock().entries.clear();
+        self.ring.lock().entries.clear();
     }
 
     /// Records a completed request if it was slow.
-    pub fn note(&self, client: &Profile, since: Instant, words: &[Bytes], others: usize) {
+    pub fn record(&self, client: &ClientInfo, since: Instant, args: &[Bytes], others: usize) {
         let limit_us = self.limit_us.load(Ordering::Relaxed);
         if limit_us < 0 {
             return;
@@ -108,27 +108,27 @@ impl SlowLog {
         if took_us < limit_us {
             return;
         }
-        let Some(mut words) = (self.redact)(words) else {
+        let Some(mut args) = (self.redact)(args) else {
             return;
         };
         if others > 0 {
-            words.push(format!("... ({others} more commands)").into());
+            args.push(format!("... ({others} more commands)").into());
         }
         let entry = Entry {
             id: 0,
             at_s: now_us() / 1_000_000,
             took_us,
-            words,
-            address: client.line.address().to_string(),
-            name: client.said.lock().name.clone(),
+            args,
+            address: client.conn.address().to_string(),
+            name: client.attrs.lock().name.clone(),
         };
-        self.kept.lock().add(entry);
+        self.ring.lock().add(entry);
     }
 
     /// The settings that `CONFIG` shows, with their values.
     pub fn settings(&self) -> [(&'static str, String); 2] {
         let limit_us = self.limit_us.load(Ordering::Relaxed);
-        let length = self.kept.lock().length;
+        let length = self.ring.lock().length;
         [
             (LIMIT_NAME, limit_us.to_string()),
             (LENGTH_NAME, length.to_string()),
@@ -153,13 +153,13 @@ impl SlowLog {
         }
         match name {
             LIMIT_NAME => self.limit_us.store(value, Ordering::Relaxed),
-            _ => self.kept.lock().resize(value as usize),
+            _ => self.ring.lock().resize(value as usize),
         }
         Some(Ok(()))
     }
 }
 
-impl Kept {
+impl Ring {
     fn add(&mut self, entry: Entry) {
         let id = self.next;
         self.next += 1;
@@ -179,7 +179,7 @@ impl Entry {
             Value::Int(self.id),
             Value::Int(self.at_s),
             Value::Int(self.took_us),
-            Value::Array(self.words.iter().cloned().map(Value::Bulk).collect()),
+            Value::Array(self.args.iter().cloned().map(Value::Bulk).collect()),
             Value::text(&*self.address),
             Value::Bulk(self.name.clone()),
         ])

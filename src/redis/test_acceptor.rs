@@ -7,15 +7,15 @@ use std::time::Instant;
 use mio::{Poll, Token, Waker};
 use parking_lot::Mutex;
 
-use super::acceptor::Porter;
+use super::acceptor::Acceptor;
 use super::commands::guards::redact;
 use super::exec::forwarder::Forwarder;
-use super::pubsub::notifier::{Feed, Subscriptions};
-use super::server::Door;
+use super::pubsub::notifier::{Notifier, Subscriptions};
+use super::server::Server;
 use crate::net::{Guest, Home, Host, Line, Replies, Service};
 
-struct Alone {
-    porter: Porter,
+struct TestAcceptor {
+    acceptor: Acceptor,
     subscriptions: Mutex<Subscriptions>,
 }
 
@@ -24,41 +24,43 @@ struct Alone {
 ///
 /// # Errors
 /// If a file descriptor cannot be created.
-pub fn host_alone(home: Home) -> io::Result<Box<dyn Host>> {
+pub fn host_alone(context: Home) -> io::Result<Box<dyn Host>> {
     // Nothing waits on these wakers: the caller polls.
     let waker = || Waker::new(Poll::new()?.registry(), Token(0));
-    let feed = Arc::new(Feed::new(waker()?));
-    let forwarder = Forwarder::new(home.clone(), Instant::now(), waker()?)?;
-    let door = Arc::new(Door::new(home, forwarder, feed, redact));
+    let notifier = Arc::new(Notifier::new(waker()?));
+    let forwarder = Forwarder::new(context.clone(), Instant::now(), waker()?)?;
+    let server = Arc::new(Server::new(context, forwarder, notifier, redact));
     let threads = Vec::new();
-    Ok(Box::new(Alone {
-        porter: Porter { door, threads },
+    Ok(Box::new(TestAcceptor {
+        acceptor: Acceptor { server, threads },
         subscriptions: Mutex::default(),
     }))
 }
 
-impl Host for Alone {
+impl Host for TestAcceptor {
     fn knows(&self, first: &[u8]) -> Option<bool> {
-        self.porter.knows(first)
+        self.acceptor.knows(first)
     }
 
-    fn receive(&self, line: Line) -> Box<dyn Guest> {
-        self.porter.receive(line)
+    fn receive(&self, conn: Line) -> Box<dyn Guest> {
+        self.acceptor.receive(conn)
     }
 
     fn refuse(&self, why: &str) -> Vec<u8> {
-        self.porter.refuse(why)
+        self.acceptor.refuse(why)
     }
 
     fn flush(&self, node: &mut dyn Service) -> bool {
-        let door = &self.porter.door;
-        let has_asked = door.forwarder.depart(node);
+        let server = &self.acceptor.server;
+        let has_asked = server.forwarder.flush(node);
         let mut subscriptions = self.subscriptions.lock();
-        let has_orders = door.feed.carry_out(&mut subscriptions, &mut Replies::new());
-        has_asked || has_orders || door.forwarder.skip_pause()
+        let has_jobs = server
+            .notifier
+            .run_jobs(&mut subscriptions, &mut Replies::new());
+        has_asked || has_jobs || server.forwarder.skip_backoff()
     }
 
     fn turn_away(&self) -> Vec<u8> {
-        self.porter.turn_away()
+        self.acceptor.turn_away()
     }
 }

@@ -63,7 +63,7 @@ impl Unit {
 }
 
 /// As [`Unit::left_ms`], but rejects numbers below 1, as `SET` does.
-pub fn left_of_value(unit: Unit, number: &[u8], command: &str) -> Result<i64, Value> {
+pub fn positive_ttl_ms(unit: Unit, number: &[u8], command: &str) -> Result<i64, Value> {
     match integer_arg(number)? {
         ..1 => Err(invalid(command)),
         _ => unit.left_ms(number, command),

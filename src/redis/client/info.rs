@@ -11,13 +11,13 @@ use crate::redis::resp::value::Version;
 use crate::users::{By, Who};
 
 /// The user of `AUTH password`, and the name shown for anonymous clients.
-pub const DEFAULT: &str = "default";
+pub const DEFAULT_USER: &str = "default";
 
-pub struct Profile {
+pub struct ClientInfo {
     pub id: u64,
-    pub line: Line,
+    pub conn: Line,
     pub since: Instant,
-    pub said: Mutex<Said>,
+    pub attrs: Mutex<Attributes>,
     /// The subscription count. The notifier updates it before replying.
     pub subscribed: AtomicUsize,
     /// The id of the user; 0 if the client has not logged in.
@@ -26,7 +26,7 @@ pub struct Profile {
 
 /// The mutable fields of `CLIENT LIST`.
 #[derive(Clone, Debug)]
-pub struct Said {
+pub struct Attributes {
     pub name: Bytes,
     pub library: (Bytes, Bytes),
     pub version: Version,
@@ -34,10 +34,10 @@ pub struct Said {
     pub queued: Option<usize>,
 }
 
-impl Profile {
-    pub fn new(id: u64, line: Line) -> Self {
+impl ClientInfo {
+    pub fn new(id: u64, conn: Line) -> Self {
         let now = Instant::now();
-        let said = Said {
+        let attrs = Attributes {
             name: Bytes::new(),
             library: (Bytes::new(), Bytes::new()),
             version: Version::Two,
@@ -46,16 +46,16 @@ impl Profile {
         };
         Self {
             id,
-            line,
+            conn,
             since: now,
-            said: Mutex::new(said),
+            attrs: Mutex::new(attrs),
             subscribed: AtomicUsize::new(0),
             user: AtomicU64::new(0),
         }
     }
 
     /// The principal for requests made on this client's behalf.
-    pub fn by(&self) -> By {
+    pub fn principal(&self) -> By {
         match self.user.load(Ordering::SeqCst) {
             0 => By::Nobody,
             id => By::NodeFor(id),
@@ -63,10 +63,10 @@ impl Profile {
     }
 
     pub fn who(&self) -> Who {
-        self.by().user().map_or(Who::Nobody, Who::User)
+        self.principal().user().map_or(Who::Nobody, Who::User)
     }
 
-    pub fn is(&self, who: Who) {
+    pub fn set_user(&self, who: Who) {
         let id = match who {
             Who::User(id) => id,
             Who::Nobody | Who::Node => 0,

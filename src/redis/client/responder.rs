@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::net::{Hold, Line, Replies};
-use crate::redis::pubsub::tracking::Copies;
+use crate::redis::pubsub::tracking::Tracking;
 use crate::redis::resp::value::{Value, Version};
-use crate::redis::slow_log::Timed;
+use crate::redis::slow_log::Timer;
 
 /// A batch pauses while its client has more unread bytes than this. The limit exceeds the socket
 /// buffer, so a paused client always causes a writable event later.
@@ -13,74 +13,74 @@ pub const MAX_UNREAD: usize = 32 << 20;
 
 /// A pending reply. Dropping it unsent closes the connection, because the client would otherwise
 /// match later replies to the wrong commands.
-pub struct Back {
-    pub line: Line,
+pub struct Responder {
+    pub conn: Line,
     version: Version,
     is_muted: bool,
     is_answered: bool,
-    copies: Option<Arc<Copies>>,
-    timed: Timed,
+    tracking: Option<Arc<Tracking>>,
+    timer: Timer,
     /// Pauses reading until the replies are in the output buffer.
     _hold: Hold,
 }
 
-impl Back {
+impl Responder {
     pub fn new(
         version: Version,
         is_muted: bool,
-        copies: Option<Arc<Copies>>,
-        timed: Timed,
+        tracking: Option<Arc<Tracking>>,
+        timer: Timer,
     ) -> Self {
-        if let Some(copies) = &copies {
-            copies.wait();
+        if let Some(tracking) = &tracking {
+            tracking.wait();
         }
-        let line = &timed.client.line;
+        let conn = &timer.client.conn;
         Self {
-            _hold: line.hold(),
-            line: line.clone(),
+            _hold: conn.hold(),
+            conn: conn.clone(),
             version,
             is_muted,
             is_answered: false,
-            copies,
-            timed,
+            tracking,
+            timer,
         }
     }
 
     /// Sends the replies that are ready. Returns whether the output buffer has room for more.
-    pub fn tell_first(&self, values: &[Value]) -> bool {
+    pub fn send_partial(&self, values: &[Value]) -> bool {
         if !values.is_empty() {
-            self.line.say(|out| self.write(values, out));
+            self.conn.say(|out| self.write(values, out));
         }
-        self.may_go_on()
+        self.has_room()
     }
 
-    pub fn may_go_on(&self) -> bool {
-        self.line.queued() <= MAX_UNREAD
+    pub fn has_room(&self) -> bool {
+        self.conn.queued() <= MAX_UNREAD
     }
 
     fn write(&self, values: &[Value], out: &mut Vec<u8>) {
-        let told = if self.is_muted { &[] } else { values };
-        told.iter().for_each(|value| value.write(self.version, out));
+        let sent = if self.is_muted { &[] } else { values };
+        sent.iter().for_each(|value| value.write(self.version, out));
     }
 
     /// Sends all remaining replies.
-    pub fn tell(mut self, values: &[Value], replies: &mut Replies) {
+    pub fn send(mut self, values: &[Value], replies: &mut Replies) {
         self.is_answered = true;
-        self.timed.answered();
+        self.timer.answered();
         let write = |out: &mut Vec<u8>| {
             self.write(values, out);
-            if let Some(copies) = &self.copies {
-                copies.answered(out);
+            if let Some(tracking) = &self.tracking {
+                tracking.answered(out);
             }
         };
-        self.line.queue(write, replies);
+        self.conn.queue(write, replies);
     }
 }
 
-impl Drop for Back {
+impl Drop for Responder {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.line
+            self.conn
                 .cut("its last command was dropped without a reply");
         }
     }

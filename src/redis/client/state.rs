@@ -5,49 +5,49 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::info::Profile;
-use super::responder::Back;
+use super::info::ClientInfo;
+use super::responder::Responder;
 use crate::net::Denial;
-use crate::redis::commands::spec::{ALONE, Spec};
-use crate::redis::exec::batch::Seen;
-use crate::redis::pubsub::tracking::Copies;
+use crate::redis::commands::spec::{NO_MULTI, Spec};
+use crate::redis::exec::batch::WatchedKey;
+use crate::redis::pubsub::tracking::Tracking;
 use crate::redis::resp::value::{Value, Version};
-use crate::redis::server::Door;
-use crate::redis::slow_log::Timed;
+use crate::redis::server::Server;
+use crate::redis::slow_log::Timer;
 use crate::users::{By, Who};
 
-pub struct Talk {
-    pub door: Arc<Door>,
-    pub profile: Arc<Profile>,
+pub struct ClientState {
+    pub server: Arc<Server>,
+    pub info: Arc<ClientInfo>,
     pub version: Version,
-    pub answers: Answers,
+    pub reply_mode: ReplyMode,
     /// The commands between `MULTI` and `EXEC`.
     pub queue: Option<Queue>,
     /// The thread that completes a `WATCH` adds its keys.
     pub watched: Watched,
     /// Whether the client has read the cluster topology, and so understands `MOVED`.
-    pub knows_clusters: bool,
+    pub is_cluster_aware: bool,
     /// Set by `CLIENT CAPA redirect`.
     pub can_be_redirected: bool,
     /// Set by `READONLY`: reads are not redirected.
-    pub reads_here: bool,
+    pub is_readonly: bool,
     /// Whether the client has subscribed to anything since it connected.
     pub has_subscribed: bool,
     /// Set by `CLIENT TRACKING ON`.
-    pub copies: Option<Arc<Copies>>,
+    pub tracking: Option<Arc<Tracking>>,
     /// The result of the current command's login.
-    pub proof: Proof,
+    pub auth_result: AuthResult,
     /// Whether the last `SELECT` named a database other than 0. Some clients ignore the error, and
     /// would then modify database 0 by mistake.
     pub has_no_database: bool,
 }
 
 /// The result of an authentication; `None` while it is pending.
-pub type Proof = Arc<Mutex<Option<Result<Who, Denial>>>>;
+pub type AuthResult = Arc<Mutex<Option<Result<Who, Denial>>>>;
 
 /// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answers {
+pub enum ReplyMode {
     All,
     None,
     /// Suppress this reply and the next.
@@ -56,63 +56,63 @@ pub enum Answers {
     Skip,
 }
 
-impl Talk {
-    pub fn new(door: Arc<Door>, profile: Arc<Profile>) -> Self {
+impl ClientState {
+    pub fn new(server: Arc<Server>, info: Arc<ClientInfo>) -> Self {
         Self {
-            door,
-            profile,
+            server,
+            info,
             version: Version::Two,
-            answers: Answers::All,
+            reply_mode: ReplyMode::All,
             queue: None,
             watched: Watched::default(),
-            knows_clusters: false,
+            is_cluster_aware: false,
             can_be_redirected: false,
-            reads_here: false,
+            is_readonly: false,
             has_subscribed: false,
-            copies: None,
-            proof: Proof::default(),
+            tracking: None,
+            auth_result: AuthResult::default(),
             has_no_database: false,
         }
     }
 
     /// Suspends the connection until the returned responder has replied.
-    pub fn responder(&self, timed: Timed) -> Back {
-        let is_muted = self.answers != Answers::All;
-        Back::new(self.version, is_muted, self.copies.clone(), timed)
+    pub fn responder(&self, timer: Timer) -> Responder {
+        let is_muted = self.reply_mode != ReplyMode::All;
+        Responder::new(self.version, is_muted, self.tracking.clone(), timer)
     }
 
-    pub fn is_stranger(&self) -> bool {
-        self.profile.by() == By::Nobody && self.door.home.turns_strangers_away()
+    pub fn needs_auth(&self) -> bool {
+        self.info.principal() == By::Nobody && self.server.context.turns_strangers_away()
     }
 
     /// Requires administrator rights. Each command that calls this must be listed in
     /// `guards::needs_confirmation`.
     pub fn check_admin(&self) -> Result<(), Value> {
-        let users = (self.door.home.users)();
-        let allowed = users.allow_all(self.profile.by());
+        let users = (self.server.context.users)();
+        let allowed = users.allow_all(self.info.principal());
         allowed.map_err(|why| Value::error(format!("NOPERM {why}")))
     }
 
     /// Whether the client is in RESP2 subscribed mode, which allows only a few commands.
-    pub fn only_listens(&self) -> bool {
-        self.version == Version::Two && self.profile.has_subscribed()
+    pub fn in_subscribed_mode(&self) -> bool {
+        self.version == Version::Two && self.info.has_subscribed()
     }
 
     /// Restores the state of a new connection.
     pub fn reset(&mut self) {
-        self.profile.is(Who::Nobody);
+        self.info.set_user(Who::Nobody);
         self.version = Version::Two;
-        let mut said = self.profile.said.lock();
-        (said.version, said.name) = (Version::Two, Bytes::new());
-        drop(said);
-        self.answers = Answers::All;
+        let mut attrs = self.info.attrs.lock();
+        (attrs.version, attrs.name) = (Version::Two, Bytes::new());
+        drop(attrs);
+        self.reply_mode = ReplyMode::All;
         self.queue = None;
         self.watched = Watched::default();
-        self.knows_clusters = false;
+        self.is_cluster_aware = false;
         self.can_be_redirected = false;
-        self.reads_here = false;
+        self.is_readonly = false;
         self.has_subscribed = false;
-        self.copies = None;
+        self.tracking = None;
         self.has_no_database = false;
     }
 }
@@ -131,18 +131,18 @@ pub struct Queue {
 
 impl Queue {
     /// Queues a command and returns its reply.
-    pub fn add(&mut self, spec: &'static Spec, words: Vec<Bytes>) -> Value {
-        if spec.flags.contains(&ALONE) {
+    pub fn add(&mut self, spec: &'static Spec, args: Vec<Bytes>) -> Value {
+        if spec.flags.contains(&NO_MULTI) {
             self.is_broken = true;
             return Value::error("ERR Command not allowed inside a transaction");
         }
-        self.bytes += words.iter().map(|word| word.len() + 32).sum::<usize>();
+        self.bytes += args.iter().map(|arg| arg.len() + 32).sum::<usize>();
         if self.bytes > MAX_QUEUE {
             self.is_broken = true;
             self.commands.clear();
             return Value::error(format!("ERR a transaction is limited to {MAX_QUEUE} bytes"));
         }
-        self.commands.push((spec, words));
+        self.commands.push((spec, args));
         Value::Simple("QUEUED".into())
     }
 
@@ -157,4 +157,4 @@ impl Queue {
 
 /// The keys that a client watches.
 #[derive(Clone, Default)]
-pub struct Watched(pub Arc<Mutex<Vec<Seen>>>);
+pub struct Watched(pub Arc<Mutex<Vec<WatchedKey>>>);

@@ -4,56 +4,56 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::pubsub::{Subscribing, order};
-use crate::redis::client::state::Talk;
+use super::pubsub::{Subscribing, on_notifier};
+use crate::redis::client::state::ClientState;
 use crate::redis::errors::SYNTAX;
 use crate::redis::exec::plan::Plan;
 use crate::redis::pubsub::notifier::Subscriptions;
-use crate::redis::pubsub::tracking::Copies;
+use crate::redis::pubsub::tracking::Tracking;
 use crate::redis::resp::value::{Value, Version};
 
 /// `CLIENT TRACKING ON|OFF [BCAST] [PREFIX prefix]... [OPTIN] [OPTOUT] [NOLOOP]`
-pub fn track(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let is_on = match &words[0].to_ascii_uppercase()[..] {
+pub fn track(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let is_on = match &args[0].to_ascii_uppercase()[..] {
         b"ON" => true,
         b"OFF" => false,
         _ => return Value::error(SYNTAX).into(),
     };
-    let copies = options(&words[1..]).and_then(|prefixes| match &talk.copies {
-        Some(copies) if is_on => copies.extend(prefixes).map(|()| copies.clone()),
-        _ => Ok(Arc::new(Copies::new(prefixes))),
+    let tracking = options(&args[1..]).and_then(|prefixes| match &client.tracking {
+        Some(tracking) if is_on => tracking.extend(prefixes).map(|()| tracking.clone()),
+        _ => Ok(Arc::new(Tracking::new(prefixes))),
     });
-    let copies = match copies {
-        Ok(copies) => copies,
+    let tracking = match tracking {
+        Ok(tracking) => tracking,
         Err(error) => return Value::error(error).into(),
     };
-    talk.copies = None;
-    if !is_on && !talk.has_subscribed {
+    client.tracking = None;
+    if !is_on && !client.has_subscribed {
         return Value::OK.into();
     }
-    if !is_on || talk.version == Version::Two {
+    if !is_on || client.version == Version::Two {
         // As in Redis, a RESP2 client gets OK but no invalidations.
-        return order(talk, |subscriptions, id| {
-            subscriptions.forget_copies(id);
+        return on_notifier(client, |subscriptions, id| {
+            subscriptions.untrack(id);
             vec![Value::OK]
         });
     }
-    talk.has_subscribed = true;
-    talk.copies = Some(copies.clone());
+    client.has_subscribed = true;
+    client.tracking = Some(tracking.clone());
     Subscribing::plan(
-        talk,
-        move |subscriptions: &mut Subscriptions, profile, after| {
-            subscriptions.keep(profile.id, profile, copies, after);
+        client,
+        move |subscriptions: &mut Subscriptions, info, after| {
+            subscriptions.track(info.id, info, tracking, after);
             vec![Value::OK]
         },
     )
 }
 
 /// `CLIENT TRACKINGINFO`
-pub fn info(talk: &Talk) -> Value {
-    let (flags, redirect, prefixes): (&[&str], _, _) = match &talk.copies {
+pub fn info(client: &ClientState) -> Value {
+    let (flags, redirect, prefixes): (&[&str], _, _) = match &client.tracking {
         None => (&["off"], -1, Vec::new()),
-        Some(copies) => match copies.prefixes() {
+        Some(tracking) => match tracking.prefixes() {
             Some(prefixes) => (&["on", "bcast"], 0, prefixes),
             None => (&["on"], 0, Vec::new()),
         },
@@ -70,17 +70,17 @@ pub fn info(talk: &Talk) -> Value {
 }
 
 /// Returns the `BCAST` prefixes, or `None` to track the keys that the client reads.
-fn options(mut words: &[Bytes]) -> Result<Option<Vec<Bytes>>, &'static str> {
+fn options(mut args: &[Bytes]) -> Result<Option<Vec<Bytes>>, &'static str> {
     let (mut is_broadcast, mut prefixes, mut chosen) = (false, Vec::new(), Vec::new());
-    while let Some((word, rest)) = words.split_first() {
-        words = rest;
-        match (&word.to_ascii_uppercase()[..], rest) {
+    while let Some((arg, rest)) = args.split_first() {
+        args = rest;
+        match (&arg.to_ascii_uppercase()[..], rest) {
             (b"BCAST", _) => is_broadcast = true,
             (b"PREFIX", [prefix, rest @ ..]) => {
                 prefixes.push(prefix.clone());
-                words = rest;
+                args = rest;
             }
-            (b"OPTIN" | b"OPTOUT", _) => chosen.push(word.to_ascii_uppercase()),
+            (b"OPTIN" | b"OPTOUT", _) => chosen.push(arg.to_ascii_uppercase()),
             // Ignored: the client's own writes invalidate too.
             (b"NOLOOP", _) => {}
             (b"REDIRECT", _) => return Err("ERR REDIRECT is not supported: use RESP3"),

@@ -6,8 +6,8 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::caching;
-use crate::redis::client::info::{DEFAULT, Profile};
-use crate::redis::client::state::{Answers, Talk};
+use crate::redis::client::info::{ClientInfo, DEFAULT_USER};
+use crate::redis::client::state::{ClientState, ReplyMode};
 use crate::redis::errors::SYNTAX;
 use crate::redis::exec::plan::Plan;
 use crate::redis::resp::parser::integer_arg;
@@ -15,70 +15,70 @@ use crate::redis::resp::value::{Value, Version};
 use crate::users::{User, UserId, Users};
 
 /// `CLIENT subcommand ...`
-pub fn client(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
-        (b"ID", []) => Value::Int(talk.profile.id as i64),
-        (b"GETNAME", []) => match talk.profile.said.lock().name.clone() {
+pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
+        (b"ID", []) => Value::Int(client.info.id as i64),
+        (b"GETNAME", []) => match client.info.attrs.lock().name.clone() {
             name if name.is_empty() => Value::Null,
             name => Value::Bulk(name),
         },
         (b"SETNAME", [name]) => refused_name(name).unwrap_or_else(|| {
-            talk.profile.said.lock().name = name.clone();
+            client.info.attrs.lock().name = name.clone();
             Value::OK
         }),
-        (b"SETINFO", [what, text]) => set_info(&talk.profile, what, text),
-        (b"INFO", []) => Value::Text(line_of(&talk.profile, &(talk.door.home.users)())),
-        (b"LIST" | b"KILL", _) if let Err(error) = talk.check_admin() => error,
-        (b"LIST", options) => list(talk, options),
-        (b"KILL", filters) => return kill(talk, filters),
+        (b"SETINFO", [what, text]) => set_info(&client.info, what, text),
+        (b"INFO", []) => Value::Text(line_of(&client.info, &(client.server.context.users)())),
+        (b"LIST" | b"KILL", _) if let Err(error) = client.check_admin() => error,
+        (b"LIST", options) => list(client, options),
+        (b"KILL", filters) => return kill(client, filters),
         // No-ops: there is no client eviction and no LRU clock.
-        (b"NO-EVICT" | b"NO-TOUCH", [word]) => match &word.to_ascii_uppercase()[..] {
+        (b"NO-EVICT" | b"NO-TOUCH", [arg]) => match &arg.to_ascii_uppercase()[..] {
             b"ON" | b"OFF" => Value::OK,
             _ => Value::error(SYNTAX),
         },
-        (b"REPLY", [word]) => return reply(talk, word),
+        (b"REPLY", [arg]) => return reply(client, arg),
         (b"CAPA", options) if !options.is_empty() => {
             let redirect = options
                 .iter()
                 .any(|it| it.eq_ignore_ascii_case(b"redirect"));
-            talk.can_be_redirected |= redirect;
+            client.can_be_redirected |= redirect;
             Value::OK
         }
-        (b"TRACKING", options @ [_, ..]) => return caching::track(talk, options),
+        (b"TRACKING", options @ [_, ..]) => return caching::track(client, options),
         // Every read is tracked, regardless of OPTIN and OPTOUT.
-        (b"CACHING", [word]) => match &word.to_ascii_uppercase()[..] {
-            b"YES" | b"NO" if talk.copies.is_some() => Value::OK,
+        (b"CACHING", [arg]) => match &arg.to_ascii_uppercase()[..] {
+            b"YES" | b"NO" if client.tracking.is_some() => Value::OK,
             b"YES" | b"NO" => Value::error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
                  OPTIN or OPTOUT mode enabled",
             ),
             _ => Value::error(SYNTAX),
         },
-        (b"TRACKINGINFO", []) => caching::info(talk),
+        (b"TRACKINGINFO", []) => caching::info(client),
         // It would have to reach the clients of all nodes, those of other protocols included.
         (b"PAUSE", [_] | [_, _]) => Value::error(
             "ERR CLIENT PAUSE is not supported: it would not pause clients of other nodes, and a \
              leader change loses no writes",
         ),
         (b"UNPAUSE", []) => Value::OK,
-        (b"GETREDIR", []) => Value::Int(if talk.copies.is_some() { 0 } else { -1 }),
+        (b"GETREDIR", []) => Value::Int(if client.tracking.is_some() { 0 } else { -1 }),
         _ => return Plan::UnknownSubcommand,
     };
     value.into()
 }
 
 /// `ACL WHOAMI|USERS|LIST`
-pub fn acl(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let users = (talk.door.home.users)();
+pub fn acl(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let users = (client.server.context.users)();
     let user = |user: &User| {
         let rights = user.grants.iter();
         let rights =
             rights.map(|grant| format!(" {} {}*", grant.right, grant.prefix.escape_ascii()));
         Value::text(format!("user {}{}", user.name, rights.collect::<String>()))
     };
-    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
-        (b"WHOAMI", []) => Value::text(name_of(&talk.profile, &users)),
-        (b"USERS" | b"LIST", []) if let Err(error) = talk.check_admin() => error,
+    let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
+        (b"WHOAMI", []) => Value::text(name_of(&client.info, &users)),
+        (b"USERS" | b"LIST", []) if let Err(error) = client.check_admin() => error,
         (b"USERS", []) => {
             let names = users.iter().map(|user| Value::text(user.name.clone()));
             Value::Array(names.collect())
@@ -90,9 +90,9 @@ pub fn acl(talk: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 /// The client's user name; `default` if it is unauthenticated, as in Redis.
-fn name_of(profile: &Profile, users: &Users) -> String {
-    let user = profile.by().user().and_then(|id| users.get(id));
-    user.map_or(DEFAULT, |user| &user.name).to_string()
+fn name_of(info: &ClientInfo, users: &Users) -> String {
+    let user = info.principal().user().and_then(|id| users.get(id));
+    user.map_or(DEFAULT_USER, |user| &user.name).to_string()
 }
 
 /// The error for a name that would break the `CLIENT LIST` format.
@@ -102,7 +102,7 @@ pub fn refused_name(name: &[u8]) -> Option<Value> {
     (!is_plain).then(|| Value::error(error))
 }
 
-fn set_info(profile: &Profile, what: &Bytes, text: &Bytes) -> Value {
+fn set_info(info: &ClientInfo, what: &Bytes, text: &Bytes) -> Value {
     let name = what.to_ascii_lowercase();
     if refused_name(text).is_some() {
         let name = name.escape_ascii();
@@ -110,7 +110,7 @@ fn set_info(profile: &Profile, what: &Bytes, text: &Bytes) -> Value {
             "ERR {name} cannot contain spaces, newlines or special characters."
         ));
     }
-    let library = &mut profile.said.lock().library;
+    let library = &mut info.attrs.lock().library;
     match &name[..] {
         b"lib-name" => library.0 = text.clone(),
         b"lib-ver" => library.1 = text.clone(),
@@ -119,25 +119,25 @@ fn set_info(profile: &Profile, what: &Bytes, text: &Bytes) -> Value {
     Value::OK
 }
 
-fn reply(talk: &mut Talk, word: &Bytes) -> Plan {
-    talk.answers = match &word.to_ascii_uppercase()[..] {
-        b"ON" => Answers::All,
-        b"OFF" => Answers::None,
-        b"SKIP" if talk.answers == Answers::None => Answers::None,
-        b"SKIP" => Answers::SkipNext,
+fn reply(client: &mut ClientState, arg: &Bytes) -> Plan {
+    client.reply_mode = match &arg.to_ascii_uppercase()[..] {
+        b"ON" => ReplyMode::All,
+        b"OFF" => ReplyMode::None,
+        b"SKIP" if client.reply_mode == ReplyMode::None => ReplyMode::None,
+        b"SKIP" => ReplyMode::SkipNext,
         _ => return Value::error(SYNTAX).into(),
     };
     Value::OK.into()
 }
 
-fn list(talk: &Talk, options: &[Bytes]) -> Value {
+fn list(client: &ClientState, options: &[Bytes]) -> Value {
     let filters = match options {
         [] => Vec::new(),
-        [word, kind] if word.eq_ignore_ascii_case(b"TYPE") => match Kind::named(kind) {
+        [arg, kind] if arg.eq_ignore_ascii_case(b"TYPE") => match Kind::by_name(kind) {
             Ok(kind) => vec![Filter::Kind(kind)],
             Err(error) => return error,
         },
-        [word, wanted @ ..] if word.eq_ignore_ascii_case(b"ID") && !wanted.is_empty() => {
+        [arg, wanted @ ..] if arg.eq_ignore_ascii_case(b"ID") && !wanted.is_empty() => {
             let wanted = wanted.iter().map(|id| integer_arg(id));
             match wanted.collect::<Result<_, _>>() {
                 Ok(wanted) => vec![Filter::Ids(wanted)],
@@ -146,52 +146,56 @@ fn list(talk: &Talk, options: &[Bytes]) -> Value {
         }
         _ => return Value::error(SYNTAX),
     };
-    let guests = talk.door.guests();
-    let listed = guests
+    let clients = client.server.clients();
+    let listed = clients
         .iter()
-        .filter(|guest| filters.iter().all(|filter| filter.fits(guest)));
-    let users = (talk.door.home.users)();
-    Value::Text(listed.map(|guest| line_of(guest, &users)).collect())
+        .filter(|other| filters.iter().all(|filter| filter.matches(other)));
+    let users = (client.server.context.users)();
+    Value::Text(listed.map(|other| line_of(other, &users)).collect())
 }
 
 /// One line of `CLIENT LIST`.
-fn line_of(profile: &Profile, users: &Users) -> String {
-    let (said, now) = (profile.said.lock().clone(), Instant::now());
+fn line_of(info: &ClientInfo, users: &Users) -> String {
+    let (attrs, now) = (info.attrs.lock().clone(), Instant::now());
     let mut line = String::new();
     // Writing into memory does not fail.
     let _ = writeln!(
         line,
         "id={} addr={} name={} age={} idle={} flags={} db=0 multi={} cmd={} user={} \
          lib-name={} lib-ver={} resp={}",
-        profile.id,
-        profile.line.address(),
-        said.name.escape_ascii(),
-        now.saturating_duration_since(profile.since).as_secs(),
-        now.saturating_duration_since(said.last.1).as_secs(),
-        match said.queued {
+        info.id,
+        info.conn.address(),
+        attrs.name.escape_ascii(),
+        now.saturating_duration_since(info.since).as_secs(),
+        now.saturating_duration_since(attrs.last.1).as_secs(),
+        match attrs.queued {
             Some(_) => 'x',
-            None if profile.has_subscribed() => 'P',
+            None if info.has_subscribed() => 'P',
             None => 'N',
         },
-        said.queued.map_or(-1, |queued| queued as i64),
-        said.last.0,
-        name_of(profile, users),
-        said.library.0.escape_ascii(),
-        said.library.1.escape_ascii(),
-        if said.version == Version::Three { 3 } else { 2 },
+        attrs.queued.map_or(-1, |queued| queued as i64),
+        attrs.last.0,
+        name_of(info, users),
+        attrs.library.0.escape_ascii(),
+        attrs.library.1.escape_ascii(),
+        if attrs.version == Version::Three {
+            3
+        } else {
+            2
+        },
     );
     line
 }
 
 /// `CLIENT KILL address` or `CLIENT KILL filter value ...`
-fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
-    let (by_address, mut filters) = match words {
+fn kill(client: &ClientState, args: &[Bytes]) -> Plan {
+    let (by_address, mut filters) = match args {
         [address] => (true, vec![Filter::Address(address.clone())]),
         _ => (false, Vec::new()),
     };
     let mut spares_itself = !by_address;
     if !by_address {
-        let (pairs, rest) = words.as_chunks::<2>();
+        let (pairs, rest) = args.as_chunks::<2>();
         if !rest.is_empty() || pairs.is_empty() {
             return Value::error(SYNTAX).into();
         }
@@ -202,7 +206,7 @@ fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
             ) {
                 (b"SKIPME", b"yes") => spares_itself = true,
                 (b"SKIPME", b"no") => spares_itself = false,
-                _ => match Filter::read(talk, name, value) {
+                _ => match Filter::read(client, name, value) {
                     Ok(filter) => filters.push(filter),
                     Err(error) => return error.into(),
                 },
@@ -210,9 +214,9 @@ fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
         }
     }
     let (mut killed, mut is_itself) = (0, false);
-    for guest in talk.door.guests() {
-        let is_own = guest.id == talk.profile.id;
-        if is_own && spares_itself || !filters.iter().all(|filter| filter.fits(&guest)) {
+    for other in client.server.clients() {
+        let is_own = other.id == client.info.id;
+        if is_own && spares_itself || !filters.iter().all(|filter| filter.matches(&other)) {
             continue;
         }
         killed += 1;
@@ -220,7 +224,7 @@ fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
             // Closing now would lose the reply.
             is_itself = true;
         } else {
-            guest.line.cut("killed by CLIENT KILL");
+            other.conn.cut("killed by CLIENT KILL");
         }
     }
     let answer = match (by_address, killed) {
@@ -229,7 +233,7 @@ fn kill(talk: &Talk, words: &[Bytes]) -> Plan {
         (false, killed) => Value::Int(killed),
     };
     if is_itself {
-        Plan::Farewell(answer)
+        Plan::Close(answer)
     } else {
         answer.into()
     }
@@ -249,20 +253,20 @@ enum Filter {
 /// The argument of the `TYPE` filter.
 enum Kind {
     Normal,
-    Listener,
+    PubSub,
     /// A master or replica link, which never exists here.
     Server,
 }
 
 impl Kind {
-    fn named(word: &Bytes) -> Result<Self, Value> {
-        match &word.to_ascii_lowercase()[..] {
+    fn by_name(arg: &Bytes) -> Result<Self, Value> {
+        match &arg.to_ascii_lowercase()[..] {
             b"normal" => Ok(Self::Normal),
-            b"pubsub" => Ok(Self::Listener),
+            b"pubsub" => Ok(Self::PubSub),
             b"master" | b"replica" | b"slave" => Ok(Self::Server),
             _ => {
-                let word = word.escape_ascii();
-                Err(Value::error(format!("ERR Unknown client type '{word}'")))
+                let arg = arg.escape_ascii();
+                Err(Value::error(format!("ERR Unknown client type '{arg}'")))
             }
         }
     }
@@ -270,18 +274,18 @@ impl Kind {
 
 impl Filter {
     /// Reads one condition of `CLIENT KILL`.
-    fn read(talk: &Talk, name: &Bytes, value: &Bytes) -> Result<Self, Value> {
+    fn read(client: &ClientState, name: &Bytes, value: &Bytes) -> Result<Self, Value> {
         Ok(match &name.to_ascii_uppercase()[..] {
             b"ID" => match integer_arg(value) {
                 Ok(id) if id > 0 => Self::Ids(vec![id]),
                 _ => return Err(Value::error("ERR client-id should be greater than 0")),
             },
             b"ADDR" => Self::Address(value.clone()),
-            b"TYPE" => Self::Kind(Kind::named(value)?),
+            b"TYPE" => Self::Kind(Kind::by_name(value)?),
             b"USER" => {
-                let users = (talk.door.home.users)();
+                let users = (client.server.context.users)();
                 let known = users.iter().map(|user| (&user.name[..], user.id));
-                let known = known.chain([(DEFAULT, 0)]);
+                let known = known.chain([(DEFAULT_USER, 0)]);
                 let ids = known.filter(|(name, _)| name.as_bytes() == &value[..]);
                 match ids.map(|(_, id)| id).collect::<Vec<_>>() {
                     ids if ids.is_empty() => {
@@ -299,15 +303,15 @@ impl Filter {
         })
     }
 
-    fn fits(&self, guest: &Profile) -> bool {
+    fn matches(&self, other: &ClientInfo) -> bool {
         match self {
-            Self::Ids(ids) => ids.contains(&(guest.id as i64)),
-            Self::Address(address) => guest.line.address().to_string().as_bytes() == &address[..],
-            Self::Kind(Kind::Normal) => !guest.has_subscribed(),
-            Self::Kind(Kind::Listener) => guest.has_subscribed(),
+            Self::Ids(ids) => ids.contains(&(other.id as i64)),
+            Self::Address(address) => other.conn.address().to_string().as_bytes() == &address[..],
+            Self::Kind(Kind::Normal) => !other.has_subscribed(),
+            Self::Kind(Kind::PubSub) => other.has_subscribed(),
             Self::Kind(Kind::Server) => false,
-            Self::Users(ids) => ids.contains(&guest.by().user().unwrap_or(0)),
-            Self::Age(seconds) => guest.since.elapsed().as_secs() >= *seconds,
+            Self::Users(ids) => ids.contains(&other.principal().user().unwrap_or(0)),
+            Self::Age(seconds) => other.since.elapsed().as_secs() >= *seconds,
         }
     }
 }

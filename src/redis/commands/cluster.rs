@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::raft::{NodeId, RoleName};
-use crate::redis::client::state::Talk;
+use crate::redis::client::state::ClientState;
 use crate::redis::exec::plan::Plan;
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
@@ -44,7 +44,7 @@ fn host_and_port(address: &str) -> (String, i64) {
 }
 
 /// The members, the leader first; `None` without a leader.
-fn led(status: &Status) -> Option<Vec<(NodeId, String)>> {
+fn leader_first(status: &Status) -> Option<Vec<(NodeId, String)>> {
     let leader = status.leader?;
     let mut members = status.members.clone();
     members.sort_by_key(|(id, _)| (*id != leader, *id));
@@ -53,10 +53,10 @@ fn led(status: &Status) -> Option<Vec<(NodeId, String)>> {
 }
 
 /// `CLUSTER subcommand ...`
-pub fn cluster(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let part = words[1].to_ascii_uppercase();
-    talk.knows_clusters |= matches!(&part[..], b"SLOTS" | b"SHARDS" | b"NODES");
-    match (&part[..], &words[2..]) {
+pub fn cluster(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let subcommand = args[1].to_ascii_uppercase();
+    client.is_cluster_aware |= matches!(&subcommand[..], b"SLOTS" | b"SHARDS" | b"NODES");
+    match (&subcommand[..], &args[2..]) {
         (b"SLOTS", []) => Plan::status(slots),
         (b"SHARDS", []) => Plan::status(shards),
         (b"NODES", []) => Plan::status(|status| Value::Text(nodes(status))),
@@ -68,7 +68,7 @@ pub fn cluster(talk: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 fn slots(status: &Status) -> Value {
-    let Some(members) = led(status) else {
+    let Some(members) = leader_first(status) else {
         return Value::Array(Vec::new());
     };
     let nodes = members.into_iter().map(|(id, address)| {
@@ -85,13 +85,13 @@ fn slots(status: &Status) -> Value {
 }
 
 fn shards(status: &Status) -> Value {
-    let Some(members) = led(status) else {
+    let Some(members) = leader_first(status) else {
         return Value::Array(Vec::new());
     };
     let nodes = members
         .into_iter()
         .enumerate()
-        .map(|(place, (id, address))| {
+        .map(|(index, (id, address))| {
             let (host, port) = host_and_port(&address);
             Value::map([
                 ("id", Value::text(node_name(id))),
@@ -100,7 +100,7 @@ fn shards(status: &Status) -> Value {
                 ("endpoint", Value::text(host)),
                 (
                     "role",
-                    Value::text(if place == 0 { "master" } else { "replica" }),
+                    Value::text(if index == 0 { "master" } else { "replica" }),
                 ),
                 ("replication-offset", Value::Int(status.commit as i64)),
                 ("health", Value::text("online")),
@@ -114,7 +114,7 @@ fn shards(status: &Status) -> Value {
 }
 
 fn nodes(status: &Status) -> String {
-    let members = led(status).unwrap_or_default();
+    let members = leader_first(status).unwrap_or_default();
     let leader = members
         .first()
         .map(|(id, _)| node_name(*id))
@@ -122,10 +122,10 @@ fn nodes(status: &Status) -> String {
     let lines = members
         .into_iter()
         .enumerate()
-        .map(|(place, (id, address))| {
+        .map(|(index, (id, address))| {
             let (own, name) = (if id == status.id { "myself," } else { "" }, node_name(id));
             let (host, port) = host_and_port(&address);
-            let (role, master, slots) = match place {
+            let (role, master, slots) = match index {
                 0 => ("master", "-", " 0-16383"),
                 _ => ("slave", &*leader, ""),
             };
@@ -138,8 +138,12 @@ fn nodes(status: &Status) -> String {
 }
 
 fn info(status: &Status) -> String {
-    let is_led = led(status).is_some();
-    let (state, slots) = if is_led { ("ok", SLOTS) } else { ("fail", 0) };
+    let has_leader = leader_first(status).is_some();
+    let (state, slots) = if has_leader {
+        ("ok", SLOTS)
+    } else {
+        ("fail", 0)
+    };
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{slots}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{}\r\n\
@@ -151,7 +155,7 @@ fn info(status: &Status) -> String {
 }
 
 /// `ROLE`
-pub fn role(_: &mut Talk, _: &[Bytes]) -> Plan {
+pub fn role(_: &mut ClientState, _: &[Bytes]) -> Plan {
     Plan::status(|status| {
         let commit = status.commit as i64;
         if status.role == RoleName::Leader {
@@ -164,7 +168,7 @@ pub fn role(_: &mut Talk, _: &[Bytes]) -> Plan {
             let others = Value::Array(others.collect());
             return Value::Array(vec![Value::text("master"), Value::Int(commit), others]);
         }
-        let leader = led(status).and_then(|members| members.into_iter().next());
+        let leader = leader_first(status).and_then(|members| members.into_iter().next());
         let state = if leader.is_some() {
             "connected"
         } else {
@@ -182,11 +186,11 @@ pub fn role(_: &mut Talk, _: &[Bytes]) -> Plan {
 }
 
 /// `SENTINEL subcommand ...`: acts as a sentinel for this cluster, under any master name.
-pub fn sentinel(_: &mut Talk, words: &[Bytes]) -> Plan {
-    let called = words.get(2).cloned().unwrap_or_default();
-    match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+pub fn sentinel(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    let called = args.get(2).cloned().unwrap_or_default();
+    match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET-MASTER-ADDR-BY-NAME", [_]) => Plan::status(|status| {
-            let leader = led(status).and_then(|members| members.into_iter().next());
+            let leader = leader_first(status).and_then(|members| members.into_iter().next());
             leader.map_or(Value::NullArray, |(_, address)| {
                 let (host, port) = host_and_port(&address);
                 Value::Array([host, port.to_string()].map(Value::text).into())
@@ -195,14 +199,14 @@ pub fn sentinel(_: &mut Talk, words: &[Bytes]) -> Plan {
         (b"MASTERS", []) => Plan::status(masters),
         (b"MASTER", [_]) => {
             Plan::status(
-                move |status| match listed(status, &called, |place, _| place == 0) {
+                move |status| match listed(status, &called, |index, _| index == 0) {
                     Value::Array(mut masters) if !masters.is_empty() => masters.remove(0),
                     _ => Value::error("ERR No such master with that name"),
                 },
             )
         }
         (b"REPLICAS" | b"SLAVES", [_]) => {
-            Plan::status(move |status| listed(status, &called, |place, _| place > 0))
+            Plan::status(move |status| listed(status, &called, |index, _| index > 0))
         }
         // Each node is a sentinel, and does not name itself.
         (b"SENTINELS", [_]) => Plan::status(move |status| {
@@ -221,7 +225,7 @@ fn masters(status: &Status) -> Value {
     let masters =
         names
             .into_iter()
-            .flat_map(|name| match listed(status, name, |place, _| place == 0) {
+            .flat_map(|name| match listed(status, name, |index, _| index == 0) {
                 Value::Array(masters) => masters,
                 _ => Vec::new(),
             });
@@ -230,13 +234,16 @@ fn masters(status: &Status) -> Value {
 
 /// Sentinel entries for the members selected by position (the leader is 0) and id.
 fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> bool) -> Value {
-    let members = led(status).unwrap_or_default().into_iter().enumerate();
-    let wanted = members.filter(|(place, (id, _))| is_wanted(*place, *id));
+    let members = leader_first(status)
+        .unwrap_or_default()
+        .into_iter()
+        .enumerate();
+    let wanted = members.filter(|(index, (id, _))| is_wanted(*index, *id));
     let name = String::from_utf8_lossy(name).into_owned();
-    let nodes = wanted.map(|(place, (id, address))| {
+    let nodes = wanted.map(|(index, (id, address))| {
         let (host, port) = host_and_port(&address);
-        let flags = if place == 0 { "master" } else { "slave" };
-        let called = if place == 0 { name.clone() } else { address };
+        let flags = if index == 0 { "master" } else { "slave" };
+        let called = if index == 0 { name.clone() } else { address };
         Value::map([
             ("name", Value::text(called)),
             ("ip", Value::text(host)),
@@ -262,9 +269,9 @@ fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> boo
 }
 
 /// `WAIT replicas timeout`: never blocks, as acknowledged writes are durable on a majority.
-pub fn wait(_: &mut Talk, words: &[Bytes]) -> Plan {
-    for word in &words[1..] {
-        match integer_arg(word) {
+pub fn wait(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    for arg in &args[1..] {
+        match integer_arg(arg) {
             Err(error) => return error.into(),
             Ok(..0) => return Value::error("ERR timeout is negative").into(),
             Ok(_) => {}
@@ -278,13 +285,13 @@ pub fn wait(_: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 /// `RAFT STATUS | MEMBERS | SNAPSHOT | TRANSFER [id]`
-pub fn raft(_: &mut Talk, words: &[Bytes]) -> Plan {
+pub fn raft(_: &mut ClientState, args: &[Bytes]) -> Plan {
     let refused = |answer: Answer| match answer {
         Answer::Invalid(why) => Value::error(format!("ERR {why}")),
         Answer::NotLeader(_) => Value::error("ERR this node is not the leader"),
         _ => Value::error("TRYAGAIN the node cannot do this now"),
     };
-    match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+    match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"STATUS", []) => Plan::status(|status| {
             let leader = status
                 .leader

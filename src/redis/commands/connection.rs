@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::pubsub;
 use crate::net::Denial;
-use crate::redis::client::info::DEFAULT;
-use crate::redis::client::state::Talk;
+use crate::redis::client::info::DEFAULT_USER;
+use crate::redis::client::state::ClientState;
 use crate::redis::errors::{SYNTAX, wrong_arity};
 use crate::redis::exec::plan::Plan;
 use crate::redis::resp::parser::integer_arg;
@@ -16,10 +16,10 @@ use crate::wire::handshake::Login;
 pub const REDIS_VERSION: &str = "7.4.0";
 
 /// `PING [message]`
-pub fn ping(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    match &words[1..] {
-        [] | [_] if talk.only_listens() => {
-            let message = words.get(1).cloned().unwrap_or_default();
+pub fn ping(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    match &args[1..] {
+        [] | [_] if client.in_subscribed_mode() => {
+            let message = args.get(1).cloned().unwrap_or_default();
             Value::Array(vec![Value::text("pong"), Value::Bulk(message)]).into()
         }
         [] => Value::Simple("PONG".into()).into(),
@@ -29,32 +29,32 @@ pub fn ping(talk: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 /// `ECHO message`
-pub fn echo(_: &mut Talk, words: &[Bytes]) -> Plan {
-    Value::Bulk(words[1].clone()).into()
+pub fn echo(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    Value::Bulk(args[1].clone()).into()
 }
 
 /// `QUIT`
-pub fn quit(_: &mut Talk, _: &[Bytes]) -> Plan {
-    Plan::Farewell(Value::OK)
+pub fn quit(_: &mut ClientState, _: &[Bytes]) -> Plan {
+    Plan::Close(Value::OK)
 }
 
 /// `RESET`
-pub fn reset(talk: &mut Talk, _: &[Bytes]) -> Plan {
+pub fn reset(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let done = Value::Simple("RESET".into());
-    let has_subscribed = talk.has_subscribed;
-    talk.reset();
+    let has_subscribed = client.has_subscribed;
+    client.reset();
     if has_subscribed {
-        pubsub::forget(talk, done)
+        pubsub::forget(client, done)
     } else {
         done.into()
     }
 }
 
 /// `SELECT index`
-pub fn select(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    match integer_arg(&words[1]) {
+pub fn select(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    match integer_arg(&args[1]) {
         Ok(0) => {
-            talk.has_no_database = false;
+            client.has_no_database = false;
             Value::OK.into()
         }
         Ok(_) => Value::error("ERR DB index is out of range").into(),
@@ -63,11 +63,11 @@ pub fn select(talk: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 /// `AUTH [user] password`
-pub fn auth(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let default = Bytes::from_static(DEFAULT.as_bytes());
-    let (user, password) = match &words[1..] {
+pub fn auth(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let default = Bytes::from_static(DEFAULT_USER.as_bytes());
+    let (user, password) = match &args[1..] {
         [user, password] => (user, password),
-        [_] if !talk.door.home.turns_strangers_away() => {
+        [_] if !client.server.context.turns_strangers_away() => {
             return Value::error(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
@@ -77,22 +77,22 @@ pub fn auth(talk: &mut Talk, words: &[Bytes]) -> Plan {
         [password] => (&default, password),
         _ => return Value::error(SYNTAX).into(),
     };
-    match authenticate(talk, user, password) {
+    match authenticate(client, user, password) {
         Ok(()) => Value::OK.into(),
         Err(plan) => plan,
     }
 }
 
 /// The first call returns a login plan. The command is then dispatched again and finds the result.
-fn authenticate(talk: &Talk, user: &Bytes, password: &Bytes) -> Result<(), Plan> {
-    if !talk.door.home.turns_strangers_away() && &user[..] == DEFAULT.as_bytes() {
+fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Result<(), Plan> {
+    if !client.server.context.turns_strangers_away() && &user[..] == DEFAULT_USER.as_bytes() {
         return Ok(());
     }
-    let proved = talk.proof.lock().take();
+    let result = client.auth_result.lock().take();
     let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
-    match proved {
+    match result {
         Some(Ok(who)) => {
-            talk.profile.is(who);
+            client.info.set_user(who);
             Ok(())
         }
         Some(Err(Denial::Wrong(_))) => Err(Value::error(wrong).into()),
@@ -107,10 +107,10 @@ fn authenticate(talk: &Talk, user: &Bytes, password: &Bytes) -> Result<(), Plan>
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`
-pub fn hello(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let mut version = talk.version;
+pub fn hello(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let mut version = client.version;
     let mut name = None;
-    if let Some(wanted) = words.get(1) {
+    if let Some(wanted) = args.get(1) {
         version = match &wanted[..] {
             b"2" => Version::Two,
             b"3" => Version::Three,
@@ -120,12 +120,12 @@ pub fn hello(talk: &mut Talk, words: &[Bytes]) -> Plan {
             }
             _ => return Value::error("NOPROTO unsupported protocol version").into(),
         };
-        let (mut rest, mut has_proved) = (&words[2..], false);
+        let (mut rest, mut has_auth) = (&args[2..], false);
         while let Some((option, after)) = rest.split_first() {
             rest = match (&option.to_ascii_uppercase()[..], after) {
-                (b"AUTH", [user, password, after @ ..]) if !has_proved => {
-                    has_proved = true;
-                    if let Err(plan) = authenticate(talk, user, password) {
+                (b"AUTH", [user, password, after @ ..]) if !has_auth => {
+                    has_auth = true;
+                    if let Err(plan) = authenticate(client, user, password) {
                         return plan;
                     }
                     after
@@ -145,7 +145,7 @@ pub fn hello(talk: &mut Talk, words: &[Bytes]) -> Plan {
             };
         }
     }
-    if talk.is_stranger() {
+    if client.needs_auth() {
         return Value::error(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
@@ -153,18 +153,18 @@ pub fn hello(talk: &mut Talk, words: &[Bytes]) -> Plan {
         )
         .into();
     }
-    greet(talk, version, name).into()
+    greet(client, version, name).into()
 }
 
 /// Applies `HELLO` and builds its reply.
-fn greet(talk: &mut Talk, version: Version, name: Option<Bytes>) -> Value {
-    talk.version = version;
-    let mut said = talk.profile.said.lock();
-    said.version = version;
+fn greet(client: &mut ClientState, version: Version, name: Option<Bytes>) -> Value {
+    client.version = version;
+    let mut attrs = client.info.attrs.lock();
+    attrs.version = version;
     if let Some(name) = name {
-        said.name = name;
+        attrs.name = name;
     }
-    let role = if (talk.door.home.leader_elsewhere)().is_some() {
+    let role = if (client.server.context.leader_elsewhere)().is_some() {
         "replica"
     } else {
         "master"
@@ -174,7 +174,7 @@ fn greet(talk: &mut Talk, version: Version, name: Option<Bytes>) -> Value {
         ("server", Value::text("redis")),
         ("version", Value::text(REDIS_VERSION)),
         ("proto", Value::Int(version)),
-        ("id", Value::Int(talk.profile.id as i64)),
+        ("id", Value::Int(client.info.id as i64)),
         ("mode", Value::text("standalone")),
         ("role", Value::text(role)),
         ("modules", Value::Array(Vec::new())),
@@ -182,13 +182,13 @@ fn greet(talk: &mut Talk, version: Version, name: Option<Bytes>) -> Value {
 }
 
 /// `READONLY`
-pub fn read_here(talk: &mut Talk, _: &[Bytes]) -> Plan {
-    talk.reads_here = true;
+pub fn read_here(client: &mut ClientState, _: &[Bytes]) -> Plan {
+    client.is_readonly = true;
     Value::OK.into()
 }
 
 /// `READWRITE`
-pub fn read_at_leader(talk: &mut Talk, _: &[Bytes]) -> Plan {
-    talk.reads_here = false;
+pub fn read_at_leader(client: &mut ClientState, _: &[Bytes]) -> Plan {
+    client.is_readonly = false;
     Value::OK.into()
 }

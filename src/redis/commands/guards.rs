@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use super::spec::{Act, Spec};
+use super::spec::{Handler, Spec};
 use super::table::find;
-use crate::redis::client::state::Talk;
+use crate::redis::client::state::ClientState;
 use crate::redis::resp::parser::integer_arg;
 
 /// How many arguments, and bytes per argument, the slow log keeps, as in Redis.
 const SHOWN: (usize, usize) = (32, 128);
-/// In a command that is not about data, what follows one of these words may be a password.
+/// Outside key commands, any argument after one of these may be a password.
 const BEFORE_SECRETS: [&[u8]; 4] = [b"auth", b"masterauth", b"requirepass", b"setuser"];
 
 /// The error for a key command after a refused `SELECT`.
@@ -18,14 +18,14 @@ pub const NO_DATABASE: &str = "ERR SELECT was refused on this connection, so key
                                database number from the URL";
 
 /// Whether this is a `SELECT` of anything but database 0, well-formed or not.
-pub fn selects_other_database(words: &[Bytes]) -> bool {
-    words[0].eq_ignore_ascii_case(b"SELECT")
-        && !matches!(&words[1..], [index] if matches!(integer_arg(index), Ok(0)))
+pub fn selects_other_database(args: &[Bytes]) -> bool {
+    args[0].eq_ignore_ascii_case(b"SELECT")
+        && !matches!(&args[1..], [index] if matches!(integer_arg(index), Ok(0)))
 }
 
 /// Whether the command reads or writes keys.
 pub fn uses_keys(spec: &Spec) -> bool {
-    matches!(spec.act, Act::Store(_))
+    matches!(spec.handler, Handler::Store(_))
         || matches!(
             spec.name,
             "eval" | "evalsha" | "memory" | "object" | "once" | "scan" | "watch"
@@ -33,28 +33,27 @@ pub fn uses_keys(spec: &Spec) -> bool {
 }
 
 /// Whether the node has to confirm that its users are current before it runs the command.
-pub fn needs_confirmation(talk: &Talk, spec: &Spec, words: &[Bytes]) -> bool {
-    if talk.profile.who().is_provisional() && (uses_keys(spec) || spec.name == "script") {
+pub fn needs_confirmation(client: &ClientState, spec: &Spec, args: &[Bytes]) -> bool {
+    if client.info.who().is_provisional() && (uses_keys(spec) || spec.name == "script") {
         return true;
     }
-    if matches!(spec.act, Act::Store(_)) {
+    if matches!(spec.handler, Handler::Store(_)) {
         return false;
     }
-    let is = |place: usize, word: &str| {
-        words
-            .get(place)
-            .is_some_and(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+    let is = |index: usize, arg: &str| {
+        args.get(index)
+            .is_some_and(|it| it.eq_ignore_ascii_case(arg.as_bytes()))
     };
     // These are authorized against this node's users, or served from its state.
     match spec.name {
         "psubscribe" | "pubsub" | "slowlog" | "subscribe" => true,
-        "acl" => !is(1, "WHOAMI") || talk.profile.who().is_provisional(),
+        "acl" => !is(1, "WHOAMI") || client.info.who().is_provisional(),
         "client" => is(1, "LIST") || is(1, "KILL") || is(1, "TRACKING") && is(2, "ON"),
         "config" => is(1, "SET"),
-        "exec" => talk.queue.as_ref().is_some_and(|queue| {
+        "exec" => client.queue.as_ref().is_some_and(|queue| {
             queue
                 .commands()
-                .any(|(spec, words)| needs_confirmation(talk, spec, words))
+                .any(|(spec, args)| needs_confirmation(client, spec, args))
         }),
         _ => false,
     }
@@ -62,26 +61,26 @@ pub fn needs_confirmation(talk: &Talk, spec: &Spec, words: &[Bytes]) -> bool {
 
 /// The arguments for a slow log entry: redacted, and copied so as not to pin the input buffer.
 /// `None` for an invalid command, which Redis does not log either.
-pub fn redact(words: &[Bytes]) -> Option<Vec<Bytes>> {
+pub fn redact(args: &[Bytes]) -> Option<Vec<Bytes>> {
     let (most, room) = SHOWN;
-    let is_data = matches!(find(words).ok()?.act, Act::Store(_));
-    let is_before_secret = |word: &Bytes| {
-        let word = word.to_ascii_lowercase();
-        !is_data && BEFORE_SECRETS.contains(&&*word)
+    let is_data = matches!(find(args).ok()?.handler, Handler::Store(_));
+    let is_before_secret = |arg: &Bytes| {
+        let arg = arg.to_ascii_lowercase();
+        !is_data && BEFORE_SECRETS.contains(&&*arg)
     };
-    let secret = words.iter().position(is_before_secret);
-    let copy = |(place, word): (usize, &Bytes)| match word.len() {
-        _ if secret.is_some_and(|before| place > before) => Bytes::from_static(b"(redacted)"),
+    let secret = args.iter().position(is_before_secret);
+    let copy = |(index, arg): (usize, &Bytes)| match arg.len() {
+        _ if secret.is_some_and(|before| index > before) => Bytes::from_static(b"(redacted)"),
         len if len > room => {
             let rest = format!("... ({} more bytes)", len - room);
-            [&word[..room], rest.as_bytes()].concat().into()
+            [&arg[..room], rest.as_bytes()].concat().into()
         }
-        _ => Bytes::copy_from_slice(word),
+        _ => Bytes::copy_from_slice(arg),
     };
-    let copied = if words.len() > most { most - 1 } else { most };
-    let mut shown: Vec<Bytes> = words.iter().enumerate().take(copied).map(copy).collect();
-    if words.len() > most {
-        shown.push(format!("... ({} more arguments)", words.len() - copied).into());
+    let copied = if args.len() > most { most - 1 } else { most };
+    let mut shown: Vec<Bytes> = args.iter().enumerate().take(copied).map(copy).collect();
+    if args.len() > most {
+        shown.push(format!("... ({} more arguments)", args.len() - copied).into());
     }
     Some(shown)
 }

@@ -5,75 +5,73 @@ use bytes::Bytes;
 use crate::kv::{Comparison, Condition, Expiry, Life, Step, Test, Versioned};
 use crate::redis::errors::SYNTAX;
 use crate::redis::exec::plan;
-use crate::redis::exec::plan::{Deed, Done, Plan, delete, get, is_there, peek, stay};
+use crate::redis::exec::plan::{Outcomes, Plan, TxnFragment, delete, exists, get, peek, set_ttl};
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
 use crate::redis::time::{Unit, now_ms};
 
 /// `DEL key...`
-pub fn remove(words: &[Bytes]) -> Plan {
-    let keys = &words[1..];
+pub fn remove(args: &[Bytes]) -> Plan {
+    let keys = &args[1..];
     let count = keys.len();
-    let deed = Deed::new(keys.iter().map(delete).collect(), move |done| {
-        counted(count, || done.was_there())
+    let fragment = TxnFragment::new(keys.iter().map(delete).collect(), move |done| {
+        counted(count, || done.existed())
     });
-    deed.into()
+    fragment.into()
 }
 
 /// `EXISTS key...`
-pub fn exist(words: &[Bytes]) -> Plan {
-    let keys = &words[1..];
+pub fn exist(args: &[Bytes]) -> Plan {
+    let keys = &args[1..];
     let count = keys.len();
-    let deed = Deed::new(keys.iter().map(peek).collect(), move |done| {
+    let fragment = TxnFragment::new(keys.iter().map(peek).collect(), move |done| {
         counted(count, || Ok(done.found()?.is_some()))
     });
-    deed.into()
+    fragment.into()
 }
 
 /// Counts how many of `times` calls return true.
-fn counted(times: usize, mut is_so: impl FnMut() -> Result<bool, Value>) -> Result<Value, Value> {
+fn counted(times: usize, mut test: impl FnMut() -> Result<bool, Value>) -> Result<Value, Value> {
     let mut count = 0;
     for _ in 0..times {
-        count += i64::from(is_so()?);
+        count += i64::from(test()?);
     }
     Ok(Value::Int(count))
 }
 
 /// `TYPE key`
-pub fn kind(words: &[Bytes]) -> Plan {
-    peeking(&words[1], |found| {
+pub fn kind(args: &[Bytes]) -> Plan {
+    peeking(&args[1], |found| {
         Value::Simple(found.map_or("none", |_| "string").into())
     })
 }
 
-fn peeking(key: &Bytes, told: fn(Option<Versioned>) -> Value) -> Plan {
-    Deed::new(vec![peek(key)], move |done| Ok(told(done.found()?))).into()
+fn peeking(key: &Bytes, to_reply: fn(Option<Versioned>) -> Value) -> Plan {
+    TxnFragment::new(vec![peek(key)], move |done| Ok(to_reply(done.found()?))).into()
 }
 
 /// `RENAME key newkey`
-pub fn rename(words: &[Bytes]) -> Plan {
-    let (from, to) = (words[1].clone(), words[2].clone());
-    let deed = Deed::new(vec![Step::Rename { from, to }], |done| {
-        done.was_there()?.then_some(Value::OK).ok_or_else(no_key)
+pub fn rename(args: &[Bytes]) -> Plan {
+    let (from, to) = (args[1].clone(), args[2].clone());
+    let fragment = TxnFragment::new(vec![Step::Rename { from, to }], |done| {
+        done.existed()?.then_some(Value::OK).ok_or_else(no_key)
     });
-    deed.into()
+    fragment.into()
 }
 
 /// `RENAMENX key newkey`
-pub fn rename_if_missing(words: &[Bytes]) -> Plan {
-    let (from, to) = (words[1].clone(), words[2].clone());
-    let (missing, otherwise) = (vec![is_there(&to, false)], vec![peek(&from)]);
-    let deed = Deed::new(vec![Step::Rename { from, to }], |done| {
-        let was_there = if done.held {
-            done.was_there()?
+pub fn rename_if_missing(args: &[Bytes]) -> Plan {
+    let (from, to) = (args[1].clone(), args[2].clone());
+    let (missing, otherwise) = (vec![exists(&to, false)], vec![peek(&from)]);
+    let fragment = TxnFragment::new(vec![Step::Rename { from, to }], |done| {
+        let existed = if done.held {
+            done.existed()?
         } else {
             done.found()?.is_some()
         };
-        was_there
-            .then_some(Value::flag(done.held))
-            .ok_or_else(no_key)
+        existed.then_some(Value::flag(done.held)).ok_or_else(no_key)
     });
-    deed.only_if(missing, otherwise).into()
+    fragment.only_if(missing, otherwise).into()
 }
 
 fn no_key() -> Value {
@@ -81,17 +79,17 @@ fn no_key() -> Value {
 }
 
 /// `COPY source destination [DB 0] [REPLACE]`
-pub fn copy(words: &[Bytes]) -> Plan {
-    let (from, to) = (words[1].clone(), words[2].clone());
-    let (mut replaces, mut rest) = (false, &words[3..]);
+pub fn copy(args: &[Bytes]) -> Plan {
+    let (from, to) = (args[1].clone(), args[2].clone());
+    let (mut replaces, mut rest) = (false, &args[3..]);
     loop {
         rest = match rest {
             [] => break,
-            [word, rest @ ..] if word.eq_ignore_ascii_case(b"REPLACE") => {
+            [arg, rest @ ..] if arg.eq_ignore_ascii_case(b"REPLACE") => {
                 replaces = true;
                 rest
             }
-            [word, number, rest @ ..] if word.eq_ignore_ascii_case(b"DB") => match &number[..] {
+            [arg, number, rest @ ..] if arg.eq_ignore_ascii_case(b"DB") => match &number[..] {
                 b"0" => rest,
                 _ => return Value::error("ERR DB index is out of range").into(),
             },
@@ -104,37 +102,37 @@ pub fn copy(words: &[Bytes]) -> Plan {
     let missing = if replaces {
         Vec::new()
     } else {
-        vec![is_there(&to, false)]
+        vec![exists(&to, false)]
     };
-    let deed = Deed::new(vec![Step::Copy { from, to }], |done| {
-        Ok(Value::flag(done.held && done.was_there()?))
+    let fragment = TxnFragment::new(vec![Step::Copy { from, to }], |done| {
+        Ok(Value::flag(done.held && done.existed()?))
     });
-    deed.only_if(missing, Vec::new()).into()
+    fragment.only_if(missing, Vec::new()).into()
 }
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
-pub fn expire(words: &[Bytes]) -> Plan {
-    expire_in(words, Unit::Seconds, "expire")
+pub fn expire(args: &[Bytes]) -> Plan {
+    expire_in(args, Unit::Seconds, "expire")
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub fn expire_millis(words: &[Bytes]) -> Plan {
-    expire_in(words, Unit::Millis, "pexpire")
+pub fn expire_millis(args: &[Bytes]) -> Plan {
+    expire_in(args, Unit::Millis, "pexpire")
 }
 
 /// `EXPIREAT key seconds-since-1970 [NX | XX | GT | LT]`
-pub fn expire_at(words: &[Bytes]) -> Plan {
-    expire_in(words, Unit::AtSeconds, "expireat")
+pub fn expire_at(args: &[Bytes]) -> Plan {
+    expire_in(args, Unit::AtSeconds, "expireat")
 }
 
 /// `PEXPIREAT key milliseconds-since-1970 [NX | XX | GT | LT]`
-pub fn expire_at_millis(words: &[Bytes]) -> Plan {
-    expire_in(words, Unit::AtMillis, "pexpireat")
+pub fn expire_at_millis(args: &[Bytes]) -> Plan {
+    expire_in(args, Unit::AtMillis, "pexpireat")
 }
 
 /// The conditions that `EXPIRE` can place on the current TTL.
 #[derive(Clone, Copy, Default)]
-struct Only {
+struct ExpireFlags {
     /// If there is none (`NX`).
     without: bool,
     /// If there is one (`XX`).
@@ -145,22 +143,22 @@ struct Only {
     shorter: bool,
 }
 
-impl Only {
-    fn read(words: &[Bytes]) -> Result<Self, Value> {
+impl ExpireFlags {
+    fn read(args: &[Bytes]) -> Result<Self, Value> {
         let mut only = Self::default();
-        for word in words {
-            match &word.to_ascii_uppercase()[..] {
+        for arg in args {
+            match &arg.to_ascii_uppercase()[..] {
                 b"NX" => only.without = true,
                 b"XX" => only.with = true,
                 b"GT" => only.longer = true,
                 b"LT" => only.shorter = true,
                 _ => {
-                    let word = word.escape_ascii();
-                    return Err(Value::error(format!("ERR Unsupported option {word}")));
+                    let arg = arg.escape_ascii();
+                    return Err(Value::error(format!("ERR Unsupported option {arg}")));
                 }
             }
         }
-        let sentence = match only {
+        let message = match only {
             Self { without: true, .. } if only.with || only.longer || only.shorter => {
                 "ERR NX and XX, GT or LT options at the same time are not compatible"
             }
@@ -171,7 +169,7 @@ impl Only {
             } => "ERR GT and LT options at the same time are not compatible",
             _ => return Ok(only),
         };
-        Err(Value::error(sentence))
+        Err(Value::error(message))
     }
 
     /// The conditions for setting the TTL to `left_ms`. If a missing key passes, the step is a
@@ -195,20 +193,22 @@ impl Only {
     }
 }
 
-fn expire_in(words: &[Bytes], unit: Unit, command: &str) -> Plan {
-    let key = &words[1];
-    let only = match Only::read(&words[3..]) {
+fn expire_in(args: &[Bytes], unit: Unit, command: &str) -> Plan {
+    let key = &args[1];
+    let only = match ExpireFlags::read(&args[3..]) {
         Ok(only) => only,
         Err(error) => return error.into(),
     };
-    let left = match unit.left_ms(&words[2], command) {
+    let left = match unit.left_ms(&args[2], command) {
         Ok(left) => left,
         Err(error) => return error.into(),
     };
-    let deed = Deed::new(vec![stay(key, left)], |done| {
-        Ok(Value::flag(done.held && done.was_there()?))
+    let fragment = TxnFragment::new(vec![set_ttl(key, left)], |done| {
+        Ok(Value::flag(done.held && done.existed()?))
     });
-    deed.only_if(only.conditions(key, left), Vec::new()).into()
+    fragment
+        .only_if(only.conditions(key, left), Vec::new())
+        .into()
 }
 
 /// The TTL in milliseconds, if any. A key attached to a lease has no TTL of its own.
@@ -220,45 +220,45 @@ fn left_ms(found: &Versioned) -> Option<i64> {
 }
 
 /// `PERSIST key`
-pub fn persist(words: &[Bytes]) -> Plan {
-    let key = &words[1];
+pub fn persist(args: &[Bytes]) -> Plan {
+    let key = &args[1];
     let steps = vec![peek(key), plan::expire(key, Life::UntilDeleted)];
-    let deed = Deed::new(steps, |done| {
+    let fragment = TxnFragment::new(steps, |done| {
         let found = done.found()?;
         let had_a_time = found.is_some_and(|found| found.expiry != Expiry::Never);
         Ok(Value::flag(had_a_time))
     });
-    deed.into()
+    fragment.into()
 }
 
 /// `TTL key`
-pub fn time_left(words: &[Bytes]) -> Plan {
-    peeking(&words[1], |found| {
-        time_of(found, |left| (left.saturating_add(500)) / 1000)
+pub fn time_left(args: &[Bytes]) -> Plan {
+    peeking(&args[1], |found| {
+        ttl_reply(found, |left| (left.saturating_add(500)) / 1000)
     })
 }
 
 /// `PTTL key`
-pub fn millis_left(words: &[Bytes]) -> Plan {
-    peeking(&words[1], |found| time_of(found, |left| left))
+pub fn millis_left(args: &[Bytes]) -> Plan {
+    peeking(&args[1], |found| ttl_reply(found, |left| left))
 }
 
 /// `EXPIRETIME key`
-pub fn expires_at(words: &[Bytes]) -> Plan {
-    peeking(&words[1], |found| {
-        time_of(found, |left| (left.saturating_add(now_ms() + 500)) / 1000)
+pub fn expires_at(args: &[Bytes]) -> Plan {
+    peeking(&args[1], |found| {
+        ttl_reply(found, |left| (left.saturating_add(now_ms() + 500)) / 1000)
     })
 }
 
 /// `PEXPIRETIME key`
-pub fn expires_at_millis(words: &[Bytes]) -> Plan {
-    peeking(&words[1], |found| {
-        time_of(found, |left| left.saturating_add(now_ms()))
+pub fn expires_at_millis(args: &[Bytes]) -> Plan {
+    peeking(&args[1], |found| {
+        ttl_reply(found, |left| left.saturating_add(now_ms()))
     })
 }
 
 /// The TTL converted by `show`; -1 if the key has none, -2 if it is missing.
-pub fn time_of(found: Option<Versioned>, show: fn(i64) -> i64) -> Value {
+pub fn ttl_reply(found: Option<Versioned>, show: fn(i64) -> i64) -> Value {
     Value::Int(match found.as_ref().map(left_ms) {
         None => -2,
         Some(None) => -1,
@@ -267,8 +267,8 @@ pub fn time_of(found: Option<Versioned>, show: fn(i64) -> i64) -> Value {
 }
 
 /// `OBJECT ENCODING | REFCOUNT | IDLETIME | FREQ key`
-pub fn object(words: &[Bytes]) -> Plan {
-    let told: fn(&Versioned) -> Value = match (&words[1].to_ascii_uppercase()[..], words.len()) {
+pub fn object(args: &[Bytes]) -> Plan {
+    let to_reply: fn(&Versioned) -> Value = match (&args[1].to_ascii_uppercase()[..], args.len()) {
         (b"ENCODING", 3) => |found| Value::text(encoding(&found.value)),
         (b"REFCOUNT", 3) => |_| Value::Int(1),
         (b"IDLETIME", 3) => |_| Value::Int(0),
@@ -281,8 +281,9 @@ pub fn object(words: &[Bytes]) -> Plan {
         },
         _ => return Plan::UnknownSubcommand,
     };
-    let finish = move |done: &mut Done<'_>| Ok(done.found()?.as_ref().map_or(Value::Null, told));
-    Deed::new(vec![get(&words[2])], finish).into()
+    let finish =
+        move |done: &mut Outcomes<'_>| Ok(done.found()?.as_ref().map_or(Value::Null, to_reply));
+    TxnFragment::new(vec![get(&args[2])], finish).into()
 }
 
 /// The encoding that Redis would use after `SET`.
@@ -295,17 +296,17 @@ fn encoding(value: &[u8]) -> &'static str {
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`
-pub fn memory(words: &[Bytes]) -> Plan {
-    if !words[1].eq_ignore_ascii_case(b"USAGE") || words.len() < 3 {
+pub fn memory(args: &[Bytes]) -> Plan {
+    if !args[1].eq_ignore_ascii_case(b"USAGE") || args.len() < 3 {
         return Plan::UnknownSubcommand;
     }
-    let key_len = words[2].len();
-    let finish = move |done: &mut Done<'_>| {
+    let key_len = args[2].len();
+    let finish = move |done: &mut Outcomes<'_>| {
         // 80 bytes approximate the metadata and the map entry.
         let of = |found: Versioned| Value::Int((found.value.len() + key_len + 80) as i64);
         Ok(done.found()?.map_or(Value::Null, of))
     };
-    Deed::new(vec![get(&words[2])], finish).into()
+    TxnFragment::new(vec![get(&args[2])], finish).into()
 }
 
 /// A step that reads the next keys of a range, without their values.
@@ -324,13 +325,13 @@ mod tests {
 
     #[test]
     fn options_that_contradict_each_other_are_refused() {
-        let read = |words: &[&'static str]| {
-            let words: Vec<Bytes> = words.iter().copied().map(Bytes::from).collect();
-            Only::read(&words).is_ok()
+        let read = |args: &[&'static str]| {
+            let args: Vec<Bytes> = args.iter().copied().map(Bytes::from).collect();
+            ExpireFlags::read(&args).is_ok()
         };
         assert!(read(&["nx"]) && read(&["XX", "GT"]) && read(&["LT", "xx"]));
-        for words in [["NX", "GT"], ["GT", "LT"], ["NX", "XX"], ["XX", "??"]] {
-            assert!(!read(&words), "{words:?}");
+        for args in [["NX", "GT"], ["GT", "LT"], ["NX", "XX"], ["XX", "??"]] {
+            assert!(!read(&args), "{args:?}");
         }
     }
 }

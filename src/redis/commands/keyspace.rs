@@ -8,8 +8,8 @@ use super::keys::next_keys;
 use crate::client::{Error, Wish};
 use crate::kv::{Outcome, Query, Reply, Step};
 use crate::redis::errors::{SYNTAX, cluster_error, step_failure, unexpected_reply};
-use crate::redis::exec::batch::{Tour, Walk};
-use crate::redis::exec::plan::{Journey, Plan, Round};
+use crate::redis::exec::batch::{PagedScan, ScanOperation};
+use crate::redis::exec::plan::{Operation, Plan, Round};
 use crate::redis::glob;
 use crate::redis::resp::value::Value;
 
@@ -20,10 +20,10 @@ pub const PAGE: u32 = 10_000;
 const MAX_ANSWER: usize = 64 << 20;
 
 /// `KEYS pattern`
-pub fn find(words: &[Bytes]) -> Plan {
-    let pattern = words[1].clone();
+pub fn find(args: &[Bytes]) -> Plan {
+    let pattern = args[1].clone();
     let (start, end) = glob::range(&pattern);
-    Tour::plan(Find {
+    ScanOperation::plan(Find {
         pattern,
         start,
         end,
@@ -41,12 +41,12 @@ struct Find {
     bytes: usize,
 }
 
-impl Walk for Find {
+impl PagedScan for Find {
     fn step(&self) -> Step {
         next_keys(&self.start, &self.end, PAGE)
     }
 
-    fn took(&mut self, outcome: Outcome) -> Option<Value> {
+    fn on_page(&mut self, outcome: Outcome) -> Option<Value> {
         let (records, next) = match page(outcome) {
             Ok(page) => page,
             Err(error) => return Some(error),
@@ -73,7 +73,7 @@ impl Walk for Find {
 
 /// `RANDOMKEY`
 pub fn random(_: &[Bytes]) -> Plan {
-    Tour::plan(Random::default())
+    ScanOperation::plan(Random::default())
 }
 
 /// Picks a key uniformly by reservoir sampling.
@@ -84,12 +84,12 @@ struct Random {
     chosen: Option<Bytes>,
 }
 
-impl Walk for Random {
+impl PagedScan for Random {
     fn step(&self) -> Step {
         next_keys(&self.start, &None, PAGE)
     }
 
-    fn took(&mut self, outcome: Outcome) -> Option<Value> {
+    fn on_page(&mut self, outcome: Outcome) -> Option<Value> {
         let (keys, next) = match page(outcome) {
             Ok(page) => page,
             Err(error) => return Some(error),
@@ -123,27 +123,27 @@ pub fn page(outcome: Outcome) -> Result<(Vec<Bytes>, Option<Bytes>), Value> {
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`
-pub fn flush(words: &[Bytes]) -> Plan {
+pub fn flush(args: &[Bytes]) -> Plan {
     let is_known =
-        |word: &Bytes| word.eq_ignore_ascii_case(b"ASYNC") || word.eq_ignore_ascii_case(b"SYNC");
-    match &words[1..] {
-        [] => Tour::plan(Flush),
-        [word] if is_known(word) => Tour::plan(Flush),
+        |arg: &Bytes| arg.eq_ignore_ascii_case(b"ASYNC") || arg.eq_ignore_ascii_case(b"SYNC");
+    match &args[1..] {
+        [] => ScanOperation::plan(Flush),
+        [arg] if is_known(arg) => ScanOperation::plan(Flush),
         _ => Value::error(SYNTAX).into(),
     }
 }
 
 /// `DBSIZE`
 pub fn size(_: &[Bytes]) -> Plan {
-    Plan::Journey(Box::new(Size))
+    Plan::Operation(Box::new(Size))
 }
 
 struct Size;
 
-impl Journey for Size {
+impl Operation for Size {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
-        Round::Tell(vec![match answer {
-            None => return Round::Ask(Wish::Read(Query::Size)),
+        Round::Reply(vec![match answer {
+            None => return Round::Request(Wish::Read(Query::Size)),
             Some(Ok(Reply::Size { keys, .. })) => Value::Int(keys as i64),
             Some(Ok(_)) => unexpected_reply("expected a size"),
             Some(Err(error)) => cluster_error(&error),
@@ -153,7 +153,7 @@ impl Journey for Size {
 
 struct Flush;
 
-impl Walk for Flush {
+impl PagedScan for Flush {
     fn step(&self) -> Step {
         Step::DeleteRange {
             start: Bytes::new(),
@@ -161,7 +161,7 @@ impl Walk for Flush {
         }
     }
 
-    fn took(&mut self, outcome: Outcome) -> Option<Value> {
+    fn on_page(&mut self, outcome: Outcome) -> Option<Value> {
         match outcome {
             Outcome::DeletedRange { more: true, .. } => None,
             Outcome::DeletedRange { more: false, .. } => Some(Value::OK),

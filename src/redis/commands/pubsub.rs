@@ -6,41 +6,41 @@ use bytes::Bytes;
 
 use crate::client::{Error, Wish};
 use crate::kv::{Query, Reply, Revision, Transaction};
-use crate::redis::client::info::Profile;
-use crate::redis::client::responder::Back;
-use crate::redis::client::state::Talk;
+use crate::redis::client::info::ClientInfo;
+use crate::redis::client::responder::Responder;
+use crate::redis::client::state::ClientState;
 use crate::redis::errors::unexpected_reply;
 use crate::redis::exec::batch::transacted;
-use crate::redis::exec::plan::{Journey, Plan, Round};
+use crate::redis::exec::plan::{Operation, Plan, Round};
 use crate::redis::glob;
 use crate::redis::pubsub::notifier::Subscriptions;
 use crate::redis::pubsub::subscriptions::Name;
 use crate::redis::resp::value::Value;
-use crate::redis::server::Door;
+use crate::redis::server::Server;
 
 /// `SUBSCRIBE channel...`
-pub fn subscribe(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    begin(talk, words, Name::Channel)
+pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    begin(client, args, Name::Channel)
 }
 
 /// `PSUBSCRIBE pattern...`
-pub fn psubscribe(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    begin(talk, words, Name::Pattern)
+pub fn psubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    begin(client, args, Name::Pattern)
 }
 
 /// `UNSUBSCRIBE [channel...]`
-pub fn unsubscribe(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    end(talk, words, Name::Channel)
+pub fn unsubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    end(client, args, Name::Channel)
 }
 
 /// `PUNSUBSCRIBE [pattern...]`
-pub fn punsubscribe(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    end(talk, words, Name::Pattern)
+pub fn punsubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    end(client, args, Name::Pattern)
 }
 
 /// `PUBSUB CHANNELS [pattern]`, `PUBSUB NUMSUB [channel...]`, `PUBSUB NUMPAT`
-pub fn pubsub(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let (part, rest) = (words[1].to_ascii_uppercase(), words[2..].to_vec());
+pub fn pubsub(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let (part, rest) = (args[1].to_ascii_uppercase(), args[2..].to_vec());
     let is_known = match &part[..] {
         b"CHANNELS" => rest.len() <= 1,
         b"NUMPAT" => rest.is_empty(),
@@ -50,10 +50,10 @@ pub fn pubsub(talk: &mut Talk, words: &[Bytes]) -> Plan {
         return Plan::UnknownSubcommand;
     }
     // Channel names reveal key names.
-    if let Err(error) = talk.check_admin() {
+    if let Err(error) = client.check_admin() {
         return error.into();
     }
-    order(talk, move |subscriptions, _| {
+    on_notifier(client, move |subscriptions, _| {
         let names = subscriptions.names();
         vec![match &part[..] {
             b"CHANNELS" => {
@@ -80,24 +80,24 @@ pub fn pubsub(talk: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 /// Removes all of the client's subscriptions, then replies.
-pub fn forget(talk: &Talk, answer: Value) -> Plan {
-    order(talk, move |subscriptions, id| {
+pub fn forget(client: &ClientState, answer: Value) -> Plan {
+    on_notifier(client, move |subscriptions, id| {
         subscriptions.leave(id);
         vec![answer]
     })
 }
 
 /// Runs `change` with the client's id on the notifier thread, and sends its replies.
-pub fn order(
-    talk: &Talk,
+pub fn on_notifier(
+    client: &ClientState,
     change: impl FnOnce(&mut Subscriptions, u64) -> Vec<Value> + Send + 'static,
 ) -> Plan {
-    let (feed, profile) = (talk.door.feed.clone(), talk.profile.clone());
-    Plan::Pass(Box::new(move |back| {
-        feed.order(move |subscriptions, replies| {
-            let answers = change(subscriptions, profile.id);
-            profile.set_subscribed(subscriptions.count(profile.id));
-            back.tell(&answers, replies);
+    let (notifier, info) = (client.server.notifier.clone(), client.info.clone());
+    Plan::Handoff(Box::new(move |responder| {
+        notifier.submit(move |subscriptions, replies| {
+            let answers = change(subscriptions, info.id);
+            info.set_subscribed(subscriptions.count(info.id));
+            responder.send(&answers, replies);
         });
     }))
 }
@@ -110,17 +110,17 @@ pub fn refused(command: &str) -> Value {
     ))
 }
 
-fn begin(talk: &mut Talk, words: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
-    talk.has_subscribed = true;
-    let names = words[1..].iter().cloned().map(kind).collect();
-    Subscribing::plan(talk, |subscriptions, profile, after| {
-        subscriptions.subscribe((profile.id, profile), names, after)
+fn begin(client: &mut ClientState, args: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
+    client.has_subscribed = true;
+    let names = args[1..].iter().cloned().map(kind).collect();
+    Subscribing::plan(client, |subscriptions, info, after| {
+        subscriptions.subscribe((info.id, info), names, after)
     })
 }
 
-fn end(talk: &mut Talk, words: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
-    let texts = words[1..].to_vec();
-    order(talk, move |subscriptions, id| {
+fn end(client: &mut ClientState, args: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
+    let texts = args[1..].to_vec();
+    on_notifier(client, move |subscriptions, id| {
         subscriptions.unsubscribe(id, kind, &texts)
     })
 }
@@ -128,59 +128,59 @@ fn end(talk: &mut Talk, words: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
 /// Reads the leader's revision before subscribing, so that even a lagging node delivers only later
 /// changes.
 pub struct Subscribing {
-    door: Arc<Door>,
-    profile: Arc<Profile>,
+    server: Arc<Server>,
+    info: Arc<ClientInfo>,
     begin: Option<Begin>,
 }
 
 /// Subscribes a client to changes after the given revision, and returns the replies.
-type Begin = Box<dyn FnOnce(&mut Subscriptions, Arc<Profile>, Revision) -> Vec<Value> + Send>;
+type Begin = Box<dyn FnOnce(&mut Subscriptions, Arc<ClientInfo>, Revision) -> Vec<Value> + Send>;
 
 impl Subscribing {
-    pub fn plan<F>(talk: &Talk, begin: F) -> Plan
+    pub fn plan<F>(client: &ClientState, begin: F) -> Plan
     where
-        F: FnOnce(&mut Subscriptions, Arc<Profile>, Revision) -> Vec<Value> + Send + 'static,
+        F: FnOnce(&mut Subscriptions, Arc<ClientInfo>, Revision) -> Vec<Value> + Send + 'static,
     {
-        Plan::Journey(Box::new(Self {
-            door: talk.door.clone(),
-            profile: talk.profile.clone(),
+        Plan::Operation(Box::new(Self {
+            server: client.server.clone(),
+            info: client.info.clone(),
             begin: Some(Box::new(begin)),
         }))
     }
 }
 
-impl Journey for Subscribing {
+impl Operation for Subscribing {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
         let Some(answer) = answer else {
-            return Round::Ask(Wish::Read(Query::Transact(Transaction::default())));
+            return Round::Request(Wish::Read(Query::Transact(Transaction::default())));
         };
         match (transacted(answer), self.begin.take()) {
-            (Err(error), _) => Round::Tell(vec![error]),
+            (Err(error), _) => Round::Reply(vec![error]),
             (Ok(present), Some(begin)) => {
-                let (door, profile) = (self.door.clone(), self.profile.clone());
-                Round::Pass(Box::new(move |back| {
-                    subscribe_at(door, profile, begin, present.revision, back);
+                let (server, info) = (self.server.clone(), self.info.clone());
+                Round::Handoff(Box::new(move |responder| {
+                    subscribe_at(server, info, begin, present.revision, responder);
                 }))
             }
-            (Ok(_), None) => Round::Tell(vec![unexpected_reply("duplicate reply")]),
+            (Ok(_), None) => Round::Reply(vec![unexpected_reply("duplicate reply")]),
         }
     }
 }
 
 fn subscribe_at(
-    door: Arc<Door>,
-    profile: Arc<Profile>,
+    server: Arc<Server>,
+    info: Arc<ClientInfo>,
     begin: Begin,
     revision: Revision,
-    back: Back,
+    responder: Responder,
 ) {
-    let feed = door.feed.clone();
-    feed.order(move |subscriptions, replies| {
+    let notifier = server.notifier.clone();
+    notifier.submit(move |subscriptions, replies| {
         // If the client has disconnected, its cleanup job may have run already.
-        if door.has(profile.id) {
-            let answers = begin(subscriptions, profile.clone(), revision);
-            profile.set_subscribed(subscriptions.count(profile.id));
-            back.tell(&answers, replies);
+        if server.is_connected(info.id) {
+            let answers = begin(subscriptions, info.clone(), revision);
+            info.set_subscribed(subscriptions.count(info.id));
+            responder.send(&answers, replies);
         }
     });
 }

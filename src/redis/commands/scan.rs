@@ -17,8 +17,8 @@ use super::keys::next_keys;
 use super::keyspace::{PAGE, page};
 use crate::kv::{Digest, Outcome, Step};
 use crate::redis::errors::SYNTAX;
-use crate::redis::exec::batch::{Tour, Walk};
-use crate::redis::exec::plan::{Deed, Plan};
+use crate::redis::exec::batch::{PagedScan, ScanOperation};
+use crate::redis::exec::plan::{Plan, TxnFragment};
 use crate::redis::glob;
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
@@ -55,14 +55,14 @@ fn cursor_at(key: &[u8]) -> u64 {
 }
 
 impl Cursors {
-    fn give_out(&self, by: By, key: Bytes) -> u64 {
+    fn issue(&self, principal: By, key: Bytes) -> u64 {
         let mut state = self.state.lock();
         let state = &mut *state;
         let cursor = cursor_at(&key);
         let added = key.len();
-        match state.keys.insert((by, cursor), key) {
+        match state.keys.insert((principal, cursor), key) {
             Some(former) => state.bytes -= former.len(),
-            None => state.order.push_back((by, cursor)),
+            None => state.order.push_back((principal, cursor)),
         }
         state.bytes += added;
         while state.bytes > MAX_CURSORS.0 || state.order.len() > MAX_CURSORS.1 {
@@ -73,29 +73,31 @@ impl Cursors {
         cursor
     }
 
-    fn key(&self, by: By, cursor: u64) -> Option<Bytes> {
-        self.state.lock().keys.get(&(by, cursor)).cloned()
+    fn key(&self, principal: By, cursor: u64) -> Option<Bytes> {
+        self.state.lock().keys.get(&(principal, cursor)).cloned()
     }
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub fn scan(cursors: &Arc<Cursors>, by: By, words: &[Bytes]) -> Plan {
-    let text = std::str::from_utf8(&words[1]);
+pub fn scan(cursors: &Arc<Cursors>, principal: By, args: &[Bytes]) -> Plan {
+    let text = std::str::from_utf8(&args[1]);
     let Some(cursor) = text.ok().and_then(|text| text.parse::<u64>().ok()) else {
         return Value::error("ERR invalid cursor").into();
     };
-    let (pattern, count, is_string) = match options(&words[2..]) {
+    let (pattern, count, is_string) = match options(&args[2..]) {
         Ok(options) => options,
         Err(error) => return error.into(),
     };
     let (first, end) = glob::range(&pattern);
     let known = match cursor {
         0 => Some(first.clone()),
-        cursor => cursors.key(by, cursor).map(|key| key.max(first.clone())),
+        cursor => cursors
+            .key(principal, cursor)
+            .map(|key| key.max(first.clone())),
     };
     let scan = Scan {
         cursors: cursors.clone(),
-        by,
+        principal,
         pattern,
         count,
         is_string,
@@ -105,9 +107,9 @@ pub fn scan(cursors: &Arc<Cursors>, by: By, words: &[Bytes]) -> Plan {
     match known {
         Some(_) => {
             let steps = vec![scan.step()];
-            Deed::new(steps, move |done| scan.told(done.next()?)).into()
+            TxnFragment::new(steps, move |done| scan.to_reply(done.next()?)).into()
         }
-        None => Tour::plan(Search {
+        None => ScanOperation::plan(Search {
             cursor: Some(cursor),
             first,
             scan,
@@ -118,7 +120,7 @@ pub fn scan(cursors: &Arc<Cursors>, by: By, words: &[Bytes]) -> Plan {
 /// One page of a scan.
 struct Scan {
     cursors: Arc<Cursors>,
-    by: By,
+    principal: By,
     pattern: Bytes,
     count: u32,
     is_string: bool,
@@ -132,11 +134,11 @@ impl Scan {
     }
 
     /// The next cursor and the matching keys.
-    fn told(&self, outcome: Outcome) -> Result<Value, Value> {
+    fn to_reply(&self, outcome: Outcome) -> Result<Value, Value> {
         let (keys, next) = page(outcome)?;
         let keys = keys.into_iter();
         let found = keys.filter(|key| self.is_string && glob::matches(&self.pattern, key));
-        let cursor = next.map_or(0, |next| self.cursors.give_out(self.by, next));
+        let cursor = next.map_or(0, |next| self.cursors.issue(self.principal, next));
         Ok(Value::Array(vec![
             Value::text(cursor.to_string()),
             Value::Array(found.map(Value::Bulk).collect()),
@@ -152,7 +154,7 @@ struct Search {
     scan: Scan,
 }
 
-impl Walk for Search {
+impl PagedScan for Search {
     fn step(&self) -> Step {
         match self.cursor {
             Some(_) => next_keys(&self.scan.start, &self.scan.end, PAGE),
@@ -160,9 +162,9 @@ impl Walk for Search {
         }
     }
 
-    fn took(&mut self, outcome: Outcome) -> Option<Value> {
+    fn on_page(&mut self, outcome: Outcome) -> Option<Value> {
         let Some(cursor) = self.cursor else {
-            return Some(self.scan.told(outcome).unwrap_or_else(|error| error));
+            return Some(self.scan.to_reply(outcome).unwrap_or_else(|error| error));
         };
         let (keys, next) = match page(outcome) {
             Ok(page) => page,
@@ -178,15 +180,15 @@ impl Walk for Search {
 }
 
 /// Parses `MATCH`, `COUNT`, and whether `TYPE` admits strings.
-fn options(words: &[Bytes]) -> Result<(Bytes, u32, bool), Value> {
+fn options(args: &[Bytes]) -> Result<(Bytes, u32, bool), Value> {
     let (mut pattern, mut count, mut is_string) = (Bytes::from_static(b"*"), 10, true);
-    let (pairs, rest) = words.as_chunks::<2>();
+    let (pairs, rest) = args.as_chunks::<2>();
     for [option, value] in pairs {
         match &option.to_ascii_uppercase()[..] {
             b"MATCH" => pattern = value.clone(),
             b"COUNT" => match integer_arg(value)? {
                 ..1 => return Err(Value::error(SYNTAX)),
-                wish => count = u32::try_from(wish).unwrap_or(PAGE).min(PAGE),
+                request => count = u32::try_from(request).unwrap_or(PAGE).min(PAGE),
             },
             b"TYPE" => is_string = value.eq_ignore_ascii_case(b"string"),
             _ => return Err(Value::error(SYNTAX)),
@@ -207,8 +209,8 @@ mod tests {
     #[test]
     fn a_cursor_leads_to_its_key_until_it_is_forgotten() {
         let cursors = Cursors::default();
-        let first = cursors.give_out(ANN, "a".into());
-        let second = cursors.give_out(ANN, "b".into());
+        let first = cursors.issue(ANN, "a".into());
+        let second = cursors.issue(ANN, "b".into());
         assert_eq!(first, cursor_at(b"a"), "as at every node");
         assert!(first != second && first > 0 && first < 1 << BITS);
         assert_eq!(cursors.key(ANN, first).as_deref(), Some(&b"a"[..]));
@@ -218,8 +220,8 @@ mod tests {
         for number in 0..70 {
             let mut key = vec![b'k'; 64 << 10];
             key[0] = number;
-            cursors.give_out(ANN, key.clone().into());
-            cursors.give_out(ANN, key.into());
+            cursors.issue(ANN, key.clone().into());
+            cursors.issue(ANN, key.into());
         }
         assert_eq!(cursors.key(ANN, first), None);
         let state = cursors.state.lock();

@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::connection::REDIS_VERSION;
 use super::spec::{Spec, keys_of};
-use super::table::{COMMANDS, find, named};
+use super::table::{COMMANDS, by_name, find};
 use super::{keys as of_keys, scan};
 use crate::raft::RoleName;
-use crate::redis::client::state::Talk;
+use crate::redis::client::state::ClientState;
 use crate::redis::errors::wrong_arity;
 use crate::redis::exec::plan::Plan;
 use crate::redis::glob;
@@ -18,7 +18,7 @@ use crate::redis::slow_log::SlowLog;
 use crate::redis::time::now_us;
 use crate::wire::client::Status;
 
-const NOTICES: &str = "notify-keyspace-events";
+const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 
 /// Fixed settings that clients and tools read. Only those of the [`SlowLog`] can change.
 const SETTINGS: &[(&str, &str)] = &[
@@ -31,7 +31,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
     // All events, on both the keyspace and keyevent channels.
-    (NOTICES, "AKE"),
+    (NOTIFY_EVENTS, "AKE"),
     ("proto-max-bulk-len", "8388608"),
     ("requirepass", ""),
     ("save", ""),
@@ -40,8 +40,8 @@ const SETTINGS: &[(&str, &str)] = &[
 ];
 
 /// `CONFIG GET pattern...`, `CONFIG SET name value...`
-pub fn config(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+pub fn config(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET", patterns) if !patterns.is_empty() => {
             let is_wanted = |name: &str| {
                 let mut patterns = patterns.iter().map(|it| it.to_ascii_lowercase());
@@ -50,12 +50,12 @@ pub fn config(talk: &mut Talk, words: &[Bytes]) -> Plan {
             let fixed = SETTINGS
                 .iter()
                 .map(|(name, value)| (*name, value.to_string()));
-            let all = fixed.chain(talk.door.slow_log.settings());
+            let all = fixed.chain(client.server.slow_log.settings());
             let found = all.filter(|(name, _)| is_wanted(name));
             Value::map(found.map(|(name, value)| (name, Value::text(value))))
         }
-        (b"SET", _) if let Err(error) = talk.check_admin() => error,
-        (b"SET", pairs) if !pairs.is_empty() => set(&talk.door.slow_log, pairs),
+        (b"SET", _) if let Err(error) = client.check_admin() => error,
+        (b"SET", pairs) if !pairs.is_empty() => set(&client.server.slow_log, pairs),
         (b"RESETSTAT", []) => Value::OK,
         (b"REWRITE", []) => Value::error("ERR The server is running without a config file"),
         _ => return Plan::UnknownSubcommand,
@@ -64,8 +64,8 @@ pub fn config(talk: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 /// `CONFIG SET`. Most settings accept only their current value.
-fn set(slow_log: &SlowLog, words: &[Bytes]) -> Value {
-    let (pairs, rest) = words.as_chunks::<2>();
+fn set(slow_log: &SlowLog, args: &[Bytes]) -> Value {
+    let (pairs, rest) = args.as_chunks::<2>();
     if !rest.is_empty() {
         return wrong_arity("config|set");
     }
@@ -85,7 +85,7 @@ fn set(slow_log: &SlowLog, words: &[Bytes]) -> Value {
                 ));
             }
             // Subscribers commonly set this first. It is ignored: all events are always on.
-            Some((NOTICES, _)) => {
+            Some((NOTIFY_EVENTS, _)) => {
                 const KINDS: &str = "Ag$lshzxeKEtmdn";
                 if !value.iter().all(|kind| KINDS.as_bytes().contains(kind)) {
                     let why = format!("Invalid event class character. Use '{KINDS}'.");
@@ -108,45 +108,48 @@ fn not_set(name: &str, why: &str) -> Value {
 }
 
 /// `TIME`
-pub fn time(_: &mut Talk, _: &[Bytes]) -> Plan {
+pub fn time(_: &mut ClientState, _: &[Bytes]) -> Plan {
     let now = now_us();
     let parts = [now / 1_000_000, now % 1_000_000];
     Value::Array(parts.map(|part| Value::text(part.to_string())).into()).into()
 }
 
 /// `SCAN cursor ...`
-pub fn scan(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    scan::scan(&talk.door.cursors, talk.profile.by(), words)
+pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    scan::scan(&client.server.cursors, client.info.principal(), args)
 }
 
 /// `OBJECT subcommand key`
-pub fn object(_: &mut Talk, words: &[Bytes]) -> Plan {
-    of_keys::object(words)
+pub fn object(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    of_keys::object(args)
 }
 
 /// `MEMORY USAGE key`
-pub fn memory(_: &mut Talk, words: &[Bytes]) -> Plan {
-    of_keys::memory(words)
+pub fn memory(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    of_keys::memory(args)
 }
 
 /// `INFO [section...]`
-pub fn info(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    let wanted: Vec<Vec<u8>> = words[1..]
+pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let wanted: Vec<Vec<u8>> = args[1..]
         .iter()
-        .map(|word| word.to_ascii_lowercase())
+        .map(|arg| arg.to_ascii_lowercase())
         .collect();
-    let clients = talk.door.guests().len();
+    let clients = client.server.clients().len();
     let stats = info_lines(&[
-        ("total_connections_received", &talk.door.guests_so_far()),
-        ("total_commands_processed", &talk.door.commands()),
+        (
+            "total_connections_received",
+            &client.server.total_connections(),
+        ),
+        ("total_commands_processed", &client.server.commands()),
     ]);
     Plan::status(move |status| {
-        let is_all = |word: &Vec<u8>| [&b"all"[..], b"default", b"everything"].contains(&&word[..]);
+        let is_all = |arg: &Vec<u8>| [&b"all"[..], b"default", b"everything"].contains(&&arg[..]);
         let mut text = String::new();
         for (name, lines) in sections(status, clients, &stats) {
             let is_named = wanted
                 .iter()
-                .any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+                .any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
             if wanted.is_empty() || is_named || wanted.iter().any(is_all) {
                 let gap = if text.is_empty() { "" } else { "\r\n" };
                 // Writing into memory does not fail.
@@ -286,17 +289,17 @@ fn replication(status: &Status) -> String {
 }
 
 /// `COMMAND [COUNT | LIST | INFO name... | DOCS name... | GETKEYS command...]`
-pub fn command(_: &mut Talk, words: &[Bytes]) -> Plan {
-    let Some(part) = words.get(1) else {
+pub fn command(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    let Some(part) = args.get(1) else {
         return Value::Array(COMMANDS.iter().map(described).collect()).into();
     };
-    let names = &words[2..];
+    let names = &args[2..];
     let value = match (&part.to_ascii_uppercase()[..], names) {
         (b"COUNT", []) => Value::Int(COMMANDS.len() as i64),
         (b"LIST", []) => Value::Array(COMMANDS.iter().map(|spec| Value::text(spec.name)).collect()),
         (b"INFO", []) => Value::Array(COMMANDS.iter().map(described).collect()),
         (b"INFO", names) => {
-            let found = names.iter().map(|name| named(name));
+            let found = names.iter().map(|name| by_name(name));
             Value::Array(
                 found
                     .map(|it| it.map_or(Value::NullArray, described))
@@ -315,9 +318,9 @@ pub fn command(_: &mut Talk, words: &[Bytes]) -> Plan {
                     .map(|spec| (spec.name, documented(spec))),
             )
         }
-        (b"GETKEYS", words) if !words.is_empty() => match find(words) {
+        (b"GETKEYS", args) if !args.is_empty() => match find(args) {
             Ok(spec) => {
-                let keys = keys_of(spec, words).cloned().map(Value::Bulk);
+                let keys = keys_of(spec, args).cloned().map(Value::Bulk);
                 match keys.collect::<Vec<_>>() {
                     keys if keys.is_empty() => Value::error("ERR The command has no key arguments"),
                     keys => Value::Array(keys),
@@ -359,12 +362,12 @@ fn documented(spec: &Spec) -> Value {
         ("since", Value::text("1.0.0")),
         ("group", Value::text(spec.group)),
         ("complexity", Value::text("")),
-        ("arguments", arguments(spec.words)),
+        ("arguments", arguments(spec.syntax)),
     ])
 }
 
 /// The argument descriptions from which `redis-cli` builds its hints.
-fn arguments(words: &str) -> Value {
+fn arguments(args: &str) -> Value {
     let mut depth = 0;
     let ends = |letter| {
         match letter {
@@ -374,12 +377,12 @@ fn arguments(words: &str) -> Value {
         }
         letter == ' ' && depth == 0
     };
-    let words = words.split(ends).filter(|word| !word.is_empty());
-    let described = words.map(|word| {
-        let inner = word.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    let args = args.split(ends).filter(|arg| !arg.is_empty());
+    let described = args.map(|arg| {
+        let inner = arg.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         let flags = inner.map(|_| Value::Simple("optional".into()));
         Value::map([
-            ("name", Value::text(inner.unwrap_or(word))),
+            ("name", Value::text(inner.unwrap_or(arg))),
             ("type", Value::text("string")),
             ("flags", Value::Set(flags.into_iter().collect())),
         ])

@@ -2,19 +2,19 @@
 
 use bytes::Bytes;
 
-use crate::redis::client::state::Talk;
+use crate::redis::client::state::ClientState;
 use crate::redis::exec::plan::Plan;
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
 
 /// `SLOWLOG GET [count]`, `SLOWLOG LEN`, `SLOWLOG RESET`
-pub fn slow_log(talk: &mut Talk, words: &[Bytes]) -> Plan {
+pub fn slow_log(client: &mut ClientState, args: &[Bytes]) -> Plan {
     // The log shows keys and values that other clients have sent.
-    if let Err(error) = talk.check_admin() {
+    if let Err(error) = client.check_admin() {
         return error.into();
     }
-    let log = &talk.door.slow_log;
-    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+    let log = &client.server.slow_log;
+    let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET", []) => log.newest(10),
         (b"GET", [count]) => match integer_arg(count) {
             Ok(-1) => log.newest(usize::MAX),
@@ -32,8 +32,8 @@ pub fn slow_log(talk: &mut Talk, words: &[Bytes]) -> Plan {
 }
 
 /// `LATENCY DOCTOR|HISTORY event|LATEST|RESET [event...]`: as Redis with the monitor disabled.
-pub fn latency(_: &mut Talk, words: &[Bytes]) -> Plan {
-    let value = match (&words[1].to_ascii_uppercase()[..], &words[2..]) {
+pub fn latency(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"DOCTOR", []) => Value::Text(
             "No events are measured here. SLOWLOG GET shows slow requests, and\n\
              kvcli status -v how long each stage of a request takes on each node.\n"

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::redis::client::state::Talk;
+use crate::redis::client::state::ClientState;
 use crate::redis::errors::wrong_arity;
 use crate::redis::exec::plan::Plan;
 use crate::redis::resp::value::Value;
@@ -21,64 +21,65 @@ pub struct Spec {
     /// The group that `COMMAND DOCS` reports.
     pub group: &'static str,
     /// The arguments after the name, with optional ones in brackets.
-    pub words: &'static str,
+    pub syntax: &'static str,
     pub summary: &'static str,
-    pub act: Act,
+    pub handler: Handler,
 }
 
 impl Spec {
     /// Runs the handler.
-    pub fn plan(&self, talk: &mut Talk, words: &[Bytes]) -> Plan {
-        match self.act {
-            Act::Store(plan) => plan(words),
-            Act::Talk(plan) => match plan(talk, words) {
-                Plan::UnknownSubcommand => self.unknown_subcommand(&words[1]).into(),
+    pub fn plan(&self, client: &mut ClientState, args: &[Bytes]) -> Plan {
+        match self.handler {
+            Handler::Store(plan) => plan(args),
+            Handler::Client(plan) => match plan(client, args) {
+                Plan::UnknownSubcommand => self.unknown_subcommand(&args[1]).into(),
                 plan => plan,
             },
         }
     }
 
     /// The reply to a subcommand that the handler did not accept: the `HELP` text, or an error.
-    fn unknown_subcommand(&self, part: &[u8]) -> Value {
+    fn unknown_subcommand(&self, name: &[u8]) -> Value {
         let command = self.name.to_ascii_uppercase();
-        if part.eq_ignore_ascii_case(b"HELP") {
-            let lines = [format!("{command} {}", self.words), self.summary.into()];
+        if name.eq_ignore_ascii_case(b"HELP") {
+            let lines = [format!("{command} {}", self.syntax), self.summary.into()];
             return Value::Array(lines.map(|line| Value::Simple(line.into())).into());
         }
-        let parts = self.words.split([' ', ']']).next();
-        let mut parts = parts.unwrap_or("").trim_start_matches('[').split('|');
-        if let Some(part) = parts.find(|known| known.as_bytes().eq_ignore_ascii_case(part)) {
-            return wrong_arity(&format!("{command}|{part}").to_ascii_lowercase());
+        let names = self.syntax.split([' ', ']']).next();
+        let mut names = names.unwrap_or("").trim_start_matches('[').split('|');
+        if let Some(name) = names.find(|known| known.as_bytes().eq_ignore_ascii_case(name)) {
+            return wrong_arity(&format!("{command}|{name}").to_ascii_lowercase());
         }
-        let part = String::from_utf8_lossy(&part[..part.len().min(128)]);
+        let name = String::from_utf8_lossy(&name[..name.len().min(128)]);
         Value::error(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{part}'. Try {command} HELP."
+            "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."
         ))
     }
 
     /// Whether the command is allowed in RESP2 subscribed mode, where a client cannot distinguish
     /// other replies from messages.
-    pub fn is_for_listeners(&self) -> bool {
-        let is_question = self.name == "pubsub";
-        self.group == "pubsub" && !is_question || matches!(self.name, "ping" | "quit" | "reset")
+    pub fn is_allowed_when_subscribed(&self) -> bool {
+        let is_introspection = self.name == "pubsub";
+        self.group == "pubsub" && !is_introspection
+            || matches!(self.name, "ping" | "quit" | "reset")
     }
 }
 
 /// The flag of a command that is not allowed inside `MULTI`.
-pub const ALONE: &str = "no_multi";
+pub const NO_MULTI: &str = "no_multi";
 
 /// Takes the command name and arguments, after the arity check.
 #[derive(Clone, Copy, Debug)]
-pub enum Act {
+pub enum Handler {
     /// A key command that depends only on its arguments.
     Store(fn(&[Bytes]) -> Plan),
     /// A command that needs the client or server state.
-    Talk(fn(&mut Talk, &[Bytes]) -> Plan),
+    Client(fn(&mut ClientState, &[Bytes]) -> Plan),
 }
 
 /// Derives [`Spec::arity`] from a command's syntax.
-pub const fn arity(words: &str) -> i64 {
-    let bytes = words.as_bytes();
+pub const fn arity(syntax: &str) -> i64 {
+    let bytes = syntax.as_bytes();
     let (mut at, mut depth, mut count, mut is_open) = (0, 0, 1, false);
     while at < bytes.len() {
         match bytes[at] {
@@ -94,15 +95,15 @@ pub const fn arity(words: &str) -> i64 {
 }
 
 /// A command's key arguments.
-pub fn keys_of<'a>(spec: &Spec, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+pub fn keys_of<'a>(spec: &Spec, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
     let (first, last, step) = spec.keys;
     let last = if last < 0 {
-        words.len() as i64 + last
+        args.len() as i64 + last
     } else {
         last
     };
     let count = if first > 0 { last - first + 1 } else { 0 };
-    let keys = words
+    let keys = args
         .iter()
         .skip(first.max(0) as usize)
         .take(count.max(0) as usize);

@@ -4,14 +4,14 @@
 
 use bytes::Bytes;
 
-use super::spec::Act;
+use super::spec::Handler;
 use super::table::find;
 use crate::client::{Error, Wish};
 use crate::kv::{Command, Digest, Reply, SessionId};
-use crate::redis::client::state::{Queue, Talk, Watched};
+use crate::redis::client::state::{ClientState, Queue, Watched};
 use crate::redis::errors::{cluster_error, unexpected_reply, wrong_arity};
-use crate::redis::exec::batch::{Batch, Seen};
-use crate::redis::exec::plan::{Deed, Journey, Plan, Round, peek};
+use crate::redis::exec::batch::{Batch, WatchedKey};
+use crate::redis::exec::plan::{Operation, Plan, Round, TxnFragment, peek};
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
 
@@ -47,11 +47,11 @@ fn session_of(number: i128) -> Option<SessionId> {
 /// `ONCE OPEN`
 struct Opening;
 
-impl Journey for Opening {
+impl Operation for Opening {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
-        Round::Tell(vec![match answer {
+        Round::Reply(vec![match answer {
             // A retry only opens an extra, unused session.
-            None => return Round::Ask(Wish::Submit(Command::OpenSession.to_bytes())),
+            None => return Round::Request(Wish::Submit(Command::OpenSession.to_bytes())),
             Some(Ok(Reply::Opened(id))) => opened(id),
             Some(Ok(_)) => unexpected_reply("expected a session id"),
             Some(Err(error)) => cluster_error(&error),
@@ -60,55 +60,55 @@ impl Journey for Opening {
 }
 
 /// `MULTI`
-pub fn begin(talk: &mut Talk, _: &[Bytes]) -> Plan {
-    if talk.queue.is_some() {
+pub fn begin(client: &mut ClientState, _: &[Bytes]) -> Plan {
+    if client.queue.is_some() {
         return Value::error("ERR MULTI calls can not be nested").into();
     }
-    talk.queue = Some(Queue::default());
+    client.queue = Some(Queue::default());
     Value::OK.into()
 }
 
 /// `DISCARD`
-pub fn discard(talk: &mut Talk, _: &[Bytes]) -> Plan {
-    if talk.queue.take().is_none() {
+pub fn discard(client: &mut ClientState, _: &[Bytes]) -> Plan {
+    if client.queue.take().is_none() {
         return Value::error("ERR DISCARD without MULTI").into();
     }
-    talk.watched = Watched::default();
+    client.watched = Watched::default();
     Value::OK.into()
 }
 
 /// `EXEC`
-pub fn execute(talk: &mut Talk, _: &[Bytes]) -> Plan {
-    let Some(queue) = talk.queue.take() else {
+pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
+    let Some(queue) = client.queue.take() else {
         return Value::error("ERR EXEC without MULTI").into();
     };
-    let watched = std::mem::take(&mut talk.watched);
+    let watched = std::mem::take(&mut client.watched);
     if queue.is_broken {
         let error = "EXECABORT Transaction discarded because of previous errors.";
         return Value::error(error).into();
     }
     let commands = queue.commands.into_iter();
-    let plans = commands.map(|(spec, words)| match spec.plan(talk, &words) {
+    let plans = commands.map(|(spec, args)| match spec.plan(client, &args) {
         // Do not close before the other commands have replied.
-        Plan::Farewell(value) => value.into(),
+        Plan::Close(value) => value.into(),
         plan => plan,
     });
     let plans = plans.collect();
     let watched = std::mem::take(&mut *watched.0.lock());
-    Plan::Journey(Box::new(Batch::transaction(plans, watched)))
+    Plan::Operation(Box::new(Batch::transaction(plans, watched)))
 }
 
 /// `WATCH key...`
-pub fn watch(talk: &mut Talk, words: &[Bytes]) -> Plan {
-    if talk.queue.is_some() {
+pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    if client.queue.is_some() {
         return Value::error("ERR WATCH inside MULTI is not allowed").into();
     }
-    let keys = words[1..].to_vec();
-    let watched = talk.watched.clone();
-    let deed = Deed::new(keys.iter().map(peek).collect(), move |done| {
+    let keys = args[1..].to_vec();
+    let watched = client.watched.clone();
+    let fragment = TxnFragment::new(keys.iter().map(peek).collect(), move |done| {
         let mut seen = Vec::with_capacity(keys.len());
         for key in keys {
-            seen.push(Seen::new(key, done.found()?.as_ref()));
+            seen.push(WatchedKey::new(key, done.found()?.as_ref()));
         }
         let mut watched = watched.0.lock();
         for seen in seen {
@@ -121,44 +121,44 @@ pub fn watch(talk: &mut Talk, words: &[Bytes]) -> Plan {
     });
     // Never batched: all writes in a transaction share a revision, so a write after this read would
     // look like one before it.
-    Plan::Journey(Box::new(Batch::new(vec![deed.into()])))
+    Plan::Operation(Box::new(Batch::new(vec![fragment.into()])))
 }
 
 /// `UNWATCH`
-pub fn unwatch(talk: &mut Talk, _: &[Bytes]) -> Plan {
-    talk.watched = Watched::default();
+pub fn unwatch(client: &mut ClientState, _: &[Bytes]) -> Plan {
+    client.watched = Watched::default();
     Value::OK.into()
 }
 
 /// `ONCE OPEN` returns a client id. `ONCE client number command ...` runs a write with a sequence
 /// number, so that it can be retried on any node.
-pub fn once(_: &mut Talk, words: &[Bytes]) -> Plan {
-    if words.len() == 2 && words[1].eq_ignore_ascii_case(b"OPEN") {
-        return Plan::Journey(Box::new(Opening));
+pub fn once(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    if args.len() == 2 && args[1].eq_ignore_ascii_case(b"OPEN") {
+        return Plan::Operation(Box::new(Opening));
     }
-    if words.len() < 4 {
+    if args.len() < 4 {
         return wrong_arity("once").into();
     }
-    let client = str::from_utf8(&words[1])
+    let client = str::from_utf8(&args[1])
         .ok()
         .and_then(|text| session_of(text.parse().ok()?));
-    let (Some(client), Ok(seq @ 1..)) = (client, integer_arg(&words[2])) else {
+    let (Some(client), Ok(seq @ 1..)) = (client, integer_arg(&args[2])) else {
         let error = "ERR ONCE needs a client id from ONCE OPEN and a positive sequence number";
         return Value::error(error).into();
     };
-    let command = &words[3..];
+    let command = &args[3..];
     let spec = match find(command) {
         Ok(spec) => spec,
         Err(error) => return error.into(),
     };
-    let plan = match spec.act {
-        Act::Store(plan) => plan(command),
-        Act::Talk(_) => {
+    let plan = match spec.handler {
+        Handler::Store(plan) => plan(command),
+        Handler::Client(_) => {
             let error = "ERR ONCE supports only key commands";
             return Value::error(error).into();
         }
     };
-    Plan::Journey(Box::new(Batch::once(plan, client, seq as u64)))
+    Plan::Operation(Box::new(Batch::once(plan, client, seq as u64)))
 }
 
 #[cfg(test)]

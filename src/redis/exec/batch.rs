@@ -5,15 +5,15 @@
 //!
 //! Some commands depend on a key's existence or TTL. The store checks such a command itself if it
 //! is alone. But a store transaction has only one set of conditions, so a larger batch takes two
-//! rounds. The first reads the keys' metadata, and a [`View`] evaluates the commands in order. The
-//! second applies the chosen steps if those decisions still hold; otherwise the batch restarts.
+//! rounds. The first reads the keys' metadata, and an [`Overlay`] evaluates the commands in order.
+//! The second applies the chosen steps if those decisions still hold; otherwise the batch restarts.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::overlay::View;
-use super::plan::{Deed, Done, Finish, Journey, Plan, Round, peek};
+use super::overlay::Overlay;
+use super::plan::{Finish, Operation, Outcomes, Plan, Round, TxnFragment, peek};
 use crate::client::{Error, WINDOW, Wish};
 use crate::kv::{
     Command, Comparison, Condition, Expiry, Life, OnFailure, Op, Outcome, Query, Reply, Revision,
@@ -23,7 +23,7 @@ use crate::redis::errors::{cluster_error, unexpected_reply};
 use crate::redis::resp::value::Value;
 
 /// A key's state at the time of `WATCH`.
-pub struct Seen {
+pub struct WatchedKey {
     pub key: Bytes,
     /// The revision of its last change; 0 if it was missing.
     modified: Revision,
@@ -31,7 +31,7 @@ pub struct Seen {
     left_ms: u64,
 }
 
-impl Seen {
+impl WatchedKey {
     pub fn new(key: Bytes, found: Option<&Versioned>) -> Self {
         Self {
             key,
@@ -63,21 +63,21 @@ pub struct Batch {
     /// The session and sequence number of a `ONCE` write.
     once: Option<(SessionId, u64)>,
     /// The watched keys of an `EXEC`; `None` for any other batch.
-    watched: Option<Vec<Seen>>,
+    watched: Option<Vec<WatchedKey>>,
     /// Whether the commands come from several clients.
     is_shared: bool,
     stage: Stage,
     /// Commands deferred by a split.
     later: VecDeque<Plan>,
     /// Completed replies that are not sent yet.
-    told: Vec<Value>,
+    replies: Vec<Value>,
 }
 
 enum Stage {
     /// Reading the keys that conditions depend on.
-    Reads(Vec<Bytes>),
+    Read(Vec<Bytes>),
     /// Applying the steps.
-    Acts(Vec<Part>),
+    Apply(Vec<Part>),
 }
 
 /// One command's share of the transaction.
@@ -97,9 +97,9 @@ impl Batch {
             once: None,
             watched: None,
             is_shared: false,
-            stage: Stage::Acts(Vec::new()),
+            stage: Stage::Apply(Vec::new()),
             later: VecDeque::new(),
-            told: Vec::new(),
+            replies: Vec::new(),
         }
     }
 
@@ -112,7 +112,7 @@ impl Batch {
     }
 
     /// An `EXEC`: atomic, with one reply, and aborted if a watched key has changed.
-    pub fn transaction(plans: Vec<Plan>, watched: Vec<Seen>) -> Self {
+    pub fn transaction(plans: Vec<Plan>, watched: Vec<WatchedKey>) -> Self {
         Self {
             watched: Some(watched),
             ..Self::new(plans)
@@ -132,36 +132,36 @@ impl Batch {
         let keys = if is_alone {
             Vec::new()
         } else {
-            self.decisive_keys()
+            self.condition_keys()
         };
         if keys.is_empty() {
-            return self.act(None);
+            return self.apply(None);
         }
         let read = Transaction {
             conditions: self.unchanged(),
             then: keys.iter().map(peek).collect(),
             ..Transaction::default()
         };
-        self.stage = Stage::Reads(keys);
-        Round::Ask(Wish::Read(Query::Transact(read)))
+        self.stage = Stage::Read(keys);
+        Round::Request(Wish::Read(Query::Transact(read)))
     }
 
-    fn deeds(&self) -> impl Iterator<Item = &Deed> {
+    fn fragments(&self) -> impl Iterator<Item = &TxnFragment> {
         self.plans.iter().filter_map(|plan| match plan {
-            Plan::Deed(deed) => Some(deed),
+            Plan::Txn(fragment) => Some(fragment),
             _ => None,
         })
     }
 
     /// The keys that the commands' conditions depend on.
-    fn decisive_keys(&self) -> Vec<Bytes> {
-        let conditions = self.deeds().flat_map(|deed| &deed.conditions);
+    fn condition_keys(&self) -> Vec<Bytes> {
+        let conditions = self.fragments().flat_map(|fragment| &fragment.conditions);
         let mut keys: Vec<Bytes> = conditions.map(|it| it.key.clone()).collect();
         if !keys.is_empty() {
             // Also read COPY and RENAME sources: a later condition may test their destination.
             let steps = self
-                .deeds()
-                .flat_map(|deed| deed.then.iter().chain(&deed.otherwise));
+                .fragments()
+                .flat_map(|fragment| fragment.then.iter().chain(&fragment.otherwise));
             keys.extend(steps.filter_map(|step| match step {
                 Step::Copy { from, .. } | Step::Rename { from, .. } => Some(from.clone()),
                 _ => None,
@@ -175,62 +175,62 @@ impl Batch {
     /// The condition that no watched key has changed.
     fn unchanged(&self) -> Vec<Condition> {
         let watched = self.watched.iter().flatten();
-        watched.flat_map(Seen::unchanged).collect()
+        watched.flat_map(WatchedKey::unchanged).collect()
     }
 
-    /// Builds the transaction. `seen` is the result of the read round, if there was one.
-    fn act(&mut self, seen: Option<View>) -> Round {
+    /// Builds the transaction. `overlay` is the result of the read round, if there was one.
+    fn apply(&mut self, overlay: Option<Overlay>) -> Round {
         let mut transaction = Transaction {
             conditions: self.unchanged(),
             on_failure: OnFailure::GoOn,
             ..Transaction::default()
         };
-        let mut seen = seen;
+        let mut overlay = overlay;
         let mut parts = Vec::with_capacity(self.plans.len());
         for plan in &self.plans {
-            parts.push(part(plan, seen.as_mut(), &mut transaction));
+            parts.push(part(plan, overlay.as_mut(), &mut transaction));
         }
         // The read round was atomic, so a batch that chose no steps is already complete.
-        let is_known = seen.is_some() || transaction.conditions.is_empty();
+        let is_known = overlay.is_some() || transaction.conditions.is_empty();
         let is_done = transaction.then.is_empty() && is_known;
-        if let Some(seen) = seen {
-            transaction.conditions.extend(seen.guards());
+        if let Some(overlay) = overlay {
+            transaction.conditions.extend(overlay.guards());
         }
         let mut steps = transaction.then.iter().chain(&transaction.otherwise);
         let only_reads = steps.all(|step| step.only_reads());
-        self.stage = Stage::Acts(parts);
+        self.stage = Stage::Apply(parts);
         if is_done {
             return self.finish(true, Vec::new());
         }
-        Round::Ask(match (wish(transaction, only_reads), self.once) {
+        Round::Request(match (to_request(transaction, only_reads), self.once) {
             (Wish::Write(op), Some(number)) => Wish::Submit(numbered(op, number)),
-            (wish, _) => wish,
+            (request, _) => request,
         })
     }
 
-    fn acted(&mut self, answer: Result<Reply, Error>) -> Round {
+    fn on_result(&mut self, answer: Result<Reply, Error>) -> Round {
         let is_refused = matches!(answer, Err(Error::No { .. } | Error::Denied { .. }));
         if is_refused && self.is_shared {
             // One client's error must not fail the others.
-            return Round::Part(std::mem::take(&mut self.plans));
+            return Round::Split(std::mem::take(&mut self.plans));
         }
-        if is_refused && self.may_part() {
+        if is_refused && self.may_split() {
             // One command may be at fault, or the combined reply may be too large.
             return self.halve();
         }
         match transacted(answer) {
             // Another client changed a key that a condition depends on. Retrying the whole batch
             // could starve; halving ends at single commands, which the store decides itself.
-            Ok(done) if !done.held && self.may_part() => self.halve(),
+            Ok(done) if !done.held && self.may_split() => self.halve(),
             // An EXEC cannot be split. Its next read round detects a changed watched key.
-            Ok(done) if !done.held && self.depends() => self.begin_again(),
+            Ok(done) if !done.held && self.is_decided_locally() => self.restart(),
             Ok(done) => self.finish(done.held, done.outcomes),
-            Err(error) if is_refused && self.watched.is_none() => self.go_on(vec![error]),
+            Err(error) if is_refused && self.watched.is_none() => self.advance(vec![error]),
             Err(error) => self.fail(&error),
         }
     }
 
-    fn may_part(&self) -> bool {
+    fn may_split(&self) -> bool {
         self.watched.is_none() && self.plans.len() > 1
     }
 
@@ -244,21 +244,23 @@ impl Batch {
     }
 
     /// Whether every command's conditions were evaluated here rather than by the store.
-    fn depends(&self) -> bool {
-        matches!(&self.stage, Stage::Acts(parts) if parts.iter().all(|part| part.held.is_some()))
+    fn is_decided_locally(&self) -> bool {
+        matches!(&self.stage, Stage::Apply(parts) if parts.iter().all(|part| part.held.is_some()))
     }
 
-    fn begin_again(&mut self) -> Round {
-        let has_read = self.deeds().any(|deed| !deed.conditions.is_empty());
+    fn restart(&mut self) -> Round {
+        let has_read = self
+            .fragments()
+            .any(|fragment| !fragment.conditions.is_empty());
         if has_read {
             self.begin()
         } else {
-            Round::Tell(vec![Value::NullArray])
+            Round::Reply(vec![Value::NullArray])
         }
     }
 
     fn finish(&mut self, held: bool, outcomes: Vec<Outcome>) -> Round {
-        let Stage::Acts(parts) = &mut self.stage else {
+        let Stage::Apply(parts) = &mut self.stage else {
             return self.fail(&unexpected_reply("no request was pending"));
         };
         let mut outcomes = outcomes.into_iter();
@@ -268,27 +270,27 @@ impl Batch {
             let count = if held { part.steps.0 } else { part.steps.1 };
             let finish = match (part.finish, plan) {
                 (Some(finish), _) => finish,
-                (None, Plan::Deed(deed)) => deed.finish,
-                (None, _) => {
-                    Box::new(|_: &mut Done<'_>| Err(unexpected_reply("the command has no result")))
-                }
+                (None, Plan::Txn(fragment)) => fragment.finish,
+                (None, _) => Box::new(|_: &mut Outcomes<'_>| {
+                    Err(unexpected_reply("the command has no result"))
+                }),
             };
-            let mut done = Done::new(held, &mut outcomes, count);
+            let mut done = Outcomes::new(held, &mut outcomes, count);
             values.push(finish(&mut done).unwrap_or_else(|error| error));
         }
         if self.watched.is_some() {
-            return Round::Tell(vec![Value::Array(values)]);
+            return Round::Reply(vec![Value::Array(values)]);
         }
-        self.go_on(values)
+        self.advance(values)
     }
 
     /// Records these replies and continues with at most twice as many deferred commands.
-    fn go_on(&mut self, mut answers: Vec<Value>) -> Round {
+    fn advance(&mut self, mut answers: Vec<Value>) -> Round {
         let most = self.later.len().min(2 * answers.len());
-        self.told.append(&mut answers);
+        self.replies.append(&mut answers);
         self.plans = self.later.drain(..most).collect();
         if self.plans.is_empty() {
-            Round::Tell(std::mem::take(&mut self.told))
+            Round::Reply(std::mem::take(&mut self.replies))
         } else {
             self.begin()
         }
@@ -296,41 +298,41 @@ impl Batch {
 
     /// Fails all remaining commands.
     fn fail(&mut self, error: &Value) -> Round {
-        let mut told = std::mem::take(&mut self.told);
+        let mut replies = std::mem::take(&mut self.replies);
         let left = match self.watched {
             Some(_) => 1,
             None => self.plans.len() + self.later.len(),
         };
-        told.extend((0..left).map(|_| error.clone()));
-        Round::Tell(told)
+        replies.extend((0..left).map(|_| error.clone()));
+        Round::Reply(replies)
     }
 }
 
-impl Journey for Batch {
-    fn first_answers(&mut self) -> Vec<Value> {
-        std::mem::take(&mut self.told)
+impl Operation for Batch {
+    fn take_replies(&mut self) -> Vec<Value> {
+        std::mem::take(&mut self.replies)
     }
 
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
         let Some(answer) = answer else {
             return self.begin();
         };
-        let Stage::Reads(keys) = &mut self.stage else {
-            return self.acted(answer);
+        let Stage::Read(keys) = &mut self.stage else {
+            return self.on_result(answer);
         };
         let keys = std::mem::take(keys);
         if answer.is_err() {
-            return self.acted(answer);
+            return self.on_result(answer);
         }
         match transacted(answer) {
-            Ok(done) if !done.held => Round::Tell(vec![Value::NullArray]),
+            Ok(done) if !done.held => Round::Reply(vec![Value::NullArray]),
             Ok(done) => {
                 let found = done.outcomes.into_iter().map(|outcome| match outcome {
                     Outcome::Records { records, .. } => records.into_iter().next(),
                     _ => None,
                 });
                 let found = found.map(|found| found.map(|(_, found)| found));
-                self.act(Some(View::new(keys.into_iter().zip(found))))
+                self.apply(Some(Overlay::new(keys.into_iter().zip(found))))
             }
             Err(error) => self.fail(&error),
         }
@@ -338,42 +340,47 @@ impl Journey for Batch {
 }
 
 /// Adds the steps of one command to a transaction. Returns the command's part in it.
-fn part(plan: &Plan, seen: Option<&mut View>, transaction: &mut Transaction) -> Part {
+fn part(plan: &Plan, overlay: Option<&mut Overlay>, transaction: &mut Transaction) -> Part {
     let mut decided = None;
-    let (deed, found) = match (plan, seen) {
-        (Plan::Deed(deed), seen) => (deed, seen),
-        (Plan::Answer(answer), seen) => (&*decided.insert(Deed::answer(answer.clone())), seen),
+    let (fragment, found) = match (plan, overlay) {
+        (Plan::Txn(fragment), overlay) => (fragment, overlay),
+        (Plan::Reply(answer), overlay) => (
+            &*decided.insert(TxnFragment::answer(answer.clone())),
+            overlay,
+        ),
         _ => {
             let error = Value::error("ERR Command not allowed inside a transaction");
-            (&*decided.insert(Deed::answer(error)), None)
+            (&*decided.insert(TxnFragment::answer(error)), None)
         }
     };
     let mut part = Part {
         held: Some(true),
-        steps: (deed.then.len(), deed.otherwise.len()),
+        steps: (fragment.then.len(), fragment.otherwise.len()),
         finish: None,
     };
-    let mut steps = &deed.then;
+    let mut steps = &fragment.then;
     match found {
-        Some(seen) => {
-            let held = seen.hold(&deed.conditions);
+        Some(overlay) => {
+            let held = overlay.evaluate(&fragment.conditions);
             if !held {
-                steps = &deed.otherwise;
+                steps = &fragment.otherwise;
             }
             part.held = Some(held);
-            steps.iter().for_each(|step| seen.take(step));
+            steps.iter().for_each(|step| overlay.apply(step));
         }
-        None if !deed.conditions.is_empty() => {
+        None if !fragment.conditions.is_empty() => {
             part.held = None;
             transaction
                 .conditions
-                .extend(deed.conditions.iter().cloned());
-            transaction.otherwise.extend(deed.otherwise.iter().cloned());
+                .extend(fragment.conditions.iter().cloned());
+            transaction
+                .otherwise
+                .extend(fragment.otherwise.iter().cloned());
         }
         None => {}
     }
     transaction.then.extend(steps.iter().cloned());
-    part.finish = decided.map(|deed| deed.finish);
+    part.finish = decided.map(|fragment| fragment.finish);
     part
 }
 
@@ -389,7 +396,7 @@ fn numbered(op: Op, (session, seq): (SessionId, u64)) -> Bytes {
 }
 
 /// The simplest request for a transaction. Single-key forms work at every cluster version.
-fn wish(mut transaction: Transaction, only_reads: bool) -> Wish {
+fn to_request(mut transaction: Transaction, only_reads: bool) -> Wish {
     if let ([], [_]) = (&transaction.conditions[..], &transaction.then[..])
         && let Some(step) = transaction.then.pop()
     {
@@ -420,7 +427,7 @@ pub fn transacted(answer: Result<Reply, Error>) -> Result<Transacted, Value> {
         Reply::Transacted(transacted) => return Ok(transacted),
         Reply::Done => Outcome::Put(0),
         Reply::Appended(len) => Outcome::Length(len),
-        Reply::Deleted(was_there) => Outcome::Deleted(was_there),
+        Reply::Deleted(existed) => Outcome::Deleted(existed),
         Reply::Value(value) => Outcome::Found(value.map(|value| Versioned {
             value,
             version: 1,
@@ -438,33 +445,33 @@ pub fn transacted(answer: Result<Reply, Error>) -> Result<Transacted, Value> {
 }
 
 /// Iterates over the keyspace, one page per step.
-pub trait Walk: Send {
+pub trait PagedScan: Send {
     fn step(&self) -> Step;
 
     /// Consumes a step's outcome. Returns the reply after the last page.
-    fn took(&mut self, outcome: Outcome) -> Option<Value>;
+    fn on_page(&mut self, outcome: Outcome) -> Option<Value>;
 }
 
-/// Runs each step of a [`Walk`] as a separate transaction.
-pub struct Tour<W>(W);
+/// Runs each step of a [`PagedScan`] as a separate transaction.
+pub struct ScanOperation<W>(W);
 
-impl<W: Walk + 'static> Tour<W> {
-    pub fn plan(walk: W) -> Plan {
-        Plan::Journey(Box::new(Self(walk)))
+impl<W: PagedScan + 'static> ScanOperation<W> {
+    pub fn plan(scan: W) -> Plan {
+        Plan::Operation(Box::new(Self(scan)))
     }
 }
 
-impl<W: Walk> Journey for Tour<W> {
+impl<W: PagedScan> Operation for ScanOperation<W> {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
         if let Some(answer) = answer {
             let outcome = transacted(answer).map(|done| done.outcomes.into_iter().next());
-            let told = match outcome {
-                Ok(Some(outcome)) => self.0.took(outcome),
+            let replies = match outcome {
+                Ok(Some(outcome)) => self.0.on_page(outcome),
                 Ok(None) => Some(unexpected_reply("missing step result")),
                 Err(error) => Some(error),
             };
-            if let Some(told) = told {
-                return Round::Tell(vec![told]);
+            if let Some(replies) = replies {
+                return Round::Reply(vec![replies]);
             }
         }
         let step = self.0.step();
@@ -473,7 +480,7 @@ impl<W: Walk> Journey for Tour<W> {
             then: vec![step],
             ..Transaction::default()
         };
-        Round::Ask(wish(transaction, only_reads))
+        Round::Request(to_request(transaction, only_reads))
     }
 }
 

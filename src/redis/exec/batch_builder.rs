@@ -1,6 +1,6 @@
 //! Decides which commands can share one transaction. No I/O.
 
-use super::plan::{Deed, Plan};
+use super::plan::{Plan, TxnFragment};
 
 /// Step and byte limits of a batch with several commands.
 const MAX: (usize, usize) = (1024, 4 << 20);
@@ -11,7 +11,7 @@ const MAX_READS: usize = 64;
 
 /// Commands from one or more clients, in reply order.
 #[derive(Default)]
-pub struct Gathered {
+pub struct BatchBuilder {
     pub plans: Vec<Plan>,
     load: Load,
 }
@@ -27,13 +27,13 @@ struct Load {
 }
 
 impl Load {
-    fn of(deed: &Deed) -> Self {
-        let (bytes, steps) = deed.weight();
-        let only_reads = deed.only_reads();
+    fn of(fragment: &TxnFragment) -> Self {
+        let (bytes, steps) = fragment.weight();
+        let only_reads = fragment.only_reads();
         Self {
             reads: usize::from(only_reads),
             writes: usize::from(!only_reads),
-            is_conditional: !deed.conditions.is_empty(),
+            is_conditional: !fragment.conditions.is_empty(),
             steps,
             bytes,
         }
@@ -49,15 +49,15 @@ impl Load {
         }
     }
 
-    fn is_bearable(self) -> bool {
+    fn fits(self) -> bool {
         self.steps <= MAX.0 && self.bytes <= MAX.1 && (self.writes == 0 || self.reads <= MAX_READS)
     }
 }
 
-impl Gathered {
+impl BatchBuilder {
     /// Whether another command of the same client fits.
-    pub fn has_room_for(&self, deed: &Deed) -> bool {
-        self.load.with(Load::of(deed)).is_bearable()
+    pub fn has_room_for(&self, fragment: &TxnFragment) -> bool {
+        self.load.with(Load::of(fragment)).fits()
     }
 
     /// Whether another client's commands fit. Reads do not wait for other clients' writes, and
@@ -65,12 +65,12 @@ impl Gathered {
     pub fn has_room_for_all(&self, others: &Self) -> bool {
         let load = self.load.with(others.load);
         let is_alike = (self.load.writes == 0) == (others.load.writes == 0);
-        is_alike && !load.is_conditional && load.is_bearable()
+        is_alike && !load.is_conditional && load.fits()
     }
 
-    pub fn add(&mut self, deed: Deed) {
-        self.load = self.load.with(Load::of(&deed));
-        self.plans.push(Plan::Deed(deed));
+    pub fn add(&mut self, fragment: TxnFragment) {
+        self.load = self.load.with(Load::of(&fragment));
+        self.plans.push(Plan::Txn(fragment));
     }
 
     /// Adds the commands of another client.

@@ -7,49 +7,52 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::plan::is_there;
+use super::plan::exists;
 use crate::kv::{Comparison, Condition, Life, Step, Test, Versioned, decimal};
 
-pub struct View {
+pub struct Overlay {
     /// `None` for a key that is missing.
-    keys: BTreeMap<Bytes, Option<Stay>>,
+    keys: BTreeMap<Bytes, Option<Ttl>>,
     guards: Vec<Condition>,
 }
 
 #[derive(Clone)]
-struct Stay {
+struct Ttl {
     /// In milliseconds; see [`Test::TimeLeft`].
     left_ms: u64,
     /// The key from which this TTL was read; `None` if a step set it. A TTL can change without a
     /// new revision, so a decision based on it needs its own guard.
-    of: Option<Bytes>,
+    source: Option<Bytes>,
 }
 
-impl Stay {
-    const FOR_GOOD: Self = Self {
+impl Ttl {
+    const PERSISTENT: Self = Self {
         left_ms: u64::MAX,
-        of: None,
+        source: None,
     };
 
     fn new(life: Life) -> Self {
         match life {
-            Life::For(left_ms) => Self { left_ms, of: None },
-            _ => Self::FOR_GOOD,
+            Life::For(left_ms) => Self {
+                left_ms,
+                source: None,
+            },
+            _ => Self::PERSISTENT,
         }
     }
 }
 
-impl View {
+impl Overlay {
     /// Starts from an atomic read of the keys.
     pub fn new(found: impl Iterator<Item = (Bytes, Option<Versioned>)>) -> Self {
         let (mut keys, mut guards) = (BTreeMap::new(), Vec::new());
         for (key, found) in found {
-            guards.push(is_there(&key, found.is_some()));
-            let stay = found.map(|found| Stay {
+            guards.push(exists(&key, found.is_some()));
+            let ttl = found.map(|found| Ttl {
                 left_ms: found.expiry.left_ms(),
-                of: Some(key.clone()),
+                source: Some(key.clone()),
             });
-            keys.insert(key, stay);
+            keys.insert(key, ttl);
         }
         Self { keys, guards }
     }
@@ -60,23 +63,23 @@ impl View {
     }
 
     /// Evaluates conditions on existence or TTL.
-    pub fn hold(&mut self, conditions: &[Condition]) -> bool {
+    pub fn evaluate(&mut self, conditions: &[Condition]) -> bool {
         conditions.iter().all(|condition| {
-            let stay = self.keys.get(&condition.key).and_then(Option::as_ref);
+            let ttl = self.keys.get(&condition.key).and_then(Option::as_ref);
             let Test::TimeLeft(wanted) = condition.test else {
                 debug_assert_eq!(condition.test, Test::Version(0), "a condition on existence");
-                return stay.is_some() == (condition.is == Comparison::NotEqual);
+                return ttl.is_some() == (condition.is == Comparison::NotEqual);
             };
-            let left_ms = stay.map_or(0, |stay| stay.left_ms);
+            let left_ms = ttl.map_or(0, |ttl| ttl.left_ms);
             let holds = condition.is.holds(&left_ms, &wanted);
-            if let Some(key) = stay.and_then(|stay| stay.of.clone()) {
+            if let Some(key) = ttl.and_then(|ttl| ttl.source.clone()) {
                 self.guards.extend(guard(key, condition.is, wanted, holds));
             }
             holds
         })
     }
 
-    pub fn take(&mut self, step: &Step) {
+    pub fn apply(&mut self, step: &Step) {
         match step {
             Step::Put {
                 key,
@@ -84,22 +87,22 @@ impl View {
                 ..
             }
             | Step::Append { key, .. }
-            | Step::Add { key, .. } => self.make(key),
-            Step::Put { key, life, .. } => self.set(key, Some(Stay::new(*life))),
+            | Step::Add { key, .. } => self.create(key),
+            Step::Put { key, life, .. } => self.set(key, Some(Ttl::new(*life))),
             // These two create the key unless they are no-ops.
-            Step::Overwrite { key, value, .. } if !value.is_empty() => self.make(key),
+            Step::Overwrite { key, value, .. } if !value.is_empty() => self.create(key),
             Step::AddDecimal { key, amount } if decimal::add(b"0", amount).is_ok() => {
-                self.make(key);
+                self.create(key);
             }
             Step::Delete { key } => self.set(key, None),
             Step::DeleteRange { start, end } => {
                 let is_in = |key: &Bytes| key >= start && end.as_ref().is_none_or(|end| key < end);
                 let removed = self.keys.iter_mut().filter(|(key, _)| is_in(key));
-                removed.for_each(|(_, stay)| *stay = None);
+                removed.for_each(|(_, ttl)| *ttl = None);
             }
             Step::Expire { key, life } => {
-                if let Some(Some(stay)) = self.keys.get_mut(key) {
-                    *stay = Stay::new(*life);
+                if let Some(Some(ttl)) = self.keys.get_mut(key) {
+                    *ttl = Ttl::new(*life);
                 }
             }
             Step::Copy { from, to } | Step::Rename { from, to } => {
@@ -121,16 +124,16 @@ impl View {
         }
     }
 
-    fn set(&mut self, key: &Bytes, stay: Option<Stay>) {
-        if let Some(place) = self.keys.get_mut(key) {
-            *place = stay;
+    fn set(&mut self, key: &Bytes, ttl: Option<Ttl>) {
+        if let Some(index) = self.keys.get_mut(key) {
+            *index = ttl;
         }
     }
 
     /// Creates the key if it is missing, and otherwise keeps its TTL.
-    fn make(&mut self, key: &Bytes) {
-        if let Some(place) = self.keys.get_mut(key) {
-            place.get_or_insert(Stay::FOR_GOOD);
+    fn create(&mut self, key: &Bytes) {
+        if let Some(index) = self.keys.get_mut(key) {
+            index.get_or_insert(Ttl::PERSISTENT);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What a command handler returns: the work to do, and how to build the reply. No I/O.
 //!
-//! Most commands are a [`Deed`]: a few transaction [steps](Step), with optional conditions. `SET`
-//! is a put, `GETDEL` a get and a delete. Each is atomic, and can be wrapped in `ONCE`.
+//! Most commands are a [`TxnFragment`]: a few transaction [steps](Step), with optional conditions.
+//! `SET` is a put, `GETDEL` a get and a delete. Each is atomic, and can be wrapped in `ONCE`.
 
 use std::iter::Take;
 use std::vec::IntoIter;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::client::{Error, Wish};
 use crate::kv::{Comparison, Condition, Life, Outcome, Reply, Step, Test, Versioned};
-use crate::redis::client::responder::Back;
+use crate::redis::client::responder::Responder;
 use crate::redis::errors::{step_failure, unexpected_reply};
 use crate::redis::resp::value::Value;
 use crate::wire::client::{Answer, Ask, Status};
@@ -19,55 +19,55 @@ use crate::wire::handshake::Login;
 /// How to execute a command.
 pub enum Plan {
     /// Reply immediately.
-    Answer(Value),
+    Reply(Value),
     /// Run these steps, possibly batched with other commands.
-    Deed(Deed),
+    Txn(TxnFragment),
     /// Run an operation on its own.
-    Journey(Box<dyn Journey>),
+    Operation(Box<dyn Operation>),
     /// Send a request to this node, leader or not.
-    Node(Ask, Tell),
+    Node(Ask, MapAnswer),
     /// Let another thread reply.
-    Pass(Pass),
+    Handoff(Handoff),
     /// Authenticate, then dispatch the command again.
     LogIn(Login),
     /// Confirm that the node's users are current, then dispatch the command again.
     Confirm,
     /// Reply, then close the connection.
-    Farewell(Value),
+    Close(Value),
     /// The handler does not know this subcommand. `Spec::plan` turns that into a reply.
     UnknownSubcommand,
 }
 
 /// Hands the responder to another thread. Must not block.
-pub type Pass = Box<dyn FnOnce(Back) + Send>;
+pub type Handoff = Box<dyn FnOnce(Responder) + Send>;
 
 /// Converts the node's response to a Redis reply.
-pub type Tell = Box<dyn FnOnce(Answer) -> Value + Send>;
+pub type MapAnswer = Box<dyn FnOnce(Answer) -> Value + Send>;
 
 /// A sequence of store requests that ends in replies.
-pub trait Journey: Send {
+pub trait Operation: Send {
     /// Takes the previous round's result (`None` at first) and returns the next action.
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round;
 
     /// Takes the replies completed so far, in order. Holding them would take unbounded memory.
-    fn first_answers(&mut self) -> Vec<Value> {
+    fn take_replies(&mut self) -> Vec<Value> {
         Vec::new()
     }
 }
 
 /// An operation's next action.
 pub enum Round {
-    Ask(Wish),
+    Request(Wish),
     /// Finish with exactly one reply for each remaining command, in order.
-    Tell(Vec<Value>),
+    Reply(Vec<Value>),
     /// Let another thread reply.
-    Pass(Pass),
+    Handoff(Handoff),
     /// Retry a shared batch separately for each client.
-    Part(Vec<Plan>),
+    Split(Vec<Plan>),
 }
 
 /// One command's steps: `then` if all conditions hold, else `otherwise`.
-pub struct Deed {
+pub struct TxnFragment {
     /// In a batch, these may test only a key's existence or TTL.
     pub conditions: Vec<Condition>,
     pub then: Vec<Step>,
@@ -76,45 +76,45 @@ pub struct Deed {
 }
 
 /// Builds a command's reply from its steps' outcomes. `Err` is an error reply.
-pub type Finish = Box<dyn FnOnce(&mut Done<'_>) -> Result<Value, Value> + Send>;
+pub type Finish = Box<dyn FnOnce(&mut Outcomes<'_>) -> Result<Value, Value> + Send>;
 
-impl From<Result<Deed, Value>> for Plan {
-    fn from(deed: Result<Deed, Value>) -> Self {
-        match deed {
-            Ok(deed) => Self::Deed(deed),
-            Err(error) => Self::Answer(error),
+impl From<Result<TxnFragment, Value>> for Plan {
+    fn from(fragment: Result<TxnFragment, Value>) -> Self {
+        match fragment {
+            Ok(fragment) => Self::Txn(fragment),
+            Err(error) => Self::Reply(error),
         }
     }
 }
 
 impl From<Value> for Plan {
     fn from(value: Value) -> Self {
-        Self::Answer(value)
+        Self::Reply(value)
     }
 }
 
-impl From<Deed> for Plan {
-    fn from(deed: Deed) -> Self {
-        Self::Deed(deed)
+impl From<TxnFragment> for Plan {
+    fn from(fragment: TxnFragment) -> Self {
+        Self::Txn(fragment)
     }
 }
 
 impl Plan {
     /// Builds the reply from this node's status.
-    pub fn status(tell: impl FnOnce(&Status) -> Value + Send + 'static) -> Self {
-        let tell = |answer| match answer {
-            Answer::Status(status) => tell(&status),
+    pub fn status(to_reply: impl FnOnce(&Status) -> Value + Send + 'static) -> Self {
+        let to_reply = |answer| match answer {
+            Answer::Status(status) => to_reply(&status),
             _ => unexpected_reply("expected a status"),
         };
-        Self::Node(Ask::Status, Box::new(tell))
+        Self::Node(Ask::Status, Box::new(to_reply))
     }
 }
 
-impl Deed {
+impl TxnFragment {
     /// Unconditional steps.
     pub fn new(
         steps: Vec<Step>,
-        finish: impl FnOnce(&mut Done<'_>) -> Result<Value, Value> + Send + 'static,
+        finish: impl FnOnce(&mut Outcomes<'_>) -> Result<Value, Value> + Send + 'static,
     ) -> Self {
         Self {
             conditions: Vec::new(),
@@ -160,13 +160,13 @@ impl Deed {
 }
 
 /// The outcomes of one fragment. Each accessor consumes one; a failed step yields its error reply.
-pub struct Done<'a> {
+pub struct Outcomes<'a> {
     /// Whether the conditions held.
     pub held: bool,
     outcomes: Take<&'a mut IntoIter<Outcome>>,
 }
 
-impl<'a> Done<'a> {
+impl<'a> Outcomes<'a> {
     /// Takes the next `count` outcomes.
     pub fn new(held: bool, outcomes: &'a mut IntoIter<Outcome>, count: usize) -> Self {
         Self {
@@ -199,11 +199,11 @@ impl<'a> Done<'a> {
     }
 
     /// Whether a delete, copy, rename or expire found its key.
-    pub fn was_there(&mut self) -> Result<bool, Value> {
+    pub fn existed(&mut self) -> Result<bool, Value> {
         match self.next()? {
-            Outcome::Deleted(was_there)
-            | Outcome::Expiry(was_there)
-            | Outcome::Copied(was_there) => Ok(was_there),
+            Outcome::Deleted(existed) | Outcome::Expiry(existed) | Outcome::Copied(existed) => {
+                Ok(existed)
+            }
             _ => Err(unexpected_reply("expected a delete result")),
         }
     }
@@ -217,7 +217,7 @@ impl<'a> Done<'a> {
     }
 }
 
-impl Drop for Done<'_> {
+impl Drop for Outcomes<'_> {
     /// Skips unread outcomes, so that the next fragment starts at its own.
     fn drop(&mut self) {
         self.outcomes.by_ref().for_each(drop);
@@ -257,7 +257,7 @@ pub fn expire(key: &Bytes, life: Life) -> Step {
 }
 
 /// The step that sets a key's TTL, or deletes the key if the TTL is not positive.
-pub fn stay(key: &Bytes, left_ms: i64) -> Step {
+pub fn set_ttl(key: &Bytes, left_ms: i64) -> Step {
     match life(left_ms) {
         Some(life) => expire(key, life),
         None => delete(key),
@@ -271,7 +271,7 @@ pub fn life(left_ms: i64) -> Option<Life> {
 }
 
 /// The condition that the key exists, or that it does not.
-pub fn is_there(key: &Bytes, there: bool) -> Condition {
+pub fn exists(key: &Bytes, there: bool) -> Condition {
     Condition {
         key: key.clone(),
         is: if there {

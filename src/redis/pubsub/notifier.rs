@@ -16,11 +16,11 @@ use std::time::Duration;
 use mio::Waker;
 use parking_lot::Mutex;
 
-use super::subscriptions::Channels;
+use super::subscriptions::Registry;
 use crate::client::{Carrier, Told};
 use crate::kv::{Changes, Position, Reply, Values, Watch};
 use crate::net::{Home, Replies};
-use crate::redis::client::info::Profile;
+use crate::redis::client::info::ClientInfo;
 use crate::redis::resp::value::Version;
 use crate::users::{By, Range, Right, Users};
 use crate::wire::client::{Answer, Ask};
@@ -33,25 +33,25 @@ const MAX_UNREAD: usize = 32 << 20;
 const PAGE: u32 = 64 << 10;
 
 /// The long-poll timeout. A node notices that it lags only when it gets a new poll.
-const PATIENCE: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long polls may fail before subscribers are disconnected. Longer than an election.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 /// The delay after a failed poll, for example without a leader.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The subscriptions of a node.
-pub type Subscriptions = Channels<Arc<Profile>>;
+pub type Subscriptions = Registry<Arc<ClientInfo>>;
 
-type Order = Box<dyn FnOnce(&mut Subscriptions, &mut Replies) + Send>;
+type Job = Box<dyn FnOnce(&mut Subscriptions, &mut Replies) + Send>;
 
 /// A handle to the `feed` thread.
-pub struct Feed {
+pub struct Notifier {
     /// Bounded: each client has one job in flight, plus one when it disconnects.
-    orders: Mutex<Vec<Order>>,
+    jobs: Mutex<Vec<Job>>,
     waker: Waker,
-    stops: AtomicBool,
+    is_stopping: AtomicBool,
 }
 
 /// The state of the thread's watch.
@@ -59,60 +59,64 @@ pub struct Feed {
 struct Progress {
     /// The next change to deliver; `None` without subscribers.
     next: Option<Position>,
-    is_asking: bool,
+    is_polling: bool,
     /// The id of the latest poll. Replies to earlier polls are ignored.
-    question: usize,
+    poll_id: usize,
     pause_until: Duration,
     failing_since: Option<Duration>,
 }
 
-impl Feed {
-    /// Starts no thread: the owner calls [`Self::carry_out`].
+impl Notifier {
+    /// Starts no thread: the owner calls [`Self::run_jobs`].
     pub fn new(waker: Waker) -> Self {
         Self {
-            orders: Mutex::default(),
+            jobs: Mutex::default(),
             waker,
-            stops: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
         }
     }
 
     /// Starts the thread.
-    pub fn start(home: &Home) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
-        let carrier = Carrier::of_node(home.cluster.clone(), &home.address, home.tls.clone())?;
-        let feed = Arc::new(Self::new(carrier.waker()?));
-        let (shared, home) = (feed.clone(), home.clone());
+    pub fn start(context: &Home) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+        let multiplexer = Carrier::of_node(
+            context.cluster.clone(),
+            &context.address,
+            context.tls.clone(),
+        )?;
+        let notifier = Arc::new(Self::new(multiplexer.waker()?));
+        let (shared, context) = (notifier.clone(), context.clone());
         let thread = thread::Builder::new().name("feed".into());
         let thread = thread.spawn(move || {
-            if let Err(error) = shared.run(carrier, &home) {
+            if let Err(error) = shared.run(multiplexer, &context) {
                 log::error!("Redis keyspace notifications stopped: {error}");
             }
         })?;
-        Ok((feed, thread))
+        Ok((notifier, thread))
     }
 
     /// Queues a job for the thread.
-    pub fn order(&self, order: impl FnOnce(&mut Subscriptions, &mut Replies) + Send + 'static) {
-        let mut orders = self.orders.lock();
+    pub fn submit(&self, job: impl FnOnce(&mut Subscriptions, &mut Replies) + Send + 'static) {
+        let mut jobs = self.jobs.lock();
         // After shutdown the job is dropped, which closes its client's connection.
-        if !self.stops.load(Ordering::SeqCst) {
-            orders.push(Box::new(order));
-            drop(orders);
+        if !self.is_stopping.load(Ordering::SeqCst) {
+            jobs.push(Box::new(job));
+            drop(jobs);
             self.wake();
         }
     }
 
     /// Runs all queued jobs. Returns whether there were any.
-    pub fn carry_out(&self, subscriptions: &mut Subscriptions, replies: &mut Replies) -> bool {
-        let orders = std::mem::take(&mut *self.orders.lock());
-        let has_orders = !orders.is_empty();
-        for order in orders {
-            order(subscriptions, replies);
+    pub fn run_jobs(&self, subscriptions: &mut Subscriptions, replies: &mut Replies) -> bool {
+        let jobs = std::mem::take(&mut *self.jobs.lock());
+        let has_jobs = !jobs.is_empty();
+        for job in jobs {
+            job(subscriptions, replies);
         }
-        has_orders
+        has_jobs
     }
 
     pub fn stop(&self) {
-        self.stops.store(true, Ordering::SeqCst);
+        self.is_stopping.store(true, Ordering::SeqCst);
         self.wake();
     }
 
@@ -122,55 +126,60 @@ impl Feed {
         }
     }
 
-    fn run(&self, mut carrier: Carrier, home: &Home) -> io::Result<()> {
-        let address = home.listens.to_string();
-        let (mut told, mut replies) = (Vec::new(), Replies::new());
+    fn run(&self, mut multiplexer: Carrier, context: &Home) -> io::Result<()> {
+        let address = context.listens.to_string();
+        let (mut completions, mut replies) = (Vec::new(), Replies::new());
         let (mut subscriptions, mut progress) = (Subscriptions::default(), Progress::default());
-        while !self.stops.load(Ordering::SeqCst) {
-            self.carry_out(&mut subscriptions, &mut replies);
+        while !self.is_stopping.load(Ordering::SeqCst) {
+            self.run_jobs(&mut subscriptions, &mut replies);
             replies.flush();
-            progress.look_at(&subscriptions);
-            if let Some(watch) = progress.ask(carrier.now()) {
+            progress.sync_with(&subscriptions);
+            if let Some(watch) = progress.next_poll(multiplexer.now()) {
                 // `u64::MAX` suppresses member lists in replies, as only this node is polled.
-                let by = if (home.users)().is_empty() {
+                let principal = if (context.users)().is_empty() {
                     By::Nobody
                 } else {
                     By::Node
                 };
-                let ask = (Ask::Watch(by.sign(&watch.to_bytes())), u64::MAX);
-                carrier.ask(0, (0, &address), progress.question, ask, PATIENCE);
+                let ask = (Ask::Watch(principal.sign(&watch.to_bytes())), u64::MAX);
+                multiplexer.ask(0, (0, &address), progress.poll_id, ask, POLL_TIMEOUT);
             }
-            carrier.wait(progress.due(), &mut told)?;
-            for told in told.drain(..) {
-                progress.heard(told, &(home.users)(), &mut subscriptions, &mut replies);
+            multiplexer.wait(progress.due(), &mut completions)?;
+            for completion in completions.drain(..) {
+                progress.on_reply(
+                    completion,
+                    &(context.users)(),
+                    &mut subscriptions,
+                    &mut replies,
+                );
             }
             replies.flush();
         }
-        self.orders.lock().clear();
+        self.jobs.lock().clear();
         Ok(())
     }
 }
 
 impl Progress {
     /// Starts the watch with the first subscriber and stops it after the last.
-    fn look_at(&mut self, subscriptions: &Subscriptions) {
+    fn sync_with(&mut self, subscriptions: &Subscriptions) {
         let after = match self.next {
             Some(_) if !subscriptions.is_empty() => return,
             _ => subscriptions.after(),
         };
         self.next = after.map(|after| Position::before(after + 1));
         self.failing_since = None;
-        self.is_asking = false;
+        self.is_polling = false;
     }
 
     /// The next poll, if one is due.
-    fn ask(&mut self, now: Duration) -> Option<Watch> {
+    fn next_poll(&mut self, now: Duration) -> Option<Watch> {
         let from = self.next?;
-        if self.is_asking || now < self.pause_until {
+        if self.is_polling || now < self.pause_until {
             return None;
         }
-        self.is_asking = true;
-        self.question += 1;
+        self.is_polling = true;
+        self.poll_id += 1;
         Some(Watch {
             from,
             values: Values::None,
@@ -182,24 +191,24 @@ impl Progress {
     /// When the next poll is due.
     fn due(&self) -> Duration {
         match self.next {
-            Some(_) if !self.is_asking => self.pause_until,
+            Some(_) if !self.is_polling => self.pause_until,
             _ => Duration::MAX,
         }
     }
 
     /// Delivers the changes in a poll's reply.
-    fn heard(
+    fn on_reply(
         &mut self,
-        told: Told,
+        completion: Told,
         users: &Users,
         subscriptions: &mut Subscriptions,
         replies: &mut Replies,
     ) {
-        if !self.is_asking || told.tag != self.question {
+        if !self.is_polling || completion.tag != self.poll_id {
             return;
         }
-        self.is_asking = false;
-        let reply = match told.result.map(|answered| answered.answer) {
+        self.is_polling = false;
+        let reply = match completion.result.map(|answered| answered.answer) {
             Ok(Answer::Reply(bytes)) => codec::decode(&bytes).ok(),
             _ => None,
         };
@@ -209,23 +218,23 @@ impl Progress {
                 self.failing_since = None;
                 for change in &changes {
                     // Read permission is checked at delivery time.
-                    let may_know = |client: &Profile| {
+                    let may_read = |client: &ClientInfo| {
                         if client.who().is_provisional() {
                             client
-                                .line
+                                .conn
                                 .cut("it subscribed, and its later login is unconfirmed");
                         }
                         let key = Range::one(&change.key);
-                        users.allow(client.by(), Right::Read, key).is_ok()
+                        users.allow(client.principal(), Right::Read, key).is_ok()
                     };
-                    subscriptions.tell(change, |client, message| {
-                        if may_know(client) {
+                    subscriptions.publish(change, |client, message| {
+                        if may_read(client) {
                             client.push(|version, out| message.write(version, out), replies);
                         }
                     });
-                    let keepers = subscriptions.keepers(change.revision);
-                    for (client, copies) in keepers.filter(|(client, _)| may_know(client)) {
-                        client.push(|_, out| copies.changed(&change.key, out), replies);
+                    let trackers = subscriptions.trackers(change.revision);
+                    for (client, tracking) in trackers.filter(|(client, _)| may_read(client)) {
+                        client.push(|_, out| tracking.changed(&change.key, out), replies);
                     }
                 }
             }
@@ -234,9 +243,9 @@ impl Progress {
                 self.disconnect(subscriptions, why);
             }
             _ => {
-                self.pause_until = told.at + PAUSE;
-                let since = *self.failing_since.get_or_insert(told.at);
-                if told.at.saturating_sub(since) >= MAX_SILENCE {
+                self.pause_until = completion.at + RETRY_DELAY;
+                let since = *self.failing_since.get_or_insert(completion.at);
+                if completion.at.saturating_sub(since) >= MAX_SILENCE {
                     let why = "this node does not follow the log, so the client would miss changes";
                     self.disconnect(subscriptions, why);
                 }
@@ -247,20 +256,20 @@ impl Progress {
     fn disconnect(&mut self, subscriptions: &mut Subscriptions, why: &str) {
         self.next = None;
         for client in subscriptions.clear() {
-            client.line.cut(why);
+            client.conn.cut(why);
         }
     }
 }
 
-impl Profile {
+impl ClientInfo {
     /// Sends a push message, or disconnects a client whose output buffer is full.
     fn push(&self, message: impl FnOnce(Version, &mut Vec<u8>), replies: &mut Replies) {
-        let unread = self.line.queued();
+        let unread = self.conn.queued();
         if unread > MAX_UNREAD {
             let why = format!("subscriber output buffer limit exceeded: {unread} bytes unread");
-            return self.line.cut(&why);
+            return self.conn.cut(&why);
         }
-        let version = self.said.lock().version;
-        self.line.queue(|out| message(version, out), replies);
+        let version = self.attrs.lock().version;
+        self.conn.queue(|out| message(version, out), replies);
     }
 }

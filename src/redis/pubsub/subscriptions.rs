@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::tracking::Copies;
+use super::tracking::Tracking;
 use crate::kv::{Change, Changed, Revision};
 use crate::redis::glob;
 use crate::redis::resp::value::Value;
@@ -26,16 +26,16 @@ pub enum Name {
 }
 
 /// All subscriptions on a node. `T` is the caller's handle to a client.
-pub struct Channels<T> {
+pub struct Registry<T> {
     clients: BTreeMap<u64, Client<T>>,
     /// Subscribers by client id, each with the revision after which its notifications start.
     names: BTreeMap<Name, BTreeMap<u64, Revision>>,
     /// Tracking clients by id, each with the revision after which its invalidations start.
-    keepers: BTreeMap<u64, (Revision, T, Arc<Copies>)>,
+    trackers: BTreeMap<u64, (Revision, T, Arc<Tracking>)>,
 }
 
 struct Client<T> {
-    reach: T,
+    handle: T,
     names: BTreeSet<Name>,
     /// Counted against [`MAX_NAMES`].
     bytes: usize,
@@ -54,26 +54,26 @@ impl Name {
     }
 }
 
-impl<T> Default for Channels<T> {
+impl<T> Default for Registry<T> {
     fn default() -> Self {
         Self {
             clients: BTreeMap::new(),
             names: BTreeMap::new(),
-            keepers: BTreeMap::new(),
+            trackers: BTreeMap::new(),
         }
     }
 }
 
-impl<T> Channels<T> {
+impl<T> Registry<T> {
     /// The oldest revision after which a client needs changes; `None` without subscribers.
     pub fn after(&self) -> Option<Revision> {
         let names = self.names.values().flat_map(BTreeMap::values);
-        let keepers = self.keepers.values().map(|(after, ..)| after);
-        names.chain(keepers).min().copied()
+        let trackers = self.trackers.values().map(|(after, ..)| after);
+        names.chain(trackers).min().copied()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.names.is_empty() && self.keepers.is_empty()
+        self.names.is_empty() && self.trackers.is_empty()
     }
 
     /// The client's subscription count.
@@ -93,7 +93,7 @@ impl<T> Channels<T> {
     /// Subscribes a client to changes after revision `after`. Returns one reply per name.
     pub fn subscribe(
         &mut self,
-        (id, reach): (u64, T),
+        (id, handle): (u64, T),
         names: Vec<Name>,
         after: Revision,
     ) -> Vec<Value> {
@@ -104,7 +104,7 @@ impl<T> Channels<T> {
             return vec![Value::error(error)];
         }
         let client = self.clients.entry(id).or_insert_with(|| Client {
-            reach,
+            handle,
             names: BTreeSet::new(),
             bytes: 0,
         });
@@ -171,37 +171,37 @@ impl<T> Channels<T> {
         for name in names.into_iter().flatten() {
             self.remove(id, &name);
         }
-        self.forget_copies(id);
+        self.untrack(id);
     }
 
     /// Sends the client invalidations for changes after revision `after`.
-    pub fn keep(&mut self, id: u64, reach: T, copies: Arc<Copies>, after: Revision) {
+    pub fn track(&mut self, id: u64, handle: T, tracking: Arc<Tracking>, after: Revision) {
         // A client that is already tracking still needs its undelivered changes.
-        let after = self.keepers.get(&id).map_or(after, |(first, ..)| *first);
-        self.keepers.insert(id, (after, reach, copies));
+        let after = self.trackers.get(&id).map_or(after, |(first, ..)| *first);
+        self.trackers.insert(id, (after, handle, tracking));
     }
 
-    pub fn forget_copies(&mut self, id: u64) {
-        self.keepers.remove(&id);
+    pub fn untrack(&mut self, id: u64) {
+        self.trackers.remove(&id);
     }
 
     /// The tracking clients that need the changes of `revision`.
-    pub fn keepers(&self, revision: Revision) -> impl Iterator<Item = (&T, &Copies)> {
-        let keepers = self.keepers.values();
-        let told = keepers.filter(move |(after, ..)| *after < revision);
-        told.map(|(_, reach, copies)| (reach, &**copies))
+    pub fn trackers(&self, revision: Revision) -> impl Iterator<Item = (&T, &Tracking)> {
+        let trackers = self.trackers.values();
+        let notified = trackers.filter(move |(after, ..)| *after < revision);
+        notified.map(|(_, handle, tracking)| (handle, &**tracking))
     }
 
     /// Ends all subscriptions, and returns the clients that had any.
     pub fn clear(&mut self) -> Vec<T> {
         let all = std::mem::take(self);
-        let clients = all.clients.into_values().map(|client| client.reach);
-        let keepers = all.keepers.into_values().map(|(_, reach, _)| reach);
-        clients.chain(keepers).collect()
+        let clients = all.clients.into_values().map(|client| client.handle);
+        let trackers = all.trackers.into_values().map(|(_, handle, _)| handle);
+        clients.chain(trackers).collect()
     }
 
-    /// Calls `tell` with each matching subscriber and its message.
-    pub fn tell(&self, change: &Change, mut tell: impl FnMut(&T, &Value)) {
+    /// Calls `deliver` with each matching subscriber and its message.
+    pub fn publish(&self, change: &Change, mut deliver: impl FnMut(&T, &Value)) {
         let event = Bytes::from_static(match change.now {
             Changed::Put { .. } => b"set",
             Changed::Deleted => b"del",
@@ -216,13 +216,23 @@ impl<T> Channels<T> {
             let name = Name::Channel(channel.clone());
             if let Some(clients) = self.names.get(&name) {
                 let message = [Value::text("message")].into_iter().chain(end.clone());
-                self.send(clients, change, &Value::Push(message.collect()), &mut tell);
+                self.send(
+                    clients,
+                    change,
+                    &Value::Push(message.collect()),
+                    &mut deliver,
+                );
             }
             for (name, clients) in self.names.range(Name::Pattern(Bytes::new())..) {
                 if glob::matches(name.text(), &channel) {
                     let start = [Value::text("pmessage"), Value::Bulk(name.text().clone())];
                     let message = start.into_iter().chain(end.clone());
-                    self.send(clients, change, &Value::Push(message.collect()), &mut tell);
+                    self.send(
+                        clients,
+                        change,
+                        &Value::Push(message.collect()),
+                        &mut deliver,
+                    );
                 }
             }
         }
@@ -233,13 +243,13 @@ impl<T> Channels<T> {
         clients: &BTreeMap<u64, Revision>,
         change: &Change,
         message: &Value,
-        tell: &mut impl FnMut(&T, &Value),
+        deliver: &mut impl FnMut(&T, &Value),
     ) {
-        let told = clients
+        let notified = clients
             .iter()
             .filter(|(_, after)| **after < change.revision);
-        let told = told.filter_map(|(id, _)| self.clients.get(id));
-        told.for_each(|client| tell(&client.reach, message));
+        let notified = notified.filter_map(|(id, _)| self.clients.get(id));
+        notified.for_each(|client| deliver(&client.handle, message));
     }
 }
 
@@ -261,24 +271,24 @@ mod tests {
     }
 
     /// The messages that a change causes: one line for each, with the client that gets it.
-    fn told(channels: &Channels<&'static str>, change: &Change) -> Vec<String> {
+    fn notified(channels: &Registry<&'static str>, change: &Change) -> Vec<String> {
         let mut lines = Vec::new();
-        channels.tell(change, |client, message| {
-            let Value::Push(words) = message else {
+        channels.publish(change, |client, message| {
+            let Value::Push(args) = message else {
                 panic!("{message:?}");
             };
-            let words = words.iter().map(|word| match word {
+            let args = args.iter().map(|arg| match arg {
                 Value::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
                 other => panic!("{other:?}"),
             });
-            lines.push(format!("{client}: {}", words.collect::<Vec<_>>().join(" ")));
+            lines.push(format!("{client}: {}", args.collect::<Vec<_>>().join(" ")));
         });
         lines
     }
 
     #[test]
     fn each_client_is_told_what_it_has_subscribed_to_from_then_on() {
-        let mut channels = Channels::default();
+        let mut channels = Registry::default();
         let of_keys = names(Name::Channel, &["__keyspace@0__:a", "__keyevent@0__:del"]);
         channels.subscribe((1, "ann"), of_keys, 5);
         channels.subscribe((2, "bob"), names(Name::Pattern, &["__keyspace*:?"]), 7);
@@ -287,21 +297,21 @@ mod tests {
             let value = Bytes::new();
             changed("a", revision, Changed::Put { value, version: 1 })
         };
-        assert!(told(&channels, &put(5)).is_empty());
+        assert!(notified(&channels, &put(5)).is_empty());
         let for_ann = "ann: message __keyspace@0__:a set";
-        assert_eq!(told(&channels, &put(7)), [for_ann]);
+        assert_eq!(notified(&channels, &put(7)), [for_ann]);
         let for_bob = "bob: pmessage __keyspace*:? __keyspace@0__:a set";
-        assert_eq!(told(&channels, &put(8)), [for_ann, for_bob]);
+        assert_eq!(notified(&channels, &put(8)), [for_ann, for_bob]);
         let deleted = changed("bc", 8, Changed::Deleted);
         assert_eq!(
-            told(&channels, &deleted),
+            notified(&channels, &deleted),
             ["ann: message __keyevent@0__:del bc"]
         );
     }
 
     #[test]
     fn nothing_is_left_of_a_client_that_has_left() {
-        let mut channels = Channels::default();
+        let mut channels = Registry::default();
         for id in [1, 2] {
             let both = [
                 names(Name::Channel, &["a", "b"]),
@@ -319,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_names_of_a_client_take_no_more_memory_than_they_may() {
-        let mut channels = Channels::default();
+        let mut channels = Registry::default();
         let long = |letter: &str| vec![Name::Channel(letter.repeat(MAX_NAMES / 2).into())];
         let is_refused = |answers: Vec<Value>| matches!(answers[0], Value::Error(_));
         assert!(!is_refused(channels.subscribe((1, ""), long("a"), 0)));

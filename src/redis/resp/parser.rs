@@ -107,8 +107,8 @@ impl Parser {
                 Some(_) => return line(bytes),
             }
             let Some((count, at)) = number(bytes, 1).map_err(|error| match error {
-                NoNumber::Endless => ProtocolError::WordsLine,
-                NoNumber::Nonsense => ProtocolError::Words,
+                HeaderError::TooLong => ProtocolError::WordsLine,
+                HeaderError::Invalid => ProtocolError::Words,
             })?
             else {
                 return Ok(None);
@@ -122,7 +122,7 @@ impl Parser {
             self.array = Some(Array { missing, words, at });
         }
         let array = self.array.as_mut().expect("the header was parsed above");
-        if !array.go_on(bytes)? {
+        if !array.advance(bytes)? {
             return Ok(None);
         }
         Ok(self.array.take().map(|array| Found {
@@ -134,7 +134,7 @@ impl Parser {
 
 impl Array {
     /// Consumes complete arguments. Returns whether the array is complete.
-    fn go_on(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
+    fn advance(&mut self, bytes: &[u8]) -> Result<bool, ProtocolError> {
         while self.missing > 0 {
             match bytes.get(self.at) {
                 None => return Ok(false),
@@ -142,8 +142,8 @@ impl Array {
                 Some(other) => return Err(ProtocolError::NoLength(*other)),
             }
             let length = number(bytes, self.at + 1).map_err(|error| match error {
-                NoNumber::Endless => ProtocolError::LengthLine,
-                NoNumber::Nonsense => ProtocolError::Length,
+                HeaderError::TooLong => ProtocolError::LengthLine,
+                HeaderError::Invalid => ProtocolError::Length,
             })?;
             let Some((length, start)) = length else {
                 return Ok(false);
@@ -164,20 +164,20 @@ impl Array {
     }
 }
 
-enum NoNumber {
+enum HeaderError {
     /// The line is longer than any line with a number.
-    Endless,
-    Nonsense,
+    TooLong,
+    Invalid,
 }
 
 /// The number in the line that begins at `start`, and where the next line begins. `None` if the
 /// line has not ended yet. As in Redis, one byte follows the carriage return, whichever it is.
-fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> {
+fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, HeaderError> {
     let line = &bytes[start..];
     let within = &line[..line.len().min(MAX_LINE)];
     let Some(end) = within.iter().position(|byte| *byte == b'\r') else {
         return if line.len() > MAX_LINE {
-            Err(NoNumber::Endless)
+            Err(HeaderError::TooLong)
         } else {
             Ok(None)
         };
@@ -185,7 +185,7 @@ fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> 
     if line.len() < end + 2 {
         return Ok(None);
     }
-    let number = integer(&line[..end]).ok_or(NoNumber::Nonsense)?;
+    let number = integer(&line[..end]).ok_or(HeaderError::Invalid)?;
     Ok(Some((number, start + end + 2)))
 }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use super::commands::strings::increment_by;
-use super::exec::plan::{Plan, is_there};
+use super::exec::plan::{Plan, exists};
 use super::resp::parser::integer_arg;
 use super::resp::value::Value;
 use super::time::Unit;
@@ -139,7 +139,7 @@ static SCRIPTS: &[Script] = &[
             return #KEYS"],
         needs: (1, 2),
         plan: |keys, args| {
-            let free = keys.iter().map(|key| is_there(key, false));
+            let free = keys.iter().map(|key| exists(key, false));
             take_all(keys, args, free.collect())
         },
     },
@@ -244,13 +244,13 @@ impl Script {
     }
 
     /// Plans a call from `numkeys key... arg...`.
-    pub fn call(&self, words: &[Bytes]) -> Plan {
-        let count = match integer_arg(&words[0]) {
+    pub fn call(&self, args: &[Bytes]) -> Plan {
+        let count = match integer_arg(&args[0]) {
             Ok(..0) => return Value::error("ERR Number of keys can't be negative").into(),
             Ok(count) => usize::try_from(count).unwrap_or(usize::MAX),
             Err(error) => return error.into(),
         };
-        let Some((keys, args)) = words[1..].split_at_checked(count) else {
+        let Some((keys, args)) = args[1..].split_at_checked(count) else {
             let error = "ERR Number of keys can't be greater than number of args";
             return Value::error(error).into();
         };
@@ -263,11 +263,11 @@ impl Script {
 
 /// The scripts that this node has seen, by lowercase hex SHA-1.
 #[derive(Default)]
-pub struct Known(Mutex<BTreeMap<String, &'static Script>>);
+pub struct ScriptCache(Mutex<BTreeMap<String, &'static Script>>);
 
-impl Known {
+impl ScriptCache {
     /// Caches a script and returns it with its digest.
-    pub fn learn(&self, text: &[u8]) -> Result<(String, &'static Script), Value> {
+    pub fn load(&self, text: &[u8]) -> Result<(String, &'static Script), Value> {
         let script = Script::recognise(text).ok_or(Value::error(
             "ERR scripts are not executed here, except known lock scripts: see docs/redis.md",
         ))?;
@@ -285,7 +285,7 @@ impl Known {
         Ok((name, script))
     }
 
-    pub fn named(&self, name: &[u8]) -> Option<&'static Script> {
+    pub fn by_name(&self, name: &[u8]) -> Option<&'static Script> {
         let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
         self.0.lock().get(&name).copied()
     }

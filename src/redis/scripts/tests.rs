@@ -4,7 +4,7 @@ const RELEASE: &str = "if redis.call(\"get\",KEYS[1]) == ARGV[1] then
     return redis.call(\"del\",KEYS[1]) else return 0 end";
 
 /// The place in the table of the script with this text.
-fn place(text: &str) -> Option<usize> {
+fn index(text: &str) -> Option<usize> {
     let found = Script::recognise(text.as_bytes())?;
     SCRIPTS
         .iter()
@@ -26,14 +26,14 @@ fn a_script_is_known_in_any_layout() {
             text.replace(", ", ",").replace(" == ", "=="),
         ];
         for layout in layouts {
-            assert_eq!(place(&layout), Some(number), "{layout}");
+            assert_eq!(index(&layout), Some(number), "{layout}");
         }
     }
 }
 
 #[test]
 fn a_script_that_means_something_else_is_unknown() {
-    assert_eq!(place(RELEASE), Some(0));
+    assert_eq!(index(RELEASE), Some(0));
     for (part, other) in [
         ("==", "~="),
         ("==", "= ="),
@@ -60,43 +60,43 @@ fn a_script_that_means_something_else_is_unknown() {
         } else {
             RELEASE.replace(part, other)
         };
-        assert_eq!(place(&text), None, "{text}");
+        assert_eq!(index(&text), None, "{text}");
     }
-    assert_eq!(place("return redis.call('set', KEYS[1], ARGV[1])"), None);
-    assert_eq!(place(""), None);
-    assert_eq!(place("return 1"), None);
+    assert_eq!(index("return redis.call('set', KEYS[1], ARGV[1])"), None);
+    assert_eq!(index(""), None);
+    assert_eq!(index("return 1"), None);
     let compares = SCRIPTS.iter().map(|script| script.text.join(" "));
     for text in compares.filter(|text| text.contains("'yes'")) {
         assert_eq!(
-            place(&text.replace("'yes'", "'YES'")),
+            index(&text.replace("'yes'", "'YES'")),
             None,
             "another value"
         );
     }
-    assert_eq!(place(&format!("{RELEASE}{}", " ".repeat(MAX_TEXT))), None);
+    assert_eq!(index(&format!("{RELEASE}{}", " ".repeat(MAX_TEXT))), None);
 }
 
 #[test]
 fn scripts_are_found_by_their_digests_until_there_are_too_many() {
-    let known = Known::default();
+    let known = ScriptCache::default();
     let digest = known
-        .learn(RELEASE.as_bytes())
+        .load(RELEASE.as_bytes())
         .ok()
         .map(|(name, _)| name)
         .unwrap();
     assert!(
         known
-            .named(digest.to_ascii_uppercase().as_bytes())
+            .by_name(digest.to_ascii_uppercase().as_bytes())
             .is_some()
     );
-    assert!(known.learn(b"return 1").is_err());
+    assert!(known.load(b"return 1").is_err());
     for spaces in 1..=MAX_KNOWN {
         assert!(
             known
-                .learn(format!("{RELEASE}{}", " ".repeat(spaces)).as_bytes())
+                .load(format!("{RELEASE}{}", " ".repeat(spaces)).as_bytes())
                 .is_ok()
         );
         assert!(known.0.lock().len() <= MAX_KNOWN);
     }
-    assert!(known.named(digest.as_bytes()).is_none());
+    assert!(known.by_name(digest.as_bytes()).is_none());
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::kv::{Kv, Limits};
 use crate::machine::{At, StateMachine};
-use crate::redis::commands::spec::{Act, Spec};
+use crate::redis::commands::spec::{Handler, Spec};
 use crate::redis::commands::table::{COMMANDS, find};
 
 /// A store in memory, which counts the entries that its log would have.
@@ -45,8 +45,8 @@ impl Store {
         (self.kv.gate())(&command.to_bytes())
     }
 
-    fn answer(&mut self, wish: Wish) -> Result<Reply, Error> {
-        let reply = match wish {
+    fn answer(&mut self, request: Wish) -> Result<Reply, Error> {
+        let reply = match request {
             Wish::Read(query) => self.kv.query(0, &query.to_bytes()),
             Wish::Submit(command) => self.apply(&command),
             Wish::Write(op) if let Err(reason) = self.admit(&op) => {
@@ -78,9 +78,9 @@ impl Store {
     }
 
     /// Runs an operation to completion, calling `meanwhile` before each round.
-    fn travel(
+    fn advance(
         &mut self,
-        journey: &mut dyn Journey,
+        operation: &mut dyn Operation,
         mut meanwhile: impl FnMut(&mut Self),
     ) -> String {
         let (mut answer, mut told) = (None, Vec::new());
@@ -91,39 +91,37 @@ impl Store {
             String::from_utf8_lossy(&told).replace("\r\n", " ")
         };
         loop {
-            match journey.next(answer) {
-                Round::Tell(values) => return tell(values),
-                Round::Ask(wish) => {
-                    tell(journey.first_answers());
+            match operation.next(answer) {
+                Round::Reply(values) => return tell(values),
+                Round::Request(request) => {
+                    tell(operation.take_replies());
                     meanwhile(self);
-                    answer = Some(self.answer(wish));
+                    answer = Some(self.answer(request));
                 }
-                Round::Pass(_) => panic!("nobody else is there to answer"),
-                Round::Part(plans) => return format!("{} go on alone", plans.len()),
+                Round::Handoff(_) => panic!("nobody else is there to answer"),
+                Round::Split(plans) => return format!("{} go on alone", plans.len()),
             }
         }
     }
 
     fn run(&mut self, commands: &[&str]) -> String {
-        self.travel(&mut Batch::new(plans(commands)), |_| {})
+        self.advance(&mut Batch::new(plans(commands)), |_| {})
     }
 }
 
 fn plans(commands: &[&str]) -> Vec<Plan> {
     let plan = |line: &&str| {
-        let words = split(line);
-        match find(&words).unwrap().act {
-            Act::Store(plan) => plan(&words),
-            Act::Talk(_) => panic!("{line} does not concern the store"),
+        let args = split(line);
+        match find(&args).unwrap().handler {
+            Handler::Store(plan) => plan(&args),
+            Handler::Client(_) => panic!("{line} does not concern the store"),
         }
     };
     commands.iter().map(plan).collect()
 }
 
 fn split(line: &str) -> Vec<Bytes> {
-    line.split(' ')
-        .map(|word| word.to_string().into())
-        .collect()
+    line.split(' ').map(|arg| arg.to_string().into()).collect()
 }
 
 /// An `EXEC` that watches keys without a TTL at these revisions (0: missing).
@@ -136,7 +134,7 @@ fn transaction(commands: &[&str], watched: &[(&'static str, Revision)]) -> Batch
             modified: *modified,
             expiry: Expiry::Never,
         };
-        Seen::new(Bytes::from(*key), (*modified > 0).then_some(&found))
+        WatchedKey::new(Bytes::from(*key), (*modified > 0).then_some(&found))
     });
     Batch::transaction(plans(commands), watched.collect())
 }
@@ -172,7 +170,7 @@ fn a_transaction_with_conditions_is_one_entry_and_each_command_sees_those_before
         "GET c",
         "INCRBYFLOAT c 0.5",
     ];
-    let answers = store.travel(&mut transaction(&commands, &[]), |_| {});
+    let answers = store.advance(&mut transaction(&commands, &[]), |_| {});
     assert_eq!(answers, "*11 :0 :1 :6 $-1 :2 :1 :1 +OK :0 $2 60 $4 60.5 ");
     assert_eq!(store.entries, before + 1);
 }
@@ -182,7 +180,7 @@ fn a_key_that_changes_after_it_was_seen_has_the_command_begin_again() {
     let mut store = Store::new();
     let mut rounds = 0;
     let mut batch = transaction(&["SETNX a mine", "GET a"], &[]);
-    let answer = store.travel(&mut batch, |store| {
+    let answer = store.advance(&mut batch, |store| {
         rounds += 1;
         // Between the round that reads and the one that writes.
         if rounds == 2 {
@@ -204,12 +202,12 @@ fn nothing_is_done_if_a_watched_key_has_changed() {
     let revision = store.entries;
     for commands in [&["INCR b"][..], &["SETNX b 1", "INCR b"]] {
         let mut changed = transaction(commands, &[("a", revision - 1)]);
-        let answer = store.travel(&mut changed, |_| {});
+        let answer = store.advance(&mut changed, |_| {});
         assert_eq!(answer, "*-1 ", "a watched key has changed");
         assert_eq!(store.run(&["GET b"]), "$-1 ");
     }
     let mut unchanged = transaction(&["INCR b"], &[("a", revision), ("missing", 0)]);
-    assert_eq!(store.travel(&mut unchanged, |_| {}), "*1 :1 ");
+    assert_eq!(store.advance(&mut unchanged, |_| {}), "*1 :1 ");
 }
 
 #[test]
@@ -217,7 +215,7 @@ fn a_transaction_is_never_taken_apart_as_other_commands_are() {
     let mut store = Store::new();
     let long = format!("SET {} 1", "k".repeat(70_000));
     let commands = ["INCR a", &long, "INCR a"];
-    let answer = store.travel(&mut transaction(&commands, &[]), |_| {});
+    let answer = store.advance(&mut transaction(&commands, &[]), |_| {});
     let done = store.run(&["GET a"]);
     assert_eq!(done, "$-1 ", "all of a transaction is done, or nothing");
     assert!(answer.starts_with("-ERR"), "{answer}");
@@ -274,9 +272,9 @@ fn clients_whose_commands_are_refused_together_go_on_alone() {
     let mut store = Store::new();
     let long = format!("SET {} 1", "k".repeat(70_000));
     let mut shared = Batch::shared(plans(&["SET a 1", &long, "INCR a"]));
-    assert_eq!(store.travel(&mut shared, |_| {}), "3 go on alone");
+    assert_eq!(store.advance(&mut shared, |_| {}), "3 go on alone");
     let mut shared = Batch::shared(plans(&["SET a 1", "INCR a"]));
-    assert_eq!(store.travel(&mut shared, |_| {}), "+OK :2 ");
+    assert_eq!(store.advance(&mut shared, |_| {}), "+OK :2 ");
 }
 
 const WORDS: &[&str] = &[
@@ -290,17 +288,17 @@ proptest! {
         lines in prop::collection::vec(
             (any::<prop::sample::Index>(), prop::collection::vec(0..WORDS.len(), 0..6)), 1..8),
     ) {
-        let commands = COMMANDS.iter().filter(|spec| matches!(spec.act, Act::Store(_)));
+        let commands = COMMANDS.iter().filter(|spec| matches!(spec.handler, Handler::Store(_)));
         let commands: Vec<&Spec> = commands.collect();
-        let line = |(command, words): (prop::sample::Index, Vec<usize>)| {
+        let line = |(command, args): (prop::sample::Index, Vec<usize>)| {
             let name = commands[command.index(commands.len())].name;
-            let words = words.into_iter().map(|word| WORDS[word]);
-            [name].into_iter().chain(words).collect::<Vec<_>>().join(" ")
+            let args = args.into_iter().map(|arg| WORDS[arg]);
+            [name].into_iter().chain(args).collect::<Vec<_>>().join(" ")
         };
         let lines: Vec<String> = lines.into_iter().map(line).collect();
         let lines = lines.iter().map(String::as_str);
         let lines: Vec<&str> = lines.filter(|line| find(&split(line)).is_ok()).collect();
-        let answer = Store::new().travel(&mut transaction(&lines, &[]), |_| {});
+        let answer = Store::new().advance(&mut transaction(&lines, &[]), |_| {});
         let is_answered = answer.starts_with(&format!("*{} ", lines.len()));
         prop_assert!(is_answered, "{:?}: {}", lines, answer);
     }
@@ -311,7 +309,7 @@ fn a_write_that_the_client_has_numbered_is_executed_once() {
     let mut store = Store::new();
     let mut once = |line: &str, number| {
         let plan = plans(&[line]).remove(0);
-        store.travel(&mut Batch::once(plan, 2, number), |_| {})
+        store.advance(&mut Batch::once(plan, 2, number), |_| {})
     };
     assert_eq!(once("INCR a", 1000), ":1 ");
     assert_eq!(once("INCR a", 1000), ":1 ");
@@ -350,7 +348,7 @@ fn of_two_clients_that_set_a_time_where_there_is_none_only_one_does() {
         let mut store = Store::new();
         store.run(&["SET a 1"]);
         let (mut rounds, mut answers) = (0, Vec::new());
-        let answer = store.travel(&mut batch, |store| {
+        let answer = store.advance(&mut batch, |store| {
             rounds += 1;
             if rounds == 2 {
                 answers.push(store.run(&[expire]));
@@ -410,7 +408,7 @@ fn commands_with_conditions_are_answered_alike_alone_and_in_a_transaction() {
     ];
     let mut store = Store::new();
     let alone: String = commands.iter().map(|line| store.run(&[line])).collect();
-    let together = Store::new().travel(&mut transaction(&commands, &[]), |_| {});
+    let together = Store::new().advance(&mut transaction(&commands, &[]), |_| {});
     assert_eq!(together, format!("*{} {alone}", commands.len()));
     let told = ":0 :0 :1 :0 :1 :0 :0 :0 :1 :0 :0 :1 :0 :1 :0 :0 :1";
     assert!(alone.starts_with(&format!("+OK {told}")), "{alone}");
@@ -424,9 +422,9 @@ fn answers_are_told_as_soon_as_they_are_there() {
     store.run(&[&format!("SET a {value}")]);
     let mut reads = Batch::new(plans(&["GET a"; 16]));
     let (mut answer, mut told) = (None, Vec::new());
-    while let Round::Ask(wish) = reads.next(answer) {
-        told.push(reads.first_answers().len());
-        answer = Some(store.answer(wish));
+    while let Round::Request(request) = reads.next(answer) {
+        told.push(reads.take_replies().len());
+        answer = Some(store.answer(request));
     }
     assert!(told.iter().all(|count| *count <= 2), "{told:?}");
     assert!(told.iter().sum::<usize>() >= 14, "{told:?}");

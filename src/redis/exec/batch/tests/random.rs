@@ -58,9 +58,9 @@ proptest! {
             store
         };
         let mut store = begun();
-        let words: Vec<&str> = lines.iter().map(String::as_str).collect();
+        let args: Vec<&str> = lines.iter().map(String::as_str).collect();
         let mut rounds = 0;
-        let answer = store.travel(&mut transaction(&words, &[]), |store| {
+        let answer = store.advance(&mut transaction(&args, &[]), |store| {
             rounds += 1;
             if rounds == 2 {
                 one_by_one(store, &others);
