@@ -390,10 +390,8 @@ impl Guest for Connection {
             }
             Some(Plan::Confirm) => {
                 self.is_confirming = true;
-                let (who, patience) = (
-                    self.client.info.who(),
-                    Patience::AcrossElections(REQUEST_TIMEOUT),
-                );
+                let who = self.client.info.who();
+                let patience = Patience::AcrossElections(REQUEST_TIMEOUT);
                 node.confirm(who, patience, self.await_result(&self.confirmation));
                 return Heard::Message;
             }
