@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::changing::Tell;
-use super::hub::Hub;
+use super::membership::change::Tell;
+use super::metrics::stages::Acknowledged;
+use super::nudge::Sleepers;
 use super::outcome::{Outcome, Pending, channel, receive};
 #[cfg(feature = "shuttle")]
 use super::replica::Replica;
-use super::signals::Sleepers;
-use super::stages::Acknowledged;
+use super::runtime::sync;
+use super::runtime::sync::{Receiver, bounded};
+use super::runtime::threads::Threads;
+use super::shared::Hub;
 use super::steps::{Parts, Verifier};
-use super::sync::{Receiver, bounded};
-use super::threads::Threads;
-use super::{NodeError, StartError, service, sync};
+use super::{NodeError, StartError, rpc_loop};
 use crate::machine::StateMachine;
 use crate::raft::{Envelope, Index, Raft, RoleName};
 use crate::storage::QuarantineCause;
@@ -137,8 +138,8 @@ impl<S: StateMachine> Handle<S> {
             Ask::Query(query) => self.query(query.clone(), timeout),
             Ask::Watch(question) => self.watch(question.clone(), timeout),
             Ask::Status => return Answer::Status(Box::new(self.status())),
-            Ask::Transfer(to) => return service::transfer(&self.hub, *to),
-            Ask::Snapshot => return service::snapshot(&self.hub),
+            Ask::Transfer(to) => return rpc_loop::transfer(&self.hub, *to),
+            Ask::Snapshot => return rpc_loop::snapshot(&self.hub),
             Ask::Members => return Answer::Members(Box::new(self.members())),
             Ask::Change { change, force } => {
                 let (tell, answer) = answer_channel();

@@ -23,63 +23,28 @@
 //! lock, and the signals by which the threads wake each other. All decisions are made by
 //! [`Replica`] and the modules that it uses. A program starts a node with [`Node::start`].
 
-mod admissible;
-mod announcing;
-mod changing;
-mod clock;
+mod apply_loop;
+mod auth;
 mod config;
-mod confirmation;
-mod confirmer;
-mod consequences;
-mod courier;
-mod entitled;
-mod execution;
-mod executor;
-mod files;
-mod greeter;
-mod greeting;
+mod disk;
 mod handle;
-mod healing;
 mod history;
-mod hub;
-mod inquiry;
-mod intake;
-mod joining;
-mod known_users;
-mod lending;
-mod levels;
-mod logins;
-mod members;
-mod opened;
+mod membership;
+mod metrics;
+mod nudge;
 mod outcome;
-mod own_disk;
-mod own_wish;
-mod register;
+mod peers;
 mod replica;
-mod replicator;
-mod report;
-mod scheduling;
-mod scrubber;
-mod sending;
-mod service;
-mod signals;
-mod slowness;
-mod snapshot_due;
-mod stages;
-mod status;
+mod rpc_loop;
+mod runtime;
+mod shared;
+mod snapshot;
+mod startup;
 pub mod steps;
-mod sync;
-mod taker;
-mod tally;
 #[cfg(test)]
 mod tests;
-mod threads;
 mod ticker;
-mod unhurried;
-mod waiters;
-mod watchers;
-mod watching;
-mod work;
+mod watch;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -97,28 +62,30 @@ use crate::wire::handshake::PeerWelcome;
 use crate::wire::members::MemberList;
 use crate::wire::replica::Founding;
 
-pub use admissible::{InadmissibleFromLeader, InadmissibleInLog};
+pub use apply_loop::validation::{InadmissibleFromLeader, InadmissibleInLog};
 pub use config::{Config, Danger, Timing};
-pub use consequences::{Consequences, Errands, Left, Wanted};
 pub use handle::Handle;
-pub use healing::can_begin_anew;
-pub use levels::{Lacking, Levels};
-pub use members::{check_address, parse_members};
+pub use membership::parse::{check_address, parse_members};
+pub use membership::rejoin_check::can_begin_anew;
 pub use outcome::{Outcome, Pending};
-pub use own_disk::{DiskNotice, DiskState, Trouble};
+pub use replica::apply_batch::{ReadyReads, Share, Shares, Takes, Work};
+pub use replica::cluster_version::{Lacking, Levels};
+pub use replica::disk_health::{DiskNotice, DiskState, Trouble};
+pub use replica::output::{Consequences, Errands, Left, Wanted};
+pub use replica::waiters::Read;
 pub use replica::{End, Replica};
-pub use waiters::Read;
-pub use work::{ReadyReads, Share, Shares, Takes, Work};
 
-use clock::Clock;
-use greeter::Greeter;
-use greeting::{Given, founding_digest};
-use hub::{Hub, Surroundings};
-use inquiry::Tcp;
-use opened::{Opened, admin_address, check_is_told, joiner, listen_address, open, resolve};
-use register::{Register, Registrar};
-use service::NodeService;
-use signals::between_threads;
+use nudge::between_threads;
+use peers::handshake::Greeter;
+use peers::handshake_rules::{Given, founding_digest};
+use peers::registry::{Register, Registrar};
+use peers::tcp::Tcp;
+use rpc_loop::NodeService;
+use runtime::clock::Clock;
+use shared::{Hub, Surroundings};
+use startup::data_dir::{
+    Opened, admin_address, check_is_told, joiner, listen_address, open, resolve,
+};
 use steps::assemble;
 
 /// The way to the other nodes. It may lose, repeat, delay and reorder messages, but must neither
@@ -299,7 +266,7 @@ impl Node {
         let config = checked(config, &listens)?;
         let known = opened.storage.peers()?;
         let founders = config.members.keys().copied();
-        let (nudger, nudged) = sync::nudges();
+        let (nudger, nudged) = runtime::sync::nudges();
         let register = Register::new(&known, founders, Box::new(move || nudger.nudge()));
         opened.admitted_by(&register);
         let given = given(&config, &opened, machine.identity(), &register);
@@ -333,7 +300,7 @@ impl Node {
         }
         let (registrar, wake) = (Registrar::new(register.clone(), known), net.waker());
         handle.threads.start("peers", &handle.hub, move |hub| {
-            register::write(hub, registrar, &nudged, wake)
+            peers::registry::write(hub, registrar, &nudged, wake)
         })?;
         let on_estranged = handle.hub.on_estranged();
         let greeter = Greeter::new(given, register, net.announced(), on_estranged);
@@ -391,7 +358,7 @@ fn transport(config: &Config, given: &Given, register: &Arc<Register>, net: &Net
         tls: config.tls.clone(),
         peers: net.peers(),
         announced: net.announced(),
-        lists: sync::AtomicU64::new(0),
+        lists: runtime::sync::AtomicU64::new(0),
         register: register.clone(),
         cluster: config.cluster.clone(),
         reach: config.reach.clone(),
@@ -481,7 +448,14 @@ fn launch<S: StateMachine>(
         shares: Shares::default(),
     };
     let opened = (opened.storage, opened.recovered);
-    let parts = assemble(config, core, machine, opened, surroundings, sync::now())?;
+    let parts = assemble(
+        config,
+        core,
+        machine,
+        opened,
+        surroundings,
+        runtime::sync::now(),
+    )?;
     let mut handle = Handle::start_threads(parts, sleepers)?;
     if let Some(joiner) = joiner {
         let hub = handle.hub.clone();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::replica::End;
-use super::sync::{Receiver, bounded};
+use super::runtime::sync::{Receiver, bounded};
 use crate::machine::StateMachine;
 use crate::net::{Asked, Replies, ReplyTo};
 use crate::raft::EntryId;

@@ -17,43 +17,43 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::admissible;
+use super::apply_loop::Machine;
+use super::apply_loop::applier::Executor;
+use super::apply_loop::validation;
 use super::config::Config;
-use super::courier::stored_as;
-use super::execution::Machine;
-use super::executor::Executor;
-use super::files::Files;
-use super::levels::Levels;
+use super::disk::files::Files;
+use super::disk::io_worker::stored_as;
 use super::replica::Replica;
+use super::replica::cluster_version::Levels;
 use super::{NodeError, StartError};
 use crate::machine::StateMachine;
 use crate::raft::{self, Entry, EntryId, Payload, Raft, SnapshotMeta};
 use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
 use crate::users::Users;
 
-pub use super::changing::Tell;
-pub use super::clock::Clock;
-pub use super::confirmation::{LeaderRead, Stale};
-pub use super::courier::Courier;
-pub use super::entitled::Authorized;
-pub use super::executor::restore;
-pub use super::greeter::Greeter;
-pub use super::greeting::{
+pub use super::apply_loop::applier::restore;
+pub use super::auth::access::Authorized;
+pub use super::auth::confirmation::{LeaderRead, Stale};
+pub use super::disk::io_worker::Courier;
+pub use super::disk::log_writer::Replicator;
+pub use super::disk::scrubber::Scrubber;
+pub use super::history::Verifier;
+pub use super::membership::change::Tell;
+pub use super::membership::rejoin_check::{Asking, Verdict};
+pub use super::nudge::{Task, Wake};
+pub use super::outcome::Waiter;
+pub use super::peers::handshake::Greeter;
+pub use super::peers::handshake_rules::{
     Estranged, Given, Judged, Learned, Own, View, founding_digest, judge, learn, let_in,
 };
-pub use super::healing::{Asking, Verdict};
-pub use super::history::Verifier;
-pub use super::hub::{Hub, Surroundings};
-pub use super::intake::Intake;
-pub use super::outcome::Waiter;
-pub use super::register::{Acquainted, Greeted, Register, Registrar, Written};
-pub use super::replicator::Replicator;
-pub use super::scrubber::Scrubber;
-pub use super::service::{snapshot, transfer};
-pub use super::signals::{Task, Wake};
-pub use super::taker::Taker;
+pub use super::peers::registry::{Acquainted, Greeted, Register, Registrar, Written};
+pub use super::rpc_loop::intake::Intake;
+pub use super::rpc_loop::{snapshot, transfer};
+pub use super::runtime::clock::Clock;
+pub use super::shared::{Hub, Surroundings};
+pub use super::snapshot::writer::Taker;
 pub use super::ticker::Ticker;
-pub use super::watching::Watcher;
+pub use super::watch::Watcher;
 pub use crate::net::Patience;
 
 /// The parts of a node that does not run yet.
@@ -89,7 +89,7 @@ pub fn assemble<S: StateMachine>(
     surroundings: Surroundings,
     now: Instant,
 ) -> Result<Parts<S>, StartError> {
-    admissible::in_log(&machine.gate(), &config.data, &recovered.entries)?;
+    validation::in_log(&machine.gate(), &config.data, &recovered.entries)?;
     let files = Files::of(&storage)?;
     let identity = machine.identity();
     let (machine, meta) = revive(machine, &files.snapshots, recovered.snapshot.as_ref())?;

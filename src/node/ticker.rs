@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::NodeError;
 use super::config::Timing;
-use super::hub::Hub;
-use super::sync::{self, Nudged};
+use super::runtime::sync::{self, Nudged};
+use super::shared::Hub;
 use crate::machine::StateMachine;
 
 /// Turns the time that has passed into ticks, and hands them to the replica.
@@ -77,7 +77,7 @@ impl Ticker {
     }
 
     /// The body of the ticker's thread: ticks until the node stops, of which
-    /// [`Task::Tick`](super::signals::Task::Tick) tells it.
+    /// [`Task::Tick`](super::nudge::Task::Tick) tells it.
     pub(super) fn run<S: StateMachine>(
         mut self,
         hub: &Hub<S>,

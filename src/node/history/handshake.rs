@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::History;
 use crate::machine::StateMachine;
-use crate::node::greeter::Greeter;
-use crate::node::greeting::{Judged, other_lineage, short};
-use crate::node::hub::Hub;
+use crate::node::peers::handshake::Greeter;
+use crate::node::peers::handshake_rules::{Judged, other_lineage, short};
+use crate::node::shared::Hub;
 use crate::raft::{FolderId, NodeId, Raft};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask};

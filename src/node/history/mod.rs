@@ -18,8 +18,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::NodeError;
-use super::hub::Hub;
-use super::sync::{AtomicU64, Mutex};
+use super::runtime::sync::{AtomicU64, Mutex};
+use super::shared::Hub;
 use crate::machine::StateMachine;
 use crate::raft::{Fault, Index, Raft};
 use crate::storage::{Origin, Quarantine, QuarantineCause, Storage, StorageError};

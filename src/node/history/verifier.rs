@@ -17,9 +17,9 @@ use ring::digest::{Context, SHA256};
 
 use crate::machine::StateMachine;
 use crate::node::NodeError;
-use crate::node::hub::Hub;
-use crate::node::sync::{self, Mutex, Nudger};
-use crate::node::unhurried::{Pace, Unhurried};
+use crate::node::runtime::sync::{self, Mutex, Nudger};
+use crate::node::shared::Hub;
+use crate::node::snapshot::throttle::{Pace, Unhurried};
 use crate::raft::{Configuration, Index, NodeId};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Status};

@@ -31,7 +31,7 @@ fn busy_node(during_sync: &DuringSync) -> Arc<Handle<Machine>> {
     let during_sync = during_sync.clone();
     let disk = HookedDisk::new(SimDisk::new(1), move |_, access| {
         if access == Access::Sync
-            && sync::thread::current().name() == Some("replicator")
+            && std::thread::current().name() == Some("replicator")
             && let Some(during_sync) = during_sync.get()
         {
             during_sync();

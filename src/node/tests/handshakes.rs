@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::disk::WatchedDisk;
 use super::*;
-use crate::node::greeting::founding_digest;
+use crate::node::peers::handshake_rules::founding_digest;
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
     Caller, Hello, MAGIC, MAX_HELLO, PeerHello, Standing, VERSION, Welcome,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Machine, PATIENCE};
 use crate::machine::StateMachine;
-use crate::node::greeting::Estranged;
+use crate::node::peers::handshake_rules::Estranged;
 use crate::node::{Config, NodeError, Transport, launch, open};
 use crate::raft::{
     Configuration, Contact, Entry, EntryId, Envelope, FolderId, HardState, Index, Member,

@@ -5,9 +5,9 @@ use std::io::Write;
 use std::sync::Arc;
 
 use super::disk::WatchedDisk;
-use crate::node::courier::{Courier, Stored, in_its_place, stored_as};
-use crate::node::sending::Sending;
-use crate::node::taker::is_overtaken;
+use crate::node::disk::io_worker::{Courier, Stored, in_its_place, stored_as};
+use crate::node::snapshot::reader::Sending;
+use crate::node::snapshot::writer::is_overtaken;
 use crate::raft::{Configuration, EntryId, LoggedConfiguration, Part, PartRequest, SnapshotMeta};
 use crate::storage::{
     Disk, Identity, Options, SimDisk, SnapshotInfo, Snapshots, Storage, StorageError, Unreadable,

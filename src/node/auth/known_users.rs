@@ -1,0 +1,119 @@
+//! The users that this node knows, and the identities of provisional logins.
+//!
+//! A [provisional](Who::is_provisional) identity is a keyed hash of the credential that was
+//! verified. The node can thus check later whether that credential is current, and keeps neither
+//! the password nor a table of such logins.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::Ordering;
+
+use crate::node::runtime::sync::{AtomicBool, Mutex};
+use crate::raft::EntryId;
+use crate::users::{User, Users, Who};
+
+pub(crate) struct KnownUsers {
+    state: Mutex<State>,
+    /// Whether [`all`](Self::all) has any: each anonymous request checks that.
+    are_any: AtomicBool,
+    key: RandomState,
+}
+
+#[derive(Default)]
+struct State {
+    /// The users after the last batch of commands.
+    applied: Users,
+    /// The last entry of the log at the start, and the users that the log leads to. A restarted
+    /// node applies nothing without a leader, but has to recognize its operators.
+    logged: Option<(EntryId, Users)>,
+    /// The configured first administrator, for a node that has no user in its log.
+    configured: Users,
+}
+
+impl State {
+    fn all(&self) -> &Users {
+        match &self.logged {
+            Some((_, logged)) if self.applied.is_empty() => logged,
+            _ => &self.applied,
+        }
+    }
+}
+
+impl KnownUsers {
+    pub fn new(applied: Users) -> Self {
+        Self {
+            are_any: AtomicBool::new(!applied.is_empty()),
+            state: Mutex::new(State {
+                applied,
+                ..State::default()
+            }),
+            key: RandomState::new(),
+        }
+    }
+
+    /// The log that was found at the start ends with `last` and leads to these users.
+    pub fn set_logged(&self, last: EntryId, users: Users) {
+        let mut state = self.state.lock();
+        state.logged = Some((last, users));
+        self.are_any
+            .store(!state.all().is_empty(), Ordering::SeqCst);
+    }
+
+    pub fn set_configured(&self, users: Users) {
+        self.state.lock().configured = users;
+    }
+
+    /// The state machine has these users after the entry `at`.
+    pub fn set_applied(&self, at: EntryId, users: Users) {
+        let mut state = self.state.lock();
+        // An entry of a later term means that the rest of that log was truncated.
+        let passed = state
+            .logged
+            .take_if(|(last, _)| at.index >= last.index || at.term > last.term);
+        if passed.is_some() || !state.applied.is_same(&users) {
+            state.applied = users;
+            self.are_any
+                .store(!state.all().is_empty(), Ordering::SeqCst);
+        }
+    }
+
+    pub fn are_any(&self) -> bool {
+        self.are_any.load(Ordering::SeqCst)
+    }
+
+    pub fn applied(&self) -> Users {
+        self.state.lock().applied.clone()
+    }
+
+    /// The applied users; if there are none yet, those in the log.
+    pub fn all(&self) -> Users {
+        self.state.lock().all().clone()
+    }
+
+    /// The newest users on this node, committed or not. Provisional logins are verified by them.
+    pub fn newest(&self) -> Users {
+        let state = self.state.lock();
+        let newest = state
+            .logged
+            .as_ref()
+            .map_or(&state.applied, |(_, logged)| logged);
+        if newest.is_empty() {
+            state.configured.clone()
+        } else {
+            newest.clone()
+        }
+    }
+
+    /// The identity of a provisional login with this password hash; `None` for a certificate.
+    pub fn provisional(&self, name: &str, hash: Option<&str>) -> Who {
+        Who::provisional(self.key.hash_one((name, hash)))
+    }
+
+    /// The user among `users` who has the credential of a provisional login.
+    pub fn resolve(&self, who: Who, users: &Users) -> Option<Who> {
+        let has_it = |user: &&User| {
+            who == self.provisional(&user.name, Some(&user.password))
+                || who == self.provisional(&user.name, None)
+        };
+        users.iter().find(has_it).map(|user| Who::User(user.id))
+    }
+}

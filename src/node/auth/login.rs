@@ -1,0 +1,305 @@
+//! Logins: a thread verifies the passwords of those who connect.
+//!
+//! To verify one takes some 20 ms, so no other thread can do it. Who has given the right password
+//! once need not wait for that again: the thread keeps a keyed hash of it. So clients that all come
+//! back after a change of leader are let in at once.
+//!
+//! A wrong password is answered [`WAIT`] after it came, and further ones from the same address
+//! twice as late, and only [`MAX_GUESSES`] of them wait at a time: so nobody guesses quickly. Who
+//! has given the right one before does not wait, whoever guesses at the same address.
+//!
+//! Each login first waits for a [confirmation](super::confirmation) that the users are current.
+//! Without one, a right password gives a provisional login, and a wrong one is told to try again.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, Sender, bounded};
+
+use super::confirmation::Stale;
+use crate::machine::StateMachine;
+use crate::net::{Denial, Patience, TellWho};
+use crate::node::NodeError;
+use crate::node::runtime::sync;
+use crate::node::shared::Hub;
+use crate::users::{User, Who, hash, is_password};
+use crate::wire::handshake::Login;
+
+/// After what time the first wrong password from an address is answered.
+const WAIT: Duration = Duration::from_millis(250);
+/// How often that time doubles at the most. A client that waits for a second would take the node
+/// for a dead one, and never learn that the password is wrong.
+const DOUBLINGS: u32 = 1;
+/// For how long an address counts as one from which somebody guesses.
+const REMEMBERED: Duration = Duration::from_secs(60);
+/// How many addresses are remembered. Those who guess from more of them have many machines.
+const MAX_ADDRESSES: usize = 4096;
+/// How many logins wait for the thread, and how many wrong ones for their answer.
+const MOST: (usize, usize) = (1024, 1024);
+/// How many wrong passwords from one address wait for their answer. Meanwhile no other one from
+/// there is verified.
+const MAX_GUESSES: u32 = 8;
+/// How many right passwords are remembered.
+const MAX_PROVED: usize = 4096;
+
+/// Where the event loop leaves logins. Dropping it ends the thread.
+pub(crate) struct Logins(Sender<Attempt>);
+
+struct Attempt {
+    login: Login,
+    from: IpAddr,
+    came: Instant,
+    confirmed: Result<(), Stale>,
+    tell: TellWho,
+}
+
+impl Logins {
+    /// The two ends of the way to the thread.
+    pub fn new() -> (Self, Clerk) {
+        let (sender, attempts) = bounded(MOST.0);
+        (Self(sender), Clerk::new(attempts))
+    }
+
+    /// Leaves a login to the thread, once the users are confirmed or cannot be.
+    pub fn put<S: StateMachine>(&self, hub: &Hub<S>, login: Login, from: IpAddr, tell: TellWho) {
+        let (came, attempts) = (sync::now(), self.0.clone());
+        hub.confirm(Patience::Brief, move |confirmed| {
+            let attempt = Attempt {
+                login,
+                from: network(from),
+                came,
+                confirmed,
+                tell,
+            };
+            if let Err(error) = attempts.try_send(attempt) {
+                let why = "too many log in at this moment: try again".to_string();
+                (error.into_inner().tell)(Err(Denial::NotNow(why)));
+            }
+        });
+    }
+}
+
+/// The address by which those who guess are told apart. In version 6, one machine has all those
+/// that begin with the same eight bytes.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        address @ IpAddr::V4(_) => address,
+        IpAddr::V6(address) => {
+            let network = address.to_bits() & !u128::from(u64::MAX);
+            Ipv6Addr::from_bits(network).into()
+        }
+    }
+}
+
+/// Verifies passwords.
+pub(crate) struct Clerk {
+    attempts: Receiver<Attempt>,
+    /// The logins that were wrong and are answered at a later time, with the number by which they
+    /// are found.
+    due: BinaryHeap<Reverse<(Instant, u64)>>,
+    /// Those logins, each with whether there were users when it was verified.
+    wrong: HashMap<u64, (Attempt, bool)>,
+    last: u64,
+    /// The addresses from which wrong passwords came lately.
+    guesses: HashMap<IpAddr, Guesses>,
+    /// The keyed hashes of right passwords, each with its user and what is kept of it.
+    proved: HashSet<(u64, u64)>,
+    keys: (RandomState, RandomState),
+    /// What a password is compared with if there is no such user: so that takes as long.
+    nobody: String,
+}
+
+/// The wrong passwords from one address.
+struct Guesses {
+    count: u32,
+    last: Instant,
+    /// How many of them wait for their answer.
+    waiting: u32,
+}
+
+impl Clerk {
+    fn new(attempts: Receiver<Attempt>) -> Self {
+        Self {
+            attempts,
+            due: BinaryHeap::new(),
+            wrong: HashMap::new(),
+            last: 0,
+            guesses: HashMap::new(),
+            proved: HashSet::new(),
+            keys: Default::default(),
+            nobody: hash("nobody").unwrap_or_default(),
+        }
+    }
+
+    /// The body of the thread.
+    pub fn run<S: StateMachine>(mut self, hub: &Hub<S>) -> Result<(), NodeError> {
+        loop {
+            let next = self.due.peek().map(|Reverse((due, _))| *due);
+            let patience = next.map_or(Duration::from_secs(3600), |due| {
+                due.saturating_duration_since(sync::now())
+            });
+            match self.attempts.recv_timeout(patience) {
+                Ok(attempt) => {
+                    self.verify(attempt, hub.known_users.are_any(), |attempt, is_right| {
+                        hub.identify(&attempt.login, attempt.confirmed, is_right)
+                    })
+                }
+                Err(error) if error.is_disconnected() => return Ok(()),
+                Err(_) => {}
+            }
+            self.answer_wrong(hub);
+        }
+    }
+
+    /// Answers a login that is right, and lets a wrong one wait.
+    fn verify(
+        &mut self,
+        attempt: Attempt,
+        has_users: bool,
+        identify: impl FnOnce(&Attempt, &mut dyn FnMut(Option<&User>) -> bool) -> Option<Who>,
+    ) {
+        let guesses = self.guesses.get(&attempt.from);
+        let is_late = guesses.is_some_and(|guesses| guesses.waiting >= MAX_GUESSES);
+        let mut is_right = |user: Option<&User>| self.is_right(&attempt.login, user, !is_late);
+        if let Some(who) = identify(&attempt, &mut is_right) {
+            return (attempt.tell)(Ok(who));
+        }
+        if is_late || self.wrong.len() >= MOST.1 {
+            let why = "too many wrong passwords come from this address: try again".to_string();
+            return (attempt.tell)(Err(Denial::NotNow(why)));
+        }
+        self.last += 1;
+        let due = attempt.came + self.wait(attempt.from, attempt.came);
+        self.due.push(Reverse((due, self.last)));
+        self.wrong.insert(self.last, (attempt, has_users));
+    }
+
+    /// For how long a wrong password from this address waits.
+    fn wait(&mut self, from: IpAddr, now: Instant) -> Duration {
+        let is_over = |guesses: &Guesses| {
+            guesses.waiting == 0 && now.saturating_duration_since(guesses.last) > REMEMBERED
+        };
+        if self.guesses.len() >= MAX_ADDRESSES {
+            self.guesses.retain(|_, guesses| !is_over(guesses));
+        }
+        if self.guesses.get(&from).is_some_and(is_over) {
+            self.guesses.remove(&from);
+        }
+        // There are hardly more: the thread verifies few passwords in the time for which an address
+        // is remembered.
+        let guesses = self.guesses.entry(from).or_insert(Guesses {
+            count: 0,
+            last: now,
+            waiting: 0,
+        });
+        let before = guesses.count;
+        (guesses.count, guesses.last) = (before.saturating_add(1), now);
+        guesses.waiting += 1;
+        WAIT * (1 << before.min(DOUBLINGS))
+    }
+
+    /// Whether the login has the user's password. If there is no `time` to verify a password, only
+    /// one that was right before counts.
+    fn is_right(&mut self, login: &Login, user: Option<&User>, time: bool) -> bool {
+        let kept = user.map_or(&self.nobody, |user| &user.password);
+        let proof = (user.map(|user| user.id), kept, &login.password);
+        let proof = (self.keys.0.hash_one(proof), self.keys.1.hash_one(proof));
+        let is_right = self.proved.contains(&proof) || time && is_password(&login.password, kept);
+        if !is_right || user.is_none() {
+            return false;
+        }
+        if self.proved.len() >= MAX_PROVED && !self.proved.contains(&proof) {
+            self.proved.clear();
+        }
+        self.proved.insert(proof);
+        true
+    }
+
+    /// Answers the wrong logins whose time has come.
+    fn answer_wrong<S: StateMachine>(&mut self, hub: &Hub<S>) {
+        while let Some(Reverse((due, number))) = self.due.peek().copied()
+            && due <= sync::now()
+        {
+            self.due.pop();
+            let Some((attempt, had_users)) = self.wrong.remove(&number) else {
+                continue;
+            };
+            if let Some(guesses) = self.guesses.get_mut(&attempt.from) {
+                guesses.waiting -= 1;
+            }
+            (attempt.tell)(Err(denial(hub, attempt.confirmed, had_users)));
+        }
+    }
+}
+
+/// Why a login is refused.
+fn denial<S: StateMachine>(hub: &Hub<S>, confirmed: Result<(), Stale>, had_users: bool) -> Denial {
+    if let Err(stale) = confirmed {
+        return Denial::NotNow(format!(
+            "the user or password is unknown here, but may be new, because {stale}: check them, or \
+             try another node"
+        ));
+    }
+    if !had_users && hub.config.requires_login {
+        return Denial::NotNow("this cluster has no users yet".into());
+    }
+    Denial::Wrong(if had_users {
+        "there is no such user, or the password is wrong".into()
+    } else {
+        "this cluster has no users: leave the user's name out".into()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::users::Users;
+
+    #[test]
+    fn machines_are_told_apart_by_their_networks() {
+        let of = |address: &str| network(address.parse().unwrap());
+        assert_ne!(of("10.0.0.1"), of("10.0.0.2"));
+        assert_ne!(of("::ffff:10.0.0.1"), of("::ffff:10.0.0.2"));
+        assert_eq!(of("2001:db8::1"), of("2001:db8::2"));
+        assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
+    }
+
+    #[test]
+    fn who_guesses_is_slowed_down_and_who_was_right_before_is_let_in() {
+        let mut users = Users::default();
+        users.begin(7, "ann", &hash("right").unwrap()).unwrap();
+        let (_logins, mut clerk) = Logins::new();
+        let told = Arc::new(Mutex::new(Vec::new()));
+        let mut verify = |password: &str| {
+            let told = told.clone();
+            let attempt = Attempt {
+                login: Login {
+                    user: "ann".into(),
+                    password: password.into(),
+                },
+                from: IpAddr::from([10, 0, 0, 1]),
+                came: sync::now(),
+                confirmed: Ok(()),
+                tell: Box::new(move |result| told.lock().push(result)),
+            };
+            clerk.verify(attempt, true, |_, is_right| {
+                is_right(users.named("ann")).then_some(Who::User(7))
+            });
+        };
+        verify("right");
+        (0..MAX_GUESSES).for_each(|guess| verify(&guess.to_string()));
+        assert_eq!(*told.lock(), [Ok(Who::User(7))], "the wrong ones wait");
+        verify("one more");
+        verify("right");
+        let told = told.lock();
+        assert!(matches!(told[1], Err(Denial::NotNow(_))), "{told:?}");
+        assert_eq!(told[2], Ok(Who::User(7)));
+    }
+}

@@ -1,0 +1,11 @@
+//! Authentication and authorization.
+//!
+//! [`login`] verifies passwords and [`access`] authorizes requests, both against [`known_users`].
+//! Before the node grants access, [`confirmation`] and [`confirmer`] check with the leader that
+//! those users are current.
+
+pub(crate) mod access;
+pub(crate) mod confirmation;
+pub(crate) mod confirmer;
+pub(crate) mod known_users;
+pub(crate) mod login;

@@ -1,0 +1,11 @@
+//! Membership changes.
+//!
+//! [`change`] is the leader's side and [`join`] the new node's. [`rejoin_check`] decides whether a
+//! node may replace a damaged data directory. [`state`] publishes the members to the transport and
+//! to clients, and [`parse`] reads member lists.
+
+pub(crate) mod change;
+pub(crate) mod join;
+pub(crate) mod parse;
+pub(crate) mod rejoin_check;
+pub(crate) mod state;

@@ -1,0 +1,143 @@
+//! The counters of a node that operators see as metrics; see [`Totals`].
+//!
+//! Requests that were executed, and the stages of batches, are counted where their times are taken
+//! ([`stages`](super::stages)). What is left is rare, or is no work: elections, snapshots, and
+//! requests that were not executed here.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::machine::StateMachine;
+use crate::net::{Kind, Overview, Spans, Totals};
+use crate::node::outcome::Waiter;
+use crate::node::replica::End;
+use crate::node::shared::Hub;
+use crate::raft::{Event, NodeId, Raft, RoleName};
+
+/// How a request can end that was not executed, by the names in metrics.
+const OUTCOMES: [&str; 5] = ["not_leader", "busy", "no_space", "unknown", "invalid"];
+
+/// The place in [`OUTCOMES`] of a request that no replica could execute.
+const INVALID: usize = 4;
+
+/// The kinds of requests, by their names in metrics.
+pub(crate) const KINDS: [(Kind, &str); 2] = [(Kind::Write, "write"), (Kind::Read, "read")];
+
+/// What is counted outside of the stages.
+#[derive(Default)]
+pub(crate) struct Tally {
+    ended: [[AtomicU64; OUTCOMES.len()]; KINDS.len()],
+    office: Mutex<Office>,
+    /// How many snapshots of its own state the node has written.
+    pub snapshots_taken: AtomicU64,
+    /// How long that took, from the copy of the state to the file's name.
+    pub snapshot_times: Mutex<Spans>,
+    /// How many snapshots the node has received whole.
+    pub snapshots_received: AtomicU64,
+}
+
+/// What was seen of elections.
+#[derive(Default)]
+struct Office {
+    leader: Option<NodeId>,
+    changes: u64,
+    elections: u64,
+}
+
+impl Tally {
+    /// A role, a term or a leader has changed.
+    pub fn changed(&self, events: &[Event]) {
+        let mut office = self.office.lock();
+        for event in events {
+            office.elections += u64::from(event.role == RoleName::Candidate);
+            if event.leader.is_some() && event.leader != office.leader {
+                office.leader = event.leader;
+                office.changes += 1;
+            }
+        }
+    }
+
+    /// A request ends without having been executed here.
+    pub fn ended<R>(&self, waiter: &Waiter<R>, end: &End) {
+        let outcome = match end {
+            End::NotLeader { .. } => 0,
+            End::Busy | End::NotYet { .. } => 1,
+            End::NoSpace => 2,
+            End::Unknown(_) => 3,
+        };
+        self.count(waiter, outcome);
+    }
+
+    /// A command is refused that no replica could execute.
+    pub fn invalid<R>(&self, waiter: &Waiter<R>) {
+        self.count(waiter, INVALID);
+    }
+
+    fn count<R>(&self, waiter: &Waiter<R>, outcome: usize) {
+        if let Some(asked) = waiter.asked() {
+            self.ended[asked.kind as usize][outcome].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn totals(&self) -> Totals {
+        let office = self.office.lock();
+        let kinds = KINDS.iter().zip(&self.ended);
+        let ended = kinds.flat_map(|((_, kind), counts)| {
+            let counts = OUTCOMES.iter().zip(counts);
+            counts.map(|(outcome, count)| (*kind, *outcome, count.load(Ordering::Relaxed)))
+        });
+        let taken = self.snapshots_taken.load(Ordering::Relaxed);
+        let received = self.snapshots_received.load(Ordering::Relaxed);
+        Totals {
+            leader_changes: office.changes,
+            elections: office.elections,
+            snapshots: [("taken", taken), ("received", received)],
+            snapshot_times: *self.snapshot_times.lock(),
+            ended: ended.collect(),
+            ..Totals::default()
+        }
+    }
+}
+
+impl<S: StateMachine> Hub<S> {
+    /// All that the node shows of itself, with so many clients.
+    pub(crate) fn overview(&self, clients: usize) -> Overview {
+        let mut totals = self.tally.totals();
+        self.stages.add_totals(&mut totals);
+        Overview {
+            status: self.status(),
+            members: self.members_report(),
+            durable: self.with_raft(Raft::durable_index),
+            totals,
+            clients,
+            waiting: self.replica().waiting(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Reason;
+
+    #[test]
+    fn a_leader_that_is_heard_again_is_no_other_one() {
+        let tally = Tally::default();
+        let event = |role, term, leader| Event {
+            role,
+            term,
+            leader,
+            reason: Reason::NoLeaderHeard,
+        };
+        tally.changed(&[
+            event(RoleName::Follower, 1, Some(2)),
+            event(RoleName::PreCandidate, 1, None),
+            event(RoleName::Follower, 1, Some(2)),
+            event(RoleName::Candidate, 2, None),
+            event(RoleName::Leader, 2, Some(1)),
+        ]);
+        let totals = tally.totals();
+        assert_eq!((totals.leader_changes, totals.elections), (2, 1));
+    }
+}

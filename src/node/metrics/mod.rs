@@ -1,0 +1,11 @@
+//! What a node measures and reports.
+//!
+//! [`stages`] times the request path, using [`histogram`] and [`round_trips`]. [`counters`] counts
+//! rare events, [`slow_log`] logs slow requests, and [`status`] builds the reports.
+
+pub(crate) mod counters;
+pub(crate) mod histogram;
+pub(crate) mod round_trips;
+pub(crate) mod slow_log;
+pub(crate) mod stages;
+pub(crate) mod status;

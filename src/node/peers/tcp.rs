@@ -1,0 +1,389 @@
+//! Questions to an address: who is there, and a request to whoever is.
+//!
+//! The connections of the event loop lead to the members. These ones lead to an address that a
+//! person or a node has named, are opened for one question, and close after the answer; only a
+//! [`Link`] stays open. They block, so each is asked on a thread that has nothing else to do.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use serde::de::DeserializeOwned;
+
+use super::registry::Register;
+use crate::net::{Announced, Peers};
+use crate::node::runtime::sync::{AtomicU64, thread};
+use crate::node::{ProbeEnd, Transport};
+use crate::raft::{Contact, Envelope, NodeId};
+use crate::tls::{Credentials, Stream};
+use crate::wire::client::{Answer, Ask, Request, Response};
+use crate::wire::handshake::{Caller, Hello, MAGIC, MAX_HELLO, PeerWelcome, VERSION, Welcome};
+use crate::wire::members::MemberList;
+use crate::wire::{codec, frame};
+
+/// How long a probed address may take to answer.
+const PROBE: Duration = Duration::from_secs(2);
+
+/// The largest answer that is read. Nothing that is asked here has a longer one.
+const MAX_ANSWER: usize = 64 << 10;
+
+/// The way to other nodes over TCP.
+pub(crate) struct Tcp {
+    pub peers: Peers,
+    pub announced: Arc<Announced>,
+    /// How many lists of members have come.
+    pub lists: AtomicU64,
+    pub register: Arc<Register>,
+    pub cluster: String,
+    pub tls: Option<Arc<Credentials>>,
+    /// Where this node is reached, as its certificate says.
+    pub address: String,
+    /// The nodes that this one reaches at other addresses than everybody else.
+    pub reach: BTreeMap<NodeId, String>,
+}
+
+impl Transport for Tcp {
+    fn send(&self, messages: Vec<Envelope>) {
+        self.peers.send(&messages);
+    }
+
+    fn members(&self, mut contacts: Vec<Contact>, list: MemberList) {
+        for contact in &mut contacts {
+            if let Some(way) = self.reach.get(&contact.id) {
+                contact.address.clone_from(way);
+            }
+        }
+        let (number, index) = (self.lists.fetch_add(1, Ordering::SeqCst) + 1, list.index);
+        // Before the contacts: the event loop compares them with what this node knows.
+        self.announced.announce(list);
+        self.peers.set(number, contacts);
+        if index > 0 {
+            self.register.settled();
+        }
+    }
+
+    fn reached_at(&self, address: &str) {
+        self.announced.reached_at(address);
+    }
+
+    fn probe(&self, id: NodeId, address: &str, then: ProbeEnd) {
+        let dialled = self.reach.get(&id).map_or(address, String::as_str);
+        let (cluster, address) = (self.cluster.clone(), dialled.to_string());
+        let tls = self.tls.clone();
+        let thread = thread::Builder::new().name("probe".to_string());
+        let started = thread.spawn(move || {
+            let answer = probe((&cluster, tls.as_ref()), id, &address, PROBE);
+            then(answer);
+        });
+        if let Err(error) = started {
+            // The request ends with its connection: `then` is gone with the thread.
+            log::error!("cannot start a thread to probe an address: {error}");
+        }
+    }
+
+    fn ask(&self, address: &str, ask: &Ask, timeout: Duration) -> Result<Answer, String> {
+        let address_of_own = self.address.clone();
+        let caller = Caller::Node {
+            address: address_of_own,
+        };
+        let cluster = (&*self.cluster, self.tls.as_ref());
+        question(cluster, caller, address, ask, timeout)
+    }
+}
+
+impl Tcp {
+    /// A link that is not connected yet.
+    pub fn link(&self) -> Link {
+        Link {
+            cluster: self.cluster.clone(),
+            tls: self.tls.clone(),
+            caller: Caller::Node {
+                address: self.address.clone(),
+            },
+            line: None,
+        }
+    }
+}
+
+/// Sends one request at a time as a node, and keeps the connection for the next one.
+pub(crate) struct Link {
+    cluster: String,
+    tls: Option<Arc<Credentials>>,
+    caller: Caller,
+    line: Option<Line>,
+}
+
+impl Link {
+    /// Any error closes the connection, so a late answer is never taken for the next one.
+    pub fn ask(&mut self, address: &str, ask: &Ask, timeout: Duration) -> Result<Answer, String> {
+        let mut line = match self.line.take().filter(|line| line.address == address) {
+            Some(line) => line,
+            None => self.connect(address, timeout)?,
+        };
+        line.deadline = Instant::now() + timeout;
+        let mut bytes = Vec::new();
+        frame::put(&request(ask, timeout), &mut bytes);
+        line.write(&bytes)?;
+        let response: Response = line.hear(MAX_ANSWER)?;
+        self.line = Some(line);
+        Ok(response.answer)
+    }
+
+    fn connect(&self, address: &str, timeout: Duration) -> Result<Line, String> {
+        let mut line = Line::open(address, self.tls.as_ref(), timeout)?;
+        line.stream
+            .socket()
+            .set_nodelay(true)
+            .map_err(|error| line.broken(&error))?;
+        line.say(&self.cluster, self.caller.clone(), None)?;
+        match line.hear(MAX_HELLO)? {
+            Welcome::Refused(why) | Welcome::Denied(why) => Err(why),
+            Welcome::Accepted { .. } | Welcome::Peer(_) => Ok(line),
+        }
+    }
+}
+
+fn request(ask: &Ask, timeout: Duration) -> Request {
+    Request {
+        id: 1,
+        timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+        known: 0,
+        ask: ask.clone(),
+    }
+}
+
+/// The name of the cluster whose nodes are asked, and with what they are called in TLS.
+type OfCluster<'a> = (&'a str, Option<&'a Arc<Credentials>>);
+
+/// Asks whoever is at an address, as a client of the cluster.
+pub(crate) fn question(
+    (cluster, tls): OfCluster<'_>,
+    caller: Caller,
+    address: &str,
+    ask: &Ask,
+    timeout: Duration,
+) -> Result<Answer, String> {
+    let mut line = Line::open(address, tls, timeout)?;
+    line.say(cluster, caller, Some(&request(ask, timeout)))?;
+    match line.hear::<Welcome>(MAX_HELLO)? {
+        Welcome::Refused(why) | Welcome::Denied(why) => {
+            return Err(format!("at {address}: {why}"));
+        }
+        Welcome::Accepted { .. } | Welcome::Peer(_) => {}
+    }
+    line.hear::<Response>(MAX_ANSWER).map(|it| it.answer)
+}
+
+fn probe(
+    (cluster, tls): OfCluster<'_>,
+    id: NodeId,
+    address: &str,
+    timeout: Duration,
+) -> Result<PeerWelcome, String> {
+    let mut line = Line::open(address, tls, timeout)?;
+    line.say(cluster, Caller::Probe { to: id }, None)?;
+    match line.hear::<Welcome>(MAX_HELLO)? {
+        Welcome::Peer(welcome) => Ok(welcome),
+        Welcome::Refused(why) | Welcome::Denied(why) => Err(format!("at {address}: {why}")),
+        Welcome::Accepted { cluster, id } => Err(format!(
+            "at {address} is node {id} of cluster \"{cluster}\", which does not say which folder \
+             it has"
+        )),
+    }
+}
+
+/// A connection for one question.
+struct Line {
+    stream: Stream,
+    address: String,
+    timeout: Duration,
+    deadline: Instant,
+    /// What has been read and not been looked at.
+    read: Vec<u8>,
+}
+
+impl Line {
+    /// Connects to the first of the addresses that the name stands for and that takes the call.
+    fn open(
+        address: &str,
+        tls: Option<&Arc<Credentials>>,
+        timeout: Duration,
+    ) -> Result<Self, String> {
+        let session = tls.map(|tls| tls.call(address)).transpose()?.flatten();
+        let deadline = Instant::now() + timeout;
+        let silent =
+            |error: &dyn std::fmt::Display| format!("nobody answers at {address}: {error}");
+        let found = address.to_socket_addrs().map_err(|error| silent(&error))?;
+        let mut why = "the host name has no address".to_string();
+        for one in found {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                break;
+            }
+            match TcpStream::connect_timeout(&one, left) {
+                Ok(socket) => {
+                    return Ok(Self {
+                        stream: Stream::new(socket, session),
+                        address: address.to_string(),
+                        timeout,
+                        deadline,
+                        read: Vec::new(),
+                    });
+                }
+                Err(error) => why = error.to_string(),
+            }
+        }
+        Err(silent(&why))
+    }
+
+    /// Sends a hello, and right behind it a request, if there is one.
+    fn say(
+        &mut self,
+        cluster: &str,
+        caller: Caller,
+        request: Option<&Request>,
+    ) -> Result<(), String> {
+        let hello = Hello {
+            version: VERSION,
+            cluster: cluster.to_string(),
+            caller,
+        };
+        let mut bytes = MAGIC.to_vec();
+        frame::put(&hello, &mut bytes);
+        if let Some(request) = request {
+            frame::put(request, &mut bytes);
+        }
+        self.write(&bytes)
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
+        let left = self.left()?;
+        let sent = self.stream.socket().set_write_timeout(Some(left));
+        let sent = sent.and_then(|()| self.stream.say(bytes));
+        sent.map_err(|error| self.broken(&error))
+    }
+
+    /// Waits for the next frame.
+    fn hear<T: DeserializeOwned>(&mut self, limit: usize) -> Result<T, String> {
+        loop {
+            let split = frame::split(&self.read, limit);
+            let split = split.map_err(|error| self.foreign(&error))?;
+            if let Some((payload, len)) = split {
+                let value = codec::decode(payload).map_err(|error| self.foreign(&error))?;
+                self.read.drain(..len);
+                return Ok(value);
+            }
+            let left = self.left()?;
+            let mut bytes = [0; 4096];
+            let read = self.stream.socket().set_read_timeout(Some(left));
+            let read = read.and_then(|()| (&self.stream).read(&mut bytes));
+            match read {
+                Ok(0) => return Err(self.broken(&ErrorKind::UnexpectedEof.into())),
+                Ok(count) => self.read.extend_from_slice(&bytes[..count]),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(self.broken(&error)),
+            }
+        }
+    }
+
+    /// The time that is left; an error if it is up.
+    fn left(&self) -> Result<Duration, String> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        match left.is_zero() {
+            true => Err(self.late()),
+            false => Ok(left),
+        }
+    }
+
+    fn late(&self) -> String {
+        format!(
+            "nobody answers at {} within {:?}",
+            self.address, self.timeout
+        )
+    }
+
+    fn broken(&self, error: &io::Error) -> String {
+        match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => self.late(),
+            ErrorKind::UnexpectedEof => {
+                format!("who answers at {} hangs up", self.address)
+            }
+            _ => format!("nobody answers at {}: {error}", self.address),
+        }
+    }
+
+    fn foreign(&self, error: &dyn std::fmt::Display) -> String {
+        format!("at {} is no node of this version: {error}", self.address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::net::TcpListener;
+
+    use super::*;
+    use crate::wire::handshake::Standing;
+
+    const SHORT: Duration = Duration::from_millis(200);
+    const LONG: Duration = Duration::from_secs(30);
+
+    /// Probes a listener that sends `answer` to whoever calls, and then waits for the caller to
+    /// hang up.
+    fn probe_one_that_sends(answer: Vec<u8>, timeout: Duration) -> Result<PeerWelcome, String> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                let (mut socket, _) = listener.accept().unwrap();
+                socket.write_all(&answer).unwrap();
+                let _ = socket.read_to_end(&mut Vec::new());
+            });
+            probe(("blue", None), 4, &address, timeout)
+        })
+    }
+
+    fn framed(welcome: &Welcome) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        frame::put(welcome, &mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn a_probe_brings_what_the_node_says_of_itself() {
+        let welcome = PeerWelcome {
+            cluster: "blue".into(),
+            id: 4,
+            machine: "a machine".into(),
+            level: 1,
+            folder: u128::MAX,
+            lineage: 7,
+            is_blank: true,
+            standing: Standing::Member,
+        };
+        let sent = framed(&Welcome::Peer(welcome.clone()));
+        assert_eq!(probe_one_that_sends(sent, LONG), Ok(welcome));
+    }
+
+    #[test]
+    fn a_probe_says_why_it_brings_nothing() {
+        let refusal = framed(&Welcome::Refused("not here".into()));
+        let cases = [
+            (refusal, LONG, ": not here"),
+            (Vec::new(), SHORT, "within 200ms"),
+            (b"HTTP/1.1 400 Bad Request\r\n".to_vec(), LONG, "no node of"),
+        ];
+        for (sent, timeout, says) in cases {
+            let why = probe_one_that_sends(sent, timeout).expect_err(says);
+            assert!(why.contains(says) && why.contains("127.0.0.1:"), "{why}");
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        drop(listener);
+        let why = probe(("blue", None), 4, &address, LONG).expect_err("nobody listens");
+        assert!(why.starts_with("nobody answers at 127.0.0.1:"), "{why}");
+    }
+}

@@ -1,0 +1,153 @@
+//! The command that the state machine itself asks for at some cluster time
+//! ([`due`](crate::machine::StateMachine::due)), and when the leader proposes it.
+//!
+//! One such command is under way at a time, and none is proposed twice for the same wish: the
+//! leader waits until its machine has executed the last one. A new leader also waits until its
+//! machine has executed the first entry of the new term. By then the machine has executed what
+//! earlier leaders proposed, and its wish is up to date.
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::raft::EntryId;
+
+#[derive(Debug, Default)]
+pub struct OwnWish {
+    /// The cluster time from which on the machine wants the command, and the command.
+    pub wish: Option<(u64, Bytes)>,
+    /// The entry that was proposed last.
+    proposed: EntryId,
+}
+
+impl<W> Replica<W> {
+    /// Proposes the command that the machine wants, if this node leads and the time has come. If
+    /// the command is refused, because the disk is full or too much is under way, the next tick
+    /// tries again.
+    pub(crate) fn serve_machine(&mut self) {
+        let raft = self.raft();
+        let Some((from_ms, command)) = &self.own_wish.wish else {
+            return;
+        };
+        let proposed = self.own_wish.proposed;
+        // An entry of an earlier term lies before the first one of this term, or is lost.
+        let awaited = match proposed.term == raft.term() {
+            true => Some(proposed.index),
+            false => raft.leads_since(),
+        };
+        let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
+        if is_up_to_date && *from_ms <= raft.time_ms() && !self.awaits_lineage() {
+            let id = self.enter(command.clone());
+            self.own_wish.proposed = id.unwrap_or(proposed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::node::{Share, Wanted};
+    use crate::raft::{Config, Configuration, Entry, HardState, Payload, Raft, RoleName};
+
+    const SECOND: u64 = 1000;
+
+    /// A cluster of one node. Its state machine asks the leader to propose `left` commands, none of
+    /// them before one second of cluster time has passed.
+    struct Node {
+        replica: Replica<()>,
+        clock: Duration,
+        left: usize,
+    }
+
+    impl Node {
+        /// Starts with this log, and is elected.
+        fn new(left: usize, hard_state: HardState, log: Vec<Entry>) -> Self {
+            let config = Config::new(1, Configuration::of_voters([1]), 1);
+            let raft = Raft::new(config, hard_state, log);
+            let mut node = Self {
+                replica: Replica::new(raft, 10, None),
+                clock: Duration::ZERO,
+                left,
+            };
+            while node.replica.raft().role() != RoleName::Leader {
+                node.tick();
+                node.write();
+            }
+            node
+        }
+
+        fn tick(&mut self) {
+            self.clock += Duration::from_millis(10);
+            self.replica.clock_shows(self.clock);
+            self.replica.tick();
+        }
+
+        fn write(&mut self) {
+            while let Some(write) = self.replica.output(Wanted::WRITE).write {
+                self.replica.durable(write.id);
+            }
+        }
+
+        /// Executes the next entry that is committed. Returns whether it was a command.
+        fn execute(&mut self) -> bool {
+            self.write();
+            let next = Share {
+                log_bytes: 1,
+                ..Share::EVERYTHING
+            };
+            let work = self.replica.output(Wanted::work(next)).work;
+            let Some((entry, _)) = work.entries.first() else {
+                return false;
+            };
+            assert_eq!(work.entries.len(), 1);
+            let is_command = matches!(entry.payload, Payload::Command(_));
+            self.left = self.left.saturating_sub(usize::from(is_command));
+            let wish = (self.left > 0).then(|| (SECOND, Bytes::from("sweep")));
+            self.replica.applied(entry.id.index, wish);
+            is_command
+        }
+    }
+
+    #[test]
+    fn what_the_machine_wants_is_proposed_when_its_time_has_come_and_once() {
+        let mut node = Node::new(3, HardState::default(), Vec::new());
+        while node.replica.raft().time_ms() < SECOND {
+            assert!(!node.execute(), "it is too early");
+            node.tick();
+        }
+        let last = node.replica.raft().last().index;
+        (0..10).for_each(|_| node.tick());
+        let now = node.replica.raft().last().index;
+        assert_eq!(
+            now, last,
+            "a command is proposed again before it is executed"
+        );
+        // The next one follows at once: no tick is needed for it.
+        assert_eq!([(); 4].map(|()| node.execute()), [true, true, true, false]);
+        (0..10).for_each(|_| node.tick());
+        assert!(!node.execute(), "nothing is wanted any more");
+    }
+
+    #[test]
+    fn a_new_leader_waits_until_its_machine_has_executed_what_earlier_ones_proposed() {
+        let mut node = Node::new(1, HardState::default(), Vec::new());
+        while node.replica.raft().last().index == 1 {
+            node.execute();
+            node.tick();
+        }
+        // It starts again, and leads again, with a machine that has executed nothing.
+        let raft = node.replica.raft();
+        let log = (1..=2).filter_map(|index| raft.entry(index).cloned());
+        let mut node = Node::new(1, raft.hard_state(), log.collect());
+        let executed = [(); 5].map(|()| {
+            node.tick();
+            node.execute()
+        });
+        assert_eq!(
+            executed,
+            [false, true, false, false, false],
+            "a new leader proposes again what is in its log already"
+        );
+    }
+}

@@ -1,0 +1,6 @@
+//! Threads, locks, the clock and CPU scheduling.
+
+pub(crate) mod clock;
+pub(crate) mod scheduling;
+pub(crate) mod sync;
+pub(crate) mod threads;

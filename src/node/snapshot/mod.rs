@@ -1,0 +1,9 @@
+//! Writing and reading snapshots.
+//!
+//! [`writer`] saves the state, paced by [`throttle`]. On the I/O worker, [`reader`] reads chunks
+//! for followers and [`backup`] reads them for clients.
+
+pub(crate) mod backup;
+pub(crate) mod reader;
+pub(crate) mod throttle;
+pub(crate) mod writer;

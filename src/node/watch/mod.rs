@@ -1,0 +1,368 @@
+//! Watches: questions about what has happened, which wait until there is something to tell.
+//!
+//! Any node answers them, follower or leader, from what its state machine has executed: that is
+//! committed, and every node executes it in the same order. Nothing is kept of a client between two
+//! of its questions, so the next one may go to another node.
+//!
+//! **No event is missed between "there is nothing yet" and "wait".** A question is counted first,
+//! then put where the task finds it, and then the task is woken. So the task copies the events once
+//! more after the question was counted, and holds the question against that copy. What was executed
+//! before the copy is in it. A thread that executes something later finds the question counted, and
+//! wakes the task again.
+//!
+//! A node that hears no leader may be cut off from the majority. Its clients would then wait for
+//! events that the node cannot learn of. So the node refuses new questions at once, and waiting
+//! questions after an election timeout, and the clients ask another node.
+//!
+//! Watches must not take the processor from those who commit. A node without any looks at one
+//! number after each batch. The task's thread gives way to other threads
+//! ([`scheduling`](super::runtime::scheduling)), also between a few answers and the next. Who asks the same
+//! question gets the same bytes, which are encoded once.
+
+pub(crate) mod registry;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::NodeError;
+use super::auth::confirmation::Stale;
+use super::nudge::Task;
+use super::outcome::{Outcome, Waiter};
+use super::replica::End;
+use super::runtime::scheduling::Worker;
+use super::runtime::sync::{AtomicU64, Mutex, Nudged, thread};
+use super::shared::Hub;
+use crate::machine::{Events, StateMachine};
+use crate::net::Replies;
+use crate::raft::Index;
+use crate::wire::client::Doubt;
+use registry::Watchers;
+
+/// How many questions may wait. A further one is refused as busy.
+const MOST: u64 = 65_536;
+
+/// How often the task looks for clients that have left, and whether there is a leader, while
+/// nothing happens that would wake it.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// A question ends by this part of its time, and by no more than [`LOOK_EVERY`], before its time is
+/// up: its answer has to reach the client while the client waits.
+const EARLY: u32 = 8;
+
+/// After so many answers the thread lets others go on.
+const ANSWERS_AT_ONCE: usize = 16;
+
+type Question<S> = <<S as StateMachine>::Events as Events<<S as StateMachine>::Reply>>::Question;
+
+/// What the task that answers questions shares with the threads that bring questions and events.
+pub(super) struct Watching<R> {
+    /// The questions that have come since the task looked last; `None` when the node has stopped.
+    arrived: Mutex<Option<Vec<Arrival<R>>>>,
+    /// How many questions there are, those included that the task has not seen yet.
+    count: Arc<AtomicU64>,
+    /// The task has something to do from this moment on, in milliseconds since the node's start,
+    /// even if nobody wakes it.
+    look_at_ms: AtomicU64,
+}
+
+struct Arrival<R> {
+    question: Bytes,
+    /// When the question ends, as time since the node's start.
+    end: Duration,
+    asker: Asker<R>,
+}
+
+/// A client that waits for an answer, and the place that it takes up among those who may wait.
+struct Asker<R> {
+    waiter: Waiter<R>,
+    _place: Place,
+}
+
+/// Who waits for the same answer, and until when each of them does.
+type Askers<R> = Vec<(Duration, Asker<R>)>;
+
+struct Place(Arc<AtomicU64>);
+
+impl Place {
+    fn take(count: &Arc<AtomicU64>) -> Option<Self> {
+        let others = count.fetch_add(1, Ordering::SeqCst);
+        let place = Self(count.clone());
+        (others < MOST).then_some(place)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl<R> Watching<R> {
+    pub fn new() -> Self {
+        Self {
+            arrived: Mutex::new(Some(Vec::new())),
+            count: Arc::new(AtomicU64::new(0)),
+            look_at_ms: AtomicU64::new(u64::MAX),
+        }
+    }
+
+    /// How many questions wait.
+    pub fn count(&self) -> u64 {
+        self.count.load(Ordering::SeqCst)
+    }
+
+    /// Adds a question. Returns it if the node has stopped.
+    fn put(&self, arrival: Arrival<R>) -> Option<Arrival<R>> {
+        match &mut *self.arrived.lock() {
+            Some(arrived) => {
+                arrived.push(arrival);
+                None
+            }
+            None => Some(arrival),
+        }
+    }
+
+    fn take_arrived(&self) -> Vec<Arrival<R>> {
+        let mut arrived = self.arrived.lock();
+        arrived.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}
+
+impl<S: StateMachine> Hub<S> {
+    /// A client asks what has happened. The waiter gets an answer when there is something to tell,
+    /// or a little before `timeout` has passed.
+    pub fn watch(&self, question: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
+        let Some(place) = Place::take(&self.watching.count) else {
+            return self.end_all(vec![(waiter, End::Busy)]);
+        };
+        let timeout = timeout.min(self.config.max_request_time);
+        let arrival = Arrival {
+            question,
+            end: self.uptime() + timeout - (timeout / EARLY).min(LOOK_EVERY),
+            asker: Asker {
+                waiter,
+                _place: place,
+            },
+        };
+        match self.watching.put(arrival) {
+            None => self.wake(Task::Watch),
+            Some(late) => {
+                let end = End::Unknown(Doubt::ShuttingDown);
+                self.end_all(vec![(late.asker.waiter, end)]);
+            }
+        }
+    }
+
+    /// A batch is done, and the lock of the state machine is free again. If the batch has changed
+    /// something, those who wait for that are told.
+    pub(super) fn tell_watchers(&self, has_moved: bool) {
+        self.release_confirmed();
+        if has_moved && self.watching.count() > 0 {
+            self.wake(Task::Watch);
+        }
+    }
+
+    /// How a question ends at a node that follows no leader; `None` if it follows one.
+    fn refusal(&self) -> Option<End> {
+        Some(match self.followed_leader().err()? {
+            Stale::Stopping => End::Unknown(Doubt::ShuttingDown),
+            _ => self.replica().not_leader(),
+        })
+    }
+
+    /// Time has passed: wakes the task if it has something to do by now.
+    pub(super) fn mind_watchers(&self) {
+        let look_at_ms = self.watching.look_at_ms.load(Ordering::SeqCst);
+        if self.uptime().as_millis() >= u128::from(look_at_ms) {
+            self.wake(Task::Watch);
+        }
+    }
+}
+
+/// Answers the questions of clients that watch.
+pub struct Watcher<S: StateMachine> {
+    waiting: Watchers<Question<S>, Asker<S::Reply>>,
+    /// Nothing up to this index answers any of the questions that wait.
+    looked: Index,
+    /// Since when the node has known no leader, as far as the task has noticed.
+    leaderless_since: Option<Duration>,
+    /// When the task has last looked for what nobody wakes it for.
+    looked_around: Duration,
+}
+
+impl<S: StateMachine> Watcher<S> {
+    pub(super) fn new() -> Self {
+        Self {
+            waiting: Watchers::new(),
+            looked: 0,
+            leaderless_since: None,
+            looked_around: Duration::ZERO,
+        }
+    }
+
+    /// Answers all questions for which there is something to tell.
+    pub fn step(&mut self, hub: &Hub<S>) {
+        let arrived = hub.watching.take_arrived();
+        if !(arrived.is_empty() && self.waiting.is_empty()) {
+            let (last, events) = hub.latest_events();
+            let now = hub.uptime();
+            let refusal = hub.refusal();
+            self.leaderless_since = refusal.and(self.leaderless_since.or(Some(now)));
+            let mut answers = Answers::new(hub);
+            self.tell(&events, &mut answers);
+            self.looked = last;
+            self.take_in(arrived, &events, refusal, &mut answers);
+            if self.look_at().is_some_and(|look_at| now >= look_at) {
+                self.look_around(now, &events, refusal, &mut answers);
+            }
+        }
+        let look_at_ms = self.look_at().map(|at| at.as_millis() as u64);
+        let look_at_ms = look_at_ms.unwrap_or(u64::MAX);
+        hub.watching.look_at_ms.store(look_at_ms, Ordering::SeqCst);
+    }
+
+    /// When the task has to look around even if nobody wakes it; `None` if nobody waits.
+    fn look_at(&self) -> Option<Duration> {
+        let first_end = self.waiting.earliest()?;
+        Some(first_end.min(self.looked_around + LOOK_EVERY))
+    }
+
+    /// Answers the questions that wait and are about what has happened since the last look.
+    fn tell(&mut self, events: &S::Events, answers: &mut Answers<'_, S>) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let mut names = BTreeSet::new();
+        let reaches_back = events.since(self.looked, &mut |name| {
+            names.insert(name.to_vec());
+        });
+        let asked = match reaches_back {
+            true => self.waiting.about(&names),
+            false => self.waiting.all(),
+        };
+        for asked in asked {
+            let question = self.waiting.question(&asked);
+            let looked = Some(self.looked);
+            if let Some(reply) = question.and_then(|question| events.answer(question, looked)) {
+                answers.send(self.waiting.take(&asked), &Outcome::Reply(reply));
+            }
+        }
+    }
+
+    /// Answers new questions, or lets them wait.
+    fn take_in(
+        &mut self,
+        arrived: Vec<Arrival<S::Reply>>,
+        events: &S::Events,
+        refusal: Option<End>,
+        answers: &mut Answers<'_, S>,
+    ) {
+        let mut questions: BTreeMap<Bytes, Askers<S::Reply>> = BTreeMap::new();
+        for Arrival {
+            question,
+            end,
+            asker,
+        } in arrived
+        {
+            questions.entry(question).or_default().push((end, asker));
+        }
+        for (asked, askers) in questions {
+            let outcome = match (refusal, S::Events::read(&asked)) {
+                (Some(end), _) => Outcome::Ended(end),
+                (None, Err(sentence)) => Outcome::Invalid(sentence),
+                (None, Ok(question)) => match events.answer(&question, None) {
+                    Some(reply) => Outcome::Reply(reply),
+                    None => {
+                        let names = S::Events::names(&question);
+                        self.waiting.add(asked, (question, names), askers);
+                        continue;
+                    }
+                },
+            };
+            answers.send(askers.into_iter().map(|(_, asker)| asker), &outcome);
+        }
+    }
+
+    /// Ends the questions whose time is up, or that nobody waits for any more, or all if the node
+    /// seems to be cut off.
+    fn look_around(
+        &mut self,
+        now: Duration,
+        events: &S::Events,
+        refusal: Option<End>,
+        answers: &mut Answers<'_, S>,
+    ) {
+        self.looked_around = now;
+        let leaderless = self.leaderless_since.map(|since| now - since);
+        let is_cut_off = leaderless.is_some_and(|time| time >= answers.hub.config.timing.election);
+        let until = if is_cut_off { Duration::MAX } else { now };
+        let has_left = |asker: &Asker<S::Reply>| asker.waiter.has_left();
+        self.waiting.end(until, has_left, |question, askers| {
+            let outcome = match refusal {
+                Some(end) => Outcome::Ended(end),
+                None => Outcome::Reply(events.nothing(question)),
+            };
+            answers.send(askers, &outcome);
+        });
+    }
+
+    /// The body of the thread: answers until the node stops.
+    pub(super) fn run(mut self, hub: &Hub<S>, nudged: &Nudged) -> Result<(), NodeError> {
+        let mut worker = Worker::new();
+        while !hub.is_stopping() {
+            worker.look(&hub.scheduling);
+            self.step(hub);
+            nudged.wait();
+        }
+        let arrived = hub.watching.arrived.lock().take().unwrap_or_default();
+        let arrived = arrived.into_iter().map(|arrival| arrival.asker);
+        let outcome = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
+        let mut answers = Answers::new(hub);
+        answers.send(arrived, &outcome);
+        for asked in self.waiting.all() {
+            answers.send(self.waiting.take(&asked), &outcome);
+        }
+        Ok(())
+    }
+}
+
+/// Sends answers, a few at a time.
+struct Answers<'a, S: StateMachine> {
+    hub: &'a Hub<S>,
+    replies: Replies,
+    queued: usize,
+}
+
+impl<'a, S: StateMachine> Answers<'a, S> {
+    fn new(hub: &'a Hub<S>) -> Self {
+        Self {
+            hub,
+            replies: Replies::new(),
+            queued: 0,
+        }
+    }
+
+    /// Gives all these the same answer.
+    fn send(
+        &mut self,
+        askers: impl IntoIterator<Item = Asker<S::Reply>>,
+        outcome: &Outcome<S::Reply>,
+    ) {
+        let answer = self.hub.answer(outcome.clone());
+        for asker in askers {
+            match asker.waiter {
+                Waiter::Remote(to) => to.queue(answer.clone(), &mut self.replies),
+                Waiter::Local(tell) => tell(outcome.clone()),
+            }
+            self.queued += 1;
+            if self.queued.is_multiple_of(ANSWERS_AT_ONCE) {
+                self.replies.flush();
+                thread::yield_now();
+            }
+        }
+    }
+}

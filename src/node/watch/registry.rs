@@ -1,0 +1,153 @@
+//! The questions that wait for events, as a pure structure: who waits for what, and until when.
+//!
+//! Clients that ask the same question wait together, and are answered with the same bytes. For
+//! each name that something has happened to, the questions about that one name are found at once,
+//! however many questions wait. Questions about ranges are looked at one by one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Included, Unbounded};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::machine::Names;
+
+/// `Q` is a question as the state machine has read it, and `W` whoever waits for the answer.
+pub(crate) struct Watchers<Q, W> {
+    /// The questions, each under the bytes in which it was asked.
+    waiting: BTreeMap<Bytes, Group<Q, W>>,
+    /// The questions about each single name.
+    by_name: BTreeMap<Bytes, BTreeSet<Bytes>>,
+    /// The questions about ranges.
+    ranges: BTreeSet<Bytes>,
+    /// No wait ends earlier; `None` if nobody waits.
+    earliest: Option<Duration>,
+}
+
+struct Group<Q, W> {
+    question: Q,
+    names: Names,
+    /// Who waits, and when each wait ends.
+    waiters: Vec<(Duration, W)>,
+}
+
+impl<Q, W> Watchers<Q, W> {
+    pub fn new() -> Self {
+        Self {
+            waiting: BTreeMap::new(),
+            by_name: BTreeMap::new(),
+            ranges: BTreeSet::new(),
+            earliest: None,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// When the first wait ends, or earlier.
+    pub fn earliest(&self) -> Option<Duration> {
+        self.earliest.filter(|_| !self.is_empty())
+    }
+
+    /// These wait for the answer to a question about these names, each until its end.
+    pub fn add(
+        &mut self,
+        asked: Bytes,
+        (question, names): (Q, Names),
+        waiters: Vec<(Duration, W)>,
+    ) {
+        let ends = waiters.iter().map(|(end, _)| *end);
+        self.earliest = self.earliest.into_iter().chain(ends).min();
+        match &names {
+            Names::One(name) => {
+                let of_name = self.by_name.entry(name.clone()).or_default();
+                of_name.insert(asked.clone());
+            }
+            Names::Range { .. } => drop(self.ranges.insert(asked.clone())),
+        }
+        let new = || Group {
+            question,
+            names,
+            waiters: Vec::new(),
+        };
+        let group = self.waiting.entry(asked).or_insert_with(new);
+        group.waiters.extend(waiters);
+    }
+
+    /// The questions that are about one of these names.
+    pub fn about(&self, names: &BTreeSet<Vec<u8>>) -> Vec<Bytes> {
+        let of_one = names.iter().filter_map(|name| self.by_name.get(&name[..]));
+        let ranges = self.ranges.iter().filter(|asked| {
+            matches!(&self.waiting[*asked].names, Names::Range { start, end } if {
+                let mut from_start = names.range::<[u8], _>((Included(&start[..]), Unbounded));
+                let first = from_start.next();
+                first.is_some_and(|name| end.as_ref().is_none_or(|end| name[..] < end[..]))
+            })
+        });
+        of_one.flatten().chain(ranges).cloned().collect()
+    }
+
+    /// All questions.
+    pub fn all(&self) -> Vec<Bytes> {
+        self.waiting.keys().cloned().collect()
+    }
+
+    pub fn question(&self, asked: &Bytes) -> Option<&Q> {
+        self.waiting.get(asked).map(|group| &group.question)
+    }
+
+    /// The question is answered: nobody waits for it any more. Returns those who did.
+    pub fn take(&mut self, asked: &Bytes) -> Vec<W> {
+        let Some(group) = self.waiting.remove(asked) else {
+            return Vec::new();
+        };
+        match group.names {
+            Names::One(name) => {
+                if let Some(questions) = self.by_name.get_mut(&name) {
+                    questions.remove(asked);
+                    if questions.is_empty() {
+                        self.by_name.remove(&name);
+                    }
+                }
+            }
+            Names::Range { .. } => drop(self.ranges.remove(asked)),
+        }
+        group
+            .waiters
+            .into_iter()
+            .map(|(_, waiter)| waiter)
+            .collect()
+    }
+
+    /// Ends the waits whose time is up at `now`, and those of waiters that have `left`. Calls
+    /// `expire` with each question of the former and those who waited for it.
+    pub fn end(
+        &mut self,
+        now: Duration,
+        has_left: impl Fn(&W) -> bool,
+        mut expire: impl FnMut(&Q, Vec<W>),
+    ) {
+        self.earliest = None;
+        let mut empty = Vec::new();
+        for (asked, group) in &mut self.waiting {
+            group.waiters.retain(|(_, waiter)| !has_left(waiter));
+            let over = group.waiters.extract_if(.., |(end, _)| *end <= now);
+            let over: Vec<W> = over.map(|(_, waiter)| waiter).collect();
+            if !over.is_empty() {
+                expire(&group.question, over);
+            }
+            let ends = group.waiters.iter().map(|(end, _)| *end);
+            self.earliest = self.earliest.into_iter().chain(ends).min();
+            if group.waiters.is_empty() {
+                empty.push(asked.clone());
+            }
+        }
+        for asked in empty {
+            self.take(&asked);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
