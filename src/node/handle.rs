@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::membership::change::Tell;
+use super::apply_loop::{self, validation};
+use super::history::verifier::Verifier;
+use super::membership::change;
 use super::metrics::stages::Acknowledged;
+use super::metrics::status;
 use super::nudge::Sleepers;
-use super::outcome::{Outcome, Pending, channel, receive};
-#[cfg(feature = "shuttle")]
-use super::replica::Replica;
-use super::runtime::sync;
-use super::runtime::sync::{Receiver, bounded};
+use super::outcome::{Outcome, Pending, Tell, channel, receive};
+use super::rpc_loop::admin;
+use super::rpc_loop::intake::accepts;
+use super::runtime::sync::{self, Receiver, bounded};
 use super::runtime::threads::Threads;
 use super::shared::Hub;
-use super::steps::{Parts, Verifier};
-use super::{NodeError, StartError, rpc_loop};
+use super::startup::parts::Parts;
+use super::{NodeError, StartError, watch};
 use crate::machine::StateMachine;
 use crate::raft::{Envelope, Index, Raft, RoleName};
 use crate::storage::QuarantineCause;
@@ -25,6 +27,9 @@ use crate::users::Users;
 use crate::wire::client::{Answer, Ask, Doubt, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
+
+#[cfg(feature = "shuttle")]
+use super::replica::Replica;
 
 /// A running node. Dropping it stops the node.
 pub struct Handle<S: StateMachine> {
@@ -63,7 +68,7 @@ impl<S: StateMachine> Handle<S> {
             tick,
             scrub,
         } = sleepers;
-        threads.start("apply", &hub, move |hub| hub.run_apply(&apply))?;
+        threads.start("apply", &hub, move |hub| apply_loop::run(hub, &apply))?;
         threads.start("replicator", &hub, move |hub| {
             replicator.run(hub, &replicate)
         })?;
@@ -97,13 +102,13 @@ impl<S: StateMachine> Handle<S> {
         timeout: Duration,
     ) -> Result<Pending<S::Reply>, Outcome<S::Reply>> {
         let command = command.into();
-        self.hub.admit(&command).map_err(Outcome::Invalid)?;
+        validation::in_request(self.hub.execution.gate(), &command).map_err(Outcome::Invalid)?;
         let (waiter, outcome) = channel();
         let ticks = self.hub.deadline(timeout);
         // The replicator is woken. It sends the entry to the followers and writes it.
         let id = self
             .hub
-            .input(|replica| replica.submit(command, ticks, waiter));
+            .update(|replica| replica.submit(command, ticks, waiter));
         match id {
             Some(id) => Ok(Pending { id, outcome }),
             None => Err(receive(&outcome, Duration::ZERO)),
@@ -116,7 +121,7 @@ impl<S: StateMachine> Handle<S> {
         let ticks = self.hub.deadline(timeout);
         let query = query.into();
         self.hub
-            .exchange(|replica| replica.query(query, ticks, waiter));
+            .update_and_send(|replica| replica.query(query, ticks, waiter));
         receive(&outcome, timeout)
     }
 
@@ -124,7 +129,7 @@ impl<S: StateMachine> Handle<S> {
     /// node answers that knows a leader; see [`Events`](crate::machine::Events).
     pub fn watch(&self, question: impl Into<Bytes>, timeout: Duration) -> Outcome<S::Reply> {
         let (waiter, outcome) = channel();
-        self.hub.watch(question.into(), timeout, waiter);
+        watch::watch(&self.hub, question.into(), timeout, waiter);
         receive(&outcome, timeout)
     }
 
@@ -138,22 +143,22 @@ impl<S: StateMachine> Handle<S> {
             Ask::Query(query) => self.query(query.clone(), timeout),
             Ask::Watch(question) => self.watch(question.clone(), timeout),
             Ask::Status => return Answer::Status(Box::new(self.status())),
-            Ask::Transfer(to) => return rpc_loop::transfer(&self.hub, *to),
-            Ask::Snapshot => return rpc_loop::snapshot(&self.hub),
+            Ask::Transfer(to) => return admin::transfer(&self.hub, *to),
+            Ask::Snapshot => return admin::snapshot(&self.hub),
             Ask::Members => return Answer::Members(Box::new(self.members())),
             Ask::Change { change, force } => {
                 let (tell, answer) = answer_channel();
-                self.hub.change(change.clone(), *force, tell);
+                change::change(&self.hub, change.clone(), *force, tell);
                 return received(&answer, timeout);
             }
             Ask::Join(request) => {
                 let (tell, answer) = answer_channel();
-                self.hub.join(request.clone(), tell);
+                change::join(&self.hub, request.clone(), tell);
                 return received(&answer, timeout);
             }
             Ask::Fetch { snapshot, offset } => {
                 let (tell, answer) = answer_channel();
-                self.hub.lend(*snapshot, *offset, tell);
+                admin::lend(&self.hub, *snapshot, *offset, tell);
                 return received(&answer, timeout);
             }
         };
@@ -162,47 +167,47 @@ impl<S: StateMachine> Handle<S> {
 
     /// What the node knows of the members.
     pub fn members(&self) -> MembersReport {
-        self.hub.members_report()
+        self.hub.replica().members_report()
     }
 
     /// The committed list of members, if it is newer than the one with this index: what a client
     /// is told with an answer.
     pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
-        self.hub.members_after(known)
+        self.hub.membership.members_after(known)
     }
 
     /// What the node says of itself to whoever probes its address.
     pub fn introduction(&self) -> PeerWelcome {
-        self.hub.introduction(Standing::Member)
+        status::introduction(&self.hub, Standing::Member)
     }
 
     /// Hands over messages that have reached this node by another way than its own sockets.
     pub fn deliver(&self, messages: impl IntoIterator<Item = Envelope>) {
         let messages = messages.into_iter();
-        let messages: Vec<Envelope> = messages.filter(|m| self.hub.takes(m)).collect();
+        let messages: Vec<Envelope> = messages.filter(|m| accepts(&self.hub, m)).collect();
         let acknowledged = messages.iter().filter_map(Acknowledged::by);
         let acknowledged: Vec<Acknowledged> = acknowledged.collect();
         self.hub.stages.acknowledged(&acknowledged, sync::now());
         let messages = messages.into_iter();
         self.hub
-            .exchange(|replica| messages.for_each(|message| replica.step(message)));
+            .update_and_send(|replica| messages.for_each(|message| replica.step(message)));
     }
 
     /// Begins to take a snapshot, or notes that one is to be taken when the present one is done.
     /// Returns whether one is to come: none is, if nothing was executed since the last one.
     pub fn take_snapshot(&self) -> bool {
-        self.hub.input(|replica| replica.want_snapshot())
+        self.hub.update(|replica| replica.want_snapshot())
     }
 
     /// Lets one tick pass, for a test in which time stands still.
     #[cfg(feature = "shuttle")]
     pub fn tick(&self) {
-        self.hub.exchange(Replica::tick);
+        self.hub.update_and_send(Replica::tick);
     }
 
     /// The node's status, as clients get it.
     pub fn status(&self) -> Status {
-        self.hub.status()
+        status::status(&self.hub)
     }
 
     /// Calls `look` with the consensus core.
@@ -218,7 +223,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Calls `look` with the state machine, between two commands.
     pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        self.hub.with_machine(look)
+        self.hub.execution.with_machine(look)
     }
 
     /// Waits until the node's core satisfies a condition that a change of role or of the applied
@@ -231,7 +236,7 @@ impl<S: StateMachine> Handle<S> {
     /// Hands leadership over, if this node leads and another voter can take over. Returns whether
     /// this node does not lead any more when `timeout` has passed.
     pub fn resign(&self, timeout: Duration) -> bool {
-        let successor = self.hub.exchange(|replica| replica.transfer(None));
+        let successor = self.hub.update_and_send(|replica| replica.transfer(None));
         // There is no other voter to lead, so nothing is to be waited for.
         let timeout = successor.map_or(Duration::ZERO, |_| timeout);
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)
@@ -244,7 +249,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Why the node has quarantined its data directory, if it has.
     pub fn quarantined(&self) -> Option<QuarantineCause> {
-        self.hub.quarantined()
+        self.hub.history.quarantined()
     }
 
     /// Whether the node stops, or has stopped.

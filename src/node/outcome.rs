@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::replica::End;
+use super::replica::output::End;
 use super::runtime::sync::{Receiver, bounded};
 use crate::machine::StateMachine;
 use crate::net::{Asked, Replies, ReplyTo};
@@ -135,3 +135,6 @@ pub(super) fn answer(
         End::Unknown(doubt) => Answer::Unknown(doubt),
     }
 }
+
+/// Takes the answer to a request. It must not block.
+pub type Tell = Box<dyn FnOnce(Answer) + Send>;

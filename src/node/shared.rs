@@ -11,31 +11,32 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::apply_loop::{Execution, Machine};
-use super::auth::confirmation::Confirmations;
+use super::apply_loop::state::{Copied, Execution, Machine};
+use super::auth::confirmation::{Confirmations, Stale};
 use super::auth::known_users::KnownUsers;
 use super::config::Config;
 use super::disk::files::Files;
-use super::history::Verification;
-use super::membership::state::Known;
+use super::history::History;
+use super::history::digests::Verification;
+use super::membership::state::{Membership, replaced};
 use super::metrics::counters::Tally;
 use super::metrics::slow_log::Slowness;
 use super::metrics::stages::Stages;
 use super::nudge::{Task, Wake};
 use super::outcome::{Outcome, Waiter, answer, encode};
+use super::replica::Replica;
 use super::replica::apply_batch::{Share, Shares, Work};
-use super::replica::output::{Consequences, Errands, Wanted};
-use super::replica::{End, Replica};
+use super::replica::disk_health::DiskNotice;
+use super::replica::output::{Consequences, End, Errands, Wanted};
 use super::runtime::clock::Clock;
 use super::runtime::scheduling::Scheduling;
-use super::runtime::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard};
-use super::snapshot::writer::Copied;
-use super::watch::Watching;
+use super::runtime::sync::{self, AtomicBool, Condvar, Mutex, MutexGuard};
+use super::watch::inbox::Watching;
 use super::{NodeError, Transport};
 use crate::machine::StateMachine;
 use crate::net::Replies;
-use crate::raft::{Envelope, Index, Raft, Write};
-use crate::storage::Snapshots;
+use crate::raft::{ConfigurationEvent, Envelope, Event, Fault, News, NodeId, Raft, Write};
+use crate::storage::QuarantineCause;
 use crate::wire::client::Answer;
 
 /// What a node is given from outside: the network, a way to wake its tasks, the clock.
@@ -73,15 +74,8 @@ pub struct Hub<S: StateMachine> {
     /// thread could send later messages first, and a follower that gets entries out of order
     /// refuses them as if the earlier ones had been lost.
     sending: Mutex<()>,
-    /// What was announced of the members last.
-    pub(super) known: Mutex<Known>,
-    /// Whether another node has told this one that the cluster exists, and has its id with another
-    /// folder.
-    pub(super) is_stranger: AtomicBool,
-    /// Whether this node may still help to found its cluster.
-    pub(super) founds: AtomicBool,
-    /// How many addresses are being probed.
-    pub(super) probes: Arc<AtomicU64>,
+    pub(super) membership: Membership,
+    pub(super) history: History,
     /// The identity of the state machine.
     pub(super) identity: String,
     pub(super) execution: Execution<S>,
@@ -111,13 +105,12 @@ impl<S: StateMachine> Hub<S> {
         replica: Replica<Waiter<S::Reply>>,
         machine: Machine<S>,
         files: Files,
+        history: History,
         surroundings: Surroundings,
     ) -> Self {
         Self {
-            known: Mutex::new(Known::at_start(replica.raft())),
-            is_stranger: AtomicBool::new(false),
-            founds: AtomicBool::new(!config.members.is_empty()),
-            probes: Arc::default(),
+            membership: Membership::new(replica.raft(), &config),
+            history,
             identity,
             slowness: Slowness::new(config.slow_request),
             config,
@@ -164,32 +157,32 @@ impl<S: StateMachine> Hub<S> {
     /// Gives the replica an input, by `put`, and wakes the tasks that have to act on it. Messages
     /// stay in the replica until a thread takes them in an [`exchange`](Self::exchange): the
     /// replicator, which is woken if there is something to write, or the ticker with the next tick.
-    pub fn input<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        let (result, consequences) = self.put_in(sync::now(), Wanted::NOTHING, put);
-        self.act(consequences);
+    pub fn update<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
+        let (result, consequences) = self.collect(sync::now(), Wanted::NOTHING, put);
+        self.dispatch(consequences);
         result
     }
 
     /// As [`input`](Self::input), and sends the messages that may leave now.
-    pub fn exchange<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        let (result, consequences) = self.exchanged(sync::now(), Wanted::MESSAGES, put);
-        self.act(consequences);
+    pub fn update_and_send<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
+        let (result, consequences) = self.collect_and_send(sync::now(), Wanted::MESSAGES, put);
+        self.dispatch(consequences);
         result
     }
 
     /// Takes the next errands from the replica, for the courier.
     pub(super) fn next_errands(&self) -> Errands {
-        let ((), mut consequences) = self.exchanged(sync::now(), Wanted::ERRANDS, |_| ());
+        let ((), mut consequences) = self.collect_and_send(sync::now(), Wanted::ERRANDS, |_| ());
         let errands = std::mem::take(&mut consequences.errands);
-        self.act(consequences);
+        self.dispatch(consequences);
         errands
     }
 
     /// Takes the next write from the replica, and sends the messages that may leave before it.
     pub(super) fn next_write(&self) -> Option<Write> {
-        let ((), mut consequences) = self.exchanged(sync::now(), Wanted::WRITE, |_| ());
+        let ((), mut consequences) = self.collect_and_send(sync::now(), Wanted::WRITE, |_| ());
         let write = consequences.write.take();
-        self.act(consequences);
+        self.dispatch(consequences);
         write
     }
 
@@ -208,7 +201,7 @@ impl<S: StateMachine> Hub<S> {
         }
         drop(replica);
         let notices = &consequences.disk_notices;
-        self.tell(
+        self.log_events(
             &consequences.events,
             &consequences.configuration_events,
             notices,
@@ -218,36 +211,14 @@ impl<S: StateMachine> Hub<S> {
         (consequences.left.work || !work.is_empty()).then_some(work)
     }
 
-    /// As [`exchange`](Self::exchange), and executes on this thread the entries that have become
-    /// committed: to wake the apply thread would take longer than the work. `at` is the moment at
-    /// which the input came.
-    ///
-    /// If the thread wants a write and gets one, it executes nothing. The write comes first, for
-    /// clients of the whole cluster wait for it, and the apply thread can execute meanwhile.
-    pub(super) fn exchange_and_execute(
-        self: &Arc<Self>,
-        at: Instant,
-        wanted: Wanted,
-        put: impl FnOnce(&mut Replica<Waiter<S::Reply>>),
-    ) -> Option<Write> {
-        let ((), mut consequences) = self.exchanged(at, wanted, put);
-        let write = consequences.write.take();
-        let has_work = std::mem::take(&mut consequences.left.work);
-        self.act(consequences);
-        if has_work && !(write.is_none() && self.execute_here()) {
-            self.wake(Task::Apply);
-        }
-        write
-    }
-
-    fn exchanged<T>(
+    pub(super) fn collect_and_send<T>(
         &self,
         at: Instant,
         wanted: Wanted,
         put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
     ) -> (T, Consequences<Waiter<S::Reply>>) {
         let sending = self.sending.lock();
-        let (result, mut consequences) = self.put_in(at, wanted, put);
+        let (result, mut consequences) = self.collect(at, wanted, put);
         let messages = std::mem::take(&mut consequences.messages);
         // Messages leave before the replicator is woken: a follower needs a round trip and a sync
         // to acknowledge an entry, and this node's disk only the sync.
@@ -262,7 +233,7 @@ impl<S: StateMachine> Hub<S> {
     /// Gives the replica an input, by `put`, that came at the moment `at`, and collects the
     /// consequences. The caller carries out the work that it `wanted`; the rest is for
     /// [`act`](Self::act).
-    fn put_in<T>(
+    fn collect<T>(
         &self,
         at: Instant,
         wanted: Wanted,
@@ -281,7 +252,7 @@ impl<S: StateMachine> Hub<S> {
     }
 
     /// Wakes the tasks that have work, and ends requests.
-    fn act(&self, consequences: Consequences<Waiter<S::Reply>>) {
+    pub(super) fn dispatch(&self, consequences: Consequences<Waiter<S::Reply>>) {
         if let Some(fault) = consequences.fault {
             self.stop_for(fault);
         }
@@ -295,7 +266,7 @@ impl<S: StateMachine> Hub<S> {
             self.wake(Task::Apply);
         }
         let notices = &consequences.disk_notices;
-        self.tell(
+        self.log_events(
             &consequences.events,
             &consequences.configuration_events,
             notices,
@@ -361,28 +332,14 @@ impl<S: StateMachine> Hub<S> {
             End::NoSpace => self.files.spares.shortage(),
             _ => None,
         };
-        answer(end, self.config.id, shortage, |id| self.address_of(id))
+        answer(end, self.config.id, shortage, |id| {
+            self.membership.address_of(id)
+        })
     }
 
     /// The number of ticks after which a request that asks for this time ends.
     pub(super) fn deadline(&self, timeout: Duration) -> u64 {
         self.config.ticks(timeout.min(self.config.max_request_time))
-    }
-
-    /// The snapshots on the node's disk.
-    pub fn snapshots(&self) -> &Snapshots {
-        &self.files.snapshots
-    }
-
-    /// What was found damaged in this node's files, and is not repaired.
-    pub fn damage(&self) -> Option<String> {
-        self.files.damage()
-    }
-
-    /// The index up to which, inclusive, the replicator is to drop the log on disk; 0 if nothing is
-    /// to be dropped.
-    pub fn cut_to(&self) -> Index {
-        self.files.cut_to()
     }
 
     /// Leaves a copy of the state to the taker of snapshots.
@@ -432,7 +389,8 @@ impl<S: StateMachine> Hub<S> {
         ];
         tasks.into_iter().for_each(|task| self.wake(task));
         self.verification.wake();
-        self.expire_confirmations();
+        self.confirmations
+            .expire(self.uptime(), self.followed_leader());
         self.confirmations.wake();
         (self.surroundings.on_stop)();
     }
@@ -492,5 +450,85 @@ impl<S: StateMachine> Hub<S> {
         while !self.is_stopping() {
             self.ended.wait(&mut replica);
         }
+    }
+
+    /// Logs what the core reports for people, and wakes the threads that wait for another role or
+    /// term. Each output is the only one that has its events: a thread that takes an output and
+    /// does not come here leaves a gap in the log.
+    fn log_events(&self, events: &[Event], members: &[ConfigurationEvent], notices: &[DiskNotice]) {
+        events.iter().for_each(|event| log::info!("{event}"));
+        members.iter().for_each(|event| log::info!("{event}"));
+        notices.iter().for_each(|notice| log::warn!("{notice}"));
+        if !events.is_empty() {
+            self.tally.changed(events);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Publishes a membership update to the transport, the address book and waiting threads.
+    pub(super) fn announce(&self, update: Option<(u64, News)>) {
+        let Some((number, update)) = update else {
+            return;
+        };
+        if !self
+            .membership
+            .publish(number, &update, self.transport(), &self.config)
+        {
+            return;
+        }
+        if self.files.note_members(update.committed) {
+            self.wake(Task::Carry);
+        }
+        self.look_again();
+        if let Some(error) = self.with_raft(replaced) {
+            self.stop(Some(error));
+        }
+    }
+
+    /// This node takes no part in founding its cluster any more, and its disk says so. If it is
+    /// told that another folder has its place, it asks for it from now on.
+    pub(super) fn founds_no_more(&self) {
+        self.membership.stop_founding();
+        self.look_again();
+    }
+
+    /// Has the log writer compact the log. Call once a new snapshot has its final name.
+    pub(super) fn compact_log(&self) {
+        self.files.cut_log();
+        self.wake(Task::Replicate);
+    }
+
+    /// Stops the node for a fault that the core has found. If the fault proves that the data
+    /// directory is unsafe, that is recorded first.
+    fn stop_for(&self, fault: Fault) {
+        // While a cluster is founded, its leader may take a new directory for a lost one. A restart
+        // cures that, and a directory that is not admitted cannot vote.
+        let may_vote = self.with_raft(|raft| raft.is_admitted() || raft.configuration().index > 0);
+        if let Fault::AcknowledgedEntriesLost { acknowledged, last } = fault
+            && (may_vote || self.config.members.is_empty())
+        {
+            let evidence = format!(
+                "the node acknowledged the log up to {acknowledged} but holds it up to {last} only"
+            );
+            self.history
+                .quarantine(QuarantineCause::RolledBack, &evidence);
+        }
+        self.stop(Some(NodeError::Fault(fault)));
+    }
+
+    /// The leader whose log this node follows. A removed node or a partitioned learner remembers
+    /// its last leader indefinitely, so knowing one is not enough.
+    pub(super) fn followed_leader(&self) -> Result<NodeId, Stale> {
+        let replica = self.replica();
+        let raft = replica.raft();
+        if replica.is_abandoned() {
+            return Err(Stale::Stopping);
+        }
+        if raft.is_removed() {
+            return Err(Stale::Removed);
+        }
+        raft.leader()
+            .filter(|_| raft.hears_leader())
+            .ok_or(Stale::NoLeader)
     }
 }

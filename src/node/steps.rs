@@ -15,21 +15,24 @@
 //! `users_after`, `revision_query`, `revision_in` and `index_offset`.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::Duration;
 
-use super::apply_loop::Machine;
-use super::apply_loop::applier::Executor;
-use super::apply_loop::validation;
-use super::config::Config;
-use super::disk::files::Files;
-use super::disk::io_worker::stored_as;
+use bytes::Bytes;
+
+use super::auth::{access, confirmer};
+use super::history::handshake::judge_hello;
+use super::membership::{change, join};
+use super::metrics::status;
 use super::replica::Replica;
-use super::replica::cluster_version::Levels;
-use super::{NodeError, StartError};
+use super::rpc_loop::admin;
+use super::{NodeError, apply_loop, watch};
 use crate::machine::StateMachine;
-use crate::raft::{self, Entry, EntryId, Payload, Raft, SnapshotMeta};
-use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
-use crate::users::Users;
+use crate::raft::{EntryId, Index, SnapshotMeta};
+use crate::storage::{QuarantineCause, Snapshots};
+use crate::users::{User, Who};
+use crate::wire::client::{Answer, Ask, Status};
+use crate::wire::handshake::{Hello, Login, PeerWelcome, Standing};
+use crate::wire::members::{ChangeRequest, JoinRequest, MemberList, MembersReport};
 
 pub use super::apply_loop::applier::restore;
 pub use super::auth::access::Authorized;
@@ -37,129 +40,190 @@ pub use super::auth::confirmation::{LeaderRead, Stale};
 pub use super::disk::io_worker::Courier;
 pub use super::disk::log_writer::Replicator;
 pub use super::disk::scrubber::Scrubber;
-pub use super::history::Verifier;
-pub use super::membership::change::Tell;
+pub use super::history::verifier::Verifier;
 pub use super::membership::rejoin_check::{Asking, Verdict};
 pub use super::nudge::{Task, Wake};
-pub use super::outcome::Waiter;
+pub use super::outcome::{Tell, Waiter};
 pub use super::peers::handshake::Greeter;
 pub use super::peers::handshake_rules::{
     Estranged, Given, Judged, Learned, Own, View, founding_digest, judge, learn, let_in,
 };
 pub use super::peers::registry::{Acquainted, Greeted, Register, Registrar, Written};
+pub use super::rpc_loop::admin::{snapshot, transfer};
 pub use super::rpc_loop::intake::Intake;
-pub use super::rpc_loop::{snapshot, transfer};
 pub use super::runtime::clock::Clock;
 pub use super::shared::{Hub, Surroundings};
 pub use super::snapshot::writer::Taker;
+pub use super::startup::parts::{Parts, assemble};
 pub use super::ticker::Ticker;
 pub use super::watch::Watcher;
 pub use crate::net::Patience;
 
-/// The parts of a node that does not run yet.
-pub struct Parts<S: StateMachine> {
-    /// The state that the tasks share, and the signals by which they wake each other.
-    pub hub: Arc<Hub<S>>,
-    /// Carries out [`Task::Replicate`].
-    pub replicator: Replicator,
-    /// Carries out [`Task::Carry`].
-    pub courier: Courier,
-    /// Carries out [`Task::TakeSnapshot`].
-    pub taker: Taker<S>,
-    /// Carries out [`Task::Watch`].
-    pub watcher: Watcher<S>,
-    /// Carries out [`Task::Tick`].
-    pub ticker: Ticker,
-    /// Carries out [`Task::Scrub`].
-    pub scrubber: Scrubber,
-}
-
-/// Puts a node together: the core with the settings `core` and the log that was found, and the
-/// machine with the state of the newest snapshot, if there is one. The core counts with the folder
-/// that `storage` has. `now` is the moment of the start.
-///
-/// # Errors
-/// [`StartError`] if the log holds a command that the machine cannot execute, or the machine cannot
-/// take over the snapshot. Nothing on disk was changed.
-pub fn assemble<S: StateMachine>(
-    config: Config,
-    core: raft::Config,
-    machine: S,
-    (storage, recovered): (Storage, Recovered),
-    surroundings: Surroundings,
-    now: Instant,
-) -> Result<Parts<S>, StartError> {
-    validation::in_log(&machine.gate(), &config.data, &recovered.entries)?;
-    let files = Files::of(&storage)?;
-    let identity = machine.identity();
-    let (machine, meta) = revive(machine, &files.snapshots, recovered.snapshot.as_ref())?;
-    let executor = Executor::behind(meta);
-    let logged = logged_users(&machine, executor.last(), &recovered.entries);
-    let snapshot = recovered.snapshot.clone().map(stored_as);
-    let core = raft::Config {
-        folder: storage.own_folder(),
-        level: machine.newest_level(),
-        has_older_founders: storage.is_older(),
-        ..core
-    };
-    let raft = Raft::restore(core, recovered.hard_state, snapshot, recovered.entries);
-    log::info!(
-        "node {} of cluster \"{}\" starts in term {} with a log up to {}",
-        config.id,
-        config.cluster,
-        raft.term(),
-        raft.last().index
-    );
-    let replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
-        .with_levels(Levels::of(&machine).with_older_founders(storage.is_older()));
-    files.history.note_index_offset(machine.index_offset());
-    let machine = Machine::new(machine, executor);
-    let ticker = Ticker::new(&config.timing, now);
-    let scrubber = Scrubber::new(storage.scrub(), config.scrub);
-    let hub = Hub::new(config, identity, replica, machine, files, surroundings);
-    if let Some((last, users)) = logged {
-        hub.known_users.set_logged(last, users);
+/// The subsystems' entry points, for callers outside this crate.
+impl<S: StateMachine> Hub<S> {
+    /// What this node knows of the members.
+    pub fn members_report(&self) -> MembersReport {
+        self.replica().members_report()
     }
-    let awaits_fork = hub.with_machine(|machine| hub.pending_fork(machine).is_some());
-    hub.replica().awaits_fork = awaits_fork;
-    Ok(Parts {
-        hub: Arc::new(hub),
-        replicator: Replicator::new(storage),
-        courier: Courier::default(),
-        taker: Taker::new(),
-        watcher: Watcher::new(),
-        ticker,
-        scrubber,
-    })
-}
 
-/// The last entry after `applied`, and the users that the log leads to; `None` if there is none.
-fn logged_users<S: StateMachine>(
-    machine: &S,
-    applied: EntryId,
-    log: &[Entry],
-) -> Option<(EntryId, Users)> {
-    let unapplied = &log[log.partition_point(|entry| entry.id.index <= applied.index)..];
-    let mut commands = unapplied.iter().filter_map(|entry| match &entry.payload {
-        Payload::Command(command) => Some((entry.id.index, command)),
-        _ => None,
-    });
-    Some((unapplied.last()?.id, machine.users_after(&mut commands)))
-}
+    /// Changes the members as an operator asks, if this node leads. Never blocks: if an address has
+    /// to be probed, the answer comes from another thread.
+    pub fn change(self: &Arc<Self>, request: ChangeRequest, force: bool, tell: Tell) {
+        change::change(self, request, force, tell);
+    }
 
-/// Restores the machine from `snapshot`, and returns it with the snapshot's meta data; without a
-/// snapshot, returns the machine as it is.
-fn revive<'a, S: StateMachine>(
-    machine: S,
-    files: &Snapshots,
-    snapshot: Option<&'a SnapshotInfo>,
-) -> Result<(S, Option<&'a SnapshotMeta>), StartError> {
-    let Some(SnapshotInfo { meta, .. }) = snapshot else {
-        return Ok((machine, None));
-    };
-    match restore(&machine, files, meta) {
-        Ok(restored) => Ok((restored, Some(meta))),
-        Err(NodeError::Storage(error)) => Err(error.into()),
-        Err(error) => Err(StartError::Restore(error)),
+    /// Lets a node in that asks for itself, or gives it its place back, if this node leads.
+    pub fn join(self: &Arc<Self>, request: JoinRequest, tell: Tell) {
+        change::join(self, request, tell);
+    }
+
+    /// The committed list of members, if it is newer than the one with this index.
+    pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
+        self.membership.members_after(known)
+    }
+
+    /// What this node says of itself to a peer or a probe, to which its folder has this standing.
+    pub fn introduction(&self, standing: Standing) -> PeerWelcome {
+        status::introduction(self, standing)
+    }
+
+    /// Another node says that this one, with its folder, is outside of the cluster.
+    ///
+    /// If this node never was a member, it asks to be let in, provided that the cluster has its id:
+    /// an id that the others do not have is one that was removed, and to come back it is added. If
+    /// another folder has taken the place of this node's, it stops: it would only campaign in vain.
+    pub fn estranged(&self, estranged: &Estranged) {
+        join::estranged(self, estranged);
+    }
+
+    /// Has the courier read a piece of the snapshot up to this index, for a client.
+    pub fn lend(&self, snapshot: Index, offset: u64, tell: Tell) {
+        admin::lend(self, snapshot, offset, tell);
+    }
+
+    /// Why this run has quarantined the data directory, if it has.
+    pub fn quarantined(&self) -> Option<QuarantineCause> {
+        self.history.quarantined()
+    }
+
+    /// Judges a hello as `greeter` does, and by the history of this node's data directory.
+    pub fn judge_hello(&self, greeter: &Greeter, hello: &Hello) -> Judged {
+        judge_hello(self, greeter, hello)
+    }
+
+    /// Calls `then` once this node has applied everything that was acknowledged before this call,
+    /// or with the reason why it has not. `then` runs within any step and must not block.
+    pub fn confirm(
+        &self,
+        patience: Patience,
+        then: impl FnOnce(Result<(), Stale>) + Send + 'static,
+    ) {
+        confirmer::confirm(self, patience, then);
+    }
+
+    /// The read that waiting requests need; `None` if none does, or no leader is heard.
+    pub fn begin_confirmation(&self) -> Option<LeaderRead> {
+        confirmer::begin_confirmation(self)
+    }
+
+    /// Takes the answer to a read that this hub began. Returns false if another read is needed.
+    pub fn finish_confirmation(&self, read: &LeaderRead, answer: &Answer) -> bool {
+        confirmer::finish_confirmation(self, read, answer)
+    }
+
+    /// Who a login proves the client to be; `None` if it is wrong. `confirmed` is the result of a
+    /// [`confirm`](Self::confirm) that began after the login arrived: after an error the identity
+    /// is provisional. `is_password` verifies the password, and is also called if there is no such
+    /// user, so that both take equally long. A login without a password has shown a certificate.
+    pub fn identify(
+        &self,
+        login: &Login,
+        confirmed: Result<(), Stale>,
+        is_password: impl FnOnce(Option<&User>) -> bool,
+    ) -> Option<Who> {
+        access::identify(self, login, confirmed, is_password)
+    }
+
+    /// Decides whether a client may make a request, and calls `then` at once or within a later
+    /// step. `then` must not block.
+    pub fn authorize(
+        self: &Arc<Self>,
+        ask: Ask,
+        who: Who,
+        timeout: Duration,
+        then: impl FnOnce(Authorized) + Send + 'static,
+    ) {
+        access::authorize(self, ask, who, timeout, then);
+    }
+
+    /// A client asks what has happened. The waiter gets an answer when there is something to tell,
+    /// or a little before `timeout` has passed.
+    pub fn watch(&self, question: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
+        watch::watch(self, question, timeout, waiter);
+    }
+
+    /// Takes one share of the state machine's work from the replica, for
+    /// [`finish_apply`](Self::finish_apply). Returns false if there is no work.
+    ///
+    /// Production does both under one lock, in [`apply`](Self::apply). For the simulator they are
+    /// two steps: between them anything may happen that another thread could do meanwhile.
+    pub fn begin_apply(&self) -> bool {
+        apply_loop::begin_apply(self)
+    }
+
+    /// Executes what [`begin_apply`](Self::begin_apply) took, and answers the requests that wait
+    /// for it.
+    ///
+    /// # Errors
+    /// [`NodeError`] if the state of a snapshot cannot be taken over.
+    pub fn finish_apply(&self) -> Result<(), NodeError> {
+        apply_loop::finish_apply(self)
+    }
+
+    /// The snapshot whose state the next [`finish_apply`](Self::finish_apply) takes over, if there
+    /// is one.
+    pub fn installing(&self) -> Option<SnapshotMeta> {
+        self.execution.installing()
+    }
+
+    /// The last entry that the machine has executed.
+    pub fn executed(&self) -> EntryId {
+        self.execution.executed()
+    }
+
+    /// Calls `look` with the state machine, between two commands.
+    pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
+        self.execution.with_machine(look)
+    }
+
+    /// The node's status at present.
+    pub fn status(&self) -> Status {
+        status::status(self)
+    }
+
+    /// The snapshots on the node's disk.
+    pub fn snapshots(&self) -> &Snapshots {
+        &self.files.snapshots
+    }
+
+    /// What was found damaged in this node's files, and is not repaired.
+    pub fn damage(&self) -> Option<String> {
+        self.files.damage()
+    }
+
+    /// The index up to which, inclusive, the replicator is to drop the log on disk; 0 if nothing is
+    /// to be dropped.
+    pub fn cut_to(&self) -> Index {
+        self.files.cut_to()
+    }
+
+    #[doc(hidden)]
+    pub fn input<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
+        self.update(put)
+    }
+
+    #[doc(hidden)]
+    pub fn exchange<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
+        self.update_and_send(put)
     }
 }

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use super::NodeError;
+use super::auth::confirmer;
 use super::config::Timing;
+use super::nudge::Task;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Hub;
 use crate::machine::StateMachine;
@@ -59,19 +61,24 @@ impl Ticker {
         self.look_in = self.look_in.saturating_sub(ticks);
         if self.look_in == 0 {
             self.look_in = self.look_every;
-            hub.files.look_for_space(hub);
+            if let Some(task) = hub.files.look_for_space() {
+                hub.wake(task);
+            }
         }
         let disk = hub.files.disk_state();
-        hub.exchange(|replica| {
+        hub.update_and_send(|replica| {
             for _ in 0..ticks {
                 replica.note_disk(disk);
                 replica.tick();
             }
         });
-        hub.mind_watchers();
+        if hub.watching.is_due(hub.uptime()) {
+            hub.wake(Task::Watch);
+        }
         if hub.confirmations.is_awaited() {
-            hub.expire_confirmations();
-            hub.release_confirmed();
+            hub.confirmations
+                .expire(hub.uptime(), hub.followed_leader());
+            confirmer::release_confirmed(hub);
         }
         self.next
     }

@@ -20,10 +20,8 @@
 use std::path::{Path, PathBuf};
 
 use crate::kv;
-use crate::machine::{Gate, StateMachine};
-use crate::node::NodeError;
-use crate::node::shared::Hub;
-use crate::raft::{Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Raft, Term};
+use crate::machine::Gate;
+use crate::raft::{Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
 use crate::wire::frame;
 
 /// A leader has sent a command that this node's state machine cannot execute.
@@ -109,36 +107,17 @@ const _: () = assert!(
     "the store's commands and replies fit a frame"
 );
 
-impl<S: StateMachine> Hub<S> {
-    /// Whether a command may enter the log. The log must not hold a command that does not decode,
-    /// for every replica would fail on it, nor one that no message can carry, for no follower would
-    /// get it.
-    pub(crate) fn admit(&self, command: &[u8]) -> Result<(), String> {
-        if command.len() > MAX_COMMAND {
-            return Err(format!(
-                "the command has {} bytes; the limit is {MAX_COMMAND}",
-                command.len()
-            ));
-        }
-        (self.execution.gate())(command)
+/// Whether a command may enter the log. The log must not hold a command that does not decode,
+/// for every replica would fail on it, nor one that no message can carry, for no follower would
+/// get it.
+pub(crate) fn in_request(gate: &Gate, command: &[u8]) -> Result<(), String> {
+    if command.len() > MAX_COMMAND {
+        return Err(format!(
+            "the command has {} bytes; the limit is {MAX_COMMAND}",
+            command.len()
+        ));
     }
-
-    /// Whether a peer's message may be handed to the core. If it holds a command that this node
-    /// could never execute, the node stops instead; see the module comment. Called without the
-    /// replica's lock, for the gate reads every command.
-    pub(crate) fn takes(&self, envelope: &Envelope) -> bool {
-        let Some(found) = in_message(self.execution.gate(), envelope) else {
-            return true;
-        };
-        // The core drops a message of an earlier term without looking at its entries, so it does no
-        // harm there, and its sender may have been repaired since. The node's term never goes back:
-        // a message of an earlier term is still of an earlier term when the core gets it.
-        if envelope.term < self.with_raft(Raft::term) {
-            return true;
-        }
-        self.stop(Some(NodeError::Inadmissible(found)));
-        false
-    }
+    gate(command)
 }
 
 #[cfg(test)]

@@ -13,12 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::machine::StateMachine;
 use crate::net::Patience;
 use crate::node::runtime::sync::{AtomicBool, Mutex, Nudger};
-use crate::node::shared::Hub;
 use crate::raft::NodeId;
-use crate::wire::client::Answer;
 
 /// How many requests may wait: as many as there may be watches, and a login for each client.
 const MAX_WAITING: usize = 65_536 + 4096;
@@ -67,7 +64,7 @@ pub struct LeaderRead {
     /// The query.
     pub query: Bytes,
     /// The last request that arrived before the read began.
-    ticket: u64,
+    pub(super) ticket: u64,
 }
 
 #[derive(Default)]
@@ -128,32 +125,29 @@ impl Confirmations {
             .store(!queue.waiting.is_empty(), Ordering::SeqCst);
         result
     }
-}
 
-impl<S: StateMachine> Hub<S> {
-    /// Calls `then` once this node has applied everything that was acknowledged before this call,
-    /// or with the reason why it has not. `then` runs within any step and must not block.
-    pub fn confirm(
+    /// Queues a request, or fails it at once.
+    pub fn add(
         &self,
         patience: Patience,
-        then: impl FnOnce(Result<(), Stale>) + Send + 'static,
+        arrived: Duration,
+        leader: Result<NodeId, Stale>,
+        is_stopping: impl FnOnce() -> bool,
+        then: Box<dyn FnOnce(Result<(), Stale>) + Send>,
     ) {
-        if S::revision_query().is_none() {
-            return then(self.followed_leader().map(drop));
-        }
         let mut request = Waiting {
             ticket: 0,
-            arrived: self.uptime(),
+            arrived,
             patience,
             revision: None,
-            then: Box::new(then),
+            then,
         };
-        if let Some(stale) = request.failure(request.arrived, self.followed_leader()) {
+        if let Some(stale) = request.failure(arrived, leader) {
             return (request.then)(Err(stale));
         }
-        let refused = self.confirmations.change(|queue| {
+        let refused = self.change(|queue| {
             // Checked under the lock: after the stop, no tick would end the request.
-            if self.is_stopping() {
+            if is_stopping() {
                 return Some((request, Stale::Stopping));
             }
             if queue.waiting.len() >= MAX_WAITING {
@@ -166,62 +160,31 @@ impl<S: StateMachine> Hub<S> {
         });
         match refused {
             Some((request, stale)) => (request.then)(Err(stale)),
-            None => self.confirmations.wake(),
+            None => self.wake(),
         }
     }
 
-    /// The read that waiting requests need; `None` if none does, or no leader is heard.
-    pub fn begin_confirmation(&self) -> Option<LeaderRead> {
-        let queue = self.confirmations.queue.lock();
-        let ticket = queue
-            .waiting
-            .back()
-            .filter(|last| last.revision.is_none())?
-            .ticket;
-        drop(queue);
-        Some(LeaderRead {
-            leader: self.followed_leader().ok()?,
-            query: S::revision_query()?,
-            ticket,
-        })
+    /// The ticket of the newest request, if that still needs a read.
+    pub fn unanswered_ticket(&self) -> Option<u64> {
+        let queue = self.queue.lock();
+        let last = queue.waiting.back()?;
+        last.revision.is_none().then_some(last.ticket)
     }
 
-    /// Takes the answer to a read that this hub began. Returns false if another read is needed.
-    pub fn finish_confirmation(&self, read: &LeaderRead, answer: &Answer) -> bool {
-        let Answer::Reply(reply) = answer else {
-            return false;
-        };
-        let Some(revision) = S::revision_in(reply) else {
-            return false;
-        };
-        self.leader_has(read, revision);
-        true
-    }
-
-    pub(crate) fn leader_has(&self, read: &LeaderRead, revision: u64) {
-        for request in &mut self.confirmations.queue.lock().waiting {
+    /// Records the revision that a read returned.
+    pub fn answer(&self, read: &LeaderRead, revision: u64) {
+        for request in &mut self.queue.lock().waiting {
             // A later request may follow a change that the read has missed.
             if request.ticket <= read.ticket {
                 request.revision.get_or_insert(revision);
             }
         }
-        self.release_confirmed();
     }
 
-    /// Ends the requests whose revision is applied.
-    pub(crate) fn release_confirmed(&self) {
-        if !self.confirmations.is_awaited() {
-            return;
-        }
-        let replica = self.replica();
-        if replica.is_abandoned() {
-            return;
-        }
-        // The core learns the applied index after the users at that index are published.
-        let applied = self.files.history.to_client(replica.raft().applied_index());
-        drop(replica);
+    /// Confirms the requests whose revision is at most `applied`.
+    pub fn release(&self, applied: u64) {
         let is_applied = |it: &&Waiting| it.revision.is_some_and(|revision| revision <= applied);
-        let confirmed = self.confirmations.change(|queue| {
+        let confirmed = self.change(|queue| {
             let count = queue.waiting.iter().take_while(is_applied).count();
             let confirmed: Vec<_> = queue.waiting.drain(..count).collect();
             queue.current_at = queue.current_at.max(confirmed.last().map(|it| it.arrived));
@@ -233,10 +196,9 @@ impl<S: StateMachine> Hub<S> {
     }
 
     /// Ends the requests that can wait no longer.
-    pub(crate) fn expire_confirmations(&self) {
-        let (now, leader) = (self.uptime(), self.followed_leader());
+    pub fn expire(&self, now: Duration, leader: Result<NodeId, Stale>) {
         let mut failed = Vec::new();
-        self.confirmations.change(|queue| {
+        self.change(|queue| {
             for request in std::mem::take(&mut queue.waiting) {
                 match request.failure(now, leader) {
                     Some(stale) => failed.push((request, stale)),
@@ -249,25 +211,8 @@ impl<S: StateMachine> Hub<S> {
         }
     }
 
-    /// Whether the state was current less than an election timeout ago.
-    pub(crate) fn was_confirmed_recently(&self) -> bool {
-        let current_at = self.confirmations.queue.lock().current_at;
-        current_at.is_some_and(|at| self.uptime() < at + self.config.timing.election)
-    }
-
-    /// The leader whose log this node follows. A removed node or a partitioned learner remembers
-    /// its last leader indefinitely, so knowing one is not enough.
-    pub(crate) fn followed_leader(&self) -> Result<NodeId, Stale> {
-        let replica = self.replica();
-        let raft = replica.raft();
-        if replica.is_abandoned() {
-            return Err(Stale::Stopping);
-        }
-        if raft.is_removed() {
-            return Err(Stale::Removed);
-        }
-        raft.leader()
-            .filter(|_| raft.hears_leader())
-            .ok_or(Stale::NoLeader)
+    /// The last uptime at which the state is known to have been current.
+    pub fn current_at(&self) -> Option<Duration> {
+        self.queue.lock().current_at
     }
 }

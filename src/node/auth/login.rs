@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, Sender, bounded};
 
 use super::confirmation::Stale;
+use super::{access, confirmer};
 use crate::machine::StateMachine;
 use crate::net::{Denial, Patience, TellWho};
 use crate::node::NodeError;
@@ -66,7 +67,7 @@ impl Logins {
     /// Leaves a login to the thread, once the users are confirmed or cannot be.
     pub fn put<S: StateMachine>(&self, hub: &Hub<S>, login: Login, from: IpAddr, tell: TellWho) {
         let (came, attempts) = (sync::now(), self.0.clone());
-        hub.confirm(Patience::Brief, move |confirmed| {
+        confirmer::confirm(hub, Patience::Brief, move |confirmed| {
             let attempt = Attempt {
                 login,
                 from: network(from),
@@ -144,7 +145,7 @@ impl Clerk {
             match self.attempts.recv_timeout(patience) {
                 Ok(attempt) => {
                     self.verify(attempt, hub.known_users.are_any(), |attempt, is_right| {
-                        hub.identify(&attempt.login, attempt.confirmed, is_right)
+                        access::identify(hub, &attempt.login, attempt.confirmed, is_right)
                     })
                 }
                 Err(error) if error.is_disconnected() => return Ok(()),

@@ -5,12 +5,9 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use crate::machine::StateMachine;
-use crate::node::history::History;
 use crate::node::nudge::Task;
 use crate::node::replica::disk_health::DiskState;
 use crate::node::runtime::sync::{AtomicBool, AtomicU64, Mutex};
-use crate::node::shared::Hub;
 use crate::node::snapshot::backup::Lending;
 use crate::raft::{Index, LoggedConfiguration, WriteId};
 use crate::storage::{AddressBook, Snapshots, Spares, Storage, StorageError, Unneeded};
@@ -23,8 +20,7 @@ const NO_WRITE: WriteId = WriteId::MAX;
 pub(crate) struct Files {
     /// The snapshots on this node's disk.
     pub snapshots: Snapshots,
-    /// Which history the data directory belongs to.
-    pub history: History,
+
     /// Makes the log's next segments ready.
     pub spares: Spares,
     /// The size of the log on disk, for the status.
@@ -58,7 +54,7 @@ impl Files {
     pub fn of(storage: &Storage) -> Result<Self, StorageError> {
         Ok(Self {
             snapshots: storage.snapshots(),
-            history: History::of(storage)?,
+
             spares: storage.spares(),
             log_bytes: AtomicU64::new(storage.log_bytes()),
             cut_to: AtomicU64::new(0),
@@ -77,13 +73,13 @@ impl Files {
 
     /// Leaves committed members to the courier, which writes them down. Two threads may come here
     /// in another order than the one in which they got their news, so older ones do not count.
-    pub fn note_members<S: StateMachine>(&self, hub: &Hub<S>, members: LoggedConfiguration) {
+    pub fn note_members(&self, members: LoggedConfiguration) -> bool {
         let mut newest = self.members.lock();
-        if members.index > newest.0 {
+        let is_newer = members.index > newest.0;
+        if is_newer {
             *newest = (members.index, Some(members));
-            drop(newest);
-            hub.wake(Task::Carry);
         }
+        is_newer
     }
 
     pub fn next_members(&self) -> Option<LoggedConfiguration> {
@@ -175,16 +171,13 @@ impl Files {
 
     /// Has the courier and the replicator look whether a full disk has space again. No system tells
     /// that by itself, so the ticker calls this now and then.
-    pub fn look_for_space<S: StateMachine>(&self, hub: &Hub<S>) {
-        let Some(shortage) = self.spares.shortage() else {
-            return;
-        };
-        if shortage.log_waits {
+    pub fn look_for_space(&self) -> Option<Task> {
+        if self.spares.shortage()?.log_waits {
             self.may_write_again.store(true, Ordering::SeqCst);
-            hub.wake(Task::Replicate);
+            Some(Task::Replicate)
         } else {
             self.spares.try_again();
-            hub.wake(Task::Carry);
+            Some(Task::Carry)
         }
     }
 
@@ -213,26 +206,14 @@ impl Files {
     }
 
     /// Leaves files that the log needs no more to the courier, which removes them.
-    pub fn leave_to_courier<S: StateMachine>(&self, hub: &Hub<S>, unneeded: Unneeded) {
-        if !unneeded.is_empty() {
-            self.unneeded.lock().push_back(unneeded);
-            hub.wake(Task::Carry);
-        }
-    }
-
-    /// Lets the courier make the log's next segment ready, if the log has come near the end of the
-    /// present one.
-    pub fn want_spare<S: StateMachine>(&self, hub: &Hub<S>) {
-        if self.spares.are_wanted() {
-            hub.wake(Task::Carry);
-        }
+    pub fn queue_removal(&self, unneeded: Unneeded) {
+        self.unneeded.lock().push_back(unneeded);
     }
 
     /// Called when a new snapshot has its final name: lets the replicator cut the log on disk up to
     /// where the older of the newest two snapshots ends.
-    pub fn cut_log<S: StateMachine>(&self, hub: &Hub<S>) {
+    pub fn cut_log(&self) {
         let index = self.snapshots.log_needed_behind();
         self.cut_to.fetch_max(index, Ordering::SeqCst);
-        hub.wake(Task::Replicate);
     }
 }

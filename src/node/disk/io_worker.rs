@@ -9,7 +9,7 @@ use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Hub;
-use crate::node::snapshot::backup::Wanted;
+use crate::node::snapshot::backup::BackupRead;
 use crate::node::snapshot::reader::{Gone, Sending};
 use crate::raft::{EntryId, LoggedConfiguration, Part, PartRequest, StoredSnapshot};
 use crate::storage::{Incoming, Sealed, SnapshotInfo, Snapshots, StorageError, Unneeded};
@@ -38,7 +38,7 @@ enum Errand {
     /// Writes the members of the cluster down, for a start at which the log cannot be read.
     NoteMembers(LoggedConfiguration),
     /// Reads a piece of a snapshot for a client that makes a backup.
-    Lend(Wanted),
+    Lend(BackupRead),
     /// Reads a part of a snapshot and sends it to the follower that needs it.
     Send(PartRequest),
     /// Stores a part of a snapshot that the leader has sent.
@@ -174,7 +174,7 @@ impl Courier {
                     error,
                 } = *gone;
                 log::warn!("cannot send a snapshot to node {to}: {error}");
-                hub.input(|replica| replica.snapshot_gone(to, &snapshot));
+                hub.update(|replica| replica.snapshot_gone(to, &snapshot));
             }
         }
     }
@@ -248,17 +248,19 @@ fn tell<S: StateMachine>(hub: &Hub<S>, last: EntryId, stored: Result<Stored, Sto
     match stored {
         // The core hears of a complete file only when it is verified and under its final name.
         Ok(Stored::Complete(_)) => {}
-        Ok(Stored::Partly(received)) => hub.exchange(|replica| replica.part_stored(last, received)),
+        Ok(Stored::Partly(received)) => {
+            hub.update_and_send(|replica| replica.part_stored(last, received))
+        }
         Ok(Stored::Whole(info)) => {
             let (index, bytes) = (info.meta.last.index, info.bytes);
             hub.tally.snapshots_received.fetch_add(1, Ordering::Relaxed);
             log::info!("snapshot up to {index} received: {bytes} bytes");
-            hub.files.cut_log(hub);
-            hub.exchange(|replica| replica.install(stored_as(info)));
+            hub.compact_log();
+            hub.update_and_send(|replica| replica.install(stored_as(info)));
         }
         Err(error) => {
             log::error!("cannot take in the leader's snapshot: {error}");
-            hub.exchange(|replica| replica.part_stored(last, 0));
+            hub.update_and_send(|replica| replica.part_stored(last, 0));
         }
     }
 }

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use crate::machine::StateMachine;
-use crate::node::NodeError;
 use crate::node::metrics::stages::Written;
+use crate::node::nudge::Task;
 use crate::node::replica::output::Wanted;
 use crate::node::runtime::scheduling::Worker;
 use crate::node::runtime::sync::{self, Nudged};
 use crate::node::shared::Hub;
+use crate::node::{NodeError, apply_loop};
 use crate::raft::Write;
 use crate::storage::{Storage, StorageError};
 
@@ -112,8 +113,10 @@ impl Replicator {
             // Before the requests are answered that have waited for this write.
             hub.slowness.wrote(written);
         }
-        hub.files.want_spare(hub);
-        let next = hub.exchange_and_execute(durable, Wanted::WRITE, |replica| {
+        if hub.files.spares.are_wanted() {
+            hub.wake(Task::Carry);
+        }
+        let next = apply_loop::update_and_apply(hub, durable, Wanted::WRITE, |replica| {
             replica.durable(write.id);
         });
         if let Some(written) = &written {
@@ -128,7 +131,10 @@ impl Replicator {
     fn look_after_log<S: StateMachine>(&mut self, hub: &Hub<S>) {
         if let Some(index) = hub.files.take_cut() {
             let unneeded = self.storage.let_go_if_covered(index);
-            hub.files.leave_to_courier(hub, unneeded);
+            if !unneeded.is_empty() {
+                hub.files.queue_removal(unneeded);
+                hub.wake(Task::Carry);
+            }
         }
         hub.files.note_log_bytes(self.storage.log_bytes());
     }

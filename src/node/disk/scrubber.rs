@@ -114,7 +114,7 @@ impl Scrubber {
         match part {
             DamagedPart::Segment(number) => {
                 self.scrub.give_up(number);
-                let to = hub.exchange(|replica| {
+                let to = hub.update_and_send(|replica| {
                     let to = replica.raft().successor_by_disk(None)?;
                     replica.transfer(Some(to))
                 });
@@ -129,7 +129,7 @@ impl Scrubber {
                     log::warn!("a damaged snapshot cannot be renamed: {error}");
                 }
                 if let Some(lost) = lost {
-                    hub.input(|replica| replica.snapshot_lost(&stored_as(lost)));
+                    hub.update(|replica| replica.snapshot_lost(&stored_as(lost)));
                 }
             }
         }
@@ -174,7 +174,7 @@ impl Scrubber {
                 repair.failed = 0;
             }
             repair.asked = Some(newest);
-            hub.input(|replica| replica.want_snapshot());
+            hub.update(|replica| replica.want_snapshot());
         }
         self.repair = Some(repair);
         Ok(GLANCE)

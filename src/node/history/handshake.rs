@@ -18,57 +18,58 @@ use crate::wire::replica::{Founding, describe_origin};
 /// How long a peer may take to report its members.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-impl<S: StateMachine> Hub<S> {
-    /// Judges a hello as `greeter` does, and by the history of this node's data directory.
-    pub fn judge_hello(&self, greeter: &Greeter, hello: &Hello) -> Judged {
-        let history = &self.files.history;
-        let (judged, claimant) = self.with_raft(|raft| {
-            let mut judged = greeter.judge(hello, raft);
-            if let Judged::Answered(Welcome::Peer(probed)) = &mut judged {
-                probed.lineage = history.lineage_to_join(raft);
-            }
-            let Caller::Peer(peer) = &hello.caller else {
-                return (judged, None);
-            };
-            if matches!(judged, Judged::Peer { .. }) {
-                history.note_lineage(peer);
-                if let Some(reason) = history.objection(peer, greeter.witnessed(peer.from), raft) {
-                    judged = Judged::Answered(Welcome::Refused(reason));
-                }
-            }
-            let claims = hello.cluster == self.config.cluster && history.is_claimed(peer, raft);
-            (
-                judged,
-                claims.then(|| self.config.dials(peer.from, &peer.address)),
-            )
-        });
-        if claimant.is_some() {
-            *history.claimant.lock() = claimant;
-            self.verification.wake();
+/// Implements [`Shared::judge_hello`].
+pub fn judge_hello<S: StateMachine>(hub: &Hub<S>, greeter: &Greeter, hello: &Hello) -> Judged {
+    let history = &hub.history;
+    let (judged, claimant) = hub.with_raft(|raft| {
+        let mut judged = greeter.judge(hello, raft);
+        if let Judged::Answered(Welcome::Peer(probed)) = &mut judged {
+            probed.lineage = history.lineage_to_join(raft);
         }
-        judged
-    }
-
-    /// Asks the last peer that expected another data directory here for its members, and stops this
-    /// node if it belongs to that cluster. Blocks, so the event loop leaves it to the verifier.
-    pub(super) fn check_claimant(&self) {
-        let Some(address) = self.files.history.claimant.lock().take() else {
-            return;
+        let Caller::Peer(peer) = &hello.caller else {
+            return (judged, None);
         };
-        let answer = self.transport().ask(&address, &Ask::Members, TIMEOUT);
-        if let Ok(Answer::Members(report)) = answer
-            && let Some(folder) = self.with_raft(|raft| seat_in_larger_cluster(&report, raft))
-        {
-            let evidence = format!(
-                "node {} founded a new cluster on it, but node {} at {address} has this node as a \
-                 member of a larger cluster ({}), with the data directory {}",
-                self.config.id,
-                report.id,
-                report.configuration.configuration,
-                short(folder),
-            );
-            self.stop(self.quarantine(QuarantineCause::SecondCluster, &evidence));
+        if matches!(judged, Judged::Peer { .. }) {
+            history.note_lineage(peer);
+            if let Some(reason) = history.objection(peer, greeter.witnessed(peer.from), raft) {
+                judged = Judged::Answered(Welcome::Refused(reason));
+            }
         }
+        let claims = hello.cluster == hub.config.cluster && history.is_claimed(peer, raft);
+        (
+            judged,
+            claims.then(|| hub.config.dials(peer.from, &peer.address)),
+        )
+    });
+    if claimant.is_some() {
+        *history.claimant.lock() = claimant;
+        hub.verification.wake();
+    }
+    judged
+}
+
+/// Asks the last peer that expected another data directory here for its members, and stops this
+/// node if it belongs to that cluster. Blocks, so the event loop leaves it to the verifier.
+pub(super) fn check_claimant<S: StateMachine>(hub: &Hub<S>) {
+    let Some(address) = hub.history.claimant.lock().take() else {
+        return;
+    };
+    let answer = hub.transport().ask(&address, &Ask::Members, TIMEOUT);
+    if let Ok(Answer::Members(report)) = answer
+        && let Some(folder) = hub.with_raft(|raft| seat_in_larger_cluster(&report, raft))
+    {
+        let evidence = format!(
+            "node {} founded a new cluster on it, but node {} at {address} has this node as a \
+             member of a larger cluster ({}), with the data directory {}",
+            hub.config.id,
+            report.id,
+            report.configuration.configuration,
+            short(folder),
+        );
+        hub.stop(
+            hub.history
+                .quarantine(QuarantineCause::SecondCluster, &evidence),
+        );
     }
 }
 
@@ -76,16 +77,6 @@ impl History {
     fn note_lineage(&self, peer: &PeerHello) {
         if peer.lineage != 0 && Founding::unpack(peer.founding).origin == self.checksum() {
             self.origin_lineage.store(peer.lineage, Ordering::SeqCst);
-        }
-    }
-
-    /// The lineage by which a leader decides whether to add this node. A restored founder that
-    /// starts late has no lineage, but its untouched state is where the cluster's history begins.
-    pub fn lineage_to_join(&self, raft: &Raft) -> u64 {
-        let is_untouched = self.origin.is_some() && raft.configuration().index == 0;
-        match self.lineage(raft) {
-            0 if is_untouched => self.origin_lineage.load(Ordering::SeqCst),
-            lineage => lineage,
         }
     }
 

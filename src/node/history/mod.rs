@@ -10,8 +10,9 @@
 //! | [`handshake`] | refuses peers of another history; notices that this node founded a second cluster |
 //! | [`verifier`] | compares state digests with the other replicas |
 
-mod handshake;
-mod verifier;
+pub(crate) mod digests;
+pub(crate) mod handshake;
+pub(crate) mod verifier;
 
 use std::sync::atomic::Ordering;
 
@@ -19,14 +20,10 @@ use bytes::Bytes;
 
 use super::NodeError;
 use super::runtime::sync::{AtomicU64, Mutex};
-use super::shared::Hub;
 use crate::machine::StateMachine;
-use crate::raft::{Fault, Index, Raft};
-use crate::storage::{Origin, Quarantine, QuarantineCause, Storage, StorageError};
+use crate::raft::{Index, Raft};
+use crate::storage::{Origin, Quarantine, QuarantineCause, Snapshots, Storage, StorageError};
 use crate::wire::replica::gauge;
-
-pub(super) use verifier::Verification;
-pub use verifier::Verifier;
 
 /// What a node knows of the history that its data directory belongs to.
 pub(super) struct History {
@@ -102,50 +99,37 @@ impl History {
     pub fn to_log(&self, index: Index) -> Index {
         index.saturating_sub(self.index_offset())
     }
-}
 
-impl<S: StateMachine> Hub<S> {
     /// The command with which `machine` has yet to start a new history.
-    pub(super) fn pending_fork(&self, machine: &S) -> Option<Bytes> {
-        let origin = self.files.history.origin?;
+    pub fn pending_fork(&self, machine: &impl StateMachine, disk: &Snapshots) -> Option<Bytes> {
+        let origin = self.origin?;
         // Called after each batch, so the clock is read only if a fork is due.
         machine.fork(origin.index, 0)?;
-        machine.fork(origin.index, self.files.snapshots.now_ms())
+        machine.fork(origin.index, disk.now_ms())
     }
 
     /// Quarantines the data directory, and returns the error with which the node has to stop;
     /// `None` if another thread has done so already.
-    fn quarantine(&self, cause: QuarantineCause, evidence: &str) -> Option<NodeError> {
-        let history = &self.files.history;
-        let mut imposed = history.imposed.lock();
+    pub fn quarantine(&self, cause: QuarantineCause, evidence: &str) -> Option<NodeError> {
+        let mut imposed = self.imposed.lock();
         if imposed.is_some() {
             return None;
         }
         *imposed = Some(cause);
-        Some(NodeError::Storage(
-            history.quarantine.impose(cause, evidence),
-        ))
+        Some(NodeError::Storage(self.quarantine.impose(cause, evidence)))
     }
 
-    /// Why this run has quarantined the data directory, if it has.
     pub fn quarantined(&self) -> Option<QuarantineCause> {
-        *self.files.history.imposed.lock()
+        *self.imposed.lock()
     }
 
-    /// Stops the node for a fault that the core has found. If the fault proves that the data
-    /// directory is unsafe, that is recorded first.
-    pub(super) fn stop_for(&self, fault: Fault) {
-        // While a cluster is founded, its leader may take a new directory for a lost one. A restart
-        // cures that, and a directory that is not admitted cannot vote.
-        let may_vote = self.with_raft(|raft| raft.is_admitted() || raft.configuration().index > 0);
-        if let Fault::AcknowledgedEntriesLost { acknowledged, last } = fault
-            && (may_vote || self.config.members.is_empty())
-        {
-            let evidence = format!(
-                "the node acknowledged the log up to {acknowledged} but holds it up to {last} only"
-            );
-            self.quarantine(QuarantineCause::RolledBack, &evidence);
+    /// The lineage by which a leader decides whether to add this node. A restored founder that
+    /// starts late has no lineage, but its untouched state is where the cluster's history begins.
+    pub fn lineage_to_join(&self, raft: &Raft) -> u64 {
+        let is_untouched = self.origin.is_some() && raft.configuration().index == 0;
+        match self.lineage(raft) {
+            0 if is_untouched => self.origin_lineage.load(Ordering::SeqCst),
+            lineage => lineage,
         }
-        self.stop(Some(NodeError::Fault(fault)));
     }
 }

@@ -15,9 +15,11 @@ use std::time::Duration;
 
 use ring::digest::{Context, SHA256};
 
+use super::digests::Results;
+use super::handshake::check_claimant;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
-use crate::node::runtime::sync::{self, Mutex, Nudger};
+use crate::node::runtime::sync;
 use crate::node::shared::Hub;
 use crate::node::snapshot::throttle::{Pace, Unhurried};
 use crate::raft::{Configuration, Index, NodeId};
@@ -37,65 +39,6 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// How long a diverged replica goes on answering status requests, so that the other members and
 /// `kvcli verify` see its digest.
 const LINGER: Duration = Duration::from_secs(2);
-
-/// What the verifier shares with the other threads.
-pub(in crate::node) struct Verification<S: StateMachine> {
-    /// The checkpoint to hash next. A later one replaces it.
-    pending: Mutex<Option<(Index, S::Snapshot)>>,
-    results: Mutex<Results>,
-    nudger: Mutex<Option<Nudger>>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Results {
-    /// The last checkpoint that was hashed, as clients see its index; 0 if none was.
-    index: Index,
-    digest: u64,
-    hash_ms: u64,
-    /// How many members have another digest at that checkpoint.
-    differing: u64,
-    /// At how many checkpoints since the start a member had another digest.
-    mismatches: u64,
-    /// The log index of the last installed snapshot, until an equal comparison confirms it.
-    copied: Option<Index>,
-}
-
-impl<S: StateMachine> Verification<S> {
-    pub fn new() -> Self {
-        Self {
-            pending: Mutex::new(None),
-            results: Mutex::new(Results::default()),
-            nudger: Mutex::new(None),
-        }
-    }
-
-    pub fn put(&self, checkpoint: (Index, S::Snapshot)) {
-        let _superseded = self.pending.lock().replace(checkpoint);
-        self.wake();
-    }
-
-    pub fn note_installed(&self, snapshot: Index) {
-        self.results.lock().copied = Some(snapshot);
-    }
-
-    pub fn wake(&self) {
-        if let Some(nudger) = &*self.nudger.lock() {
-            nudger.nudge();
-        }
-    }
-
-    pub fn gauges(&self) -> [(&'static str, u64); 6] {
-        let results = *self.results.lock();
-        [
-            (gauge::VERIFY_INDEX, results.index),
-            (gauge::VERIFY_DIGEST, results.digest),
-            (gauge::VERIFY_MS, results.hash_ms),
-            (gauge::VERIFY_DIFFERING, results.differing),
-            (gauge::VERIFY_MISMATCHES, results.mismatches),
-            (gauge::VERIFY_COPIED, results.copied.is_some().into()),
-        ]
-    }
-}
 
 /// Hashes checkpoints and compares the digests with those of the other members.
 #[derive(Default)]
@@ -181,7 +124,7 @@ impl Verifier {
         self.deadline = hub.uptime() + PATIENCE;
         let mut results = hub.verification.results.lock();
         *results = Results {
-            index: hub.files.history.to_client(index),
+            index: hub.history.to_client(index),
             digest,
             hash_ms: (hub.uptime() - began).as_millis() as u64,
             differing: 0,
@@ -216,7 +159,7 @@ impl Verifier {
         let Some(agreed) = agreed(&independent, members).filter(|it| *it != digest) else {
             return Ok(());
         };
-        hub.exchange(|replica| {
+        hub.update_and_send(|replica| {
             replica.abandon();
             replica.transfer(None);
         });
@@ -224,7 +167,8 @@ impl Verifier {
             "at revision {index} its state digest was {digest:013x}, and that of a majority \
              {agreed:013x}"
         );
-        hub.quarantine(QuarantineCause::Diverged, &evidence)
+        hub.history
+            .quarantine(QuarantineCause::Diverged, &evidence)
             .map_or(Ok(()), Err)
     }
 
@@ -241,7 +185,7 @@ impl Verifier {
             }
         };
         while !hub.is_stopping() {
-            hub.check_claimant();
+            check_claimant(hub);
             match self.step(hub, status_of) {
                 Ok(true) => nudged.wait_for(POLL),
                 Ok(false) => nudged.wait(),

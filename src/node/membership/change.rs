@@ -9,13 +9,14 @@
 //! whether it would make the change at all, and then to make it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use super::parse::check_address;
 use crate::machine::StateMachine;
+use crate::node::outcome::Tell;
+use crate::node::replica::Replica;
 use crate::node::replica::cluster_version::TooOld;
-use crate::node::replica::{End, Replica};
-use crate::node::runtime::sync::AtomicU64;
+use crate::node::replica::output::End;
+use crate::node::runtime::permit::Permit;
 use crate::node::shared::Hub;
 use crate::raft::{
     Change, ChangeError, Changed, Configuration, FolderId, Member, MemberRole, NodeId, RoleName,
@@ -23,9 +24,6 @@ use crate::raft::{
 use crate::wire::client::{Answer, Doubt};
 use crate::wire::handshake::PeerWelcome;
 use crate::wire::members::{ChangeRequest, JoinRequest};
-
-/// Takes the answer to a request. It must not block.
-pub type Tell = Box<dyn FnOnce(Answer) + Send>;
 
 /// How many addresses may be probed at a time. Further requests are told to try again later.
 const MAX_PROBES: u64 = 8;
@@ -136,153 +134,140 @@ enum Before {
     },
 }
 
-/// A place among the addresses that are being probed; free again when this is dropped.
-struct Place(Arc<AtomicU64>);
-
-impl Place {
-    fn take(probes: &Arc<AtomicU64>) -> Option<Self> {
-        let place = Self(probes.clone());
-        (probes.fetch_add(1, Ordering::SeqCst) < MAX_PROBES).then_some(place)
-    }
+/// Implements [`Shared::change`].
+pub fn change<S: StateMachine>(hub: &Arc<Hub<S>>, request: ChangeRequest, force: bool, tell: Tell) {
+    let target = |id, kind, address| Sought {
+        id,
+        kind,
+        address,
+        folder: None,
+        force,
+    };
+    let sought = match request {
+        ChangeRequest::Promote(id) => return tell(make(hub, &Change::Promote(id), force)),
+        ChangeRequest::Demote(id) => return tell(make(hub, &Change::Demote(id), force)),
+        ChangeRequest::Remove(id) => return tell(make(hub, &Change::Remove(id), force)),
+        ChangeRequest::Add { id, address, role } => target(id, Kind::Add(role), Some(address)),
+        ChangeRequest::Replace { id, address } => target(id, Kind::Replace, address),
+        ChangeRequest::Move { id, address } => target(id, Kind::Move, Some(address)),
+    };
+    seek(hub, sought, tell);
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
-    }
+/// Implements [`Shared::join`].
+pub fn join<S: StateMachine>(hub: &Arc<Hub<S>>, request: JoinRequest, tell: Tell) {
+    let sought = Sought {
+        id: request.id,
+        kind: Kind::Join {
+            role: request.role,
+            only_back: request.only_back,
+        },
+        address: Some(request.address),
+        folder: Some(request.folder),
+        force: false,
+    };
+    seek(hub, sought, tell);
 }
 
-impl<S: StateMachine> Hub<S> {
-    /// Changes the members as an operator asks, if this node leads. Never blocks: if an address has
-    /// to be probed, the answer comes from another thread.
-    pub fn change(self: &Arc<Self>, request: ChangeRequest, force: bool, tell: Tell) {
-        let seek = |id, kind, address| Sought {
-            id,
-            kind,
+fn seek<S: StateMachine>(hub: &Arc<Hub<S>>, sought: Sought, tell: Tell) {
+    if sought.id == 0 {
+        return tell(Answer::Invalid("0 is no node id".to_string()));
+    }
+    if let Some(Err(sentence)) = sought.address.as_deref().map(check_address) {
+        return tell(Answer::Invalid(sentence));
+    }
+    match hub.update_and_send(|replica| before(replica, sought)) {
+        Before::Ended(result) => tell(answer_to_change(hub, result)),
+        Before::Probe {
+            sought,
             address,
-            folder: None,
-            force,
-        };
-        let sought = match request {
-            ChangeRequest::Promote(id) => return tell(self.make(&Change::Promote(id), force)),
-            ChangeRequest::Demote(id) => return tell(self.make(&Change::Demote(id), force)),
-            ChangeRequest::Remove(id) => return tell(self.make(&Change::Remove(id), force)),
-            ChangeRequest::Add { id, address, role } => seek(id, Kind::Add(role), Some(address)),
-            ChangeRequest::Replace { id, address } => seek(id, Kind::Replace, address),
-            ChangeRequest::Move { id, address } => seek(id, Kind::Move, Some(address)),
-        };
-        self.seek(sought, tell);
+            refusal,
+        } => probe(hub, sought, address, refusal, tell),
     }
+}
 
-    /// Lets a node in that asks for itself, or gives it its place back, if this node leads.
-    pub fn join(self: &Arc<Self>, request: JoinRequest, tell: Tell) {
-        let sought = Sought {
-            id: request.id,
-            kind: Kind::Join {
-                role: request.role,
-                only_back: request.only_back,
-            },
-            address: Some(request.address),
-            folder: Some(request.folder),
-            force: false,
+fn probe<S: StateMachine>(
+    hub: &Arc<Hub<S>>,
+    sought: Sought,
+    address: String,
+    refusal: Option<String>,
+    tell: Tell,
+) {
+    let Some(place) = Permit::take(&hub.membership.probes, MAX_PROBES) else {
+        return tell(Answer::Busy);
+    };
+    let (id, at) = (sought.id, address.clone());
+    // The node may stop meanwhile, and its folder must not stay in use for that long.
+    let weak = Arc::downgrade(hub);
+    let then = move |answered: Result<PeerWelcome, String>| {
+        drop(place);
+        let hub = weak.upgrade().filter(|hub| !hub.is_stopping());
+        let Some(hub) = hub else {
+            return tell(Answer::Unknown(Doubt::ShuttingDown));
         };
-        self.seek(sought, tell);
-    }
-
-    fn seek(self: &Arc<Self>, sought: Sought, tell: Tell) {
-        if sought.id == 0 {
-            return tell(Answer::Invalid("0 is no node id".to_string()));
-        }
-        if let Some(Err(sentence)) = sought.address.as_deref().map(check_address) {
-            return tell(Answer::Invalid(sentence));
-        }
-        match self.exchange(|replica| before(replica, sought)) {
-            Before::Ended(result) => tell(self.answer_to_change(result)),
-            Before::Probe {
-                sought,
-                address,
-                refusal,
-            } => self.probe(sought, address, refusal, tell),
-        }
-    }
-
-    fn probe(
-        self: &Arc<Self>,
-        sought: Sought,
-        address: String,
-        refusal: Option<String>,
-        tell: Tell,
-    ) {
-        let Some(place) = Place::take(&self.probes) else {
-            return tell(Answer::Busy);
-        };
-        let (id, at) = (sought.id, address.clone());
-        // The node may stop meanwhile, and its folder must not stay in use for that long.
-        let hub = Arc::downgrade(self);
-        let then = move |answered: Result<PeerWelcome, String>| {
-            drop(place);
-            let hub = hub.upgrade().filter(|hub| !hub.is_stopping());
-            let Some(hub) = hub else {
-                return tell(Answer::Unknown(Doubt::ShuttingDown));
-            };
-            let vetted = answered.and_then(|welcome| {
-                let folder = hub.vet(&sought, &address, &welcome)?;
-                Ok((folder, welcome.level))
-            });
-            tell(match vetted {
-                Ok((folder, level)) => hub.let_in(&sought, (folder, level), &address),
-                Err(sentence) => Answer::Invalid(refusal.unwrap_or(sentence)),
-            });
-        };
-        self.transport().probe(id, &at, Box::new(then));
-    }
-
-    /// The folder that answers at an address, if it may come into the cluster.
-    fn vet(
-        &self,
-        sought: &Sought,
-        address: &str,
-        welcome: &PeerWelcome,
-    ) -> Result<FolderId, String> {
-        let ours = self.with_raft(|raft| raft.committed_configuration().configuration.lineage());
-        let (cluster, machine) = (&self.config.cluster, &self.identity);
-        let here = Here {
-            cluster,
-            machine,
-            lineage: ours,
-        };
-        here.vet(sought, address, welcome)
-    }
-
-    /// Makes the change for a node that has answered with this folder, and with the newest level
-    /// whose commands it can execute.
-    fn let_in(&self, sought: &Sought, (folder, level): (FolderId, u32), address: &str) -> Answer {
-        let change = sought.change(folder, address);
-        let result = self.exchange(|replica| {
-            // Under one lock: the level is raised by this very node, and not in between.
-            let may_come_in = replica.may_come_in(level);
-            may_come_in.map_err(|too_old| Refused::older(sought.id, level, too_old))?;
-            let changed = replica.change(&change, sought.force);
-            changed.map_err(|error| Refused::by(replica, &error))
+        let vetted = answered.and_then(|welcome| {
+            let folder = vet(&hub, &sought, &address, &welcome)?;
+            Ok((folder, welcome.level))
         });
-        self.answer_to_change(result)
-    }
-
-    /// Makes a change, or says why not.
-    fn make(&self, change: &Change, force: bool) -> Answer {
-        let result = self.exchange(|replica| {
-            let changed = replica.change(change, force);
-            changed.map_err(|error| Refused::by(replica, &error))
+        tell(match vetted {
+            Ok((folder, level)) => let_in(&hub, &sought, folder, level, &address),
+            Err(sentence) => Answer::Invalid(refusal.unwrap_or(sentence)),
         });
-        self.answer_to_change(result)
-    }
+    };
+    hub.transport().probe(id, &at, Box::new(then));
+}
 
-    fn answer_to_change(&self, result: Result<Changed, Refused>) -> Answer {
-        match result {
-            Ok(Changed { index, is_new }) => Answer::Changed { index, is_new },
-            Err(Refused::Ended(end)) => self.answer_to_end(end),
-            Err(Refused::Sentence(sentence)) => Answer::Invalid(sentence),
-        }
+/// The folder that answers at an address, if it may come into the cluster.
+fn vet<S: StateMachine>(
+    hub: &Hub<S>,
+    sought: &Sought,
+    address: &str,
+    welcome: &PeerWelcome,
+) -> Result<FolderId, String> {
+    let ours = hub.with_raft(|raft| raft.committed_configuration().configuration.lineage());
+    let (cluster, machine) = (&hub.config.cluster, &hub.identity);
+    let here = Here {
+        cluster,
+        machine,
+        lineage: ours,
+    };
+    here.vet(sought, address, welcome)
+}
+
+/// Makes the change for a node that has answered with this folder, and with the newest level
+/// whose commands it can execute.
+fn let_in<S: StateMachine>(
+    hub: &Hub<S>,
+    sought: &Sought,
+    folder: FolderId,
+    level: u32,
+    address: &str,
+) -> Answer {
+    let change = sought.change(folder, address);
+    let result = hub.update_and_send(|replica| {
+        // Under one lock: the level is raised by this very node, and not in between.
+        let may_come_in = replica.may_come_in(level);
+        may_come_in.map_err(|too_old| Refused::older(sought.id, level, too_old))?;
+        let changed = replica.change(&change, sought.force);
+        changed.map_err(|error| Refused::by(replica, &error))
+    });
+    answer_to_change(hub, result)
+}
+
+/// Makes a change, or says why not.
+fn make<S: StateMachine>(hub: &Hub<S>, change: &Change, force: bool) -> Answer {
+    let result = hub.update_and_send(|replica| {
+        let changed = replica.change(change, force);
+        changed.map_err(|error| Refused::by(replica, &error))
+    });
+    answer_to_change(hub, result)
+}
+
+fn answer_to_change<S: StateMachine>(hub: &Hub<S>, result: Result<Changed, Refused>) -> Answer {
+    match result {
+        Ok(Changed { index, is_new }) => Answer::Changed { index, is_new },
+        Err(Refused::Ended(end)) => hub.answer_to_end(end),
+        Err(Refused::Sentence(sentence)) => Answer::Invalid(sentence),
     }
 }
 
@@ -467,9 +452,10 @@ mod tests {
     #[test]
     fn no_more_addresses_are_probed_at_a_time_than_there_are_places() {
         let probes = Arc::default();
-        let places: Vec<Place> = std::iter::from_fn(|| Place::take(&probes)).collect();
+        let places: Vec<Permit> =
+            std::iter::from_fn(|| Permit::take(&probes, MAX_PROBES)).collect();
         assert_eq!(places.len() as u64, MAX_PROBES);
         drop(places);
-        assert!(Place::take(&probes).is_some());
+        assert!(Permit::take(&probes, MAX_PROBES).is_some());
     }
 }

@@ -8,13 +8,14 @@
 //! request is safe: the leader makes the change once.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::rejoin_check::others_of;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::config::Config;
+use crate::node::peers::handshake_rules::Estranged;
 use crate::node::shared::Hub;
 use crate::raft::{FolderId, LoggedConfiguration, NodeId, Raft};
 use crate::wire::client::{Answer, Ask};
@@ -152,12 +153,11 @@ impl Joiner {
     pub fn run<S: StateMachine>(mut self, hub: &Hub<S>) -> Result<(), NodeError> {
         if !self.at_once {
             // Whoever joins is nobody's witness, also after a crash.
-            let founds = || hub.founds.load(Ordering::SeqCst);
-            let is_stranger = || hub.is_stranger.load(Ordering::SeqCst) && !founds();
+            let must_join = || hub.membership.must_join();
             hub.wait_until(Duration::MAX, |replica| {
-                is_stranger() || is_member(replica.raft())
+                must_join() || is_member(replica.raft())
             });
-            if !is_stranger() {
+            if !must_join() {
                 return Ok(());
             }
             log::info!(
@@ -255,6 +255,37 @@ pub(crate) fn explain_waiting(id: NodeId, address: &str) {
          it in, and `kvcli member replace {id}={address}` gives it the place of a member that lost \
          its data folder"
     );
+}
+
+/// The function that the event loop calls when another node says that this one is outside.
+pub(crate) fn on_estranged<S: StateMachine>(hub: &Arc<Hub<S>>) -> Box<dyn Fn(&Estranged) + Send> {
+    let hub = Arc::downgrade(hub);
+    Box::new(move |notice| {
+        if let Some(hub) = hub.upgrade() {
+            estranged(&hub, notice);
+        }
+    })
+}
+
+/// Implements [`Shared::estranged`].
+pub fn estranged<S: StateMachine>(hub: &Hub<S>, estranged: &Estranged) {
+    let Some((folder, address)) = &estranged.known else {
+        return;
+    };
+    if !estranged.was_member {
+        let is_new = hub.membership.note_outside();
+        let own_address = hub.config.told_address(None);
+        if let (true, false, Some(own)) = (is_new, hub.config.rejoins, own_address) {
+            explain_waiting(hub.config.id, &own);
+        }
+        hub.look_again();
+    } else if folder.is_some() {
+        hub.stop(Some(NodeError::Replaced {
+            id: hub.config.id,
+            address: address.clone(),
+            index: estranged.configuration,
+        }));
+    }
 }
 
 #[cfg(test)]

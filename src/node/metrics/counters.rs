@@ -8,12 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::machine::StateMachine;
-use crate::net::{Kind, Overview, Spans, Totals};
+use crate::net::{Kind, Spans, Totals};
 use crate::node::outcome::Waiter;
-use crate::node::replica::End;
-use crate::node::shared::Hub;
-use crate::raft::{Event, NodeId, Raft, RoleName};
+use crate::node::replica::output::End;
+use crate::raft::{Event, NodeId, RoleName};
 
 /// How a request can end that was not executed, by the names in metrics.
 const OUTCOMES: [&str; 5] = ["not_leader", "busy", "no_space", "unknown", "invalid"];
@@ -80,7 +78,7 @@ impl Tally {
         }
     }
 
-    fn totals(&self) -> Totals {
+    pub fn totals(&self) -> Totals {
         let office = self.office.lock();
         let kinds = KINDS.iter().zip(&self.ended);
         let ended = kinds.flat_map(|((_, kind), counts)| {
@@ -96,22 +94,6 @@ impl Tally {
             snapshot_times: *self.snapshot_times.lock(),
             ended: ended.collect(),
             ..Totals::default()
-        }
-    }
-}
-
-impl<S: StateMachine> Hub<S> {
-    /// All that the node shows of itself, with so many clients.
-    pub(crate) fn overview(&self, clients: usize) -> Overview {
-        let mut totals = self.tally.totals();
-        self.stages.add_totals(&mut totals);
-        Overview {
-            status: self.status(),
-            members: self.members_report(),
-            durable: self.with_raft(Raft::durable_index),
-            totals,
-            clients,
-            waiting: self.replica().waiting(),
         }
     }
 }

@@ -14,7 +14,7 @@ use super::stages::Written;
 use crate::machine::StateMachine;
 use crate::net::{Asked, Kind};
 use crate::node::outcome::Waiter;
-use crate::node::replica::End;
+use crate::node::replica::output::End;
 use crate::node::runtime::sync::Mutex;
 use crate::wire::client::Doubt;
 

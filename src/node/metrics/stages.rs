@@ -22,8 +22,6 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-pub(crate) use super::round_trips::Acknowledged;
-
 use super::counters::KINDS;
 use super::histogram::Recent;
 use super::round_trips::Rounds;
@@ -31,6 +29,8 @@ use crate::net::{Asked, Sizes, Times, Totals};
 use crate::node::runtime::sync::{self, AtomicU64, Mutex};
 use crate::raft::Envelope;
 use crate::wire::client::Stage;
+
+pub(crate) use super::round_trips::Acknowledged;
 
 /// How long each stage of the node has taken lately.
 pub(crate) struct Stages {

@@ -266,7 +266,7 @@ impl Registrar {
                     "{} others know this node with this data folder: it may vote and acknowledge",
                     self.register.needed
                 );
-                hub.input(Replica::admit);
+                hub.update(Replica::admit);
             }
             Written::FoundsNoMore => {
                 log::info!(

@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::waiters::Read;
 use crate::machine::StateMachine;
-use crate::raft::{Entry, SnapshotMeta};
+use crate::raft::{Entry, Index, ReadId, SnapshotMeta};
 
 /// A read whose answer weighs more than this, in bytes, is left to the apply thread. A thread finds
 /// that out by gathering that many bytes and giving up, which costs about as much as to answer ten
@@ -182,6 +181,20 @@ impl<W> ReadyReads<W> {
             .chain(large)
             .map(|read| read.waiter)
     }
+}
+
+/// A read that waits.
+#[derive(Debug)]
+pub struct Read<W> {
+    pub(super) id: ReadId,
+    /// All entries up to this index must be applied before the read is answered; 0 until the index
+    /// is known.
+    pub(super) index: Index,
+    pub(super) deadline: u64,
+    /// The question that the client asks.
+    pub query: Bytes,
+    /// The waiter for the answer.
+    pub waiter: W,
 }
 
 #[cfg(test)]

@@ -24,7 +24,8 @@
 
 use bytes::Bytes;
 
-use super::{End, Replica};
+use super::Replica;
+use super::output::End;
 use crate::machine::StateMachine;
 use crate::raft::{EntryId, MemberProgress, NodeId, RoleName};
 

@@ -1,21 +1,12 @@
 //! What a node reports of the members: how far each is, and what a change waits for.
 
 use super::Replica;
-use crate::machine::StateMachine;
-use crate::node::shared::Hub;
 use crate::raft::{Configuration, Index, MemberProgress, MemberRole, NodeId, Raft, RoleName};
 use crate::wire::members::{MemberReport, MembersReport};
 
 /// A member that has not answered for this long is said not to answer, in milliseconds. Only people
 /// are told; the core has its own limits.
 const SILENT_MS: u64 = 1000;
-
-impl<S: StateMachine> Hub<S> {
-    /// What this node knows of the members.
-    pub fn members_report(&self) -> MembersReport {
-        self.replica().members_report()
-    }
-}
 
 impl<W> Replica<W> {
     /// What this node knows of the members. How far each is only a leader knows.

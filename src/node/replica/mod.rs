@@ -27,37 +27,10 @@ use crate::wire::client::Doubt;
 use apply_batch::{ReadyReads, Share, Takes, Work};
 use cluster_version::Levels;
 use disk_health::{DiskState, OwnDisk};
-use output::{Consequences, Errands, Left, Wanted};
+use output::{Consequences, End, Errands, Left, Wanted};
 use snapshot_policy::SnapshotDue;
 use timed_proposal::OwnWish;
 use waiters::{Reads, Writes};
-
-/// How a request ends without having been executed here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// Refused, not executed: this node does not lead.
-    NotLeader {
-        /// The role of this node.
-        role: RoleName,
-        /// The term of this node.
-        term: Term,
-        /// The leader that this node follows, if it knows one.
-        leader: Option<NodeId>,
-    },
-    /// Refused, not executed: too many requests wait already, too much of the leader's log is not
-    /// committed yet, or leadership is being transferred.
-    Busy,
-    /// Refused, not executed: the disk of this node, which leads, is full.
-    NoSpace,
-    /// Refused, not executed: a member cannot execute the commands of this
-    /// [level](crate::machine::StateMachine::newest_level) yet.
-    NotYet {
-        /// The command's level.
-        level: u32,
-    },
-    /// Not known: a write may still be executed; a read has no answer.
-    Unknown(Doubt),
-}
 
 /// A node's part of the cluster: its consensus, and the requests that wait for it.
 #[derive(Debug)]
@@ -76,8 +49,8 @@ pub struct Replica<W> {
     /// How many news of the members were handed out.
     news: u64,
     own_disk: OwnDisk,
-    pub(super) levels: Levels,
-    pub(super) own_wish: OwnWish,
+    levels: Levels,
+    own_wish: OwnWish,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
     /// it would hand out ids that the old cluster has used, so a leader serves nobody.
     pub(super) awaits_fork: bool,
@@ -273,6 +246,16 @@ impl<W> Replica<W> {
     fn is_overloaded(&self) -> bool {
         let (writes, reads) = self.waiting();
         self.raft.role() == RoleName::Leader && writes + reads >= self.max_waiting
+    }
+
+    /// Proposes the state machine's timed command if it is due. The next tick retries a refusal.
+    fn serve_machine(&mut self) {
+        if let Some(command) = self.own_wish.due(&self.raft)
+            && !self.awaits_lineage()
+            && let Some(id) = self.enter(command.clone())
+        {
+            self.own_wish.proposed = id;
+        }
     }
 
     fn refuse(&mut self, waiter: W, end: End) -> Option<EntryId> {

@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 
-use super::End;
 use super::apply_batch::{Share, Work};
 use super::disk_health::DiskNotice;
 use crate::raft::{
-    ConfigurationEvent, Envelope, Event, Fault, News, Part, PartRequest, Removed, Write,
+    ConfigurationEvent, Envelope, Event, Fault, News, NodeId, Part, PartRequest, Removed, RoleName,
+    Term, Write,
 };
+use crate::wire::client::Doubt;
 
 /// Which kinds of work a thread takes now. Each thread asks for its own kinds, when it has finished
 /// the work it took before; see [`Room`](crate::raft::Room).
@@ -115,4 +116,31 @@ pub struct Left {
     /// There is a snapshot to install or to take, or there are entries to execute or reads to
     /// answer.
     pub work: bool,
+}
+
+/// How a request ends without having been executed here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// Refused, not executed: this node does not lead.
+    NotLeader {
+        /// The role of this node.
+        role: RoleName,
+        /// The term of this node.
+        term: Term,
+        /// The leader that this node follows, if it knows one.
+        leader: Option<NodeId>,
+    },
+    /// Refused, not executed: too many requests wait already, too much of the leader's log is not
+    /// committed yet, or leadership is being transferred.
+    Busy,
+    /// Refused, not executed: the disk of this node, which leads, is full.
+    NoSpace,
+    /// Refused, not executed: a member cannot execute the commands of this
+    /// [level](crate::machine::StateMachine::newest_level) yet.
+    NotYet {
+        /// The command's level.
+        level: u32,
+    },
+    /// Not known: a write may still be executed; a read has no answer.
+    Unknown(Doubt),
 }

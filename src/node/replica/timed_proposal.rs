@@ -8,37 +8,28 @@
 
 use bytes::Bytes;
 
-use super::Replica;
-use crate::raft::EntryId;
+use crate::raft::{EntryId, Raft};
 
 #[derive(Debug, Default)]
 pub struct OwnWish {
     /// The cluster time from which on the machine wants the command, and the command.
     pub wish: Option<(u64, Bytes)>,
     /// The entry that was proposed last.
-    proposed: EntryId,
+    pub proposed: EntryId,
 }
 
-impl<W> Replica<W> {
-    /// Proposes the command that the machine wants, if this node leads and the time has come. If
-    /// the command is refused, because the disk is full or too much is under way, the next tick
-    /// tries again.
-    pub(crate) fn serve_machine(&mut self) {
-        let raft = self.raft();
-        let Some((from_ms, command)) = &self.own_wish.wish else {
-            return;
-        };
-        let proposed = self.own_wish.proposed;
+impl OwnWish {
+    /// The command to propose now, if this node leads and the command is due.
+    pub fn due(&self, raft: &Raft) -> Option<&Bytes> {
+        let (from_ms, command) = self.wish.as_ref()?;
+        let proposed = self.proposed;
         // An entry of an earlier term lies before the first one of this term, or is lost.
         let awaited = match proposed.term == raft.term() {
             true => Some(proposed.index),
             false => raft.leads_since(),
         };
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
-        if is_up_to_date && *from_ms <= raft.time_ms() && !self.awaits_lineage() {
-            let id = self.enter(command.clone());
-            self.own_wish.proposed = id.unwrap_or(proposed);
-        }
+        (is_up_to_date && *from_ms <= raft.time_ms()).then_some(command)
     }
 }
 
@@ -47,8 +38,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::node::{Share, Wanted};
-    use crate::raft::{Config, Configuration, Entry, HardState, Payload, Raft, RoleName};
+    use crate::node::{Replica, Share, Wanted};
+    use crate::raft::{Config, Configuration, Entry, HardState, Payload, RoleName};
 
     const SECOND: u64 = 1000;
 

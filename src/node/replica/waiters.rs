@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::apply_batch::{ReadyReads, Share, Takes};
+use super::apply_batch::{Read, ReadyReads, Share, Takes};
 use crate::raft::{EntryId, Index, ReadId, Term};
 
 /// How many reads are handed out at a time. The weight of their answers has a bound of its own;
@@ -110,20 +110,6 @@ pub(crate) struct Reads<W> {
     /// Reads that could be answered and whose answers proved to be large, the oldest first.
     large: VecDeque<Read<W>>,
     earliest: u64,
-}
-
-/// A read that waits.
-#[derive(Debug)]
-pub struct Read<W> {
-    id: ReadId,
-    /// All entries up to this index must be applied before the read is answered; 0 until the index
-    /// is known.
-    index: Index,
-    deadline: u64,
-    /// The question that the client asks.
-    pub query: Bytes,
-    /// The waiter for the answer.
-    pub waiter: W,
 }
 
 impl<W> Reads<W> {

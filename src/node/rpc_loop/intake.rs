@@ -7,12 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::machine::StateMachine;
+use crate::node::NodeError;
+use crate::node::apply_loop::validation::{self, in_message};
+use crate::node::apply_loop::{self};
 use crate::node::metrics::stages::Acknowledged;
 use crate::node::outcome::{Outcome, Waiter};
 use crate::node::replica::output::Wanted;
 use crate::node::runtime::sync;
 use crate::node::shared::Hub;
-use crate::raft::{Envelope, NodeId};
+use crate::raft::{Envelope, NodeId, Raft};
 use crate::wire::client::Answer;
 
 /// Gathers what one wake-up of the event loop brings in, and puts all of it into the replica under
@@ -52,7 +55,7 @@ impl<S: StateMachine> Intake<S> {
     /// A peer has sent a message. If it holds a command that this node cannot execute, the core
     /// does not see the message and the node stops; see [`admissible`](crate::node::apply_loop::validation).
     pub fn message(&mut self, envelope: Envelope) {
-        if !self.hub.takes(&envelope) {
+        if !accepts(&self.hub, &envelope) {
             return;
         }
         self.acknowledged.extend(Acknowledged::by(&envelope));
@@ -62,7 +65,7 @@ impl<S: StateMachine> Intake<S> {
     /// A client wants a command executed. A command that the state machine cannot execute is
     /// refused here: once it is in the log, no replica can go on.
     pub fn submit(&mut self, command: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
-        match self.hub.admit(&command) {
+        match validation::in_request(self.hub.execution.gate(), &command) {
             Ok(()) => {
                 let ticks = self.hub.deadline(timeout);
                 self.inputs.push(Input::Submit(command, ticks, waiter));
@@ -93,18 +96,34 @@ impl<S: StateMachine> Intake<S> {
         self.hub.stages.acknowledged(&self.acknowledged, at);
         self.acknowledged.clear();
         let inputs = self.inputs.drain(..);
-        self.hub
-            .exchange_and_execute(at, Wanted::MESSAGES, |replica| {
-                for input in inputs {
-                    match input {
-                        Input::Absent(peer) => replica.absent(peer),
-                        Input::Message(envelope) => replica.step(envelope),
-                        Input::Submit(command, ticks, waiter) => {
-                            replica.submit(command, ticks, waiter);
-                        }
-                        Input::Query(query, ticks, waiter) => replica.query(query, ticks, waiter),
+        apply_loop::update_and_apply(&self.hub, at, Wanted::MESSAGES, |replica| {
+            for input in inputs {
+                match input {
+                    Input::Absent(peer) => replica.absent(peer),
+                    Input::Message(envelope) => replica.step(envelope),
+                    Input::Submit(command, ticks, waiter) => {
+                        replica.submit(command, ticks, waiter);
                     }
+                    Input::Query(query, ticks, waiter) => replica.query(query, ticks, waiter),
                 }
-            });
+            }
+        });
     }
+}
+
+/// Whether a peer's message may be handed to the core. If it holds a command that this node
+/// could never execute, the node stops instead; see the module comment. Called without the
+/// replica's lock, for the gate reads every command.
+pub(crate) fn accepts<S: StateMachine>(hub: &Hub<S>, envelope: &Envelope) -> bool {
+    let Some(found) = in_message(hub.execution.gate(), envelope) else {
+        return true;
+    };
+    // The core drops a message of an earlier term without looking at its entries, so it does no
+    // harm there, and its sender may have been repaired since. The node's term never goes back:
+    // a message of an earlier term is still of an earlier term when the core gets it.
+    if envelope.term < hub.with_raft(Raft::term) {
+        return true;
+    }
+    hub.stop(Some(NodeError::Inadmissible(found)));
+    false
 }

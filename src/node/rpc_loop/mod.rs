@@ -1,26 +1,32 @@
 //! What the event loop calls: requests of clients and messages of peers become inputs.
 
+pub(crate) mod admin;
 pub(crate) mod intake;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::auth::confirmer;
 use super::auth::login::Logins;
+use super::auth::{access, confirmer};
+use super::history::handshake::judge_hello;
+use super::membership::change;
+use super::metrics::status;
 use super::outcome::Waiter;
 use super::peers::handshake::Greeter;
 use super::peers::tcp::Link;
 use super::runtime::scheduling::Worker;
 use super::runtime::sync;
+use super::runtime::threads::Threads;
 use super::shared::Hub;
-use super::{Handle, StartError};
+use super::{StartError, watch};
 use crate::machine::StateMachine;
 use crate::net::{Kind, Patience, Replies, ReplyTo, Service, TellWho};
 use crate::raft::{Envelope, NodeId, Raft};
 use crate::users::Who;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
+use admin::{snapshot, transfer};
 use intake::Intake;
 
 /// The node as the event loop sees it.
@@ -44,25 +50,27 @@ pub(super) struct NodeService<S: StateMachine> {
 
 impl<S: StateMachine> NodeService<S> {
     /// Starts the threads that the service needs.
-    pub fn start(node: &mut Handle<S>, greeter: Greeter, link: Link) -> Result<Self, StartError> {
-        let (hub, threads) = (node.hub.clone(), &mut node.threads);
+    pub fn start(
+        hub: &Arc<Hub<S>>,
+        threads: &mut Threads,
+        greeter: Greeter,
+        link: Link,
+    ) -> Result<Self, StartError> {
         let (logins, clerk) = Logins::new();
-        threads.start("login", &hub, move |hub| clerk.run(hub))?;
-        threads.start("confirm", &hub, move |hub| confirmer::run(hub, link))?;
+        threads.start("login", hub, move |hub| clerk.run(hub))?;
+        threads.start("confirm", hub, move |hub| confirmer::run(hub, link))?;
         hub.with_raft(|raft| greeter.notice(raft));
         Ok(Self {
             greeter,
             logins,
             intake: Intake::new(hub.clone()),
-            hub,
+            hub: hub.clone(),
             ask_for_status: Vec::new(),
             now: None,
             worker: Worker::new(),
         })
     }
-}
 
-impl<S: StateMachine> NodeService<S> {
     fn now(&mut self) -> Instant {
         *self.now.get_or_insert_with(sync::now)
     }
@@ -71,7 +79,7 @@ impl<S: StateMachine> NodeService<S> {
         if self.ask_for_status.is_empty() {
             return;
         }
-        let status = self.hub.status();
+        let status = status::status(&self.hub);
         let mut replies = Replies::new();
         for client in std::mem::take(&mut self.ask_for_status) {
             client.queue(Answer::Status(Box::new(status.clone())), &mut replies);
@@ -81,7 +89,7 @@ impl<S: StateMachine> NodeService<S> {
 
 impl<S: StateMachine> Service for NodeService<S> {
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
-        let judged = self.hub.judge_hello(&self.greeter, hello);
+        let judged = judge_hello(&self.hub, &self.greeter, hello);
         self.greeter.answer(judged)
     }
 
@@ -91,13 +99,13 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn confirm(&mut self, who: Who, patience: Patience, tell: TellWho) {
         let hub = self.hub.clone();
-        self.hub.confirm(patience, move |confirmed| {
-            tell(hub.confirmed_as(who, confirmed))
+        confirmer::confirm(&self.hub, patience, move |confirmed| {
+            tell(access::confirmed_as(&hub, who, confirmed))
         });
     }
 
     fn turns_strangers_away(&self) -> bool {
-        self.hub.turns_strangers_away()
+        access::turns_strangers_away(&self.hub)
     }
 
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str) {
@@ -118,10 +126,10 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn request(&mut self, request: Request, reply: ReplyTo) {
         let timeout = Duration::from_millis(request.timeout_ms.into());
-        if !self.hub.decides_at_once(&request.ask, reply.who()) {
+        if !access::decides_at_once(&self.hub, &request.ask, reply.who()) {
             return authorize_and_serve(&self.hub, request.ask, timeout, reply);
         }
-        let ask = match self.hub.entitled(request.ask, reply.who()) {
+        let ask = match access::entitled(&self.hub, request.ask, reply.who()) {
             Ok(ask) => ask,
             Err(denied) => return reply.send(denied),
         };
@@ -153,14 +161,14 @@ fn authorize_and_serve<S: StateMachine>(
     timeout: Duration,
     reply: ReplyTo,
 ) {
-    let (shared, arrived) = (hub.clone(), hub.uptime());
-    hub.authorize(ask, reply.who(), timeout, move |authorized| {
+    let (node, arrived) = (hub.clone(), hub.uptime());
+    access::authorize(hub, ask, reply.who(), timeout, move |authorized| {
         if let Some(who) = authorized.who.filter(|who| *who != reply.who()) {
             reply.confirm_as(who);
         }
-        let left = (arrived + timeout).saturating_sub(shared.uptime());
+        let left = (arrived + timeout).saturating_sub(node.uptime());
         match authorized.request {
-            Ok(ask) => serve(&shared, ask, left, reply),
+            Ok(ask) => serve(&node, ask, left, reply),
             Err(refusal) if authorized.who.is_none() => reply.send_last(refusal),
             Err(refusal) => reply.send(refusal),
         }
@@ -173,44 +181,16 @@ fn serve<S: StateMachine>(hub: &Arc<Hub<S>>, ask: Ask, timeout: Duration, reply:
     match ask {
         // Only the event loop takes these in.
         Ask::Submit(_) | Ask::Query(_) => reply.send(Answer::Busy),
-        Ask::Watch(question) => hub.watch(question, timeout, Waiter::Remote(reply)),
-        Ask::Status => reply.send(Answer::Status(Box::new(hub.status()))),
-        Ask::Members => reply.send(Answer::Members(Box::new(hub.members_report()))),
+        Ask::Watch(question) => watch::watch(hub, question, timeout, Waiter::Remote(reply)),
+        Ask::Status => reply.send(Answer::Status(Box::new(status::status(hub)))),
+        Ask::Members => {
+            let report = hub.replica().members_report();
+            reply.send(Answer::Members(Box::new(report)));
+        }
         Ask::Transfer(to) => reply.send(transfer(hub, to)),
         Ask::Snapshot => reply.send(snapshot(hub)),
-        Ask::Change { change, force } => hub.change(change, force, tell(reply)),
-        Ask::Join(request) => hub.join(request, tell(reply)),
-        Ask::Fetch { snapshot, offset } => hub.lend(snapshot, offset, tell(reply)),
+        Ask::Change { change, force } => change::change(hub, change, force, tell(reply)),
+        Ask::Join(request) => change::join(hub, request, tell(reply)),
+        Ask::Fetch { snapshot, offset } => admin::lend(hub, snapshot, offset, tell(reply)),
     }
-}
-
-/// Begins to hand leadership over. Returns whether that could be begun, or why not.
-pub fn transfer<S: StateMachine>(hub: &Hub<S>, to: Option<NodeId>) -> Answer {
-    let begun = hub.exchange(|replica| match replica.transfer(to) {
-        Some(_) => Ok(()),
-        None => Err((replica.raft().leader(), replica.not_leader())),
-    });
-    match begun {
-        Ok(()) => Answer::Transferring,
-        // The wanted node leads already. The request may be the repeat of one whose answer was
-        // lost.
-        Err((Some(leader), _)) if to == Some(leader) && leader == hub.config.id => {
-            Answer::Transferring
-        }
-        Err((Some(leader), _)) if leader == hub.config.id => Answer::Invalid(match to {
-            Some(to) => format!("node {to} is not another voter of this cluster"),
-            None => "there is no other voter to lead this cluster".to_string(),
-        }),
-        Err((_, not_leader)) => hub.answer_to_end(not_leader),
-    }
-}
-
-/// Begins to take a snapshot, and answers before it is written. The client watches the status for
-/// the end of it, because the event loop must not wait.
-pub fn snapshot<S: StateMachine>(hub: &Hub<S>) -> Answer {
-    hub.input(|replica| {
-        let is_there = !replica.want_snapshot();
-        let up_to = hub.files.history.to_client(replica.applying());
-        Answer::Snapshot { up_to, is_there }
-    })
 }

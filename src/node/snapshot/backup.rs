@@ -5,12 +5,8 @@
 
 use std::collections::VecDeque;
 
-use crate::machine::StateMachine;
-use crate::node::auth::confirmation::Stale;
-use crate::node::membership::change::Tell;
-use crate::node::nudge::Task;
+use crate::node::outcome::Tell;
 use crate::node::runtime::sync::Mutex;
-use crate::node::shared::Hub;
 use crate::raft::Index;
 use crate::storage::{Snapshots, StorageError};
 use crate::wire::client::Answer;
@@ -25,11 +21,11 @@ const MAX_WAITING: usize = 16;
 /// The pieces that clients have asked for, in the order in which they asked.
 #[derive(Default)]
 pub(crate) struct Lending {
-    waiting: Mutex<VecDeque<Wanted>>,
+    waiting: Mutex<VecDeque<BackupRead>>,
 }
 
 /// A piece of a snapshot that a client has asked for.
-pub(crate) struct Wanted {
+pub(crate) struct BackupRead {
     /// The last index that the snapshot covers.
     snapshot: Index,
     /// Where in the snapshot's file the piece begins.
@@ -38,35 +34,27 @@ pub(crate) struct Wanted {
     tell: Tell,
 }
 
-impl<S: StateMachine> Hub<S> {
-    /// Has the courier read a piece of the snapshot up to this index, for a client.
-    pub fn lend(&self, snapshot: Index, offset: u64, tell: Tell) {
-        // The snapshots of a diverged replica must not become backups.
-        if self.replica().is_abandoned() {
-            return tell(Answer::Invalid(Stale::Stopping.refusal()));
-        }
-        let mut waiting = self.files.lending.waiting.lock();
+impl Lending {
+    pub fn next(&self) -> Option<BackupRead> {
+        self.waiting.lock().pop_front()
+    }
+
+    /// Queues a request. Gives the callback back if the queue is full.
+    pub fn push(&self, snapshot: Index, offset: u64, tell: Tell) -> Result<(), Tell> {
+        let mut waiting = self.waiting.lock();
         if waiting.len() == MAX_WAITING {
-            drop(waiting);
-            return tell(Answer::Busy);
+            return Err(tell);
         }
-        waiting.push_back(Wanted {
-            snapshot: self.files.history.to_log(snapshot),
+        waiting.push_back(BackupRead {
+            snapshot,
             offset,
             tell,
         });
-        drop(waiting);
-        self.wake(Task::Carry);
+        Ok(())
     }
 }
 
-impl Lending {
-    pub fn next(&self) -> Option<Wanted> {
-        self.waiting.lock().pop_front()
-    }
-}
-
-impl Wanted {
+impl BackupRead {
     /// Reads the piece and answers the client.
     pub fn serve(self, files: &Snapshots) {
         let piece = files.lend(self.snapshot, self.offset, PIECE);

@@ -9,17 +9,12 @@ use std::time::Instant;
 use super::throttle::{Pace, Unhurried};
 use crate::machine::StateMachine;
 use crate::node::NodeError;
+use crate::node::apply_loop::state::Copied;
 use crate::node::disk::io_worker::stored_as;
 use crate::node::runtime::sync::{self, Nudged};
 use crate::node::shared::Hub;
-use crate::raft::{EntryId, Index, SnapshotMeta};
+use crate::raft::{EntryId, Index};
 use crate::storage::{Sealed, SnapshotInfo, SnapshotWriter, StorageError};
-
-/// A copy of the state, and what it stands for. The copy is made in O(1) between two commands.
-pub(crate) struct Copied<S: StateMachine> {
-    pub meta: SnapshotMeta,
-    pub state: S::Snapshot,
-}
 
 /// Writes copies of the state to the disk, one at a time. If a snapshot fails, the node goes on and
 /// its log stays as long as it is: nothing that was acknowledged depends on a snapshot.
@@ -61,8 +56,8 @@ impl<S: StateMachine> Taker<S> {
                     (hub.tally.snapshot_times.lock()).note(took.as_millis() as u64);
                     hub.tally.snapshots_taken.fetch_add(1, Ordering::Relaxed);
                     log::info!("snapshot up to {index}: {} bytes in {took:.1?}", info.bytes);
-                    hub.files.cut_log(hub);
-                    hub.input(|replica| replica.snapshot_taken(stored_as(info)));
+                    hub.compact_log();
+                    hub.update(|replica| replica.snapshot_taken(stored_as(info)));
                 }
                 Err(error) => {
                     tell_of_failure(index, &*error, hub.is_stopping());
@@ -74,7 +69,7 @@ impl<S: StateMachine> Taker<S> {
                         .snapshots
                         .newest()
                         .filter(|_| is_overtaken(&*error));
-                    hub.input(|replica| match there {
+                    hub.update(|replica| match there {
                         Some(info) => replica.snapshot_taken(stored_as(info)),
                         None => replica.snapshot_failed(),
                     });

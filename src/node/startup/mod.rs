@@ -2,3 +2,289 @@
 //! its threads.
 
 pub(crate) mod data_dir;
+pub(crate) mod parts;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::membership::join;
+use super::metrics::status;
+use super::nudge::between_threads;
+use super::peers::handshake::Greeter;
+use super::peers::handshake_rules::{Given, founding_digest};
+use super::peers::registry::{self, Register, Registrar};
+use super::peers::tcp::Tcp;
+use super::rpc_loop::NodeService;
+use super::runtime::clock::Clock;
+use super::runtime::sync;
+use super::shared::{Hub, Surroundings};
+use super::{Config, Danger, Handle, NodeError, Shares, StartError, Transport};
+use crate::machine::StateMachine;
+use crate::net::{self, Home, Net};
+use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
+use crate::wire::replica::Founding;
+use data_dir::{Opened, admin_address, check_is_told, joiner, listen_address, open, resolve};
+use parts::assemble;
+
+/// Starts nodes.
+///
+/// ```no_run
+/// use raftkv::kv::{Kv, Limits};
+/// use raftkv::node::{Config, Node};
+///
+/// let members = (1..=3).map(|id| (id, format!("127.0.0.1:{}", 7000 + id)));
+/// let node = Node::start(Config::new(1, members, "data/1"), Kv::new(Limits::default()))?;
+/// node.wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Node;
+
+impl Node {
+    /// Starts a node that keeps its log in the folder `config.data` and talks to its peers and
+    /// clients over TCP.
+    ///
+    /// # Errors
+    /// [`StartError`]: nothing has been started, and nothing on disk was changed but for what a
+    /// crash had left unfinished.
+    pub fn start<S: StateMachine>(config: Config, machine: S) -> Result<Handle<S>, StartError> {
+        Self::start_with(config, machine, |folder| {
+            Ok(Arc::new(RealDisk::open(folder)?))
+        })
+    }
+
+    /// As [`start`](Self::start), on the disk that `open_disk` makes of the folder `config.data`:
+    /// for tests with a disk that misbehaves.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn start_with<S: StateMachine>(
+        config: Config,
+        machine: S,
+        open_disk: impl FnOnce(&Path) -> Result<Arc<dyn Disk>, StorageError>,
+    ) -> Result<Handle<S>, StartError> {
+        // The settings are judged before any file is touched.
+        config.raft(0)?;
+        let admin = config.admin_listen.as_deref();
+        admin.map(resolve).transpose()?;
+        finish_interrupted(&config.data)?;
+        match config.data.exists() {
+            // There is no log that could say it.
+            false => {
+                check_is_told(&config, true)?;
+                listen_address(&config, None)?;
+            }
+            true => {
+                let listens = config.listens_at(None);
+                listens.as_deref().map(resolve).transpose()?;
+            }
+        }
+        let disk = open_disk(&config.data)?;
+        Self::serve(config, machine, &disk)
+    }
+
+    /// Starts a node that talks over TCP, on a disk that the caller has opened.
+    pub(super) fn serve<S: StateMachine>(
+        config: Config,
+        machine: S,
+        disk: &Arc<dyn Disk>,
+    ) -> Result<Handle<S>, StartError> {
+        let mut opened = open(&config, disk, &machine.identity())?;
+        let listen = listen_address(&config, opened.own_address(&config))?;
+        let admin = admin_address(&config, listen)?;
+        let listens: Vec<SocketAddr> = [listen].into_iter().chain(admin).collect();
+        let config = checked(config, &listens)?;
+        let known = opened.storage.peers()?;
+        let founders = config.members.keys().copied();
+        let (nudger, nudged) = sync::nudges();
+        let register = Register::new(&known, founders, Box::new(move || nudger.nudge()));
+        opened.admitted_by(&register);
+        let given = given(&config, &opened, machine.identity(), &register);
+        let mut net = Net::bind(net::Config {
+            listen,
+            admin,
+            id: config.id,
+            cluster: given.cluster.clone(),
+            machine: given.machine.clone(),
+            folder: known.own_folder(),
+            address: given.address.clone(),
+            founding: Founding::pack(opened.origin(), given.founding),
+            has_older_peers: given.has_older_peers,
+            peers: opened.contacts(&config),
+            reach: config.reach.clone(),
+            tls: config.tls.clone(),
+            limits: limits(),
+        })?;
+        let (stopper, writer) = (net.stopper(), register.clone());
+        let on_stop = Box::new(move || {
+            stopper.stop();
+            writer.stop();
+        });
+        let transport = transport(&config, &given, &register, &net);
+        let link = transport.link();
+        let mut handle = launch(config, machine, opened, Arc::new(transport), on_stop)?;
+        receive_guests(&given, &handle.hub, &mut net)?;
+        (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
+        if !register.is_founding() {
+            handle.hub.founds_no_more();
+        }
+        let (registrar, wake) = (Registrar::new(register.clone(), known), net.waker());
+        handle.threads.start("peers", &handle.hub, move |hub| {
+            registry::write(hub, registrar, &nudged, wake)
+        })?;
+        let on_estranged = join::on_estranged(&handle.hub);
+        let greeter = Greeter::new(given, register, net.announced(), on_estranged);
+        let service = NodeService::start(&handle.hub, &mut handle.threads, greeter, link)?;
+        handle.threads.start("rpc", &handle.hub, move |_| {
+            net.run(service).map_err(NodeError::Net)
+        })?;
+        say_who_gets_in(&handle.hub.config, listen);
+        Ok(handle)
+    }
+
+    /// Starts a node on a disk and a transport that the caller brings: for clusters within one
+    /// process. The caller hands the node's incoming messages to [`Handle::deliver`]. A node that
+    /// has lost its disk may come back under the same id only without [`Config::members`]: then it
+    /// counts for nothing before it has its place again.
+    ///
+    /// # Errors
+    /// [`StartError`]: nothing has been started.
+    pub fn start_on<S: StateMachine>(
+        config: Config,
+        machine: S,
+        disk: Arc<dyn Disk>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Handle<S>, StartError> {
+        let opened = open(&config, &disk, &machine.identity())?;
+        launch(config, machine, opened, transport, Box::new(|| {}))
+    }
+}
+
+/// Refuses to listen where everybody would get in. Returns settings that name the danger only if
+/// there is one.
+fn checked(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartError> {
+    let mut danger = None;
+    for address in listens {
+        let found = config.danger_at(*address).map_err(StartError::Config)?;
+        danger = danger.or(found.cloned());
+    }
+    config.danger = danger;
+    Ok(config)
+}
+
+/// Says who gets in at a node that listens here.
+fn say_who_gets_in(config: &Config, listen: SocketAddr) {
+    if let Some(Danger { what, .. }) = &config.danger {
+        log::warn!("INSECURE: this node listens at {listen}, and {what}");
+    } else if listen.ip().is_loopback() {
+        log::info!("only programs on this machine reach this node");
+    }
+}
+
+/// The way to the other nodes.
+fn transport(config: &Config, given: &Given, register: &Arc<Register>, net: &Net) -> Tcp {
+    Tcp {
+        address: given.address.clone(),
+        tls: config.tls.clone(),
+        peers: net.peers(),
+        announced: net.announced(),
+        lists: sync::AtomicU64::new(0),
+        register: register.clone(),
+        cluster: config.cluster.clone(),
+        reach: config.reach.clone(),
+    }
+}
+
+/// The limits on connections, by how many files this process may have open.
+fn limits() -> net::Limits {
+    let files = getrlimit(Resource::Nofile).current;
+    let files = files.and_then(|files| usize::try_from(files).ok());
+    let limits = net::Limits::within(files.unwrap_or(usize::MAX));
+    if let Some(files) = files
+        && limits != net::Limits::default()
+    {
+        log::warn!(
+            "this process may have {files} files open, so the node serves at most {} clients: \
+             raise the limit (ulimit -n, or LimitNOFILE of systemd) for more",
+            limits.max_clients
+        );
+    }
+    limits
+}
+
+/// What the node tells others of itself.
+fn given(config: &Config, opened: &Opened, machine: String, register: &Register) -> Given {
+    let address = config.told_address(opened.own_address(config));
+    let founders = config.members.keys().copied();
+    Given {
+        cluster: config.cluster.clone(),
+        machine,
+        founding: founding_digest(founders.filter(|_| register.is_founding())),
+        address: address.unwrap_or_default(),
+        seated: opened.seated,
+        has_older_peers: opened.storage.is_older(),
+        begins_anew: opened.anew.is_some(),
+    }
+}
+
+/// Has clients that speak other protocols received by those whom the settings name.
+fn receive_guests<S: StateMachine>(
+    given: &Given,
+    hub: &Arc<Hub<S>>,
+    net: &mut Net,
+) -> Result<(), StartError> {
+    let listens = net.local_addr();
+    let (observed, clients) = (hub.clone(), net.clients());
+    let (knowing, following) = (hub.clone(), hub.clone());
+    let home = Home {
+        cluster: given.cluster.clone(),
+        address: match given.address.is_empty() {
+            true => listens.to_string(),
+            false => given.address.clone(),
+        },
+        listens,
+        admin: net.admin_addr(),
+        names: hub.config.http_hosts.clone(),
+        tls: hub.config.tls.clone(),
+        users: Arc::new(move || knowing.known_users.all()),
+        requires_login: hub.config.requires_login,
+        leader_elsewhere: Arc::new(move || status::leader_elsewhere(&following)),
+        look: Arc::new(move || status::overview(&observed, clients())),
+        wake: Arc::new(net.waker()),
+    };
+    for make_host in &hub.config.hosts {
+        net.receive_guests(make_host(home.clone()).map_err(StartError::Thread)?);
+    }
+    Ok(())
+}
+
+/// Puts the parts of a node together and starts its threads, but for the event loop.
+pub(super) fn launch<S: StateMachine>(
+    config: Config,
+    machine: S,
+    opened: Opened,
+    transport: Arc<dyn Transport>,
+    on_stop: Box<dyn Fn() + Send + Sync>,
+) -> Result<Handle<S>, StartError> {
+    let mut core = config.raft(opened.seed)?;
+    core.admitted = opened.admitted;
+    let joiner = joiner(&config, &opened)?;
+    let (wake, sleepers) = between_threads();
+    let surroundings = Surroundings {
+        transport,
+        wake,
+        on_stop,
+        clock: Clock::default(),
+        shares: Shares::default(),
+    };
+    let opened = (opened.storage, opened.recovered);
+    let parts = assemble(config, core, machine, opened, surroundings, sync::now())?;
+    let mut handle = Handle::start_threads(parts, sleepers)?;
+    if let Some(joiner) = joiner {
+        let hub = handle.hub.clone();
+        handle.threads.start("join", &hub, |hub| joiner.run(hub))?;
+    }
+    Ok(handle)
+}

@@ -72,7 +72,7 @@ fn a_diverged_replica_confirms_nothing_and_lends_no_snapshot() {
     let node = store();
     let told = confirm(&node);
     let read = node.hub.begin_confirmation().unwrap();
-    node.hub.input(Replica::abandon);
+    node.hub.update(Replica::abandon);
     node.hub.finish_confirmation(&read, &leader_at(1));
     for told in [told, confirm(&node)] {
         assert_eq!(told.recv_timeout(PATIENCE), Ok(Err(Stale::Stopping)));

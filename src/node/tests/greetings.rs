@@ -156,7 +156,7 @@ fn a_node_that_hears_that_the_cluster_exists_founds_it_no_more_after_a_restart_e
     let (_third, hello) = third.welcomes(Standing::Witness);
     assert_eq!(hello.to, 3);
     // The thread `peers` ends when it has written that the node founds no more.
-    let founds = || node.hub.founds.load(std::sync::atomic::Ordering::SeqCst);
+    let founds = || node.hub.membership.is_founding();
     while founds() {
         assert!(Instant::now() < deadline, "it is not written down");
         std::thread::yield_now();
@@ -186,7 +186,7 @@ fn a_node_that_was_moved_while_it_runs_tells_those_that_do_not_know_it() {
         force: false,
     };
     let deadline = Instant::now() + PATIENCE;
-    while node.hub.address_of(1).as_ref() != Some(&moved) {
+    while node.hub.membership.address_of(1).as_ref() != Some(&moved) {
         let answer = node.ask(&ask, PATIENCE);
         // At first the folder of the founder is being entered into the log.
         assert!(Instant::now() < deadline, "{answer:?}");

@@ -7,7 +7,9 @@ use std::time::Duration;
 use super::{Machine, PATIENCE};
 use crate::machine::StateMachine;
 use crate::node::peers::handshake_rules::Estranged;
-use crate::node::{Config, NodeError, Transport, launch, open};
+use crate::node::startup::data_dir::open;
+use crate::node::startup::launch;
+use crate::node::{Config, NodeError, Transport};
 use crate::raft::{
     Configuration, Contact, Entry, EntryId, Envelope, FolderId, HardState, Index, Member,
     MemberRole, News, NodeId, Payload, RoleName, Write,
@@ -465,5 +467,5 @@ fn news_that_come_late_do_not_take_the_place_of_newer_ones() {
     };
     news(1002, "new:1");
     news(1001, "old:1");
-    assert_eq!(node.hub.address_of(2).as_deref(), Some("new:1"));
+    assert_eq!(node.hub.membership.address_of(2).as_deref(), Some("new:1"));
 }

@@ -20,11 +20,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::startup::data_dir::{Opened, open};
+use super::startup::launch;
 use super::*;
-use crate::machine::{At, Gate};
-use crate::raft::{Raft, RoleName};
-use crate::storage::SimDisk;
-use crate::wire::client::Doubt;
+use crate::machine::{At, Gate, StateMachine};
+use crate::raft::{Envelope, Raft, RoleName};
+use crate::storage::{Disk, SimDisk};
+use crate::wire::client::{Answer, Ask, Doubt};
 
 /// Longer than anything in these tests takes, on a busy machine too.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -1,9 +1,8 @@
 //! Work that a node which stops does not wait for.
 
-use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
 use std::time::Instant;
+use std::{io, thread};
 
 use bytes::Bytes;
 

@@ -19,11 +19,10 @@
 //! ([`scheduling`](super::runtime::scheduling)), also between a few answers and the next. Who asks the same
 //! question gets the same bytes, which are encoded once.
 
+pub(crate) mod inbox;
 pub(crate) mod registry;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,18 +31,16 @@ use super::NodeError;
 use super::auth::confirmation::Stale;
 use super::nudge::Task;
 use super::outcome::{Outcome, Waiter};
-use super::replica::End;
+use super::replica::output::End;
 use super::runtime::scheduling::Worker;
-use super::runtime::sync::{AtomicU64, Mutex, Nudged, thread};
+use super::runtime::sync::{Nudged, thread};
 use super::shared::Hub;
 use crate::machine::{Events, StateMachine};
 use crate::net::Replies;
 use crate::raft::Index;
 use crate::wire::client::Doubt;
+use inbox::{Arrival, Asker};
 use registry::Watchers;
-
-/// How many questions may wait. A further one is refused as busy.
-const MOST: u64 = 65_536;
 
 /// How often the task looks for clients that have left, and whether there is a leader, while
 /// nothing happens that would wake it.
@@ -58,129 +55,43 @@ const ANSWERS_AT_ONCE: usize = 16;
 
 type Question<S> = <<S as StateMachine>::Events as Events<<S as StateMachine>::Reply>>::Question;
 
-/// What the task that answers questions shares with the threads that bring questions and events.
-pub(super) struct Watching<R> {
-    /// The questions that have come since the task looked last; `None` when the node has stopped.
-    arrived: Mutex<Option<Vec<Arrival<R>>>>,
-    /// How many questions there are, those included that the task has not seen yet.
-    count: Arc<AtomicU64>,
-    /// The task has something to do from this moment on, in milliseconds since the node's start,
-    /// even if nobody wakes it.
-    look_at_ms: AtomicU64,
-}
-
-struct Arrival<R> {
-    question: Bytes,
-    /// When the question ends, as time since the node's start.
-    end: Duration,
-    asker: Asker<R>,
-}
-
-/// A client that waits for an answer, and the place that it takes up among those who may wait.
-struct Asker<R> {
-    waiter: Waiter<R>,
-    _place: Place,
-}
-
 /// Who waits for the same answer, and until when each of them does.
 type Askers<R> = Vec<(Duration, Asker<R>)>;
 
-struct Place(Arc<AtomicU64>);
-
-impl Place {
-    fn take(count: &Arc<AtomicU64>) -> Option<Self> {
-        let others = count.fetch_add(1, Ordering::SeqCst);
-        let place = Self(count.clone());
-        (others < MOST).then_some(place)
+/// Implements [`Shared::watch`].
+pub fn watch<S: StateMachine>(
+    hub: &Hub<S>,
+    question: Bytes,
+    timeout: Duration,
+    waiter: Waiter<S::Reply>,
+) {
+    let Some(place) = hub.watching.reserve() else {
+        return hub.end_all(vec![(waiter, End::Busy)]);
+    };
+    let timeout = timeout.min(hub.config.max_request_time);
+    let arrival = Arrival {
+        question,
+        end: hub.uptime() + timeout - (timeout / EARLY).min(LOOK_EVERY),
+        asker: Asker {
+            waiter,
+            _place: place,
+        },
+    };
+    match hub.watching.put(arrival) {
+        None => hub.wake(Task::Watch),
+        Some(late) => {
+            let end = End::Unknown(Doubt::ShuttingDown);
+            hub.end_all(vec![(late.asker.waiter, end)]);
+        }
     }
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
-impl<R> Watching<R> {
-    pub fn new() -> Self {
-        Self {
-            arrived: Mutex::new(Some(Vec::new())),
-            count: Arc::new(AtomicU64::new(0)),
-            look_at_ms: AtomicU64::new(u64::MAX),
-        }
-    }
-
-    /// How many questions wait.
-    pub fn count(&self) -> u64 {
-        self.count.load(Ordering::SeqCst)
-    }
-
-    /// Adds a question. Returns it if the node has stopped.
-    fn put(&self, arrival: Arrival<R>) -> Option<Arrival<R>> {
-        match &mut *self.arrived.lock() {
-            Some(arrived) => {
-                arrived.push(arrival);
-                None
-            }
-            None => Some(arrival),
-        }
-    }
-
-    fn take_arrived(&self) -> Vec<Arrival<R>> {
-        let mut arrived = self.arrived.lock();
-        arrived.as_mut().map(std::mem::take).unwrap_or_default()
-    }
-}
-
-impl<S: StateMachine> Hub<S> {
-    /// A client asks what has happened. The waiter gets an answer when there is something to tell,
-    /// or a little before `timeout` has passed.
-    pub fn watch(&self, question: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
-        let Some(place) = Place::take(&self.watching.count) else {
-            return self.end_all(vec![(waiter, End::Busy)]);
-        };
-        let timeout = timeout.min(self.config.max_request_time);
-        let arrival = Arrival {
-            question,
-            end: self.uptime() + timeout - (timeout / EARLY).min(LOOK_EVERY),
-            asker: Asker {
-                waiter,
-                _place: place,
-            },
-        };
-        match self.watching.put(arrival) {
-            None => self.wake(Task::Watch),
-            Some(late) => {
-                let end = End::Unknown(Doubt::ShuttingDown);
-                self.end_all(vec![(late.asker.waiter, end)]);
-            }
-        }
-    }
-
-    /// A batch is done, and the lock of the state machine is free again. If the batch has changed
-    /// something, those who wait for that are told.
-    pub(super) fn tell_watchers(&self, has_moved: bool) {
-        self.release_confirmed();
-        if has_moved && self.watching.count() > 0 {
-            self.wake(Task::Watch);
-        }
-    }
-
-    /// How a question ends at a node that follows no leader; `None` if it follows one.
-    fn refusal(&self) -> Option<End> {
-        Some(match self.followed_leader().err()? {
-            Stale::Stopping => End::Unknown(Doubt::ShuttingDown),
-            _ => self.replica().not_leader(),
-        })
-    }
-
-    /// Time has passed: wakes the task if it has something to do by now.
-    pub(super) fn mind_watchers(&self) {
-        let look_at_ms = self.watching.look_at_ms.load(Ordering::SeqCst);
-        if self.uptime().as_millis() >= u128::from(look_at_ms) {
-            self.wake(Task::Watch);
-        }
-    }
+/// How a question ends at a node that follows no leader; `None` if it follows one.
+fn refusal<S: StateMachine>(hub: &Hub<S>) -> Option<End> {
+    Some(match hub.followed_leader().err()? {
+        Stale::Stopping => End::Unknown(Doubt::ShuttingDown),
+        _ => hub.replica().not_leader(),
+    })
 }
 
 /// Answers the questions of clients that watch.
@@ -208,9 +119,9 @@ impl<S: StateMachine> Watcher<S> {
     pub fn step(&mut self, hub: &Hub<S>) {
         let arrived = hub.watching.take_arrived();
         if !(arrived.is_empty() && self.waiting.is_empty()) {
-            let (last, events) = hub.latest_events();
+            let (last, events) = hub.execution.latest_events();
             let now = hub.uptime();
-            let refusal = hub.refusal();
+            let refusal = refusal(hub);
             self.leaderless_since = refusal.and(self.leaderless_since.or(Some(now)));
             let mut answers = Answers::new(hub);
             self.tell(&events, &mut answers);
@@ -220,9 +131,7 @@ impl<S: StateMachine> Watcher<S> {
                 self.look_around(now, &events, refusal, &mut answers);
             }
         }
-        let look_at_ms = self.look_at().map(|at| at.as_millis() as u64);
-        let look_at_ms = look_at_ms.unwrap_or(u64::MAX);
-        hub.watching.look_at_ms.store(look_at_ms, Ordering::SeqCst);
+        hub.watching.wake_at(self.look_at());
     }
 
     /// When the task has to look around even if nobody wakes it; `None` if nobody waits.
@@ -318,7 +227,7 @@ impl<S: StateMachine> Watcher<S> {
             self.step(hub);
             nudged.wait();
         }
-        let arrived = hub.watching.arrived.lock().take().unwrap_or_default();
+        let arrived = hub.watching.close();
         let arrived = arrived.into_iter().map(|arrival| arrival.asker);
         let outcome = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
         let mut answers = Answers::new(hub);

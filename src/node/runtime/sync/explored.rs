@@ -12,6 +12,7 @@ use std::sync::{Arc, LazyLock, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::RecvTimeoutError;
+
 pub use shuttle::sync::atomic::{AtomicBool, AtomicU64};
 pub use shuttle::thread;
 

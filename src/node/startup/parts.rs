@@ -1,0 +1,142 @@
+//! Builds a node's shared state and tasks from what storage has recovered.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::machine::StateMachine;
+use crate::node::apply_loop::applier::{Executor, restore};
+use crate::node::apply_loop::state::Machine;
+use crate::node::apply_loop::validation;
+use crate::node::config::Config;
+use crate::node::disk::files::Files;
+use crate::node::disk::io_worker::{Courier, stored_as};
+use crate::node::disk::log_writer::Replicator;
+use crate::node::disk::scrubber::Scrubber;
+use crate::node::history::History;
+use crate::node::replica::Replica;
+use crate::node::replica::cluster_version::Levels;
+use crate::node::shared::{Hub, Surroundings};
+use crate::node::snapshot::writer::Taker;
+use crate::node::ticker::Ticker;
+use crate::node::watch::Watcher;
+use crate::node::{NodeError, StartError};
+use crate::raft::{self, Entry, EntryId, Payload, Raft, SnapshotMeta};
+use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
+use crate::users::Users;
+
+/// The parts of a node that does not run yet.
+pub struct Parts<S: StateMachine> {
+    /// The state that the tasks share, and the signals by which they wake each other.
+    pub hub: Arc<Hub<S>>,
+    /// Carries out [`Task::Replicate`].
+    pub replicator: Replicator,
+    /// Carries out [`Task::Carry`].
+    pub courier: Courier,
+    /// Carries out [`Task::TakeSnapshot`].
+    pub taker: Taker<S>,
+    /// Carries out [`Task::Watch`].
+    pub watcher: Watcher<S>,
+    /// Carries out [`Task::Tick`].
+    pub ticker: Ticker,
+    /// Carries out [`Task::Scrub`].
+    pub scrubber: Scrubber,
+}
+
+/// Puts a node together: the core with the settings `core` and the log that was found, and the
+/// machine with the state of the newest snapshot, if there is one. The core counts with the folder
+/// that `storage` has. `now` is the moment of the start.
+///
+/// # Errors
+/// [`StartError`] if the log holds a command that the machine cannot execute, or the machine cannot
+/// take over the snapshot. Nothing on disk was changed.
+pub fn assemble<S: StateMachine>(
+    config: Config,
+    core: raft::Config,
+    machine: S,
+    (storage, recovered): (Storage, Recovered),
+    surroundings: Surroundings,
+    now: Instant,
+) -> Result<Parts<S>, StartError> {
+    validation::in_log(&machine.gate(), &config.data, &recovered.entries)?;
+    let history = History::of(&storage)?;
+    let files = Files::of(&storage)?;
+    let identity = machine.identity();
+    let (machine, meta) = revive(machine, &files.snapshots, recovered.snapshot.as_ref())?;
+    let executor = Executor::behind(meta);
+    let logged = logged_users(&machine, executor.last(), &recovered.entries);
+    let snapshot = recovered.snapshot.clone().map(stored_as);
+    let core = raft::Config {
+        folder: storage.own_folder(),
+        level: machine.newest_level(),
+        has_older_founders: storage.is_older(),
+        ..core
+    };
+    let raft = Raft::restore(core, recovered.hard_state, snapshot, recovered.entries);
+    log::info!(
+        "node {} of cluster \"{}\" starts in term {} with a log up to {}",
+        config.id,
+        config.cluster,
+        raft.term(),
+        raft.last().index
+    );
+    let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
+        .with_levels(Levels::of(&machine).with_older_founders(storage.is_older()));
+    history.note_index_offset(machine.index_offset());
+    replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();
+    let machine = Machine::new(machine, executor);
+    let ticker = Ticker::new(&config.timing, now);
+    let scrubber = Scrubber::new(storage.scrub(), config.scrub);
+    let hub = Hub::new(
+        config,
+        identity,
+        replica,
+        machine,
+        files,
+        history,
+        surroundings,
+    );
+    if let Some((last, users)) = logged {
+        hub.known_users.set_logged(last, users);
+    }
+
+    Ok(Parts {
+        hub: Arc::new(hub),
+        replicator: Replicator::new(storage),
+        courier: Courier::default(),
+        taker: Taker::new(),
+        watcher: Watcher::new(),
+        ticker,
+        scrubber,
+    })
+}
+
+/// The last entry after `applied`, and the users that the log leads to; `None` if there is none.
+fn logged_users<S: StateMachine>(
+    machine: &S,
+    applied: EntryId,
+    log: &[Entry],
+) -> Option<(EntryId, Users)> {
+    let unapplied = &log[log.partition_point(|entry| entry.id.index <= applied.index)..];
+    let mut commands = unapplied.iter().filter_map(|entry| match &entry.payload {
+        Payload::Command(command) => Some((entry.id.index, command)),
+        _ => None,
+    });
+    Some((unapplied.last()?.id, machine.users_after(&mut commands)))
+}
+
+/// Restores the machine from `snapshot`, and returns it with the snapshot's meta data; without a
+/// snapshot, returns the machine as it is.
+fn revive<'a, S: StateMachine>(
+    machine: S,
+    files: &Snapshots,
+    snapshot: Option<&'a SnapshotInfo>,
+) -> Result<(S, Option<&'a SnapshotMeta>), StartError> {
+    let Some(SnapshotInfo { meta, .. }) = snapshot else {
+        return Ok((machine, None));
+    };
+    match restore(&machine, files, meta) {
+        Ok(restored) => Ok((restored, Some(meta))),
+        Err(NodeError::Storage(error)) => Err(error.into()),
+        Err(error) => Err(StartError::Restore(error)),
+    }
+}
