@@ -185,7 +185,8 @@ fn a_stop_ends_requests_while_their_clients_can_still_be_told_and_executes_nothi
     let commands = [(); 3].map(|()| start(&node, vec![0; 1 << 20].into()));
     begun.recv_timeout(PATIENCE).expect("the first one begins");
     let deadline = Instant::now() + PATIENCE;
-    while !node.wait_until(Duration::from_millis(10), |raft| raft.commit() >= 4) {
+    let end = commands[2].id().index;
+    while !node.wait_until(Duration::from_millis(10), |raft| raft.commit() >= end) {
         assert!(Instant::now() < deadline, "the commands are not committed");
     }
     let [first, _, last] = commands;

@@ -144,6 +144,20 @@ fn ten_thousand_who_watch_one_name_get_one_answer_and_who_hangs_up_waits_no_more
     wait_for(&node, 0);
 
     let mut clients = ask_all();
+    // A watch is counted before the `watch` thread registers it, and one that is still in the inbox
+    // gets an encoding of its own. The refusal of a later watch proves that the inbox was drained.
+    let mut last = Raw::open(&node, Caller::Client);
+    assert!(matches!(last.receive(), Welcome::Accepted { id: 1, .. }));
+    last.send(&Request {
+        id: 0,
+        timeout_ms: 25_000,
+        known: Index::MAX,
+        ask: Ask::Watch(Bytes::new()),
+    });
+    assert_eq!(
+        last.receive::<Response>().answer,
+        Answer::Invalid("no index".into())
+    );
     let rung = node.start("ring", PATIENCE);
     let rung = rung.unwrap_or_else(|end| panic!("refused: {end:?}"));
     let Outcome::Reply(index) = rung.wait(PATIENCE) else {
