@@ -108,12 +108,12 @@ impl Asking {
     /// Asks all of them at a time.
     fn round(&mut self, asked_for: Duration) -> Verdict {
         let ask = |address: &String| {
-            let cluster = (&*self.config.cluster, self.config.tls.as_ref());
+            let (cluster, tls) = (&*self.config.cluster, self.config.tls.as_ref());
             let own = self.config.told_address(None);
             let caller = Caller::Node {
                 address: own.unwrap_or_default(),
             };
-            match question(cluster, caller, address, &Ask::Members, TIMEOUT) {
+            match question(cluster, tls, caller, address, &Ask::Members, TIMEOUT) {
                 Ok(Answer::Members(report)) => Ok(report),
                 Ok(_) => Err(format!("at {address} is no node that knows its members")),
                 Err(sentence) => Err(sentence),

@@ -20,8 +20,11 @@ use crate::node::{ProbeEnd, Transport};
 use crate::raft::{Contact, Envelope, NodeId};
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask, Request, Response};
-use crate::wire::handshake::{Caller, Hello, MAGIC, MAX_HELLO, PeerWelcome, VERSION, Welcome};
+use crate::wire::handshake::{
+    Caller, HandshakeError, MAX_HELLO, PeerWelcome, Welcome, client_hello,
+};
 use crate::wire::members::MemberList;
+use crate::wire::spoken::Version;
 use crate::wire::{codec, frame};
 
 /// How long a probed address may take to answer.
@@ -75,7 +78,7 @@ impl Transport for Tcp {
         let tls = self.tls.clone();
         let thread = thread::Builder::new().name("probe".to_string());
         let started = thread.spawn(move || {
-            let answer = probe((&cluster, tls.as_ref()), id, &address, PROBE);
+            let answer = probe(&cluster, tls.as_ref(), id, &address, PROBE);
             then(answer);
         });
         if let Err(error) = started {
@@ -85,12 +88,11 @@ impl Transport for Tcp {
     }
 
     fn ask(&self, address: &str, ask: &Ask, timeout: Duration) -> Result<Answer, String> {
-        let address_of_own = self.address.clone();
         let caller = Caller::Node {
-            address: address_of_own,
+            address: self.address.clone(),
         };
-        let cluster = (&*self.cluster, self.tls.as_ref());
-        question(cluster, caller, address, ask, timeout)
+        let tls = self.tls.as_ref();
+        question(&self.cluster, tls, caller, address, ask, timeout)
     }
 }
 
@@ -139,11 +141,18 @@ impl Link {
             .set_nodelay(true)
             .map_err(|error| line.broken(&error))?;
         line.say(&self.cluster, self.caller.clone(), None)?;
-        match line.hear(MAX_HELLO)? {
-            Welcome::Refused(why) | Welcome::Denied(why) => Err(why),
-            Welcome::Accepted { .. } | Welcome::Peer(_) => Ok(line),
-        }
+        accepted(line.hear(MAX_HELLO)?, &self.cluster)?;
+        Ok(line)
     }
+}
+
+/// Validates a welcome. A refusal keeps the server's exact text, which callers match on.
+fn accepted(welcome: Welcome, cluster: &str) -> Result<(), String> {
+    let validated = welcome.validate(&mut cluster.to_string());
+    validated.map_err(|error| match error {
+        HandshakeError::Refused(why) => why,
+        other => other.to_string(),
+    })
 }
 
 fn request(ask: &Ask, timeout: Duration) -> Request {
@@ -155,12 +164,10 @@ fn request(ask: &Ask, timeout: Duration) -> Request {
     }
 }
 
-/// The name of the cluster whose nodes are asked, and with what they are called in TLS.
-type OfCluster<'a> = (&'a str, Option<&'a Arc<Credentials>>);
-
 /// Asks whoever is at an address, as a client of the cluster.
 pub(crate) fn question(
-    (cluster, tls): OfCluster<'_>,
+    cluster: &str,
+    tls: Option<&Arc<Credentials>>,
     caller: Caller,
     address: &str,
     ask: &Ask,
@@ -168,17 +175,13 @@ pub(crate) fn question(
 ) -> Result<Answer, String> {
     let mut line = Line::open(address, tls, timeout)?;
     line.say(cluster, caller, Some(&request(ask, timeout)))?;
-    match line.hear::<Welcome>(MAX_HELLO)? {
-        Welcome::Refused(why) | Welcome::Denied(why) => {
-            return Err(format!("at {address}: {why}"));
-        }
-        Welcome::Accepted { .. } | Welcome::Peer(_) => {}
-    }
+    accepted(line.hear(MAX_HELLO)?, cluster).map_err(|why| format!("at {address}: {why}"))?;
     line.hear::<Response>(MAX_ANSWER).map(|it| it.answer)
 }
 
 fn probe(
-    (cluster, tls): OfCluster<'_>,
+    cluster: &str,
+    tls: Option<&Arc<Credentials>>,
     id: NodeId,
     address: &str,
     timeout: Duration,
@@ -246,13 +249,7 @@ impl Line {
         caller: Caller,
         request: Option<&Request>,
     ) -> Result<(), String> {
-        let hello = Hello {
-            version: VERSION,
-            cluster: cluster.to_string(),
-            caller,
-        };
-        let mut bytes = MAGIC.to_vec();
-        frame::put(&hello, &mut bytes);
+        let mut bytes = client_hello(Version::Present, cluster, &caller);
         if let Some(request) = request {
             frame::put(request, &mut bytes);
         }
@@ -342,7 +339,7 @@ mod tests {
                 socket.write_all(&answer).unwrap();
                 let _ = socket.read_to_end(&mut Vec::new());
             });
-            probe(("blue", None), 4, &address, timeout)
+            probe("blue", None, 4, &address, timeout)
         })
     }
 
@@ -383,7 +380,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);
-        let why = probe(("blue", None), 4, &address, LONG).expect_err("nobody listens");
+        let why = probe("blue", None, 4, &address, LONG).expect_err("nobody listens");
         assert!(why.starts_with("nobody answers at 127.0.0.1:"), "{why}");
     }
 }
