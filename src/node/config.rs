@@ -193,7 +193,7 @@ impl Config {
     pub fn raft(&self, seed: u64) -> Result<raft::Config, StartError> {
         self.timing.validate().map_err(StartError::Config)?;
         self.validate_reach().map_err(StartError::Config)?;
-        self.check_told_address().map_err(StartError::Config)?;
+        self.validate_advertised().map_err(StartError::Config)?;
         let founding = Configuration::founding(self.members.clone());
         let mut config = raft::Config::new(self.id, founding, seed);
         let tick = self.timing.tick.as_millis().max(1);
@@ -224,32 +224,34 @@ impl Config {
 
     /// A node of `reach` that is no member is no mistake: it may become a member later.
     fn validate_reach(&self) -> Result<(), String> {
-        match self.reach.contains_key(&self.id) {
-            true => Err(format!(
+        if self.reach.contains_key(&self.id) {
+            Err(format!(
                 "the addresses at which to reach other nodes name node {}, which is this node: a \
                  node does not dial itself",
                 self.id
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
     /// Nobody can dial the address on which a node listens everywhere.
-    fn check_told_address(&self) -> Result<(), String> {
-        let told = self.told_address(None).unwrap_or_default();
+    fn validate_advertised(&self) -> Result<(), String> {
+        let told = self.advertised_address(None).unwrap_or_default();
         let everywhere = ["0.0.0.0:", "[::]:"];
-        match everywhere.iter().any(|host| told.starts_with(host)) && !self.join.is_empty() {
-            false => Ok(()),
-            true => Err(format!(
+        if everywhere.iter().any(|host| told.starts_with(host)) && !self.join.is_empty() {
+            Err(format!(
                 "{told} is no address at which other nodes reach this one: name that one as well, \
                  with --address HOST:PORT"
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 
     /// Where the others are told to reach this node, if its log has it at the address `logged`. The
     /// log comes before the list of the first start, which may be out of date.
-    pub(super) fn told_address(&self, logged: Option<String>) -> Option<String> {
+    pub(super) fn advertised_address(&self, logged: Option<String>) -> Option<String> {
         let own = self.members.get(&self.id).or(self.listen.as_ref());
         let told = self.address.clone().or(logged);
         told.or_else(|| own.cloned())

@@ -11,13 +11,13 @@ use super::history::verifier::Verifier;
 use super::membership::change;
 use super::metrics::stages::Acknowledged;
 use super::metrics::status;
-use super::nudge::Sleepers;
-use super::outcome::{Outcome, Pending, Tell, channel, receive};
+use super::nudge::Receivers;
+use super::outcome::{AnswerCallback, Outcome, Pending, channel, receive};
 use super::rpc_loop::admin;
 use super::rpc_loop::intake::accepts;
 use super::runtime::sync::{self, Receiver, bounded};
 use super::runtime::threads::Threads;
-use super::shared::Hub;
+use super::shared::Shared;
 use super::startup::parts::Parts;
 use super::{NodeError, StartError, watch};
 use crate::machine::StateMachine;
@@ -33,7 +33,7 @@ use super::replica::Replica;
 
 /// A running node. Dropping it stops the node.
 pub struct Handle<S: StateMachine> {
-    pub(super) hub: Arc<Hub<S>>,
+    pub(super) shared: Arc<Shared<S>>,
     pub(super) threads: Threads,
     pub(super) address: Option<SocketAddr>,
     pub(super) admin_address: Option<SocketAddr>,
@@ -41,9 +41,9 @@ pub struct Handle<S: StateMachine> {
 
 impl<S: StateMachine> Handle<S> {
     /// Starts a thread for each task.
-    pub(super) fn start_threads(parts: Parts<S>, sleepers: Sleepers) -> Result<Self, StartError> {
+    pub(super) fn start_threads(parts: Parts<S>, receivers: Receivers) -> Result<Self, StartError> {
         let Parts {
-            hub,
+            hub: shared,
             replicator,
             courier,
             taker,
@@ -53,13 +53,13 @@ impl<S: StateMachine> Handle<S> {
         } = parts;
         // If a thread cannot be started, the handle is dropped, which ends those that run already.
         let mut handle = Self {
-            hub: hub.clone(),
+            shared: shared.clone(),
             threads: Threads::default(),
             address: None,
             admin_address: None,
         };
         let threads = &mut handle.threads;
-        let Sleepers {
+        let Receivers {
             apply,
             replicate,
             carry,
@@ -67,17 +67,23 @@ impl<S: StateMachine> Handle<S> {
             watch,
             tick,
             scrub,
-        } = sleepers;
-        threads.start("apply", &hub, move |hub| apply_loop::run(hub, &apply))?;
-        threads.start("replicator", &hub, move |hub| {
-            replicator.run(hub, &replicate)
+        } = receivers;
+        threads.start("apply", &shared, move |shared| {
+            apply_loop::run(shared, &apply)
         })?;
-        threads.start("courier", &hub, move |hub| courier.run(hub, &carry))?;
-        threads.start("snapshot", &hub, move |hub| taker.run(hub, &take_snapshot))?;
-        threads.start("watch", &hub, move |hub| watcher.run(hub, &watch))?;
-        threads.start("scrub", &hub, move |hub| scrubber.run(hub, &scrub))?;
-        threads.start("verify", &hub, |hub| Verifier::default().run(hub))?;
-        threads.start("ticker", &hub, move |hub| ticker.run(hub, &tick))?;
+        threads.start("replicator", &shared, move |shared| {
+            replicator.run(shared, &replicate)
+        })?;
+        threads.start("courier", &shared, move |shared| {
+            courier.run(shared, &carry)
+        })?;
+        threads.start("snapshot", &shared, move |shared| {
+            taker.run(shared, &take_snapshot)
+        })?;
+        threads.start("watch", &shared, move |shared| watcher.run(shared, &watch))?;
+        threads.start("scrub", &shared, move |shared| scrubber.run(shared, &scrub))?;
+        threads.start("verify", &shared, |shared| Verifier::default().run(shared))?;
+        threads.start("ticker", &shared, move |shared| ticker.run(shared, &tick))?;
         Ok(handle)
     }
 
@@ -102,12 +108,12 @@ impl<S: StateMachine> Handle<S> {
         timeout: Duration,
     ) -> Result<Pending<S::Reply>, Outcome<S::Reply>> {
         let command = command.into();
-        validation::in_request(self.hub.execution.gate(), &command).map_err(Outcome::Invalid)?;
+        validation::in_request(self.shared.execution.gate(), &command).map_err(Outcome::Invalid)?;
         let (waiter, outcome) = channel();
-        let ticks = self.hub.deadline(timeout);
+        let ticks = self.shared.deadline(timeout);
         // The replicator is woken. It sends the entry to the followers and writes it.
         let id = self
-            .hub
+            .shared
             .update(|replica| replica.submit(command, ticks, waiter));
         match id {
             Some(id) => Ok(Pending { id, outcome }),
@@ -118,9 +124,9 @@ impl<S: StateMachine> Handle<S> {
     /// Answers a query by a linearizable read.
     pub fn query(&self, query: impl Into<Bytes>, timeout: Duration) -> Outcome<S::Reply> {
         let (waiter, outcome) = channel();
-        let ticks = self.hub.deadline(timeout);
+        let ticks = self.shared.deadline(timeout);
         let query = query.into();
-        self.hub
+        self.shared
             .update_and_send(|replica| replica.query(query, ticks, waiter));
         receive(&outcome, timeout)
     }
@@ -129,7 +135,7 @@ impl<S: StateMachine> Handle<S> {
     /// node answers that knows a leader; see [`Events`](crate::machine::Events).
     pub fn watch(&self, question: impl Into<Bytes>, timeout: Duration) -> Outcome<S::Reply> {
         let (waiter, outcome) = channel();
-        watch::watch(&self.hub, question.into(), timeout, waiter);
+        watch::watch(&self.shared, question.into(), timeout, waiter);
         receive(&outcome, timeout)
     }
 
@@ -143,100 +149,102 @@ impl<S: StateMachine> Handle<S> {
             Ask::Query(query) => self.query(query.clone(), timeout),
             Ask::Watch(question) => self.watch(question.clone(), timeout),
             Ask::Status => return Answer::Status(Box::new(self.status())),
-            Ask::Transfer(to) => return admin::transfer(&self.hub, *to),
-            Ask::Snapshot => return admin::snapshot(&self.hub),
+            Ask::Transfer(to) => return admin::transfer(&self.shared, *to),
+            Ask::Snapshot => return admin::snapshot(&self.shared),
             Ask::Members => return Answer::Members(Box::new(self.members())),
             Ask::Change { change, force } => {
-                let (tell, answer) = answer_channel();
-                change::change(&self.hub, change.clone(), *force, tell);
+                let (respond, answer) = answer_channel();
+                change::change(&self.shared, change.clone(), *force, respond);
                 return received(&answer, timeout);
             }
             Ask::Join(request) => {
-                let (tell, answer) = answer_channel();
-                change::join(&self.hub, request.clone(), tell);
+                let (respond, answer) = answer_channel();
+                change::join(&self.shared, request.clone(), respond);
                 return received(&answer, timeout);
             }
             Ask::Fetch { snapshot, offset } => {
-                let (tell, answer) = answer_channel();
-                admin::lend(&self.hub, *snapshot, *offset, tell);
+                let (respond, answer) = answer_channel();
+                admin::lend(&self.shared, *snapshot, *offset, respond);
                 return received(&answer, timeout);
             }
         };
-        self.hub.answer(outcome)
+        self.shared.answer(outcome)
     }
 
     /// What the node knows of the members.
     pub fn members(&self) -> MembersReport {
-        self.hub.replica().members_report()
+        self.shared.replica().members_report()
     }
 
     /// The committed list of members, if it is newer than the one with this index: what a client
     /// is told with an answer.
     pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
-        self.hub.membership.members_after(known)
+        self.shared.membership.members_after(known)
     }
 
     /// What the node says of itself to whoever probes its address.
     pub fn introduction(&self) -> PeerWelcome {
-        status::introduction(&self.hub, Standing::Member)
+        status::introduction(&self.shared, Standing::Member)
     }
 
     /// Hands over messages that have reached this node by another way than its own sockets.
     pub fn deliver(&self, messages: impl IntoIterator<Item = Envelope>) {
         let messages = messages.into_iter();
-        let messages: Vec<Envelope> = messages.filter(|m| accepts(&self.hub, m)).collect();
+        let messages: Vec<Envelope> = messages.filter(|m| accepts(&self.shared, m)).collect();
         let acknowledged = messages.iter().filter_map(Acknowledged::by);
         let acknowledged: Vec<Acknowledged> = acknowledged.collect();
-        self.hub.stages.acknowledged(&acknowledged, sync::now());
+        self.shared.stages.acknowledged(&acknowledged, sync::now());
         let messages = messages.into_iter();
-        self.hub
+        self.shared
             .update_and_send(|replica| messages.for_each(|message| replica.step(message)));
     }
 
     /// Begins to take a snapshot, or notes that one is to be taken when the present one is done.
     /// Returns whether one is to come: none is, if nothing was executed since the last one.
     pub fn take_snapshot(&self) -> bool {
-        self.hub.update(|replica| replica.want_snapshot())
+        self.shared.update(|replica| replica.want_snapshot())
     }
 
     /// Lets one tick pass, for a test in which time stands still.
     #[cfg(feature = "shuttle")]
     pub fn tick(&self) {
-        self.hub.update_and_send(Replica::tick);
+        self.shared.update_and_send(Replica::tick);
     }
 
     /// The node's status, as clients get it.
     pub fn status(&self) -> Status {
-        status::status(&self.hub)
+        status::status(&self.shared)
     }
 
     /// Calls `look` with the consensus core.
     pub fn with_raft<T>(&self, look: impl FnOnce(&Raft) -> T) -> T {
-        self.hub.with_raft(look)
+        self.shared.with_raft(look)
     }
 
     /// How many ticks have passed since the node started. While the node is alive, the number
     /// grows.
     pub fn ticks(&self) -> u64 {
-        self.hub.replica().ticks()
+        self.shared.replica().ticks()
     }
 
     /// Calls `look` with the state machine, between two commands.
     pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
-        self.hub.execution.with_machine(look)
+        self.shared.execution.with_machine(look)
     }
 
     /// Waits until the node's core satisfies a condition that a change of role or of the applied
     /// index can bring about. Returns whether it does before the time is up.
     pub fn wait_until(&self, timeout: Duration, mut holds: impl FnMut(&Raft) -> bool) -> bool {
-        self.hub
+        self.shared
             .wait_until(timeout, |replica| holds(replica.raft()))
     }
 
     /// Hands leadership over, if this node leads and another voter can take over. Returns whether
     /// this node does not lead any more when `timeout` has passed.
     pub fn resign(&self, timeout: Duration) -> bool {
-        let successor = self.hub.update_and_send(|replica| replica.transfer(None));
+        let successor = self
+            .shared
+            .update_and_send(|replica| replica.transfer(None));
         // There is no other voter to lead, so nothing is to be waited for.
         let timeout = successor.map_or(Duration::ZERO, |_| timeout);
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)
@@ -244,23 +252,23 @@ impl<S: StateMachine> Handle<S> {
 
     /// Names the users who get diagnostics without a quorum while this node's log has no user.
     pub fn expect_users(&self, users: Users) {
-        self.hub.known_users.set_configured(users);
+        self.shared.known_users.set_configured(users);
     }
 
     /// Why the node has quarantined its data directory, if it has.
     pub fn quarantined(&self) -> Option<QuarantineCause> {
-        self.hub.history.quarantined()
+        self.shared.history.quarantined()
     }
 
     /// Whether the node stops, or has stopped.
     pub fn is_stopping(&self) -> bool {
-        self.hub.is_stopping()
+        self.shared.is_stopping()
     }
 
     /// Stops the node and waits until its threads have ended, unless one of them is the caller.
     /// Requests that are under way end as unknown; later requests end as unknown at once.
     pub fn shutdown(&self) {
-        self.hub.stop(None);
+        self.shared.stop(None);
         self.join();
     }
 
@@ -269,9 +277,9 @@ impl<S: StateMachine> Handle<S> {
     /// # Errors
     /// [`NodeError`] if it stopped for another reason than [`shutdown`](Self::shutdown).
     pub fn wait(&self) -> Result<(), NodeError> {
-        self.hub.wait_for_end();
+        self.shared.wait_for_end();
         self.join();
-        self.hub.failure().map_or(Ok(()), Err)
+        self.shared.failure().map_or(Ok(()), Err)
     }
 
     fn join(&self) {
@@ -280,11 +288,11 @@ impl<S: StateMachine> Handle<S> {
 }
 
 /// A channel for one answer.
-fn answer_channel() -> (Tell, Receiver<Answer>) {
+fn answer_channel() -> (AnswerCallback, Receiver<Answer>) {
     let (sender, answer) = bounded(1);
     // If the receiver has given up, sending fails, and no one waits for the answer.
-    let tell = move |answer| drop(sender.try_send(answer));
-    (Box::new(tell), answer)
+    let respond = move |answer| drop(sender.try_send(answer));
+    (Box::new(respond), answer)
 }
 
 fn received(answer: &Receiver<Answer>, timeout: Duration) -> Answer {

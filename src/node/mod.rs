@@ -41,6 +41,7 @@ mod runtime;
 mod shared;
 mod snapshot;
 mod startup;
+#[doc(hidden)]
 pub mod steps;
 #[cfg(test)]
 mod tests;
@@ -53,13 +54,27 @@ pub use config::{Config, Danger, Timing};
 pub use error::{NodeError, StartError};
 pub use handle::Handle;
 pub use membership::parse::{check_address, parse_members};
-pub use membership::rejoin_check::can_begin_anew;
 pub use outcome::{Outcome, Pending};
-pub use replica::apply_batch::{Read, ReadyReads, Share, Shares, Takes, Work};
-pub use replica::cluster_version::{Lacking, Levels};
-pub use replica::disk_health::{DiskNotice, DiskState, Trouble};
-pub use replica::output::{Consequences, End, Errands, Left, Wanted};
+pub use replica::output::End;
 pub use startup::Node;
-pub use transport::{ProbeEnd, Transport};
+pub use transport::{ProbeCallback, Transport};
 
-pub use replica::Replica;
+// For the programs and the simulator.
+#[doc(hidden)]
+pub use self::{
+    membership::rejoin_check::check_rejoin,
+    replica::Replica,
+    replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, Read, ReadyReads},
+    replica::cluster_version::{ClusterVersion, VersionBlockers},
+    replica::disk_health::{DiskNotice, DiskProblem, DiskState},
+    replica::output::{Ready, ReadyFilter, Remaining, SnapshotJobs},
+};
+
+// The names of 0.2.0.
+#[doc(hidden)]
+pub use self::{
+    ApplyBatch as Work, ApplyBudget as Share, ApplyBudgets as Shares, ApplyScope as Takes,
+    ClusterVersion as Levels, DiskProblem as Trouble, ProbeCallback as ProbeEnd,
+    Ready as Consequences, ReadyFilter as Wanted, Remaining as Left, SnapshotJobs as Errands,
+    VersionBlockers as Lacking, check_rejoin as can_begin_anew,
+};

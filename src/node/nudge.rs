@@ -30,7 +30,7 @@ pub enum Task {
 pub type Wake = Box<dyn Fn(Task) + Send + Sync>;
 
 /// The receiving ends of the signals, at which the threads of a node wait: one for each task.
-pub(super) struct Sleepers {
+pub(super) struct Receivers {
     pub apply: Nudged,
     pub replicate: Nudged,
     pub carry: Nudged,
@@ -42,7 +42,7 @@ pub(super) struct Sleepers {
 
 /// The signals between threads. Each is a channel with room for one token. One is enough: the token
 /// says "look again", and a thread that looks sees everything that was put in before.
-pub(super) fn between_threads() -> (Wake, Sleepers) {
+pub(super) fn channels() -> (Wake, Receivers) {
     let (apply_end, apply) = nudges();
     let (replicate_end, replicate) = nudges();
     let (carry_end, carry) = nudges();
@@ -62,7 +62,7 @@ pub(super) fn between_threads() -> (Wake, Sleepers) {
         };
         nudger.nudge();
     };
-    let sleepers = Sleepers {
+    let receivers = Receivers {
         apply,
         replicate,
         carry,
@@ -71,5 +71,5 @@ pub(super) fn between_threads() -> (Wake, Sleepers) {
         tick,
         scrub,
     };
-    (Box::new(wake), sleepers)
+    (Box::new(wake), receivers)
 }

@@ -75,8 +75,8 @@ impl<R> Pending<R> {
 pub(super) fn channel<R: Send + 'static>() -> (Waiter<R>, Receiver<Outcome<R>>) {
     let (sender, outcome) = bounded(1);
     // If the receiver has given up, sending fails, and no one waits for the outcome.
-    let tell = move |outcome| drop(sender.try_send(outcome));
-    (Waiter::Local(Box::new(tell)), outcome)
+    let respond = move |outcome| drop(sender.try_send(outcome));
+    (Waiter::Local(Box::new(respond)), outcome)
 }
 
 pub(super) fn receive<R>(outcome: &Receiver<Outcome<R>>, timeout: Duration) -> Outcome<R> {
@@ -98,7 +98,7 @@ pub(super) fn reply<S: StateMachine>(
 ) {
     match waiter {
         Waiter::Remote(to) => to.queue(encode::<S>(&reply), replies),
-        Waiter::Local(tell) => tell(Outcome::Reply(reply)),
+        Waiter::Local(respond) => respond(Outcome::Reply(reply)),
     }
 }
 
@@ -137,4 +137,4 @@ pub(super) fn answer(
 }
 
 /// Takes the answer to a request. It must not block.
-pub type Tell = Box<dyn FnOnce(Answer) + Send>;
+pub type AnswerCallback = Box<dyn FnOnce(Answer) + Send>;

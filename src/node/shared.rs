@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::apply_loop::state::{Copied, Execution, Machine};
+use super::apply_loop::state::{ApplyState, Machine, StateCopy};
 use super::auth::confirmation::{Confirmations, Stale};
 use super::auth::known_users::KnownUsers;
 use super::config::Config;
@@ -19,19 +19,19 @@ use super::disk::files::Files;
 use super::history::History;
 use super::history::digests::Verification;
 use super::membership::state::{Membership, replaced};
-use super::metrics::counters::Tally;
-use super::metrics::slow_log::Slowness;
+use super::metrics::counters::Counters;
+use super::metrics::slow_log::SlowLog;
 use super::metrics::stages::Stages;
 use super::nudge::{Task, Wake};
 use super::outcome::{Outcome, Waiter, answer, encode};
 use super::replica::Replica;
-use super::replica::apply_batch::{Share, Shares, Work};
+use super::replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets};
 use super::replica::disk_health::DiskNotice;
-use super::replica::output::{Consequences, End, Errands, Wanted};
+use super::replica::output::{End, Ready, ReadyFilter, SnapshotJobs};
 use super::runtime::clock::Clock;
 use super::runtime::scheduling::Scheduling;
 use super::runtime::sync::{self, AtomicBool, Condvar, Mutex, MutexGuard};
-use super::watch::inbox::Watching;
+use super::watch::inbox::Inbox;
 use super::{NodeError, Transport};
 use crate::machine::StateMachine;
 use crate::net::Replies;
@@ -40,7 +40,7 @@ use crate::storage::QuarantineCause;
 use crate::wire::client::Answer;
 
 /// What a node is given from outside: the network, a way to wake its tasks, the clock.
-pub struct Surroundings {
+pub struct Environment {
     /// Takes messages to the other nodes.
     pub transport: Arc<dyn Transport>,
     /// Wakes the tasks of the node.
@@ -52,7 +52,7 @@ pub struct Surroundings {
     pub clock: Clock,
     /// How much a thread executes at a time. Tests set less than the [default](Shares::default), so
     /// that a batch ends before all its work is done.
-    pub shares: Shares,
+    pub shares: ApplyBudgets,
 }
 
 /// What the tasks of a node share.
@@ -61,7 +61,7 @@ pub struct Surroundings {
 /// of `files`, `known`, `copied`, `end`, `scheduling` and `stages` no other lock of the hub is
 /// taken; those of `stages` are not taken under `replica`. Under `replica` no system call is made
 /// and no waiter is answered.
-pub struct Hub<S: StateMachine> {
+pub struct Shared<S: StateMachine> {
     pub(super) config: Config,
     replica: Mutex<Replica<Waiter<S::Reply>>>,
     /// Signalled when a role, a term, the applied index or the members have changed.
@@ -69,7 +69,7 @@ pub struct Hub<S: StateMachine> {
     /// Signalled when the node stops. A condition of its own, so that a thread that waits for the
     /// end of the node is not woken by each command.
     ended: Condvar,
-    surroundings: Surroundings,
+    env: Environment,
     /// Held from before messages are taken out of the replica until they are sent. Otherwise a
     /// thread could send later messages first, and a follower that gets entries out of order
     /// refuses them as if the earlier ones had been lost.
@@ -78,19 +78,19 @@ pub struct Hub<S: StateMachine> {
     pub(super) history: History,
     /// The identity of the state machine.
     pub(super) identity: String,
-    pub(super) execution: Execution<S>,
+    pub(super) execution: ApplyState<S>,
     /// The users, for what this node judges itself.
     pub(super) known_users: KnownUsers,
     pub(super) confirmations: Confirmations,
     pub(super) files: Files,
     /// A copy of the state that is to be written as a snapshot. At most one: the replica lets no
     /// copy be made until the last one is written or has failed.
-    copied: Mutex<Option<Copied<S>>>,
-    pub(super) watching: Watching<S::Reply>,
+    copied: Mutex<Option<StateCopy<S>>>,
+    pub(super) watches: Inbox<S::Reply>,
     pub(super) verification: Verification<S>,
     pub(super) stages: Stages,
-    pub(super) slowness: Slowness,
-    pub(super) tally: Tally,
+    pub(super) slow_log: SlowLog,
+    pub(super) counters: Counters,
     /// Which scheduling policy the busy threads have.
     pub(super) scheduling: Scheduling,
     started: Instant,
@@ -98,7 +98,7 @@ pub struct Hub<S: StateMachine> {
     end: Mutex<Option<NodeError>>,
 }
 
-impl<S: StateMachine> Hub<S> {
+impl<S: StateMachine> Shared<S> {
     pub(super) fn new(
         config: Config,
         identity: String,
@@ -106,13 +106,13 @@ impl<S: StateMachine> Hub<S> {
         machine: Machine<S>,
         files: Files,
         history: History,
-        surroundings: Surroundings,
+        env: Environment,
     ) -> Self {
         Self {
             membership: Membership::new(replica.raft(), &config),
             history,
             identity,
-            slowness: Slowness::new(config.slow_request),
+            slow_log: SlowLog::new(config.slow_request),
             config,
             replica: Mutex::new(replica),
             changed: Condvar::new(),
@@ -120,16 +120,16 @@ impl<S: StateMachine> Hub<S> {
             sending: Mutex::new(()),
             known_users: KnownUsers::new(machine.users()),
             confirmations: Confirmations::default(),
-            execution: Execution::new(machine),
+            execution: ApplyState::new(machine),
             files,
             copied: Mutex::new(None),
-            watching: Watching::new(),
+            watches: Inbox::new(),
             verification: Verification::new(),
             stages: Stages::new(sync::now()),
-            tally: Tally::default(),
+            counters: Counters::default(),
             scheduling: Scheduling::default(),
-            started: (surroundings.clock.now)(),
-            surroundings,
+            started: (env.clock.now)(),
+            env,
             stopping: AtomicBool::new(false),
             end: Mutex::new(None),
         }
@@ -158,40 +158,40 @@ impl<S: StateMachine> Hub<S> {
     /// stay in the replica until a thread takes them in an [`exchange`](Self::exchange): the
     /// replicator, which is woken if there is something to write, or the ticker with the next tick.
     pub fn update<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        let (result, consequences) = self.collect(sync::now(), Wanted::NOTHING, put);
-        self.dispatch(consequences);
+        let (result, ready) = self.collect(sync::now(), ReadyFilter::NOTHING, put);
+        self.dispatch(ready);
         result
     }
 
     /// As [`input`](Self::input), and sends the messages that may leave now.
     pub fn update_and_send<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
-        let (result, consequences) = self.collect_and_send(sync::now(), Wanted::MESSAGES, put);
-        self.dispatch(consequences);
+        let (result, ready) = self.collect_and_send(sync::now(), ReadyFilter::MESSAGES, put);
+        self.dispatch(ready);
         result
     }
 
     /// Takes the next errands from the replica, for the courier.
-    pub(super) fn next_errands(&self) -> Errands {
-        let ((), mut consequences) = self.collect_and_send(sync::now(), Wanted::ERRANDS, |_| ());
-        let errands = std::mem::take(&mut consequences.errands);
-        self.dispatch(consequences);
+    pub(super) fn next_snapshot_jobs(&self) -> SnapshotJobs {
+        let ((), mut ready) = self.collect_and_send(sync::now(), ReadyFilter::ERRANDS, |_| ());
+        let errands = std::mem::take(&mut ready.errands);
+        self.dispatch(ready);
         errands
     }
 
     /// Takes the next write from the replica, and sends the messages that may leave before it.
     pub(super) fn next_write(&self) -> Option<Write> {
-        let ((), mut consequences) = self.collect_and_send(sync::now(), Wanted::WRITE, |_| ());
-        let write = consequences.write.take();
-        self.dispatch(consequences);
+        let ((), mut ready) = self.collect_and_send(sync::now(), ReadyFilter::WRITE, |_| ());
+        let write = ready.write.take();
+        self.dispatch(ready);
         write
     }
 
     /// One share of the state machine's work; `None` if there is none. The threads know of the rest
     /// already, from the input that led to it.
-    pub(super) fn next_work(&self, share: Share) -> Option<Work<Waiter<S::Reply>>> {
+    pub(super) fn next_work(&self, budget: ApplyBudget) -> Option<ApplyBatch<Waiter<S::Reply>>> {
         let mut replica = self.replica_now();
-        let consequences = replica.output(Wanted::work(share));
-        let work = consequences.work;
+        let ready = replica.output(ReadyFilter::work(budget));
+        let work = ready.work;
         if let Some(meta) = &work.install {
             // The snapshot is pinned before the replica's lock is released. When a newer snapshot
             // gets its final name, files of older ones are removed, and the core hears of the newer
@@ -200,34 +200,30 @@ impl<S: StateMachine> Hub<S> {
             self.files.snapshots.pin(meta.last);
         }
         drop(replica);
-        let notices = &consequences.disk_notices;
-        self.log_events(
-            &consequences.events,
-            &consequences.configuration_events,
-            notices,
-        );
-        self.announce(consequences.news);
-        self.end_all(consequences.ended);
-        (consequences.left.work || !work.is_empty()).then_some(work)
+        let notices = &ready.disk_notices;
+        self.log_events(&ready.events, &ready.configuration_events, notices);
+        self.announce(ready.news);
+        self.end_all(ready.ended);
+        (ready.left.work || !work.is_empty()).then_some(work)
     }
 
     pub(super) fn collect_and_send<T>(
         &self,
         at: Instant,
-        wanted: Wanted,
+        wanted: ReadyFilter,
         put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
-    ) -> (T, Consequences<Waiter<S::Reply>>) {
+    ) -> (T, Ready<Waiter<S::Reply>>) {
         let sending = self.sending.lock();
-        let (result, mut consequences) = self.collect(at, wanted, put);
-        let messages = std::mem::take(&mut consequences.messages);
+        let (result, mut ready) = self.collect(at, wanted, put);
+        let messages = std::mem::take(&mut ready.messages);
         // Messages leave before the replicator is woken: a follower needs a round trip and a sync
         // to acknowledge an entry, and this node's disk only the sync.
         if !messages.is_empty() {
             self.stages.sending(&messages);
-            self.surroundings.transport.send(messages);
+            self.env.transport.send(messages);
         }
         drop(sending);
-        (result, consequences)
+        (result, ready)
     }
 
     /// Gives the replica an input, by `put`, that came at the moment `at`, and collects the
@@ -236,44 +232,40 @@ impl<S: StateMachine> Hub<S> {
     fn collect<T>(
         &self,
         at: Instant,
-        wanted: Wanted,
+        wanted: ReadyFilter,
         put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T,
-    ) -> (T, Consequences<Waiter<S::Reply>>) {
+    ) -> (T, Ready<Waiter<S::Reply>>) {
         let mut replica = self.replica_now();
         let result = put(&mut replica);
-        let consequences = replica.output(wanted);
-        if consequences.write.is_some() {
+        let ready = replica.output(wanted);
+        if ready.write.is_some() {
             self.stages.taken();
         }
-        if consequences.left.write {
+        if ready.left.write {
             self.stages.put_in(at);
         }
-        (result, consequences)
+        (result, ready)
     }
 
     /// Wakes the tasks that have work, and ends requests.
-    pub(super) fn dispatch(&self, consequences: Consequences<Waiter<S::Reply>>) {
-        if let Some(fault) = consequences.fault {
+    pub(super) fn dispatch(&self, ready: Ready<Waiter<S::Reply>>) {
+        if let Some(fault) = ready.fault {
             self.stop_for(fault);
         }
-        if consequences.left.write {
+        if ready.left.write {
             self.wake(Task::Replicate);
         }
-        if consequences.left.errands {
+        if ready.left.errands {
             self.wake(Task::Carry);
         }
-        if consequences.left.work {
+        if ready.left.work {
             self.wake(Task::Apply);
         }
-        let notices = &consequences.disk_notices;
-        self.log_events(
-            &consequences.events,
-            &consequences.configuration_events,
-            notices,
-        );
-        self.announce(consequences.news);
-        self.end_all(consequences.ended);
-        drop(consequences.removed);
+        let notices = &ready.disk_notices;
+        self.log_events(&ready.events, &ready.configuration_events, notices);
+        self.announce(ready.news);
+        self.end_all(ready.ended);
+        drop(ready.removed);
     }
 
     pub(super) fn end_all(&self, ended: Vec<(Waiter<S::Reply>, End)>) {
@@ -282,21 +274,21 @@ impl<S: StateMachine> Hub<S> {
         }
         let (mut replies, now) = (Replies::new(), sync::now());
         for (waiter, end) in ended {
-            self.tally.ended(&waiter, &end);
-            self.slowness.ended(&waiter, &end, now);
+            self.counters.ended(&waiter, &end);
+            self.slow_log.ended(&waiter, &end, now);
             match waiter {
                 Waiter::Remote(to) => to.queue(self.answer_to_end(end), &mut replies),
-                Waiter::Local(tell) => tell(Outcome::Ended(end)),
+                Waiter::Local(respond) => respond(Outcome::Ended(end)),
             }
         }
     }
 
-    pub(super) fn shares(&self) -> &Shares {
-        &self.surroundings.shares
+    pub(super) fn shares(&self) -> &ApplyBudgets {
+        &self.env.shares
     }
 
     pub(super) fn clock(&self) -> Clock {
-        self.surroundings.clock
+        self.env.clock
     }
 
     /// For how long the node has been up.
@@ -305,13 +297,13 @@ impl<S: StateMachine> Hub<S> {
     }
 
     pub(super) fn wake(&self, task: Task) {
-        (self.surroundings.wake)(task);
+        (self.env.wake)(task);
     }
 
     /// Sends a part of a snapshot. The order of parts and other messages does not matter, for the
     /// receiver looks at the offset of each part.
     pub(super) fn transmit(&self, message: Envelope) {
-        self.surroundings.transport.send(vec![message]);
+        self.env.transport.send(vec![message]);
     }
 
     /// The answer that a client gets to a request with this outcome.
@@ -343,12 +335,12 @@ impl<S: StateMachine> Hub<S> {
     }
 
     /// Leaves a copy of the state to the taker of snapshots.
-    pub(super) fn write_snapshot(&self, copied: Copied<S>) {
+    pub(super) fn write_snapshot(&self, copied: StateCopy<S>) {
         *self.copied.lock() = Some(copied);
         self.wake(Task::TakeSnapshot);
     }
 
-    pub(super) fn next_copied(&self) -> Option<Copied<S>> {
+    pub(super) fn take_state_copy(&self) -> Option<StateCopy<S>> {
         self.copied.lock().take()
     }
 
@@ -371,13 +363,13 @@ impl<S: StateMachine> Hub<S> {
         let mut replica = self.replica.lock();
         self.stopping.store(true, Ordering::SeqCst);
         replica.abandon();
-        let consequences = replica.output(Wanted::NOTHING);
+        let ready = replica.output(ReadyFilter::NOTHING);
         drop(replica);
         self.changed.notify_all();
         self.ended.notify_all();
         // The waiting requests are answered before the event loop is told to end: it still sends
         // the answers, and then closes.
-        self.end_all(consequences.ended);
+        self.end_all(ready.ended);
         let tasks = [
             Task::Apply,
             Task::Replicate,
@@ -392,7 +384,7 @@ impl<S: StateMachine> Hub<S> {
         self.confirmations
             .expire(self.uptime(), self.followed_leader());
         self.confirmations.wake();
-        (self.surroundings.on_stop)();
+        (self.env.on_stop)();
     }
 
     /// Why the node stopped, unless it was told to. Only the first call returns the reason.
@@ -401,20 +393,20 @@ impl<S: StateMachine> Hub<S> {
     }
 
     /// The machine has executed entries: wakes the threads that wait for that.
-    pub(super) fn has_moved(&self) {
+    pub(super) fn notify_applied(&self) {
         self.changed.notify_all();
     }
 
     /// Something has changed that a thread may wait for and that the replica's lock does not guard.
     /// With the lock taken once, a thread that waits has either seen the change or waits already.
-    pub(super) fn look_again(&self) {
+    pub(super) fn notify_changed(&self) {
         drop(self.replica.lock());
         self.changed.notify_all();
     }
 
     /// The way to the other nodes.
     pub(super) fn transport(&self) -> &dyn Transport {
-        &*self.surroundings.transport
+        &*self.env.transport
     }
 
     /// Waits until the condition holds, or the node stops, or the time is up. Returns whether it
@@ -460,7 +452,7 @@ impl<S: StateMachine> Hub<S> {
         members.iter().for_each(|event| log::info!("{event}"));
         notices.iter().for_each(|notice| log::warn!("{notice}"));
         if !events.is_empty() {
-            self.tally.changed(events);
+            self.counters.changed(events);
             self.changed.notify_all();
         }
     }
@@ -479,7 +471,7 @@ impl<S: StateMachine> Hub<S> {
         if self.files.note_members(update.committed) {
             self.wake(Task::Carry);
         }
-        self.look_again();
+        self.notify_changed();
         if let Some(error) = self.with_raft(replaced) {
             self.stop(Some(error));
         }
@@ -487,9 +479,9 @@ impl<S: StateMachine> Hub<S> {
 
     /// This node takes no part in founding its cluster any more, and its disk says so. If it is
     /// told that another folder has its place, it asks for it from now on.
-    pub(super) fn founds_no_more(&self) {
+    pub(super) fn stop_founding(&self) {
         self.membership.stop_founding();
-        self.look_again();
+        self.notify_changed();
     }
 
     /// Has the log writer compact the log. Call once a new snapshot has its final name.

@@ -37,30 +37,43 @@ use crate::wire::members::{ChangeRequest, JoinRequest, MemberList, MembersReport
 pub use super::apply_loop::applier::restore;
 pub use super::auth::access::Authorized;
 pub use super::auth::confirmation::{LeaderRead, Stale};
-pub use super::disk::io_worker::Courier;
-pub use super::disk::log_writer::Replicator;
+pub use super::disk::io_worker::IoWorker;
+pub use super::disk::log_writer::LogWriter;
 pub use super::disk::scrubber::Scrubber;
 pub use super::history::verifier::Verifier;
-pub use super::membership::rejoin_check::{Asking, Verdict};
+pub use super::membership::rejoin_check::{RejoinCheck, Verdict};
 pub use super::nudge::{Task, Wake};
-pub use super::outcome::{Tell, Waiter};
-pub use super::peers::handshake::Greeter;
+pub use super::outcome::{AnswerCallback, Waiter};
+pub use super::peers::handshake::HandshakeHandler;
 pub use super::peers::handshake_rules::{
-    Estranged, Given, Judged, Learned, Own, View, founding_digest, judge, learn, let_in,
+    Exclusion, HandshakeConfig, HelloVerdict, OwnMembership, View, WelcomeVerdict, founding_digest,
+    judge, learn, let_in,
 };
-pub use super::peers::registry::{Acquainted, Greeted, Register, Registrar, Written};
+pub use super::peers::registry::{
+    HelloFacts, PeerRegistry, RegistryWriter, WitnessStatus, Written,
+};
 pub use super::rpc_loop::admin::{snapshot, transfer};
 pub use super::rpc_loop::intake::Intake;
 pub use super::runtime::clock::Clock;
-pub use super::shared::{Hub, Surroundings};
-pub use super::snapshot::writer::Taker;
+pub use super::shared::{Environment, Shared};
+pub use super::snapshot::writer::Snapshotter;
 pub use super::startup::parts::{Parts, assemble};
 pub use super::ticker::Ticker;
 pub use super::watch::Watcher;
 pub use crate::net::Patience;
 
+// The names of 0.2.0.
+#[doc(hidden)]
+pub use self::{
+    AnswerCallback as Tell, Environment as Surroundings, Exclusion as Estranged,
+    HandshakeConfig as Given, HandshakeHandler as Greeter, HelloFacts as Greeted,
+    HelloVerdict as Judged, IoWorker as Courier, LogWriter as Replicator, OwnMembership as Own,
+    PeerRegistry as Register, RegistryWriter as Registrar, RejoinCheck as Asking, Shared as Hub,
+    Snapshotter as Taker, WelcomeVerdict as Learned, WitnessStatus as Acquainted,
+};
+
 /// The subsystems' entry points, for callers outside this crate.
-impl<S: StateMachine> Hub<S> {
+impl<S: StateMachine> Shared<S> {
     /// What this node knows of the members.
     pub fn members_report(&self) -> MembersReport {
         self.replica().members_report()
@@ -68,13 +81,13 @@ impl<S: StateMachine> Hub<S> {
 
     /// Changes the members as an operator asks, if this node leads. Never blocks: if an address has
     /// to be probed, the answer comes from another thread.
-    pub fn change(self: &Arc<Self>, request: ChangeRequest, force: bool, tell: Tell) {
-        change::change(self, request, force, tell);
+    pub fn change(self: &Arc<Self>, request: ChangeRequest, force: bool, respond: AnswerCallback) {
+        change::change(self, request, force, respond);
     }
 
     /// Lets a node in that asks for itself, or gives it its place back, if this node leads.
-    pub fn join(self: &Arc<Self>, request: JoinRequest, tell: Tell) {
-        change::join(self, request, tell);
+    pub fn join(self: &Arc<Self>, request: JoinRequest, respond: AnswerCallback) {
+        change::join(self, request, respond);
     }
 
     /// The committed list of members, if it is newer than the one with this index.
@@ -92,13 +105,13 @@ impl<S: StateMachine> Hub<S> {
     /// If this node never was a member, it asks to be let in, provided that the cluster has its id:
     /// an id that the others do not have is one that was removed, and to come back it is added. If
     /// another folder has taken the place of this node's, it stops: it would only campaign in vain.
-    pub fn estranged(&self, estranged: &Estranged) {
+    pub fn estranged(&self, estranged: &Exclusion) {
         join::estranged(self, estranged);
     }
 
     /// Has the courier read a piece of the snapshot up to this index, for a client.
-    pub fn lend(&self, snapshot: Index, offset: u64, tell: Tell) {
-        admin::lend(self, snapshot, offset, tell);
+    pub fn lend(&self, snapshot: Index, offset: u64, respond: AnswerCallback) {
+        admin::lend(self, snapshot, offset, respond);
     }
 
     /// Why this run has quarantined the data directory, if it has.
@@ -107,8 +120,8 @@ impl<S: StateMachine> Hub<S> {
     }
 
     /// Judges a hello as `greeter` does, and by the history of this node's data directory.
-    pub fn judge_hello(&self, greeter: &Greeter, hello: &Hello) -> Judged {
-        judge_hello(self, greeter, hello)
+    pub fn judge_hello(&self, handshake: &HandshakeHandler, hello: &Hello) -> HelloVerdict {
+        judge_hello(self, handshake, hello)
     }
 
     /// Calls `then` once this node has applied everything that was acknowledged before this call,

@@ -30,7 +30,7 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Finds out who is at an address at which node `id` is expected, and calls `then` with what
     /// the node there says of itself, or a sentence. Must not block, but may call `then` at once.
-    fn probe(&self, id: NodeId, address: &str, then: ProbeEnd) {
+    fn probe(&self, id: NodeId, address: &str, then: ProbeCallback) {
         then(Err(format!("node {id} cannot be asked at {address}")));
     }
 
@@ -45,4 +45,4 @@ pub trait Transport: Send + Sync + 'static {
 }
 
 /// Takes what a probed node says of itself, or why nothing is known of it.
-pub type ProbeEnd = Box<dyn FnOnce(Result<PeerWelcome, String>) + Send>;
+pub type ProbeCallback = Box<dyn FnOnce(Result<PeerWelcome, String>) + Send>;

@@ -11,24 +11,24 @@ use crate::storage::Snapshots;
 
 /// How far a state machine has come in the log.
 #[derive(Debug)]
-pub(crate) struct Executor {
+pub(crate) struct Applier {
     /// The last entry that the machine has executed, and its cluster time.
     last: EntryId,
     time_ms: u64,
     /// The last entry that the replica knows to be executed: `told <= last`.
-    told: EntryId,
+    reported: EntryId,
 }
 
-impl Executor {
+impl Applier {
     /// For a machine that has the state of the snapshot from which the node starts, and a replica
     /// that knows so. Without a snapshot the machine is empty.
-    pub fn behind(snapshot: Option<&SnapshotMeta>) -> Self {
+    pub fn after(snapshot: Option<&SnapshotMeta>) -> Self {
         let last = snapshot.map_or(EntryId::ZERO, |meta| meta.last);
         let time_ms = snapshot.map_or(0, |meta| meta.time_ms);
         Self {
             last,
             time_ms,
-            told: last,
+            reported: last,
         }
     }
 
@@ -67,20 +67,20 @@ impl Executor {
     pub fn report<S: StateMachine, W>(
         &mut self,
         machine: &S,
-        wish: Option<(u64, Bytes)>,
+        next: Option<(u64, Bytes)>,
         replica: &mut Replica<W>,
     ) -> Option<SnapshotMeta> {
         if self.has_moved() {
             replica.has_level(machine.level());
-            replica.applied(self.last.index, wish);
-            self.told = self.last;
+            replica.applied(self.last.index, next);
+            self.reported = self.last;
         }
         replica.begin_snapshot(self.last, self.time_ms)
     }
 
     /// Whether the machine has executed an entry or installed a snapshot since the last report.
     pub fn has_moved(&self) -> bool {
-        self.last != self.told
+        self.last != self.reported
     }
 }
 

@@ -28,45 +28,49 @@ use super::auth::confirmer;
 use super::nudge::Task;
 use super::outcome::Waiter;
 use super::replica::Replica;
-use super::replica::apply_batch::Share;
-use super::replica::output::Wanted;
+use super::replica::apply_batch::ApplyBudget;
+use super::replica::output::ReadyFilter;
 use super::runtime::sync::{self, Nudged};
-use super::shared::Hub;
+use super::shared::Shared;
 use crate::machine::StateMachine;
 use crate::raft::Write;
-use state::{Copied, Machine};
+use state::{Machine, StateCopy};
 
 /// If the machine took longer than this for its last batch, the apply thread executes the next one,
 /// whichever thread committed it.
-const PATIENCE: Duration = Duration::from_millis(2);
+const SLOW_BATCH: Duration = Duration::from_millis(2);
 
 /// Implements [`Shared::begin_apply`].
-pub fn begin_apply<S: StateMachine>(hub: &Hub<S>) -> bool {
-    begin(&mut hub.execution.machine.lock(), hub, hub.shares().own)
+pub fn begin_apply<S: StateMachine>(shared: &Shared<S>) -> bool {
+    begin(
+        &mut shared.execution.machine.lock(),
+        shared,
+        shared.shares().own,
+    )
 }
 
 /// Implements [`Shared::finish_apply`].
-pub fn finish_apply<S: StateMachine>(hub: &Hub<S>) -> Result<(), NodeError> {
-    let has_moved = finish(&mut hub.execution.machine.lock(), hub)?;
-    tell_watchers(hub, has_moved);
+pub fn finish_apply<S: StateMachine>(shared: &Shared<S>) -> Result<(), NodeError> {
+    let has_moved = finish(&mut shared.execution.machine.lock(), shared)?;
+    after_batch(shared, has_moved);
     Ok(())
 }
 
 /// Executes one share of the work. Returns false if there was no work.
-fn apply<S: StateMachine>(hub: &Hub<S>) -> Result<bool, NodeError> {
-    let mut machine = hub.execution.machine.lock();
-    let has_begun = begin(&mut machine, hub, hub.shares().own);
-    let has_moved = has_begun && finish(&mut machine, hub)?;
+fn apply<S: StateMachine>(shared: &Shared<S>) -> Result<bool, NodeError> {
+    let mut machine = shared.execution.machine.lock();
+    let has_begun = begin(&mut machine, shared, shared.shares().own);
+    let has_moved = has_begun && finish(&mut machine, shared)?;
     drop(machine);
-    tell_watchers(hub, has_moved);
+    after_batch(shared, has_moved);
     Ok(has_begun)
 }
 
 /// The apply thread: executes until the node stops. Entries that are committed and not executed
 /// by then are left: all requests have ended, and the next start executes them from the log.
-pub(super) fn run<S: StateMachine>(hub: &Hub<S>, nudged: &Nudged) -> Result<(), NodeError> {
-    while !hub.is_stopping() {
-        if !apply(hub)? {
+pub(super) fn run<S: StateMachine>(shared: &Shared<S>, nudged: &Nudged) -> Result<(), NodeError> {
+    while !shared.is_stopping() {
+        if !apply(shared)? {
             nudged.wait();
         }
     }
@@ -75,7 +79,7 @@ pub(super) fn run<S: StateMachine>(hub: &Hub<S>, nudged: &Nudged) -> Result<(), 
 
 /// Executes one share of short work on the caller's thread, `rpc` or `replicator`. Returns
 /// false if work may be left: then the caller must wake the apply thread.
-fn execute_here<S: StateMachine>(hub: &Hub<S>) -> bool {
+fn apply_inline<S: StateMachine>(shared: &Shared<S>) -> bool {
     // A machine that does not say that it is quick may take long, or hang. Elections and the
     // log must go on meanwhile.
     if !S::QUICK {
@@ -83,21 +87,21 @@ fn execute_here<S: StateMachine>(hub: &Hub<S>) -> bool {
     }
     // Another thread is executing. The caller wakes the apply thread, which waits for the
     // machine's lock and then looks for work.
-    let Some(mut machine) = hub.execution.machine.try_lock() else {
+    let Some(mut machine) = shared.execution.machine.try_lock() else {
         return false;
     };
-    if machine.slow || machine.taken.is_some() || hub.is_stopping() {
+    if machine.slow || machine.taken.is_some() || shared.is_stopping() {
         return false;
     }
-    if !begin(&mut machine, hub, hub.shares().here) {
+    if !begin(&mut machine, shared, shared.shares().here) {
         return true;
     }
-    let finished = finish(&mut machine, hub);
+    let finished = finish(&mut machine, shared);
     drop(machine);
     // If more work is left, the apply thread has been woken with the report to the replica.
     match finished {
-        Ok(has_moved) => tell_watchers(hub, has_moved),
-        Err(error) => hub.stop(Some(error)),
+        Ok(has_moved) => after_batch(shared, has_moved),
+        Err(error) => shared.stop(Some(error)),
     }
     true
 }
@@ -109,53 +113,60 @@ fn execute_here<S: StateMachine>(hub: &Hub<S>) -> bool {
 /// If the thread wants a write and gets one, it executes nothing. The write comes first, for
 /// clients of the whole cluster wait for it, and the apply thread can execute meanwhile.
 pub(super) fn update_and_apply<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     at: Instant,
-    wanted: Wanted,
+    wanted: ReadyFilter,
     put: impl FnOnce(&mut Replica<Waiter<S::Reply>>),
 ) -> Option<Write> {
-    let ((), mut consequences) = hub.collect_and_send(at, wanted, put);
-    let write = consequences.write.take();
-    let has_work = std::mem::take(&mut consequences.left.work);
-    hub.dispatch(consequences);
-    if has_work && !(write.is_none() && execute_here(hub)) {
-        hub.wake(Task::Apply);
+    let ((), mut ready) = shared.collect_and_send(at, wanted, put);
+    let write = ready.write.take();
+    let has_work = std::mem::take(&mut ready.left.work);
+    shared.dispatch(ready);
+    if has_work && !(write.is_none() && apply_inline(shared)) {
+        shared.wake(Task::Apply);
     }
     write
 }
 
 /// Takes one share of the state machine's work from the replica. Returns false if there is
 /// none.
-fn begin<S: StateMachine>(machine: &mut Machine<S>, hub: &Hub<S>, share: Share) -> bool {
+fn begin<S: StateMachine>(
+    machine: &mut Machine<S>,
+    shared: &Shared<S>,
+    budget: ApplyBudget,
+) -> bool {
     assert!(
         machine.taken.is_none(),
         "the machine does one thing at a time"
     );
-    let Some(work) = hub.next_work(share) else {
+    let Some(work) = shared.next_work(budget) else {
         return false;
     };
-    machine.taken = Some((work, share));
+    machine.taken = Some((work, budget));
     true
 }
 
 /// Executes the batch that was taken, answers the requests in it, and reports to the replica.
 /// Returns whether the state may be another one now.
-fn finish<S: StateMachine>(machine: &mut Machine<S>, hub: &Hub<S>) -> Result<bool, NodeError> {
-    let Some((work, share)) = machine.taken.take() else {
+fn finish<S: StateMachine>(
+    machine: &mut Machine<S>,
+    shared: &Shared<S>,
+) -> Result<bool, NodeError> {
+    let Some((work, budget)) = machine.taken.take() else {
         return Ok(false);
     };
-    let now = hub.clock().now;
+    let now = shared.clock().now;
     let (began, started) = (sync::now(), now());
     // The stage `apply` shows how long a batch takes; a batch that installs a snapshot would
     // distort it.
     let is_batch = work.install.is_none() && !work.is_empty();
     if let Some(meta) = &work.install {
-        let files = &hub.files.snapshots;
-        machine.executor.install(&mut machine.state, files, meta)?;
+        let files = &shared.files.snapshots;
+        machine.applier.install(&mut machine.state, files, meta)?;
         files.unpin();
-        hub.verification.note_installed(meta.last.index);
+        shared.verification.note_installed(meta.last.index);
     }
-    let unanswered = machine.execute(work, &share);
+    let unanswered = machine.execute(work, &budget);
     let executed = sync::now();
     let replied = (!machine.replies.is_empty()).then(|| {
         machine.replies.flush();
@@ -163,60 +174,63 @@ fn finish<S: StateMachine>(machine: &mut Machine<S>, hub: &Hub<S>) -> Result<boo
     });
     if is_batch {
         let moments = (began, executed, replied.unwrap_or(executed));
-        hub.slowness.executed::<S>(moments, &machine.asked);
+        shared.slow_log.executed::<S>(moments, &machine.asked);
         let asked = machine.asked.iter().map(|(asked, _)| *asked);
-        hub.stages.executed((began, executed, replied), asked);
+        shared.stages.executed((began, executed, replied), asked);
     }
     machine.asked.clear();
-    publish(machine, hub);
-    let moved = machine.executor.has_moved();
-    let fork = hub
+    publish(machine, shared);
+    let moved = machine.applier.has_moved();
+    let fork = shared
         .history
-        .pending_fork(&machine.state, &hub.files.snapshots);
+        .pending_fork(&machine.state, &shared.files.snapshots);
     let awaits_fork = fork.is_some();
-    let wish = if moved {
+    let next = if moved {
         machine.next_command(fork)
     } else {
         None
     };
-    let (executor, state) = (&mut machine.executor, &machine.state);
-    let (snapshot, before, version) = hub.update(|replica| {
+    let (applier, state) = (&mut machine.applier, &machine.state);
+    let (snapshot, before, version) = shared.update(|replica| {
         let before = replica.level();
         replica.awaits_fork = awaits_fork;
         replica.give_back(unanswered);
-        let snapshot = executor.report(state, wish, replica);
+        let snapshot = applier.report(state, next, replica);
         (snapshot, before, replica.level())
     });
     if before != version {
         log::info!("level {version} of the state machine is in force: its commands may be used");
     }
     if moved {
-        hub.has_moved();
+        shared.notify_applied();
     }
     if let Some(meta) = snapshot {
         let state = machine.state.snapshot();
-        hub.write_snapshot(Copied { meta, state });
+        shared.write_snapshot(StateCopy { meta, state });
     }
-    machine.slow = now() - started > PATIENCE;
+    machine.slow = now() - started > SLOW_BATCH;
     Ok(moved)
 }
 
 /// Copies what other threads read without the machine's lock.
-fn publish<S: StateMachine>(machine: &mut Machine<S>, hub: &Hub<S>) {
-    *hub.execution.gauges.lock() = machine.state.gauges();
-    hub.known_users
-        .set_applied(machine.executor.last(), machine.state.users());
-    hub.history.note_index_offset(machine.state.index_offset());
+fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
+    *shared.execution.gauges.lock() = machine.state.gauges();
+    shared
+        .known_users
+        .set_applied(machine.applier.last(), machine.state.users());
+    shared
+        .history
+        .note_index_offset(machine.state.index_offset());
     if let Some(checkpoint) = machine.state.take_checkpoint() {
-        hub.verification.put(checkpoint);
+        shared.verification.put(checkpoint);
     }
 }
 
 /// A batch is done, and the lock of the state machine is free again. If the batch has changed
 /// something, those who wait for that are told.
-fn tell_watchers<S: StateMachine>(hub: &Hub<S>, has_moved: bool) {
-    confirmer::release_confirmed(hub);
-    if has_moved && hub.watching.count() > 0 {
-        hub.wake(Task::Watch);
+fn after_batch<S: StateMachine>(shared: &Shared<S>, has_moved: bool) {
+    confirmer::release_confirmed(shared);
+    if has_moved && shared.watches.count() > 0 {
+        shared.wake(Task::Watch);
     }
 }

@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 
-use super::applier::Executor;
+use super::applier::Applier;
 use crate::machine::{Gate, StateMachine};
 use crate::net::{Asked, Replies};
 use crate::node::outcome::{Waiter, reply};
-use crate::node::replica::apply_batch::{ReadyReads, Share, Work};
+use crate::node::replica::apply_batch::{ApplyBatch, ApplyBudget, ReadyReads};
 use crate::node::runtime::sync::Mutex;
 use crate::raft::{EntryId, Index, Payload, SnapshotMeta};
 use crate::users::Users;
 
 /// The state machine, and what other threads may learn of it without waiting for it.
-pub(crate) struct Execution<S: StateMachine> {
+pub(crate) struct ApplyState<S: StateMachine> {
     /// The state machine under its lock: the thread that holds the lock executes committed entries.
     pub(super) machine: Mutex<Machine<S>>,
     /// A copy of the machine's gauges, made after its last batch. A status shows the copy, because
@@ -21,7 +21,7 @@ pub(crate) struct Execution<S: StateMachine> {
     gate: Gate,
 }
 
-impl<S: StateMachine> Execution<S> {
+impl<S: StateMachine> ApplyState<S> {
     pub fn new(machine: Machine<S>) -> Self {
         Self {
             gauges: Mutex::new(machine.state.gauges()),
@@ -45,13 +45,13 @@ impl<S: StateMachine> Execution<S> {
     }
 
     pub fn executed(&self) -> EntryId {
-        self.machine.lock().executor.last()
+        self.machine.lock().applier.last()
     }
 
     /// The latest events, and the index up to which they go.
     pub fn latest_events(&self) -> (Index, S::Events) {
         let machine = self.machine.lock();
-        (machine.executor.last().index, machine.state.events())
+        (machine.applier.last().index, machine.state.events())
     }
 
     pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
@@ -62,10 +62,10 @@ impl<S: StateMachine> Execution<S> {
 /// The state machine, and how far it has come in the log.
 pub(crate) struct Machine<S: StateMachine> {
     pub(super) state: S,
-    pub(super) executor: Executor,
+    pub(super) applier: Applier,
     /// The batch that was taken from the replica and is not executed yet. Threads take and execute
     /// a batch under one lock, so a thread always finds `None`; only the simulator finds a batch.
-    pub(super) taken: Option<(Work<Waiter<S::Reply>>, Share)>,
+    pub(super) taken: Option<(ApplyBatch<Waiter<S::Reply>>, ApplyBudget)>,
     pub(super) replies: Replies,
     /// The requests that were answered in this batch, and what they asked for.
     pub(super) asked: Vec<(Asked, Bytes)>,
@@ -74,10 +74,10 @@ pub(crate) struct Machine<S: StateMachine> {
 }
 
 impl<S: StateMachine> Machine<S> {
-    pub fn new(state: S, executor: Executor) -> Self {
+    pub fn new(state: S, applier: Applier) -> Self {
         Self {
             state,
-            executor,
+            applier,
             taken: None,
             replies: Replies::new(),
             asked: Vec::new(),
@@ -102,11 +102,11 @@ impl<S: StateMachine> Machine<S> {
     /// was used up.
     pub(super) fn execute(
         &mut self,
-        work: Work<Waiter<S::Reply>>,
-        share: &Share,
+        work: ApplyBatch<Waiter<S::Reply>>,
+        budget: &ApplyBudget,
     ) -> ReadyReads<Waiter<S::Reply>> {
         for (entry, waiter) in work.entries {
-            if let Some(result) = self.executor.execute(&mut self.state, &entry)
+            if let Some(result) = self.applier.execute(&mut self.state, &entry)
                 && let Some(waiter) = waiter
             {
                 if let (Some(asked), Payload::Command(command)) = (waiter.asked(), entry.payload) {
@@ -124,7 +124,7 @@ impl<S: StateMachine> Machine<S> {
         reads.answer(
             &self.state,
             work.now_ms,
-            share,
+            budget,
             |(waiter, query), answer| {
                 asked.extend(waiter.asked().map(|asked| (asked, query)));
                 reply::<S>(waiter, answer, replies);
@@ -135,7 +135,7 @@ impl<S: StateMachine> Machine<S> {
 }
 
 /// A copy of the state, and what it stands for. The copy is made in O(1) between two commands.
-pub(crate) struct Copied<S: StateMachine> {
+pub(crate) struct StateCopy<S: StateMachine> {
     pub meta: SnapshotMeta,
     pub state: S::Snapshot,
 }

@@ -167,9 +167,9 @@ mod tests {
         assert_eq!((found.leader, found.term, found.index), (2, 7, 6));
         let found = in_log(&gate(), Path::new("data"), &entries()).expect_err("one is bad");
         assert_eq!(found.id, EntryId { term: 3, index: 6 });
-        let sentence = found.to_string();
-        assert!(sentence.contains("at index 6 of term 3: it is not good. Nothing was changed"));
-        assert!(sentence.contains("`kvnode inspect data`"), "{sentence}");
+        let reason = found.to_string();
+        assert!(reason.contains("at index 6 of term 3: it is not good. Nothing was changed"));
+        assert!(reason.contains("`kvnode inspect data`"), "{reason}");
 
         let good = entries()[..2].to_vec();
         assert_eq!(in_log(&gate(), Path::new("data"), &good), Ok(()));

@@ -14,7 +14,7 @@ use super::confirmation::Stale;
 use super::confirmer;
 use crate::machine::StateMachine;
 use crate::net::{Denial, Patience};
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::users::{By, LOG_IN, User, Who};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::Login;
@@ -35,27 +35,27 @@ pub struct Authorized {
 }
 
 /// Whether strangers on other machines could do anything here, as the node was told to allow.
-pub(crate) fn is_open<S: StateMachine>(hub: &Hub<S>) -> bool {
-    let danger = hub.config.danger.as_ref();
-    let has_users = hub.known_users.are_any();
+pub(crate) fn is_open<S: StateMachine>(shared: &Shared<S>) -> bool {
+    let danger = shared.config.danger.as_ref();
+    let has_users = shared.known_users.are_any();
     danger.is_some_and(|danger| !(danger.ends_with_users && has_users))
 }
 
 /// Whether clients that have not logged in are refused.
-pub(crate) fn turns_strangers_away<S: StateMachine>(hub: &Hub<S>) -> bool {
-    hub.config.requires_login || hub.known_users.are_any()
+pub(crate) fn requires_login<S: StateMachine>(shared: &Shared<S>) -> bool {
+    shared.config.requires_login || shared.known_users.are_any()
 }
 
 /// Implements [`Shared::identify`].
 pub fn identify<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     login: &Login,
     confirmed: Result<(), Stale>,
     is_password: impl FnOnce(Option<&User>) -> bool,
 ) -> Option<Who> {
-    let known = &hub.known_users;
+    let known = &shared.known_users;
     let is_current = confirmed.is_ok() || S::revision_query().is_none();
-    if !is_current && !turns_strangers_away(hub) {
+    if !is_current && !requires_login(shared) {
         // Nothing can be verified, but anonymous clients get diagnostics too. No user has the
         // empty name, so this login is never confirmed.
         return Some(known.provisional("", None));
@@ -79,7 +79,7 @@ pub fn identify<S: StateMachine>(
 
 /// Who a client is after an attempt to confirm the users.
 pub(crate) fn confirmed_as<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     who: Who,
     confirmed: Result<(), Stale>,
 ) -> Result<Who, Denial> {
@@ -87,33 +87,35 @@ pub(crate) fn confirmed_as<S: StateMachine>(
     if !who.is_provisional() {
         return Ok(who);
     }
-    let user = hub.known_users.resolve(who, &hub.known_users.applied());
+    let user = shared
+        .known_users
+        .resolve(who, &shared.known_users.applied());
     user.ok_or_else(|| Denial::Wrong(REPLACED.into()))
 }
 
 /// Whether [`entitled`](Self::entitled) alone decides this request.
-pub(crate) fn decides_at_once<S: StateMachine>(hub: &Hub<S>, ask: &Ask, who: Who) -> bool {
+pub(crate) fn decides_at_once<S: StateMachine>(shared: &Shared<S>, ask: &Ask, who: Who) -> bool {
     match ask {
         _ if who.is_provisional() => false,
         Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Members | Ask::Snapshot => true,
         _ if S::revision_query().is_none() => true,
-        _ if who == Who::Nobody && turns_strangers_away(hub) => true,
+        _ if who == Who::Nobody && requires_login(shared) => true,
         // A cluster without users does not pay a read for each poll, nor does a node's feed.
-        Ask::Watch(_) => !matches!(who, Who::User(_)) && was_confirmed_recently(hub),
+        Ask::Watch(_) => !matches!(who, Who::User(_)) && was_confirmed_recently(shared),
         _ => who == Who::Node,
     }
 }
 
 /// Implements [`Shared::authorize`].
 pub fn authorize<S: StateMachine>(
-    hub: &Arc<Hub<S>>,
+    shared: &Arc<Shared<S>>,
     mut ask: Ask,
     who: Who,
     timeout: Duration,
     then: impl FnOnce(Authorized) + Send + 'static,
 ) {
-    if decides_at_once(hub, &ask, who) {
-        let request = entitled(hub, ask, who);
+    if decides_at_once(shared, &ask, who) {
+        let request = check_rights(shared, ask, who);
         return then(Authorized {
             request,
             who: Some(who),
@@ -122,7 +124,7 @@ pub fn authorize<S: StateMachine>(
     let limit = timeout.min(MAX_WAIT);
     let patience = match &mut ask {
         Ask::Status | Ask::Members | Ask::Snapshot => {
-            return then(authorize_diagnostics(hub, ask, who));
+            return then(authorize_diagnostics(shared, ask, who));
         }
         // This concerns this very node, so the client cannot go elsewhere.
         Ask::Fetch { .. } => Patience::AcrossElections(limit),
@@ -133,20 +135,20 @@ pub fn authorize<S: StateMachine>(
         }
         _ => Patience::WhileLed(limit),
     };
-    let weak = Arc::downgrade(hub);
-    confirmer::confirm(hub, patience, move |confirmed| {
-        if let Some(hub) = weak.upgrade() {
-            then(authorize_after(&hub, ask, who, confirmed));
+    let weak = Arc::downgrade(shared);
+    confirmer::confirm(shared, patience, move |confirmed| {
+        if let Some(shared) = weak.upgrade() {
+            then(authorize_after(&shared, ask, who, confirmed));
         }
     });
 }
 
 /// A provisional login gets diagnostics until this node learns that it is out of date.
-fn authorize_diagnostics<S: StateMachine>(hub: &Hub<S>, ask: Ask, who: Who) -> Authorized {
-    let known = &hub.known_users;
+fn authorize_diagnostics<S: StateMachine>(shared: &Shared<S>, ask: Ask, who: Who) -> Authorized {
+    let known = &shared.known_users;
     let users = known.newest();
     let resolved = known.resolve(who, &users);
-    if turns_strangers_away(hub) && resolved.is_none() {
+    if requires_login(shared) && resolved.is_none() {
         return Authorized {
             request: Err(Answer::Denied(REPLACED.into())),
             who: None,
@@ -164,20 +166,20 @@ fn authorize_diagnostics<S: StateMachine>(hub: &Hub<S>, ask: Ask, who: Who) -> A
 }
 
 fn authorize_after<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     ask: Ask,
     who: Who,
     confirmed: Result<(), Stale>,
 ) -> Authorized {
-    let (request, who) = match confirmed_as(hub, who, confirmed) {
+    let (request, who) = match confirmed_as(shared, who, confirmed) {
         Ok(who) if matches!(ask, Ask::Submit(_) | Ask::Query(_)) => (Err(Answer::Busy), Some(who)),
-        Ok(who) => (entitled(hub, ask, who), Some(who)),
+        Ok(who) => (check_rights(shared, ask, who), Some(who)),
         // Not a denial yet: the same password may have been set again, with another salt.
-        Err(Denial::Wrong(why)) => (Err(unconfirmed(hub, &ask, why)), None),
+        Err(Denial::Wrong(why)) => (Err(unconfirmed(shared, &ask, why)), None),
         Err(Denial::NotNow(why)) => {
             // A client reports a denial only if every node that answers denies.
-            let refusal = unconfirmed(hub, &ask, why);
-            let denial = entitled(hub, ask, who)
+            let refusal = unconfirmed(shared, &ask, why);
+            let denial = check_rights(shared, ask, who)
                 .err()
                 .filter(|_| !who.is_provisional());
             (Err(denial.unwrap_or(refusal)), Some(who))
@@ -187,12 +189,12 @@ fn authorize_after<S: StateMachine>(
 }
 
 /// The refusal after which clients of every version try again, at another node if they can.
-fn unconfirmed<S: StateMachine>(hub: &Hub<S>, ask: &Ask, why: String) -> Answer {
+fn unconfirmed<S: StateMachine>(shared: &Shared<S>, ask: &Ask, why: String) -> Answer {
     if matches!(ask, Ask::Fetch { .. }) {
         return Answer::Invalid(why);
     }
-    let end = hub.replica().not_leader();
-    hub.answer_to_end(end)
+    let end = shared.replica().not_leader();
+    shared.answer_to_end(end)
 }
 
 /// Checks whether a client may make this request. The node judges requests about nodes here. It
@@ -201,7 +203,11 @@ fn unconfirmed<S: StateMachine>(hub: &Hub<S>, ask: &Ask, why: String) -> Answer 
 ///
 /// # Errors
 /// The answer to a client that may not ask this.
-pub(crate) fn entitled<S: StateMachine>(hub: &Hub<S>, ask: Ask, who: Who) -> Result<Ask, Answer> {
+pub(crate) fn check_rights<S: StateMachine>(
+    shared: &Shared<S>,
+    ask: Ask,
+    who: Who,
+) -> Result<Ask, Answer> {
     let by = match who {
         Who::Node => return Ok(ask),
         Who::User(id) => By::User(id),
@@ -209,14 +215,14 @@ pub(crate) fn entitled<S: StateMachine>(hub: &Hub<S>, ask: Ask, who: Who) -> Res
     };
     let denied = |why: &str| Err(Answer::Denied(why.to_string()));
     if by != By::Nobody
-        && let Err(why) = hub.known_users.applied().allow_any(by)
+        && let Err(why) = shared.known_users.applied().allow_any(by)
     {
         return Err(Answer::Denied(why));
     }
     if by == By::Nobody {
         // The state machine would say the same, but for a command it would take an entry in the
         // log. So those who have not logged in cost the cluster nothing.
-        if turns_strangers_away(hub) {
+        if requires_login(shared) {
             return denied(LOG_IN);
         }
     }
@@ -234,12 +240,12 @@ pub(crate) fn entitled<S: StateMachine>(hub: &Hub<S>, ask: Ask, who: Who) -> Res
         | Ask::Snapshot
         | Ask::Change { .. }
         | Ask::Join(_)
-        | Ask::Fetch { .. } => hub.known_users.applied().allow_all(by),
+        | Ask::Fetch { .. } => shared.known_users.applied().allow_all(by),
     };
     judged.map(|()| ask).map_err(Answer::Denied)
 }
 
-fn was_confirmed_recently<S: StateMachine>(hub: &Hub<S>) -> bool {
-    let current_at = hub.confirmations.current_at();
-    current_at.is_some_and(|at| hub.uptime() < at + hub.config.timing.election)
+fn was_confirmed_recently<S: StateMachine>(shared: &Shared<S>) -> bool {
+    let current_at = shared.confirmations.current_at();
+    current_at.is_some_and(|at| shared.uptime() < at + shared.config.timing.election)
 }

@@ -10,7 +10,7 @@ use crate::node::NodeError;
 use crate::node::outcome::{channel, receive};
 use crate::node::peers::tcp::Link;
 use crate::node::runtime::sync;
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::v3;
 
@@ -21,21 +21,21 @@ const RETRY: Duration = Duration::from_millis(20);
 const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs until the node stops.
-pub(crate) fn run<S: StateMachine>(hub: &Hub<S>, mut link: Link) -> Result<(), NodeError> {
+pub(crate) fn run<S: StateMachine>(shared: &Shared<S>, mut link: Link) -> Result<(), NodeError> {
     let (nudger, nudged) = sync::nudges();
-    *hub.confirmations.nudger.lock() = Some(nudger);
-    while !hub.is_stopping() {
-        match begin_confirmation(hub) {
-            Some(read) => match ask(hub, &mut link, &read) {
-                Ok(answer) if finish_confirmation(hub, &read, &answer) => {}
+    *shared.confirmations.nudger.lock() = Some(nudger);
+    while !shared.is_stopping() {
+        match begin_confirmation(shared) {
+            Some(read) => match ask(shared, &mut link, &read) {
+                Ok(answer) if finish_confirmation(shared, &read, &answer) => {}
                 // A cluster that version 0.1.0 leads has no users.
-                Err(why) if v3::is_refusal(&why) => leader_has(hub, &read, 0),
+                Err(why) if v3::is_refusal(&why) => leader_has(shared, &read, 0),
                 failed => {
                     log::debug!("node {} has not confirmed a read: {failed:?}", read.leader);
-                    hub.wait_until(RETRY, |_| false);
+                    shared.wait_until(RETRY, |_| false);
                 }
             },
-            None if hub.confirmations.is_awaited() => nudged.wait_for(RETRY),
+            None if shared.confirmations.is_awaited() => nudged.wait_for(RETRY),
             None => nudged.wait(),
         }
     }
@@ -43,25 +43,25 @@ pub(crate) fn run<S: StateMachine>(hub: &Hub<S>, mut link: Link) -> Result<(), N
 }
 
 fn ask<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     link: &mut Link,
     read: &LeaderRead,
 ) -> Result<Answer, String> {
     let (query, timeout) = (
         read.query.clone(),
-        hub.config.timing.election.max(MIN_TIMEOUT),
+        shared.config.timing.election.max(MIN_TIMEOUT),
     );
-    if read.leader == hub.config.id {
+    if read.leader == shared.config.id {
         let (waiter, outcome) = channel();
-        hub.update_and_send(|replica| replica.query(query, hub.deadline(timeout), waiter));
-        return Ok(hub.answer(receive(&outcome, timeout)));
+        shared.update_and_send(|replica| replica.query(query, shared.deadline(timeout), waiter));
+        return Ok(shared.answer(receive(&outcome, timeout)));
     }
-    let address = hub
+    let address = shared
         .membership
         .address_of(read.leader)
         .ok_or("its address is unknown")?;
     link.ask(
-        &hub.config.dials(read.leader, &address),
+        &shared.config.dials(read.leader, &address),
         &Ask::Query(query),
         timeout,
     )
@@ -69,23 +69,28 @@ fn ask<S: StateMachine>(
 
 /// Implements [`Shared::confirm`].
 pub fn confirm<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     patience: Patience,
     then: impl FnOnce(Result<(), Stale>) + Send + 'static,
 ) {
     if S::revision_query().is_none() {
-        return then(hub.followed_leader().map(drop));
+        return then(shared.followed_leader().map(drop));
     }
-    let (now, leader) = (hub.uptime(), hub.followed_leader());
-    hub.confirmations
-        .add(patience, now, leader, || hub.is_stopping(), Box::new(then));
+    let (now, leader) = (shared.uptime(), shared.followed_leader());
+    shared.confirmations.add(
+        patience,
+        now,
+        leader,
+        || shared.is_stopping(),
+        Box::new(then),
+    );
 }
 
 /// Implements [`Shared::begin_confirmation`].
-pub fn begin_confirmation<S: StateMachine>(hub: &Hub<S>) -> Option<LeaderRead> {
-    let ticket = hub.confirmations.unanswered_ticket()?;
+pub fn begin_confirmation<S: StateMachine>(shared: &Shared<S>) -> Option<LeaderRead> {
+    let ticket = shared.confirmations.unanswered_ticket()?;
     Some(LeaderRead {
-        leader: hub.followed_leader().ok()?,
+        leader: shared.followed_leader().ok()?,
         query: S::revision_query()?,
         ticket,
     })
@@ -93,7 +98,7 @@ pub fn begin_confirmation<S: StateMachine>(hub: &Hub<S>) -> Option<LeaderRead> {
 
 /// Implements [`Shared::finish_confirmation`].
 pub fn finish_confirmation<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     read: &LeaderRead,
     answer: &Answer,
 ) -> bool {
@@ -103,26 +108,26 @@ pub fn finish_confirmation<S: StateMachine>(
     let Some(revision) = S::revision_in(reply) else {
         return false;
     };
-    leader_has(hub, read, revision);
+    leader_has(shared, read, revision);
     true
 }
 
-fn leader_has<S: StateMachine>(hub: &Hub<S>, read: &LeaderRead, revision: u64) {
-    hub.confirmations.answer(read, revision);
-    release_confirmed(hub);
+fn leader_has<S: StateMachine>(shared: &Shared<S>, read: &LeaderRead, revision: u64) {
+    shared.confirmations.answer(read, revision);
+    release_confirmed(shared);
 }
 
 /// Ends the requests whose revision is applied.
-pub(crate) fn release_confirmed<S: StateMachine>(hub: &Hub<S>) {
-    if !hub.confirmations.is_awaited() {
+pub(crate) fn release_confirmed<S: StateMachine>(shared: &Shared<S>) {
+    if !shared.confirmations.is_awaited() {
         return;
     }
-    let replica = hub.replica();
+    let replica = shared.replica();
     if replica.is_abandoned() {
         return;
     }
     // The core learns the applied index after the users at that index are published.
-    let applied = hub.history.to_client(replica.raft().applied_index());
+    let applied = shared.history.to_client(replica.raft().applied_index());
     drop(replica);
-    hub.confirmations.release(applied);
+    shared.confirmations.release(applied);
 }

@@ -25,7 +25,7 @@ use crate::machine::StateMachine;
 use crate::net::{Denial, Patience, TellWho};
 use crate::node::NodeError;
 use crate::node::runtime::sync;
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::users::{User, Who, hash, is_password};
 use crate::wire::handshake::Login;
 
@@ -39,7 +39,7 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 /// How many addresses are remembered. Those who guess from more of them have many machines.
 const MAX_ADDRESSES: usize = 4096;
 /// How many logins wait for the thread, and how many wrong ones for their answer.
-const MOST: (usize, usize) = (1024, 1024);
+const MAX_QUEUED: (usize, usize) = (1024, 1024);
 /// How many wrong passwords from one address wait for their answer. Meanwhile no other one from
 /// there is verified.
 const MAX_GUESSES: u32 = 8;
@@ -54,30 +54,36 @@ struct Attempt {
     from: IpAddr,
     came: Instant,
     confirmed: Result<(), Stale>,
-    tell: TellWho,
+    respond: TellWho,
 }
 
 impl Logins {
     /// The two ends of the way to the thread.
-    pub fn new() -> (Self, Clerk) {
-        let (sender, attempts) = bounded(MOST.0);
-        (Self(sender), Clerk::new(attempts))
+    pub fn new() -> (Self, Authenticator) {
+        let (sender, attempts) = bounded(MAX_QUEUED.0);
+        (Self(sender), Authenticator::new(attempts))
     }
 
     /// Leaves a login to the thread, once the users are confirmed or cannot be.
-    pub fn put<S: StateMachine>(&self, hub: &Hub<S>, login: Login, from: IpAddr, tell: TellWho) {
+    pub fn put<S: StateMachine>(
+        &self,
+        shared: &Shared<S>,
+        login: Login,
+        from: IpAddr,
+        respond: TellWho,
+    ) {
         let (came, attempts) = (sync::now(), self.0.clone());
-        confirmer::confirm(hub, Patience::Brief, move |confirmed| {
+        confirmer::confirm(shared, Patience::Brief, move |confirmed| {
             let attempt = Attempt {
                 login,
                 from: network(from),
                 came,
                 confirmed,
-                tell,
+                respond,
             };
             if let Err(error) = attempts.try_send(attempt) {
                 let why = "too many log in at this moment: try again".to_string();
-                (error.into_inner().tell)(Err(Denial::NotNow(why)));
+                (error.into_inner().respond)(Err(Denial::NotNow(why)));
             }
         });
     }
@@ -96,7 +102,7 @@ fn network(address: IpAddr) -> IpAddr {
 }
 
 /// Verifies passwords.
-pub(crate) struct Clerk {
+pub(crate) struct Authenticator {
     attempts: Receiver<Attempt>,
     /// The logins that were wrong and are answered at a later time, with the number by which they
     /// are found.
@@ -110,7 +116,7 @@ pub(crate) struct Clerk {
     proved: HashSet<(u64, u64)>,
     keys: (RandomState, RandomState),
     /// What a password is compared with if there is no such user: so that takes as long.
-    nobody: String,
+    dummy_hash: String,
 }
 
 /// The wrong passwords from one address.
@@ -121,7 +127,7 @@ struct Guesses {
     waiting: u32,
 }
 
-impl Clerk {
+impl Authenticator {
     fn new(attempts: Receiver<Attempt>) -> Self {
         Self {
             attempts,
@@ -131,27 +137,29 @@ impl Clerk {
             guesses: HashMap::new(),
             proved: HashSet::new(),
             keys: Default::default(),
-            nobody: hash("nobody").unwrap_or_default(),
+            dummy_hash: hash("nobody").unwrap_or_default(),
         }
     }
 
     /// The body of the thread.
-    pub fn run<S: StateMachine>(mut self, hub: &Hub<S>) -> Result<(), NodeError> {
+    pub fn run<S: StateMachine>(mut self, shared: &Shared<S>) -> Result<(), NodeError> {
         loop {
             let next = self.due.peek().map(|Reverse((due, _))| *due);
             let patience = next.map_or(Duration::from_secs(3600), |due| {
                 due.saturating_duration_since(sync::now())
             });
             match self.attempts.recv_timeout(patience) {
-                Ok(attempt) => {
-                    self.verify(attempt, hub.known_users.are_any(), |attempt, is_right| {
-                        access::identify(hub, &attempt.login, attempt.confirmed, is_right)
-                    })
-                }
+                Ok(attempt) => self.verify(
+                    attempt,
+                    shared.known_users.are_any(),
+                    |attempt, is_right| {
+                        access::identify(shared, &attempt.login, attempt.confirmed, is_right)
+                    },
+                ),
                 Err(error) if error.is_disconnected() => return Ok(()),
                 Err(_) => {}
             }
-            self.answer_wrong(hub);
+            self.answer_wrong(shared);
         }
     }
 
@@ -166,11 +174,11 @@ impl Clerk {
         let is_late = guesses.is_some_and(|guesses| guesses.waiting >= MAX_GUESSES);
         let mut is_right = |user: Option<&User>| self.is_right(&attempt.login, user, !is_late);
         if let Some(who) = identify(&attempt, &mut is_right) {
-            return (attempt.tell)(Ok(who));
+            return (attempt.respond)(Ok(who));
         }
-        if is_late || self.wrong.len() >= MOST.1 {
+        if is_late || self.wrong.len() >= MAX_QUEUED.1 {
             let why = "too many wrong passwords come from this address: try again".to_string();
-            return (attempt.tell)(Err(Denial::NotNow(why)));
+            return (attempt.respond)(Err(Denial::NotNow(why)));
         }
         self.last += 1;
         let due = attempt.came + self.wait(attempt.from, attempt.came);
@@ -204,11 +212,12 @@ impl Clerk {
 
     /// Whether the login has the user's password. If there is no `time` to verify a password, only
     /// one that was right before counts.
-    fn is_right(&mut self, login: &Login, user: Option<&User>, time: bool) -> bool {
-        let kept = user.map_or(&self.nobody, |user| &user.password);
+    fn is_right(&mut self, login: &Login, user: Option<&User>, may_hash: bool) -> bool {
+        let kept = user.map_or(&self.dummy_hash, |user| &user.password);
         let proof = (user.map(|user| user.id), kept, &login.password);
         let proof = (self.keys.0.hash_one(proof), self.keys.1.hash_one(proof));
-        let is_right = self.proved.contains(&proof) || time && is_password(&login.password, kept);
+        let is_right =
+            self.proved.contains(&proof) || may_hash && is_password(&login.password, kept);
         if !is_right || user.is_none() {
             return false;
         }
@@ -220,7 +229,7 @@ impl Clerk {
     }
 
     /// Answers the wrong logins whose time has come.
-    fn answer_wrong<S: StateMachine>(&mut self, hub: &Hub<S>) {
+    fn answer_wrong<S: StateMachine>(&mut self, shared: &Shared<S>) {
         while let Some(Reverse((due, number))) = self.due.peek().copied()
             && due <= sync::now()
         {
@@ -231,20 +240,24 @@ impl Clerk {
             if let Some(guesses) = self.guesses.get_mut(&attempt.from) {
                 guesses.waiting -= 1;
             }
-            (attempt.tell)(Err(denial(hub, attempt.confirmed, had_users)));
+            (attempt.respond)(Err(denial(shared, attempt.confirmed, had_users)));
         }
     }
 }
 
 /// Why a login is refused.
-fn denial<S: StateMachine>(hub: &Hub<S>, confirmed: Result<(), Stale>, had_users: bool) -> Denial {
+fn denial<S: StateMachine>(
+    shared: &Shared<S>,
+    confirmed: Result<(), Stale>,
+    had_users: bool,
+) -> Denial {
     if let Err(stale) = confirmed {
         return Denial::NotNow(format!(
             "the user or password is unknown here, but may be new, because {stale}: check them, or \
              try another node"
         ));
     }
-    if !had_users && hub.config.requires_login {
+    if !had_users && shared.config.requires_login {
         return Denial::NotNow("this cluster has no users yet".into());
     }
     Denial::Wrong(if had_users {
@@ -276,7 +289,7 @@ mod tests {
     fn who_guesses_is_slowed_down_and_who_was_right_before_is_let_in() {
         let mut users = Users::default();
         users.begin(7, "ann", &hash("right").unwrap()).unwrap();
-        let (_logins, mut clerk) = Logins::new();
+        let (_logins, mut authenticator) = Logins::new();
         let told = Arc::new(Mutex::new(Vec::new()));
         let mut verify = |password: &str| {
             let told = told.clone();
@@ -288,9 +301,9 @@ mod tests {
                 from: IpAddr::from([10, 0, 0, 1]),
                 came: sync::now(),
                 confirmed: Ok(()),
-                tell: Box::new(move |result| told.lock().push(result)),
+                respond: Box::new(move |result| told.lock().push(result)),
             };
-            clerk.verify(attempt, true, |_, is_right| {
+            authenticator.verify(attempt, true, |_, is_right| {
                 is_right(users.named("ann")).then_some(Who::User(7))
             });
         };

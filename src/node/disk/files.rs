@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use crate::node::nudge::Task;
 use crate::node::replica::disk_health::DiskState;
 use crate::node::runtime::sync::{AtomicBool, AtomicU64, Mutex};
-use crate::node::snapshot::backup::Lending;
+use crate::node::snapshot::backup::BackupQueue;
 use crate::raft::{Index, LoggedConfiguration, WriteId};
 use crate::storage::{AddressBook, Snapshots, Spares, Storage, StorageError, Unneeded};
 use crate::wire::client::DiskStatus;
@@ -43,7 +43,7 @@ pub(crate) struct Files {
     /// for each snapshot that was taken since.
     unneeded: Mutex<VecDeque<Unneeded>>,
     /// The pieces of snapshots that clients copy.
-    pub lending: Lending,
+    pub backups: BackupQueue,
     /// The file in which the courier writes down the members.
     address_book: Mutex<AddressBook>,
     /// The index of the newest committed members, and these, if the courier has to write them.
@@ -65,7 +65,7 @@ impl Files {
             free_bytes: AtomicU64::new(storage.snapshots().free_bytes().unwrap_or(u64::MAX)),
             damage: Mutex::new(None),
             unneeded: Mutex::new(VecDeque::new()),
-            lending: Lending::default(),
+            backups: BackupQueue::default(),
             address_book: Mutex::new(storage.address_book()?),
             members: Mutex::new((0, None)),
         })
@@ -96,7 +96,7 @@ impl Files {
 
     /// Writes down that this node asks to be let in, so that it goes on with that after a restart.
     /// If it fails, the node asks all the same, until it stops.
-    pub fn write_that_it_asks(&self) {
+    pub fn record_join_request(&self) {
         if let Err(error) = self.address_book.lock().ask() {
             log::warn!(
                 "it is not written down that this node asks to be let in: {error}. If it stops \
@@ -171,7 +171,7 @@ impl Files {
 
     /// Has the courier and the replicator look whether a full disk has space again. No system tells
     /// that by itself, so the ticker calls this now and then.
-    pub fn look_for_space(&self) -> Option<Task> {
+    pub fn retry_full_disk(&self) -> Option<Task> {
         if self.spares.shortage()?.log_waits {
             self.may_write_again.store(true, Ordering::SeqCst);
             Some(Task::Replicate)
@@ -183,7 +183,7 @@ impl Files {
 
     /// Whether a write that waits for space may be tried again; only once for each
     /// [`look_for_space`](Self::look_for_space).
-    pub fn take_another_try(&self) -> bool {
+    pub fn take_retry(&self) -> bool {
         self.may_write_again.swap(false, Ordering::SeqCst)
     }
 

@@ -8,29 +8,29 @@ use std::sync::atomic::Ordering;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::runtime::sync::Nudged;
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::node::snapshot::backup::BackupRead;
-use crate::node::snapshot::reader::{Gone, Sending};
+use crate::node::snapshot::reader::{ChunkReader, Gone};
 use crate::raft::{EntryId, LoggedConfiguration, Part, PartRequest, StoredSnapshot};
 use crate::storage::{Incoming, Sealed, SnapshotInfo, Snapshots, StorageError, Unneeded};
 
 /// Runs one errand after the other, on a thread of its own, so that neither heartbeats nor the log
 /// wait for them.
 #[derive(Default)]
-pub struct Courier {
+pub struct IoWorker {
     /// The errand that the next step runs; `None` if there is no errand.
-    under_way: Option<Errand>,
+    current: Option<Job>,
     /// The errands after that one: those that the core handed out at one time. The courier asks the
     /// core for more only when this queue is empty.
-    waiting: VecDeque<Errand>,
+    waiting: VecDeque<Job>,
     /// The snapshot that is being received: its last entry, and its file as far as it has come.
     incoming: Option<(EntryId, Incoming)>,
-    sending: Sending,
+    reader: ChunkReader,
 }
 
 /// One piece of work with files, which one step runs from its beginning to its end. Between two
 /// steps anything else may happen to the node, a crash included.
-enum Errand {
+enum Job {
     /// Removes files of the log that the snapshots cover.
     Remove(Unneeded),
     /// Makes a little more of the log's next segment ready.
@@ -38,7 +38,7 @@ enum Errand {
     /// Writes the members of the cluster down, for a start at which the log cannot be read.
     NoteMembers(LoggedConfiguration),
     /// Reads a piece of a snapshot for a client that makes a backup.
-    Lend(BackupRead),
+    Backup(BackupRead),
     /// Reads a part of a snapshot and sends it to the follower that needs it.
     Send(PartRequest),
     /// Stores a part of a snapshot that the leader has sent.
@@ -50,7 +50,7 @@ enum Errand {
     Place(EntryId, Sealed),
 }
 
-impl Courier {
+impl IoWorker {
     /// Runs the errand that is under way, and chooses the next one. Returns false if there is no
     /// next one.
     ///
@@ -58,74 +58,74 @@ impl Courier {
     /// [`NodeError::Storage`] if files of the log cannot be removed: then the disk has failed, and
     /// the node must stop. If another errand fails, the node goes on: nothing that was acknowledged
     /// depends on it.
-    pub fn step<S: StateMachine>(&mut self, hub: &Hub<S>) -> Result<bool, NodeError> {
-        let follow_up = match self.under_way.take() {
-            Some(errand) => self.run_errand(hub, errand)?,
+    pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>) -> Result<bool, NodeError> {
+        let follow_up = match self.current.take() {
+            Some(job) => self.run_job(shared, job)?,
             None => None,
         };
-        self.under_way = match follow_up {
-            Some(errand) => Some(errand),
-            None => self.next(hub),
+        self.current = match follow_up {
+            Some(job) => Some(job),
+            None => self.next(shared),
         };
-        Ok(self.under_way.is_some())
+        Ok(self.current.is_some())
     }
 
     /// If the next step gives a received snapshot its final name, the last entry of that snapshot.
     pub fn placing(&self) -> Option<EntryId> {
-        match self.under_way {
-            Some(Errand::Place(last, _)) => Some(last),
+        match self.current {
+            Some(Job::Place(last, _)) => Some(last),
             _ => None,
         }
     }
 
     /// Whether there is an errand under way.
     pub fn is_busy(&self) -> bool {
-        self.under_way.is_some()
+        self.current.is_some()
     }
 
     /// Whether the next step removes files of the log.
     pub fn is_removing(&self) -> bool {
-        matches!(self.under_way, Some(Errand::Remove(_)))
+        matches!(self.current, Some(Job::Remove(_)))
     }
 
     /// Chooses the next errand. To remove files comes first: if the disk is full, only that makes
     /// room for the other errands.
-    fn next<S: StateMachine>(&mut self, hub: &Hub<S>) -> Option<Errand> {
-        if let Some(unneeded) = hub.files.next_unneeded() {
-            return Some(Errand::Remove(unneeded));
+    fn next<S: StateMachine>(&mut self, shared: &Shared<S>) -> Option<Job> {
+        if let Some(unneeded) = shared.files.next_unneeded() {
+            return Some(Job::Remove(unneeded));
         }
         if self.waiting.is_empty() {
-            let errands = hub.next_errands();
-            let to_send = errands.to_send.into_iter().map(Errand::Send);
-            let to_store = errands.to_store.into_iter().map(Errand::Store);
+            let errands = shared.next_snapshot_jobs();
+            let to_send = errands.to_send.into_iter().map(Job::Send);
+            let to_store = errands.to_store.into_iter().map(Job::Store);
             self.waiting = to_send.chain(to_store).collect();
         }
         // Parts come before segments: a follower waits for the part, but the log needs the next
         // segment only when the present one is full. If the segment is not ready then, the writer
         // of the log makes it.
-        let spare = hub.files.spares.are_wanted().then_some(Errand::MakeSpare);
-        let members = || hub.files.next_members().map(Errand::NoteMembers);
-        let lent = || hub.files.lending.next().map(Errand::Lend);
+        let spare = shared.files.spares.are_wanted().then_some(Job::MakeSpare);
+        let members = || shared.files.next_members().map(Job::NoteMembers);
+        let backup = || shared.files.backups.next().map(Job::Backup);
         let own = self.waiting.pop_front().or(spare).or_else(members);
-        own.or_else(lent)
+        own.or_else(backup)
     }
 
     /// Runs an errand. Returns the errand that has to follow it at once, if there is one.
-    fn run_errand<S: StateMachine>(
+    fn run_job<S: StateMachine>(
         &mut self,
-        hub: &Hub<S>,
-        errand: Errand,
-    ) -> Result<Option<Errand>, NodeError> {
-        let files = &hub.files.snapshots;
-        let (last, stored) = match errand {
-            Errand::Remove(unneeded) => {
+        shared: &Shared<S>,
+        job: Job,
+    ) -> Result<Option<Job>, NodeError> {
+        let files = &shared.files.snapshots;
+        let (last, stored) = match job {
+            Job::Remove(unneeded) => {
                 unneeded.remove().map_err(NodeError::Storage)?;
-                hub.files.note_free_bytes();
+                shared.files.note_free_bytes();
                 return Ok(None);
             }
-            Errand::MakeSpare => {
-                let was_short = hub.files.spares.shortage().is_some();
-                match hub.files.spares.make() {
+            Job::MakeSpare => {
+                let was_short = shared.files.spares.shortage().is_some();
+                match shared.files.spares.make() {
                     // A disk that stays full is in the log once.
                     Err(StorageError::NoSpace { .. }) if was_short => {}
                     Err(error) => {
@@ -133,40 +133,40 @@ impl Courier {
                     }
                     Ok(()) => {}
                 }
-                hub.files.note_free_bytes();
+                shared.files.note_free_bytes();
                 return Ok(None);
             }
-            Errand::NoteMembers(members) => {
-                hub.files.write_members(&members);
+            Job::NoteMembers(members) => {
+                shared.files.write_members(&members);
                 return Ok(None);
             }
-            Errand::Lend(wanted) => {
+            Job::Backup(wanted) => {
                 wanted.serve(files);
                 return Ok(None);
             }
-            Errand::Send(request) => {
-                self.send(hub, request);
+            Job::Send(request) => {
+                self.send(shared, request);
                 return Ok(None);
             }
-            Errand::Store(part) => match self.store(files, part) {
+            Job::Store(part) => match self.store(files, part) {
                 (last, Ok(Stored::Complete(incoming))) => {
-                    return Ok(Some(Errand::Seal(last, *incoming)));
+                    return Ok(Some(Job::Seal(last, *incoming)));
                 }
                 other => other,
             },
-            Errand::Seal(last, incoming) => match incoming.seal() {
-                Ok(sealed) => return Ok(Some(Errand::Place(last, sealed))),
+            Job::Seal(last, incoming) => match incoming.seal() {
+                Ok(sealed) => return Ok(Some(Job::Place(last, sealed))),
                 Err(error) => (last, Err(error)),
             },
-            Errand::Place(last, sealed) => (last, in_its_place(files, sealed.place())),
+            Job::Place(last, sealed) => (last, or_newest(files, sealed.place())),
         };
-        tell(hub, last, stored);
+        report_stored(shared, last, stored);
         Ok(None)
     }
 
-    fn send<S: StateMachine>(&mut self, hub: &Hub<S>, request: PartRequest) {
-        match self.sending.fetch(&hub.files.snapshots, request) {
-            Ok(envelope) => hub.transmit(envelope),
+    fn send<S: StateMachine>(&mut self, shared: &Shared<S>, request: PartRequest) {
+        match self.reader.fetch(&shared.files.snapshots, request) {
+            Ok(envelope) => shared.transmit(envelope),
             Err(gone) => {
                 let Gone {
                     to,
@@ -174,7 +174,7 @@ impl Courier {
                     error,
                 } = *gone;
                 log::warn!("cannot send a snapshot to node {to}: {error}");
-                hub.update(|replica| replica.snapshot_gone(to, &snapshot));
+                shared.update(|replica| replica.snapshot_gone(to, &snapshot));
             }
         }
     }
@@ -191,7 +191,7 @@ impl Courier {
             Some((of, incoming)) if of == last => incoming,
             _ => match files.receive(part.meta, part.bytes) {
                 Ok(incoming) => incoming,
-                Err(error) => return (last, in_its_place(files, Err(error))),
+                Err(error) => return (last, or_newest(files, Err(error))),
             },
         };
         let stored = incoming.write(part.offset, &part.data).map(|received| {
@@ -207,11 +207,11 @@ impl Courier {
     /// The body of the courier's thread: runs errands until the node stops.
     pub(crate) fn run<S: StateMachine>(
         mut self,
-        hub: &Hub<S>,
+        shared: &Shared<S>,
         nudged: &Nudged,
     ) -> Result<(), NodeError> {
-        while !hub.is_stopping() {
-            if !self.step(hub)? {
+        while !shared.is_stopping() {
+            if !self.step(shared)? {
                 nudged.wait();
             }
         }
@@ -233,7 +233,7 @@ pub(crate) enum Stored {
 /// newer snapshot or the same one, the snapshot on the disk counts as the one that has arrived.
 /// This happens if the core could not install it when it came. If it were reported as an error, the
 /// leader would send the snapshot again and again.
-pub(crate) fn in_its_place(
+pub(crate) fn or_newest(
     files: &Snapshots,
     result: Result<SnapshotInfo, StorageError>,
 ) -> Result<Stored, StorageError> {
@@ -244,23 +244,30 @@ pub(crate) fn in_its_place(
 }
 
 /// Tells the core how far the file of the snapshot up to `last` is.
-fn tell<S: StateMachine>(hub: &Hub<S>, last: EntryId, stored: Result<Stored, StorageError>) {
+fn report_stored<S: StateMachine>(
+    shared: &Shared<S>,
+    last: EntryId,
+    stored: Result<Stored, StorageError>,
+) {
     match stored {
         // The core hears of a complete file only when it is verified and under its final name.
         Ok(Stored::Complete(_)) => {}
         Ok(Stored::Partly(received)) => {
-            hub.update_and_send(|replica| replica.part_stored(last, received))
+            shared.update_and_send(|replica| replica.part_stored(last, received))
         }
         Ok(Stored::Whole(info)) => {
             let (index, bytes) = (info.meta.last.index, info.bytes);
-            hub.tally.snapshots_received.fetch_add(1, Ordering::Relaxed);
+            shared
+                .counters
+                .snapshots_received
+                .fetch_add(1, Ordering::Relaxed);
             log::info!("snapshot up to {index} received: {bytes} bytes");
-            hub.compact_log();
-            hub.update_and_send(|replica| replica.install(stored_as(info)));
+            shared.compact_log();
+            shared.update_and_send(|replica| replica.install(stored_as(info)));
         }
         Err(error) => {
             log::error!("cannot take in the leader's snapshot: {error}");
-            hub.update_and_send(|replica| replica.part_stored(last, 0));
+            shared.update_and_send(|replica| replica.part_stored(last, 0));
         }
     }
 }

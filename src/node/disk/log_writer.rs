@@ -5,36 +5,36 @@ use std::sync::Arc;
 use crate::machine::StateMachine;
 use crate::node::metrics::stages::Written;
 use crate::node::nudge::Task;
-use crate::node::replica::output::Wanted;
+use crate::node::replica::output::ReadyFilter;
 use crate::node::runtime::scheduling::Worker;
 use crate::node::runtime::sync::{self, Nudged};
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::node::{NodeError, apply_loop};
 use crate::raft::Write;
 use crate::storage::{Storage, StorageError};
 
 /// Writes the log, one write after the other. All entries that are proposed or received while one
 /// write is under way go into the next write together (group commit).
-pub struct Replicator {
+pub struct LogWriter {
     storage: Storage,
     /// The write that the core has handed out and that is not durable yet.
-    under_way: Option<Write>,
+    in_flight: Option<Write>,
     /// Whether the write that is under way waits for space on the disk.
     waits: bool,
 }
 
-impl Replicator {
+impl LogWriter {
     pub(crate) fn new(storage: Storage) -> Self {
         Self {
             storage,
-            under_way: None,
+            in_flight: None,
             waits: false,
         }
     }
 
     /// The write that the next step brings to the disk, if there is one.
     pub fn under_way(&self) -> Option<&Write> {
-        self.under_way.as_ref()
+        self.in_flight.as_ref()
     }
 
     /// Whether the write that is under way waits for space on the disk. Of such a write term and
@@ -58,27 +58,28 @@ impl Replicator {
     /// # Errors
     /// [`NodeError::Storage`] if the disk failed. The node must stop: after a failed sync it is not
     /// known what the disk holds, and another sync may report success for data that was lost.
-    pub fn step<S: StateMachine>(&mut self, hub: &Arc<Hub<S>>) -> Result<bool, NodeError> {
-        self.under_way = match self.under_way.take() {
-            None => hub.next_write(),
+    pub fn step<S: StateMachine>(&mut self, shared: &Arc<Shared<S>>) -> Result<bool, NodeError> {
+        self.in_flight = match self.in_flight.take() {
+            None => shared.next_write(),
             // Whatever else wakes the replicator, a full disk is not asked more often than that.
-            Some(write) if self.waits && !hub.files.take_another_try() => Some(write),
-            Some(write) => self.try_to_write(hub, write)?,
+            Some(write) if self.waits && !shared.files.take_retry() => Some(write),
+            Some(write) => self.try_to_write(shared, write)?,
         };
-        hub.files
-            .note_write(self.under_way.as_ref().map(|write| write.id));
-        self.look_after_log(hub);
-        Ok(self.under_way.is_some() && !self.waits)
+        shared
+            .files
+            .note_write(self.in_flight.as_ref().map(|write| write.id));
+        self.compact(shared);
+        Ok(self.in_flight.is_some() && !self.waits)
     }
 
     /// Makes a write durable, if there is space for it. Returns the next one, or the same one if
     /// there is no space.
     fn try_to_write<S: StateMachine>(
         &mut self,
-        hub: &Arc<Hub<S>>,
+        shared: &Arc<Shared<S>>,
         write: Write,
     ) -> Result<Option<Write>, NodeError> {
-        match self.write(hub, &write) {
+        match self.write(shared, &write) {
             Err(NodeError::Storage(StorageError::NoSpace { .. })) => {
                 self.waits = true;
                 Ok(Some(write))
@@ -93,10 +94,10 @@ impl Replicator {
     /// Makes a write durable. Returns the next one.
     fn write<S: StateMachine>(
         &mut self,
-        hub: &Arc<Hub<S>>,
+        shared: &Arc<Shared<S>>,
         write: &Write,
     ) -> Result<Option<Write>, NodeError> {
-        let put_in = hub.stages.oldest_input();
+        let put_in = shared.stages.oldest_input();
         let (began, mut written) = (sync::now(), None);
         self.storage
             .write_and_tell(write, || written = Some(sync::now()))
@@ -111,16 +112,16 @@ impl Replicator {
         });
         if let Some(written) = &written {
             // Before the requests are answered that have waited for this write.
-            hub.slowness.wrote(written);
+            shared.slow_log.wrote(written);
         }
-        if hub.files.spares.are_wanted() {
-            hub.wake(Task::Carry);
+        if shared.files.spares.are_wanted() {
+            shared.wake(Task::Carry);
         }
-        let next = apply_loop::update_and_apply(hub, durable, Wanted::WRITE, |replica| {
+        let next = apply_loop::update_and_apply(shared, durable, ReadyFilter::WRITE, |replica| {
             replica.durable(write.id);
         });
         if let Some(written) = &written {
-            hub.stages.wrote(written);
+            shared.stages.wrote(written);
         }
         Ok(next)
     }
@@ -128,27 +129,27 @@ impl Replicator {
     /// Drops the part of the log on disk that the snapshots cover, and notes the log's size for the
     /// status. This is done after each write, even if another write waits: two groups of clients
     /// that take turns can keep a write waiting for hours, and the log would fill the disk.
-    fn look_after_log<S: StateMachine>(&mut self, hub: &Hub<S>) {
-        if let Some(index) = hub.files.take_cut() {
+    fn compact<S: StateMachine>(&mut self, shared: &Shared<S>) {
+        if let Some(index) = shared.files.take_cut() {
             let unneeded = self.storage.let_go_if_covered(index);
             if !unneeded.is_empty() {
-                hub.files.queue_removal(unneeded);
-                hub.wake(Task::Carry);
+                shared.files.queue_removal(unneeded);
+                shared.wake(Task::Carry);
             }
         }
-        hub.files.note_log_bytes(self.storage.log_bytes());
+        shared.files.note_log_bytes(self.storage.log_bytes());
     }
 
     /// The body of the replicator's thread: writes the log until the node stops.
     pub(crate) fn run<S: StateMachine>(
         mut self,
-        hub: &Arc<Hub<S>>,
+        shared: &Arc<Shared<S>>,
         nudged: &Nudged,
     ) -> Result<(), NodeError> {
         let mut worker = Worker::new();
-        while !hub.is_stopping() {
-            worker.look(&hub.scheduling);
-            if !self.step(hub)? {
+        while !shared.is_stopping() {
+            worker.look(&shared.scheduling);
+            if !self.step(shared)? {
                 nudged.wait();
             }
         }

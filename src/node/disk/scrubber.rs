@@ -23,19 +23,19 @@ use super::io_worker::stored_as;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::runtime::sync::{self, Nudged};
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::raft::Index;
 use crate::storage::{DamagedPart, Scrub, Scrubbed, StorageError};
 
 /// The most bytes that are read in a second, however large the folder is and short the period.
-const MOST_PER_SECOND: u64 = 32 << 20;
+const MAX_BYTES_PER_SECOND: u64 = 32 << 20;
 
 /// A wait is at most this fraction (one part in so many) of the period. So a small folder is read
 /// more often than asked for, and one that has grown is not waited for too long.
 const LONGEST_WAIT: u32 = 1000;
 
 /// How often the node looks whether a damaged part has gone out of use.
-const GLANCE: Duration = Duration::from_millis(500);
+const REPAIR_POLL: Duration = Duration::from_millis(500);
 
 /// How many snapshots in a row may fail before the node stops.
 const ATTEMPTS: u32 = 10;
@@ -72,21 +72,24 @@ impl Scrubber {
     ///
     /// # Errors
     /// [`NodeError::Storage`] with what is damaged, if it cannot be repaired: the node must stop.
-    pub fn step<S: StateMachine>(&mut self, hub: &Hub<S>) -> Result<Option<Duration>, NodeError> {
+    pub fn step<S: StateMachine>(
+        &mut self,
+        shared: &Shared<S>,
+    ) -> Result<Option<Duration>, NodeError> {
         let Some(period) = self.period else {
             return Ok(None);
         };
-        hub.files.note_free_bytes();
+        shared.files.note_free_bytes();
         if let Some(repair) = self.repair.take() {
-            return self.go_on_with(repair, hub).map(Some);
+            return self.continue_repair(repair, shared).map(Some);
         }
         Ok(Some(match self.scrub.step() {
             Scrubbed::Whole(bytes) => {
-                hub.files.verified(bytes);
+                shared.files.verified(bytes);
                 self.wait_after(bytes, period)
             }
             Scrubbed::All => {
-                hub.files.verified_all();
+                shared.files.verified_all();
                 period / LONGEST_WAIT
             }
             Scrubbed::Unread(error) => {
@@ -94,7 +97,7 @@ impl Scrubber {
                 period / LONGEST_WAIT
             }
             Scrubbed::Damaged(part, error) => {
-                self.found(part, error, hub);
+                self.found(part, error, shared);
                 Duration::ZERO
             }
         }))
@@ -103,18 +106,23 @@ impl Scrubber {
     /// How long to wait after so many bytes, so that all files take the whole period.
     fn wait_after(&self, bytes: u64, period: Duration) -> Duration {
         let all = self.scrub.bytes().max(bytes).max(1);
-        let share = period.mul_f64(bytes as f64 / all as f64);
-        let least = Duration::from_secs_f64(bytes as f64 / MOST_PER_SECOND as f64);
-        share.min(period / LONGEST_WAIT).max(least)
+        let budget = period.mul_f64(bytes as f64 / all as f64);
+        let least = Duration::from_secs_f64(bytes as f64 / MAX_BYTES_PER_SECOND as f64);
+        budget.min(period / LONGEST_WAIT).max(least)
     }
 
-    fn found<S: StateMachine>(&mut self, part: DamagedPart, error: StorageError, hub: &Hub<S>) {
+    fn found<S: StateMachine>(
+        &mut self,
+        part: DamagedPart,
+        error: StorageError,
+        shared: &Shared<S>,
+    ) {
         log::error!("found while the files were verified: {error}");
-        hub.files.note_damage(Some(error.to_string()));
+        shared.files.note_damage(Some(error.to_string()));
         match part {
             DamagedPart::Segment(number) => {
                 self.scrub.give_up(number);
-                let to = hub.update_and_send(|replica| {
+                let to = shared.update_and_send(|replica| {
                     let to = replica.raft().successor_by_disk(None)?;
                     replica.transfer(Some(to))
                 });
@@ -123,13 +131,13 @@ impl Scrubber {
                 }
             }
             DamagedPart::Snapshot(last) => {
-                let files = &hub.files.snapshots;
+                let files = &shared.files.snapshots;
                 let lost = files.list().into_iter().find(|info| info.meta.last == last);
                 if let Err(error) = files.set_aside(last) {
                     log::warn!("a damaged snapshot cannot be renamed: {error}");
                 }
                 if let Some(lost) = lost {
-                    hub.update(|replica| replica.snapshot_lost(&stored_as(lost)));
+                    shared.update(|replica| replica.snapshot_lost(&stored_as(lost)));
                 }
             }
         }
@@ -143,12 +151,12 @@ impl Scrubber {
 
     /// Asks for snapshots until the damaged part is not used any more, and another snapshot is
     /// there in the place of a damaged one.
-    fn go_on_with<S: StateMachine>(
+    fn continue_repair<S: StateMachine>(
         &mut self,
         mut repair: Repair,
-        hub: &Hub<S>,
+        shared: &Shared<S>,
     ) -> Result<Duration, NodeError> {
-        let newest = hub.files.snapshots.newest();
+        let newest = shared.files.snapshots.newest();
         let newest = newest.map_or(0, |info| info.meta.last.index);
         let is_repaired = match repair.part {
             DamagedPart::Segment(number) => !self.scrub.is_in_log(number),
@@ -157,11 +165,11 @@ impl Scrubber {
         };
         if is_repaired {
             log::info!("repaired: what was damaged is not used any more");
-            hub.files.note_damage(None);
+            shared.files.note_damage(None);
             return Ok(Duration::ZERO);
         }
         let (pending, executed) = {
-            let replica = hub.replica();
+            let replica = shared.replica();
             (replica.snapshot_pending(), replica.applying())
         };
         if !pending && executed > newest {
@@ -174,25 +182,25 @@ impl Scrubber {
                 repair.failed = 0;
             }
             repair.asked = Some(newest);
-            hub.update(|replica| replica.want_snapshot());
+            shared.update(|replica| replica.want_snapshot());
         }
         self.repair = Some(repair);
-        Ok(GLANCE)
+        Ok(REPAIR_POLL)
     }
 
     /// The body of the scrubber's thread: verifies files until the node stops, at a low priority.
     pub(crate) fn run<S: StateMachine>(
         mut self,
-        hub: &Hub<S>,
+        shared: &Shared<S>,
         nudged: &Nudged,
     ) -> Result<(), NodeError> {
-        sync::yield_to_others();
+        sync::lower_priority();
         if let Some(period) = self.period {
             // A node that starts has other things to do, and has just verified its files.
             nudged.wait_for(period / LONGEST_WAIT);
         }
-        while !hub.is_stopping() {
-            match self.step(hub)? {
+        while !shared.is_stopping() {
+            match self.step(shared)? {
                 Some(wait) if wait.is_zero() => {}
                 Some(wait) => nudged.wait_for(wait),
                 None => nudged.wait(),

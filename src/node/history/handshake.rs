@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::History;
 use crate::machine::StateMachine;
-use crate::node::peers::handshake::Greeter;
-use crate::node::peers::handshake_rules::{Judged, other_lineage, short};
-use crate::node::shared::Hub;
+use crate::node::peers::handshake::HandshakeHandler;
+use crate::node::peers::handshake_rules::{HelloVerdict, other_lineage, short};
+use crate::node::shared::Shared;
 use crate::raft::{FolderId, NodeId, Raft};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask};
@@ -19,55 +19,60 @@ use crate::wire::replica::{Founding, describe_origin};
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Implements [`Shared::judge_hello`].
-pub fn judge_hello<S: StateMachine>(hub: &Hub<S>, greeter: &Greeter, hello: &Hello) -> Judged {
-    let history = &hub.history;
-    let (judged, claimant) = hub.with_raft(|raft| {
-        let mut judged = greeter.judge(hello, raft);
-        if let Judged::Answered(Welcome::Peer(probed)) = &mut judged {
+pub fn judge_hello<S: StateMachine>(
+    shared: &Shared<S>,
+    handshake: &HandshakeHandler,
+    hello: &Hello,
+) -> HelloVerdict {
+    let history = &shared.history;
+    let (judged, claimant) = shared.with_raft(|raft| {
+        let mut judged = handshake.judge(hello, raft);
+        if let HelloVerdict::Answered(Welcome::Peer(probed)) = &mut judged {
             probed.lineage = history.lineage_to_join(raft);
         }
         let Caller::Peer(peer) = &hello.caller else {
             return (judged, None);
         };
-        if matches!(judged, Judged::Peer { .. }) {
+        if matches!(judged, HelloVerdict::Peer { .. }) {
             history.note_lineage(peer);
-            if let Some(reason) = history.objection(peer, greeter.witnessed(peer.from), raft) {
-                judged = Judged::Answered(Welcome::Refused(reason));
+            if let Some(reason) = history.objection(peer, handshake.witnessed(peer.from), raft) {
+                judged = HelloVerdict::Answered(Welcome::Refused(reason));
             }
         }
-        let claims = hello.cluster == hub.config.cluster && history.is_claimed(peer, raft);
+        let claims = hello.cluster == shared.config.cluster && history.is_claimed(peer, raft);
         (
             judged,
-            claims.then(|| hub.config.dials(peer.from, &peer.address)),
+            claims.then(|| shared.config.dials(peer.from, &peer.address)),
         )
     });
     if claimant.is_some() {
         *history.claimant.lock() = claimant;
-        hub.verification.wake();
+        shared.verification.wake();
     }
     judged
 }
 
 /// Asks the last peer that expected another data directory here for its members, and stops this
 /// node if it belongs to that cluster. Blocks, so the event loop leaves it to the verifier.
-pub(super) fn check_claimant<S: StateMachine>(hub: &Hub<S>) {
-    let Some(address) = hub.history.claimant.lock().take() else {
+pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
+    let Some(address) = shared.history.claimant.lock().take() else {
         return;
     };
-    let answer = hub.transport().ask(&address, &Ask::Members, TIMEOUT);
+    let answer = shared.transport().ask(&address, &Ask::Members, TIMEOUT);
     if let Ok(Answer::Members(report)) = answer
-        && let Some(folder) = hub.with_raft(|raft| seat_in_larger_cluster(&report, raft))
+        && let Some(folder) = shared.with_raft(|raft| seat_in_larger_cluster(&report, raft))
     {
         let evidence = format!(
             "node {} founded a new cluster on it, but node {} at {address} has this node as a \
              member of a larger cluster ({}), with the data directory {}",
-            hub.config.id,
+            shared.config.id,
             report.id,
             report.configuration.configuration,
             short(folder),
         );
-        hub.stop(
-            hub.history
+        shared.stop(
+            shared
+                .history
                 .quarantine(QuarantineCause::SecondCluster, &evidence),
         );
     }

@@ -20,8 +20,8 @@ use super::handshake::check_claimant;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::runtime::sync;
-use crate::node::shared::Hub;
-use crate::node::snapshot::throttle::{Pace, Unhurried};
+use crate::node::shared::Shared;
+use crate::node::snapshot::throttle::{Pace, Throttled};
 use crate::raft::{Configuration, Index, NodeId};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask, Status};
@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(250);
 
 /// How long those members are polled.
-const PATIENCE: Duration = Duration::from_secs(300);
+const POLL_FOR: Duration = Duration::from_secs(300);
 
 /// How long a diverged replica goes on answering status requests, so that the other members and
 /// `kvcli verify` see its digest.
@@ -62,17 +62,17 @@ impl Verifier {
     /// caller has to stop the node.
     pub fn step<S: StateMachine>(
         &mut self,
-        hub: &Hub<S>,
+        shared: &Shared<S>,
         mut status_of: impl FnMut(NodeId, &str) -> Option<Status>,
     ) -> Result<bool, NodeError> {
-        self.hash_pending(hub);
+        self.hash_pending(shared);
         if self.digests.is_empty() {
             return Ok(false);
         }
-        let members = hub.with_raft(|raft| raft.committed_configuration().configuration.clone());
+        let members = shared.with_raft(|raft| raft.committed_configuration().configuration.clone());
         let mut is_complete = true;
         for member in members.contacts() {
-            if self.digests.contains_key(&member.id) || hub.is_stopping() {
+            if self.digests.contains_key(&member.id) || shared.is_stopping() {
                 continue;
             }
             let status = status_of(member.id, &member.address);
@@ -82,59 +82,61 @@ impl Verifier {
             let expected = self.index.saturating_add(offset.unwrap_or(0));
             let found = status.as_ref().and_then(StateDigest::of);
             match found.filter(|found| found.lineage == gauge::shorten(members.lineage())) {
-                Some(found) if found.index == expected => self.record(hub, member.id, found.digest),
+                Some(found) if found.index == expected => {
+                    self.record(shared, member.id, found.digest)
+                }
                 _ => is_complete = false,
             }
             if status.is_some_and(|it| it.gauge(gauge::VERIFY_COPIED) == Some(1)) {
                 self.copies.insert(member.id);
             }
         }
-        self.judge(hub, &members)?;
-        let mut results = hub.verification.results.lock();
+        self.judge(shared, &members)?;
+        let mut results = shared.verification.results.lock();
         if is_complete && results.differing == 0 {
             results.copied.take_if(|snapshot| *snapshot < self.index);
         }
-        if is_complete || hub.uptime() > self.deadline {
+        if is_complete || shared.uptime() > self.deadline {
             self.digests.clear();
         }
         Ok(!self.digests.is_empty())
     }
 
-    fn hash_pending<S: StateMachine>(&mut self, hub: &Hub<S>) {
-        let Some((index, state)) = hub.verification.pending.lock().take() else {
+    fn hash_pending<S: StateMachine>(&mut self, shared: &Shared<S>) {
+        let Some((index, state)) = shared.verification.pending.lock().take() else {
             return;
         };
         self.digests.clear();
         self.copies.clear();
         self.index = index;
-        let began = hub.uptime();
+        let began = shared.uptime();
         let pace = || {
-            if hub.is_stopping() {
+            if shared.is_stopping() {
                 Pace::GiveUp
             } else {
                 Pace::Rest
             }
         };
-        let mut out = Unhurried::new(Hasher(Context::new(&SHA256)), hub.clock(), pace);
+        let mut out = Throttled::new(Hasher(Context::new(&SHA256)), shared.clock(), pace);
         if S::write_snapshot(&state, &mut out).is_err() {
             return;
         }
         let digest = out.into_inner().finish();
-        self.digests.insert(hub.config.id, digest);
-        self.deadline = hub.uptime() + PATIENCE;
-        let mut results = hub.verification.results.lock();
+        self.digests.insert(shared.config.id, digest);
+        self.deadline = shared.uptime() + POLL_FOR;
+        let mut results = shared.verification.results.lock();
         *results = Results {
-            index: hub.history.to_client(index),
+            index: shared.history.to_client(index),
             digest,
-            hash_ms: (hub.uptime() - began).as_millis() as u64,
+            hash_ms: (shared.uptime() - began).as_millis() as u64,
             differing: 0,
             ..*results
         };
     }
 
-    fn record<S: StateMachine>(&mut self, hub: &Hub<S>, member: NodeId, theirs: u64) {
+    fn record<S: StateMachine>(&mut self, shared: &Shared<S>, member: NodeId, theirs: u64) {
         self.digests.insert(member, theirs);
-        let mut results = hub.verification.results.lock();
+        let mut results = shared.verification.results.lock();
         let Results { index, digest, .. } = *results;
         if theirs == digest {
             return;
@@ -150,16 +152,16 @@ impl Verifier {
 
     fn judge<S: StateMachine>(
         &self,
-        hub: &Hub<S>,
+        shared: &Shared<S>,
         members: &Configuration,
     ) -> Result<(), NodeError> {
-        let Results { index, digest, .. } = *hub.verification.results.lock();
+        let Results { index, digest, .. } = *shared.verification.results.lock();
         let mut independent = self.digests.clone();
         independent.retain(|id, _| !self.copies.contains(id));
         let Some(agreed) = agreed(&independent, members).filter(|it| *it != digest) else {
             return Ok(());
         };
-        hub.update_and_send(|replica| {
+        shared.update_and_send(|replica| {
             replica.abandon();
             replica.transfer(None);
         });
@@ -167,30 +169,34 @@ impl Verifier {
             "at revision {index} its state digest was {digest:013x}, and that of a majority \
              {agreed:013x}"
         );
-        hub.history
+        shared
+            .history
             .quarantine(QuarantineCause::Diverged, &evidence)
             .map_or(Ok(()), Err)
     }
 
     /// The body of the thread `verify`.
-    pub(in crate::node) fn run<S: StateMachine>(mut self, hub: &Hub<S>) -> Result<(), NodeError> {
-        sync::yield_to_others();
+    pub(in crate::node) fn run<S: StateMachine>(
+        mut self,
+        shared: &Shared<S>,
+    ) -> Result<(), NodeError> {
+        sync::lower_priority();
         let (nudger, nudged) = sync::nudges();
-        *hub.verification.nudger.lock() = Some(nudger);
+        *shared.verification.nudger.lock() = Some(nudger);
         let status_of = |id, address: &str| {
-            let address = hub.config.dials(id, address);
-            match hub.transport().ask(&address, &Ask::Status, TIMEOUT) {
+            let address = shared.config.dials(id, address);
+            match shared.transport().ask(&address, &Ask::Status, TIMEOUT) {
                 Ok(Answer::Status(status)) => Some(*status),
                 _ => None,
             }
         };
-        while !hub.is_stopping() {
-            check_claimant(hub);
-            match self.step(hub, status_of) {
+        while !shared.is_stopping() {
+            check_claimant(shared);
+            match self.step(shared, status_of) {
                 Ok(true) => nudged.wait_for(POLL),
                 Ok(false) => nudged.wait(),
                 Err(diverged) => {
-                    hub.wait_until(LINGER, |_| false);
+                    shared.wait_until(LINGER, |_| false);
                     return Err(diverged);
                 }
             }

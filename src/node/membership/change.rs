@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use super::parse::check_address;
 use crate::machine::StateMachine;
-use crate::node::outcome::Tell;
+use crate::node::outcome::AnswerCallback;
 use crate::node::replica::Replica;
 use crate::node::replica::cluster_version::TooOld;
 use crate::node::replica::output::End;
 use crate::node::runtime::permit::Permit;
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::raft::{
     Change, ChangeError, Changed, Configuration, FolderId, Member, MemberRole, NodeId, RoleName,
 };
@@ -33,7 +33,7 @@ const NO_FOLDER: FolderId = 0;
 
 /// A change that gives a node an address: who answers there has to be found out first.
 #[derive(Clone)]
-struct Sought {
+struct Target {
     id: NodeId,
     kind: Kind,
     /// `None`: the address that the member has.
@@ -56,7 +56,7 @@ enum Kind {
     },
 }
 
-impl Sought {
+impl Target {
     fn change(&self, folder: FolderId, address: &str) -> Change {
         let (id, address) = (self.id, address.to_string());
         match self.kind {
@@ -84,14 +84,14 @@ impl Sought {
 #[derive(Debug)]
 enum Refused {
     Ended(End),
-    Sentence(String),
+    Reason(String),
 }
 
 impl Refused {
     /// A node wants its place back, and its id has none.
-    fn no_way_back(sought: &Sought) -> Self {
-        let (id, address) = (sought.id, sought.address.as_deref().unwrap_or("HOST:PORT"));
-        Self::Sentence(format!(
+    fn removed(target: &Target) -> Self {
+        let (id, address) = (target.id, target.address.as_deref().unwrap_or("HOST:PORT"));
+        Self::Reason(format!(
             "node {id} was removed: it is no member any more, and does not come back by itself. To \
              let it in again, run `kvcli member add {id}={address}`"
         ))
@@ -101,7 +101,7 @@ impl Refused {
     fn older(id: NodeId, level: u32, too_old: TooOld) -> Self {
         match too_old {
             TooOld::NotKnownYet => Self::Ended(End::Busy),
-            TooOld::Older { needed } => Self::Sentence(format!(
+            TooOld::Older { needed } => Self::Reason(format!(
                 "node {id} runs an older version than this cluster: it can execute commands up to \
                  level {level}, and level {needed} is in force. Start it with the version that the \
                  other nodes run"
@@ -116,47 +116,56 @@ impl Refused {
             // A plain configuration, such as the one with the founders' folders, is committed a
             // round trip later: the client asks again.
             ChangeError::UnderWay { joint: false, .. } => Self::Ended(End::Busy),
-            _ => Self::Sentence(error.to_string()),
+            _ => Self::Reason(error.to_string()),
         }
     }
 }
 
 /// What comes before a change that gives a node an address.
-enum Before {
+enum Precheck {
     /// Nothing: this is what has become of it.
     Ended(Result<Changed, Refused>),
     /// The address is probed. If nobody answers there as expected, and there is a refusal already
     /// that depends on who answers, that one tells more.
     Probe {
-        sought: Sought,
+        target: Target,
         address: String,
         refusal: Option<String>,
     },
 }
 
 /// Implements [`Shared::change`].
-pub fn change<S: StateMachine>(hub: &Arc<Hub<S>>, request: ChangeRequest, force: bool, tell: Tell) {
-    let target = |id, kind, address| Sought {
+pub fn change<S: StateMachine>(
+    shared: &Arc<Shared<S>>,
+    request: ChangeRequest,
+    force: bool,
+    respond: AnswerCallback,
+) {
+    let of = |id, kind, address| Target {
         id,
         kind,
         address,
         folder: None,
         force,
     };
-    let sought = match request {
-        ChangeRequest::Promote(id) => return tell(make(hub, &Change::Promote(id), force)),
-        ChangeRequest::Demote(id) => return tell(make(hub, &Change::Demote(id), force)),
-        ChangeRequest::Remove(id) => return tell(make(hub, &Change::Remove(id), force)),
-        ChangeRequest::Add { id, address, role } => target(id, Kind::Add(role), Some(address)),
-        ChangeRequest::Replace { id, address } => target(id, Kind::Replace, address),
-        ChangeRequest::Move { id, address } => target(id, Kind::Move, Some(address)),
+    let target = match request {
+        ChangeRequest::Promote(id) => return respond(make(shared, &Change::Promote(id), force)),
+        ChangeRequest::Demote(id) => return respond(make(shared, &Change::Demote(id), force)),
+        ChangeRequest::Remove(id) => return respond(make(shared, &Change::Remove(id), force)),
+        ChangeRequest::Add { id, address, role } => of(id, Kind::Add(role), Some(address)),
+        ChangeRequest::Replace { id, address } => of(id, Kind::Replace, address),
+        ChangeRequest::Move { id, address } => of(id, Kind::Move, Some(address)),
     };
-    seek(hub, sought, tell);
+    begin(shared, target, respond);
 }
 
 /// Implements [`Shared::join`].
-pub fn join<S: StateMachine>(hub: &Arc<Hub<S>>, request: JoinRequest, tell: Tell) {
-    let sought = Sought {
+pub fn join<S: StateMachine>(
+    shared: &Arc<Shared<S>>,
+    request: JoinRequest,
+    respond: AnswerCallback,
+) {
+    let target = Target {
         id: request.id,
         kind: Kind::Join {
             role: request.role,
@@ -166,153 +175,157 @@ pub fn join<S: StateMachine>(hub: &Arc<Hub<S>>, request: JoinRequest, tell: Tell
         folder: Some(request.folder),
         force: false,
     };
-    seek(hub, sought, tell);
+    begin(shared, target, respond);
 }
 
-fn seek<S: StateMachine>(hub: &Arc<Hub<S>>, sought: Sought, tell: Tell) {
-    if sought.id == 0 {
-        return tell(Answer::Invalid("0 is no node id".to_string()));
+fn begin<S: StateMachine>(shared: &Arc<Shared<S>>, target: Target, respond: AnswerCallback) {
+    if target.id == 0 {
+        return respond(Answer::Invalid("0 is no node id".to_string()));
     }
-    if let Some(Err(sentence)) = sought.address.as_deref().map(check_address) {
-        return tell(Answer::Invalid(sentence));
+    if let Some(Err(reason)) = target.address.as_deref().map(check_address) {
+        return respond(Answer::Invalid(reason));
     }
-    match hub.update_and_send(|replica| before(replica, sought)) {
-        Before::Ended(result) => tell(answer_to_change(hub, result)),
-        Before::Probe {
-            sought,
+    match shared.update_and_send(|replica| precheck(replica, target)) {
+        Precheck::Ended(result) => respond(answer_to_change(shared, result)),
+        Precheck::Probe {
+            target,
             address,
             refusal,
-        } => probe(hub, sought, address, refusal, tell),
+        } => probe(shared, target, address, refusal, respond),
     }
 }
 
 fn probe<S: StateMachine>(
-    hub: &Arc<Hub<S>>,
-    sought: Sought,
+    shared: &Arc<Shared<S>>,
+    target: Target,
     address: String,
     refusal: Option<String>,
-    tell: Tell,
+    respond: AnswerCallback,
 ) {
-    let Some(place) = Permit::take(&hub.membership.probes, MAX_PROBES) else {
-        return tell(Answer::Busy);
+    let Some(permit) = Permit::take(&shared.membership.probes, MAX_PROBES) else {
+        return respond(Answer::Busy);
     };
-    let (id, at) = (sought.id, address.clone());
+    let (id, at) = (target.id, address.clone());
     // The node may stop meanwhile, and its folder must not stay in use for that long.
-    let weak = Arc::downgrade(hub);
+    let weak = Arc::downgrade(shared);
     let then = move |answered: Result<PeerWelcome, String>| {
-        drop(place);
-        let hub = weak.upgrade().filter(|hub| !hub.is_stopping());
-        let Some(hub) = hub else {
-            return tell(Answer::Unknown(Doubt::ShuttingDown));
+        drop(permit);
+        let shared = weak.upgrade().filter(|shared| !shared.is_stopping());
+        let Some(shared) = shared else {
+            return respond(Answer::Unknown(Doubt::ShuttingDown));
         };
         let vetted = answered.and_then(|welcome| {
-            let folder = vet(&hub, &sought, &address, &welcome)?;
+            let folder = vet(&shared, &target, &address, &welcome)?;
             Ok((folder, welcome.level))
         });
-        tell(match vetted {
-            Ok((folder, level)) => let_in(&hub, &sought, folder, level, &address),
-            Err(sentence) => Answer::Invalid(refusal.unwrap_or(sentence)),
+        respond(match vetted {
+            Ok((folder, level)) => admit(&shared, &target, folder, level, &address),
+            Err(reason) => Answer::Invalid(refusal.unwrap_or(reason)),
         });
     };
-    hub.transport().probe(id, &at, Box::new(then));
+    shared.transport().probe(id, &at, Box::new(then));
 }
 
 /// The folder that answers at an address, if it may come into the cluster.
 fn vet<S: StateMachine>(
-    hub: &Hub<S>,
-    sought: &Sought,
+    shared: &Shared<S>,
+    target: &Target,
     address: &str,
     welcome: &PeerWelcome,
 ) -> Result<FolderId, String> {
-    let ours = hub.with_raft(|raft| raft.committed_configuration().configuration.lineage());
-    let (cluster, machine) = (&hub.config.cluster, &hub.identity);
-    let here = Here {
+    let ours = shared.with_raft(|raft| raft.committed_configuration().configuration.lineage());
+    let (cluster, machine) = (&shared.config.cluster, &shared.identity);
+    let here = Identity {
         cluster,
         machine,
         lineage: ours,
     };
-    here.vet(sought, address, welcome)
+    here.vet(target, address, welcome)
 }
 
 /// Makes the change for a node that has answered with this folder, and with the newest level
 /// whose commands it can execute.
-fn let_in<S: StateMachine>(
-    hub: &Hub<S>,
-    sought: &Sought,
+fn admit<S: StateMachine>(
+    shared: &Shared<S>,
+    target: &Target,
     folder: FolderId,
     level: u32,
     address: &str,
 ) -> Answer {
-    let change = sought.change(folder, address);
-    let result = hub.update_and_send(|replica| {
+    let change = target.change(folder, address);
+    let result = shared.update_and_send(|replica| {
         // Under one lock: the level is raised by this very node, and not in between.
-        let may_come_in = replica.may_come_in(level);
-        may_come_in.map_err(|too_old| Refused::older(sought.id, level, too_old))?;
-        let changed = replica.change(&change, sought.force);
+        let check_new_member = replica.check_new_member(level);
+        check_new_member.map_err(|too_old| Refused::older(target.id, level, too_old))?;
+        let changed = replica.change(&change, target.force);
         changed.map_err(|error| Refused::by(replica, &error))
     });
-    answer_to_change(hub, result)
+    answer_to_change(shared, result)
 }
 
 /// Makes a change, or says why not.
-fn make<S: StateMachine>(hub: &Hub<S>, change: &Change, force: bool) -> Answer {
-    let result = hub.update_and_send(|replica| {
+fn make<S: StateMachine>(shared: &Shared<S>, change: &Change, force: bool) -> Answer {
+    let result = shared.update_and_send(|replica| {
         let changed = replica.change(change, force);
         changed.map_err(|error| Refused::by(replica, &error))
     });
-    answer_to_change(hub, result)
+    answer_to_change(shared, result)
 }
 
-fn answer_to_change<S: StateMachine>(hub: &Hub<S>, result: Result<Changed, Refused>) -> Answer {
+fn answer_to_change<S: StateMachine>(
+    shared: &Shared<S>,
+    result: Result<Changed, Refused>,
+) -> Answer {
     match result {
         Ok(Changed { index, is_new }) => Answer::Changed { index, is_new },
-        Err(Refused::Ended(end)) => hub.answer_to_end(end),
-        Err(Refused::Sentence(sentence)) => Answer::Invalid(sentence),
+        Err(Refused::Ended(end)) => shared.answer_to_end(end),
+        Err(Refused::Reason(reason)) => Answer::Invalid(reason),
     }
 }
 
 /// Whether a change would be made if the right node answered at its address.
-fn before<W>(replica: &mut Replica<W>, mut sought: Sought) -> Before {
-    let refused = |replica: &Replica<W>, error| Before::Ended(Err(Refused::by(replica, &error)));
+fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
+    let refused = |replica: &Replica<W>, error| Precheck::Ended(Err(Refused::by(replica, &error)));
     if replica.raft().role() != RoleName::Leader {
         return refused(replica, ChangeError::NotLeader);
     }
     let now: Configuration = replica.raft().configuration().configuration.left();
-    let member = now.contact(sought.id);
+    let member = now.contact(target.id);
     let known = member.and_then(|member| member.folder);
-    if let Kind::Join { role, only_back } = sought.kind {
-        if known.is_some() && known == sought.folder {
+    if let Kind::Join { role, only_back } = target.kind {
+        if known.is_some() && known == target.folder {
             // It has its place. Where it is reached is a matter of `member move`.
             let index = replica.raft().configuration().index;
             let is_new = false;
-            return Before::Ended(Ok(Changed { index, is_new }));
+            return Precheck::Ended(Ok(Changed { index, is_new }));
         }
-        sought.kind = match member {
+        target.kind = match member {
             Some(_) => Kind::Replace,
-            None if only_back => return Before::Ended(Err(Refused::no_way_back(&sought))),
+            None if only_back => return Precheck::Ended(Err(Refused::removed(&target))),
             None => Kind::Add(role),
         };
     }
-    let Some(address) = sought.address.clone().or(member.map(|m| m.address.clone())) else {
-        return refused(replica, ChangeError::NotMember(sought.id));
+    let Some(address) = target.address.clone().or(member.map(|m| m.address.clone())) else {
+        return refused(replica, ChangeError::NotMember(target.id));
     };
     // As long as nobody has answered, the member's own folder stands for the one behind the
     // address. For a new node, and for one that takes another one's place, one that nobody has.
-    let stand_in = match sought.kind {
+    let stand_in = match target.kind {
         Kind::Replace => None,
         _ => known,
     };
-    let stand_in = sought.folder.or(stand_in).unwrap_or(NO_FOLDER);
-    let change = sought.change(stand_in, &address);
+    let stand_in = target.folder.or(stand_in).unwrap_or(NO_FOLDER);
+    let change = target.change(stand_in, &address);
     let is_done = change.applied_to(&now).as_ref() == Ok(&now);
     // A change tells the leader of a cluster that is being founded that it is time to enter the
     // folders into the log. It is never made before that, whatever it says.
-    let judged = match is_done || now.is_founding() {
-        true => match replica.change(&change, sought.force) {
-            Ok(changed) => return Before::Ended(Ok(changed)),
+    let judged = if is_done || now.is_founding() {
+        match replica.change(&change, target.force) {
+            Ok(changed) => return Precheck::Ended(Ok(changed)),
             Err(error) => Err(error),
-        },
-        false => replica.raft().may_change(&change, sought.force),
+        }
+    } else {
+        replica.raft().may_change(&change, target.force)
     };
     let refusal = match judged {
         Ok(()) => None,
@@ -325,29 +338,29 @@ fn before<W>(replica: &mut Replica<W>, mut sought: Sought) -> Before {
         }
         Err(error) => return refused(replica, error),
     };
-    Before::Probe {
-        sought,
+    Precheck::Probe {
+        target,
         address,
         refusal,
     }
 }
 
 /// What a node must have in common with this one.
-struct Here<'a> {
+struct Identity<'a> {
     cluster: &'a str,
     machine: &'a str,
     lineage: u64,
 }
 
-impl Here<'_> {
+impl Identity<'_> {
     /// The folder that answers at an address, if it may come into the cluster.
     fn vet(
         &self,
-        sought: &Sought,
+        target: &Target,
         address: &str,
         welcome: &PeerWelcome,
     ) -> Result<FolderId, String> {
-        let id = sought.id;
+        let id = target.id;
         if welcome.cluster != self.cluster || welcome.id != id {
             return Err(format!(
                 "at {address} is node {} of cluster \"{}\", not node {id} of \"{}\"",
@@ -368,18 +381,19 @@ impl Here<'_> {
             ));
         }
         let is_ours = welcome.is_blank || welcome.lineage == self.lineage;
-        if !is_ours && !matches!(sought.kind, Kind::Move) {
+        if !is_ours && !matches!(target.kind, Kind::Move) {
             return Err(format!(
                 "the data folder of node {id} at {address} is not empty, and not known to be of \
                  this cluster: give the node an empty folder, and start it with --join"
             ));
         }
-        match sought.folder.is_none_or(|folder| folder == welcome.folder) {
-            true => Ok(welcome.folder),
-            false => Err(format!(
+        if target.folder.is_none_or(|folder| folder == welcome.folder) {
+            Ok(welcome.folder)
+        } else {
+            Err(format!(
                 "at {address} node {id} answers with another data folder than the one that asks \
                  to be let in: check the node's --address, and that it runs only once"
-            )),
+            ))
         }
     }
 }
@@ -389,14 +403,14 @@ mod tests {
     use super::*;
     use crate::wire::handshake::Standing;
 
-    const HERE: Here<'static> = Here {
+    const HERE: Identity<'static> = Identity {
         cluster: "blue",
         machine: "a machine",
         lineage: 7,
     };
 
-    fn sought(kind: Kind, folder: Option<FolderId>) -> Sought {
-        Sought {
+    fn target(kind: Kind, folder: Option<FolderId>) -> Target {
+        Target {
             id: 4,
             kind,
             address: None,
@@ -420,15 +434,15 @@ mod tests {
 
     #[test]
     fn who_answers_at_an_address_is_let_in_or_told_from_who_was_meant() {
-        let add = sought(Kind::Add(MemberRole::Joining), None);
+        let add = target(Kind::Add(MemberRole::Joining), None);
         let used = |lineage| PeerWelcome {
             lineage,
             is_blank: false,
             ..blank()
         };
         let right = [(&add, blank()), (&add, used(7))];
-        for (sought, welcome) in right {
-            assert_eq!(HERE.vet(sought, "h:1", &welcome), Ok(44), "{welcome:?}");
+        for (target, welcome) in right {
+            assert_eq!(HERE.vet(target, "h:1", &welcome), Ok(44), "{welcome:?}");
         }
         let cluster = "green".to_string();
         let machine = "another one".to_string();
@@ -444,7 +458,7 @@ mod tests {
             assert!(refused.contains(says), "{refused}");
             assert!(refused.contains("h:1"), "{refused}");
         }
-        let join = sought(Kind::Replace, Some(45));
+        let join = target(Kind::Replace, Some(45));
         let refused = HERE.vet(&join, "h:1", &blank()).expect_err("another one");
         assert!(refused.contains("another data folder"), "{refused}");
     }

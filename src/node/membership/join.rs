@@ -15,18 +15,18 @@ use super::rejoin_check::others_of;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::config::Config;
-use crate::node::peers::handshake_rules::Estranged;
-use crate::node::shared::Hub;
+use crate::node::peers::handshake_rules::Exclusion;
+use crate::node::shared::Shared;
 use crate::raft::{FolderId, LoggedConfiguration, NodeId, Raft};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::JoinRequest;
 
 /// How long one node may take to answer: longer than a leader takes to probe an address.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// How many addresses are remembered, and how many reasons.
-const MOST: usize = 32;
+const MAX_REMEMBERED: usize = 32;
 
 /// Asks to be let in.
 pub(crate) struct Joiner {
@@ -53,7 +53,7 @@ struct Addresses {
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     /// The change is in the leader's log.
-    LetIn,
+    Accepted,
     /// Another node may know more. `None`: nothing is worth a line in the log.
     Other(Option<String>),
     /// No other node will answer otherwise in this round.
@@ -77,7 +77,7 @@ impl Addresses {
     fn leader_is(&mut self, address: String, asked: &BTreeSet<String>) {
         self.all.retain(|known| *known != address);
         self.all.insert(0, address.clone());
-        self.all.truncate(MOST);
+        self.all.truncate(MAX_REMEMBERED);
         self.left.retain(|known| *known != address);
         if !asked.contains(&address) {
             self.left.push(address);
@@ -89,12 +89,13 @@ impl Joiner {
     /// What a node with these settings does whose folder has no logged configuration: `None` if it
     /// waits for an operator.
     pub fn of(config: &Config, folder: FolderId) -> Option<Self> {
-        let address = config.told_address(None)?;
+        let address = config.advertised_address(None)?;
         let at_once = !config.join.is_empty();
         let others = config.dialled_members().into_iter();
-        let addresses: Vec<String> = match at_once {
-            true => config.join.clone(),
-            false => others.map(|(_, address)| address).collect(),
+        let addresses: Vec<String> = if at_once {
+            config.join.clone()
+        } else {
+            others.map(|(_, address)| address).collect()
         };
         let asks = config.rejoins && !addresses.is_empty();
         asks.then(|| Self {
@@ -116,11 +117,11 @@ impl Joiner {
     /// What a node does whose folder has taken the place of a damaged one, or asked before: it asks
     /// the `members` that it knows of, and those that it was told of. `None` if it waits for an
     /// operator. If its id `had_place` in a committed configuration, it only wants that back.
-    pub fn back(
+    pub fn rejoining(
         config: &Config,
         folder: FolderId,
         members: &LoggedConfiguration,
-        had_place: bool,
+        was_member: bool,
     ) -> Option<Self> {
         let own = members.configuration.contact(config.id);
         let own = own.map(|member| member.address.clone());
@@ -128,16 +129,16 @@ impl Joiner {
         // Who has told the node to join has said where it is. Its id may have another address in
         // what the node knows: that of the folder whose place it is to take.
         let told = config
-            .told_address(None)
+            .advertised_address(None)
             .filter(|_| !config.join.is_empty());
         let addresses = others_of(config, Some(members));
         let asks = config.rejoins && !addresses.is_empty();
         let request = JoinRequest {
             id: config.id,
             folder,
-            address: told.or_else(|| config.told_address(own))?,
+            address: told.or_else(|| config.advertised_address(own))?,
             role: config.joins_as,
-            only_back: had_place || config.join.is_empty(),
+            only_back: was_member || config.join.is_empty(),
         };
         asks.then(|| Self {
             request,
@@ -150,11 +151,11 @@ impl Joiner {
     }
 
     /// The body of the thread `join`: asks until the node is a member, or stops.
-    pub fn run<S: StateMachine>(mut self, hub: &Hub<S>) -> Result<(), NodeError> {
+    pub fn run<S: StateMachine>(mut self, shared: &Shared<S>) -> Result<(), NodeError> {
         if !self.at_once {
             // Whoever joins is nobody's witness, also after a crash.
-            let must_join = || hub.membership.must_join();
-            hub.wait_until(Duration::MAX, |replica| {
+            let must_join = || shared.membership.must_join();
+            shared.wait_until(Duration::MAX, |replica| {
                 must_join() || is_member(replica.raft())
             });
             if !must_join() {
@@ -166,12 +167,12 @@ impl Joiner {
                 self.request.id
             );
         }
-        if !hub.with_raft(is_member) {
-            hub.files.write_that_it_asks();
+        if !shared.with_raft(is_member) {
+            shared.files.record_join_request();
         }
-        while !hub.is_stopping() && !hub.with_raft(is_member) {
-            self.round(hub);
-            if hub.wait_until(self.pause, |replica| is_member(replica.raft())) {
+        while !shared.is_stopping() && !shared.with_raft(is_member) {
+            self.round(shared);
+            if shared.wait_until(self.pause, |replica| is_member(replica.raft())) {
                 break;
             }
             self.pause = (self.pause * 2).min(LONGEST_PAUSE);
@@ -180,18 +181,18 @@ impl Joiner {
     }
 
     /// Asks one node after the other, until one has let this node in or says that nobody will.
-    fn round<S: StateMachine>(&mut self, hub: &Hub<S>) {
+    fn round<S: StateMachine>(&mut self, shared: &Shared<S>) {
         let mut asked = BTreeSet::new();
         self.addresses.begin_round();
         while let Some(address) = self.addresses.left.pop() {
-            if hub.is_stopping() {
+            if shared.is_stopping() {
                 return;
             }
             let ask = Ask::Join(self.request.clone());
-            let answer = hub.transport().ask(&address, &ask, PATIENCE);
+            let answer = shared.transport().ask(&address, &ask, TIMEOUT);
             asked.insert(address.clone());
             let (reason, is_over) = match self.next(&address, answer, &asked) {
-                Next::LetIn => (None, true),
+                Next::Accepted => (None, true),
                 Next::Other(reason) => (reason, false),
                 Next::Later(reason) => (reason, true),
             };
@@ -209,7 +210,7 @@ impl Joiner {
         asked: &BTreeSet<String>,
     ) -> Next {
         match answer {
-            Ok(Answer::Changed { .. }) => Next::LetIn,
+            Ok(Answer::Changed { .. }) => Next::Accepted,
             Ok(Answer::NotLeader(not_leader)) => {
                 let Some((id, leader)) = not_leader.leader else {
                     let reason = format!("the node at {address} knows no leader");
@@ -220,9 +221,9 @@ impl Joiner {
                 Next::Other(None)
             }
             Ok(Answer::Busy) => Next::Later(None),
-            Ok(Answer::Invalid(sentence)) => Next::Later(Some(sentence)),
+            Ok(Answer::Invalid(reason)) => Next::Later(Some(reason)),
             Ok(_) => Next::Other(None),
-            Err(sentence) => Next::Other(Some(sentence)),
+            Err(reason) => Next::Other(Some(reason)),
         }
     }
 
@@ -234,7 +235,7 @@ impl Joiner {
         // How long ago somebody was heard, or how many entries are to come, makes no other reason.
         let mut kind = reason.clone();
         kind.retain(|letter| !letter.is_ascii_digit());
-        if self.reasons.len() < MOST && self.reasons.insert(kind) {
+        if self.reasons.len() < MAX_REMEMBERED && self.reasons.insert(kind) {
             log::warn!("this node is not let in yet: {reason}. It goes on asking");
         }
     }
@@ -258,30 +259,32 @@ pub(crate) fn explain_waiting(id: NodeId, address: &str) {
 }
 
 /// The function that the event loop calls when another node says that this one is outside.
-pub(crate) fn on_estranged<S: StateMachine>(hub: &Arc<Hub<S>>) -> Box<dyn Fn(&Estranged) + Send> {
-    let hub = Arc::downgrade(hub);
+pub(crate) fn on_excluded<S: StateMachine>(
+    shared: &Arc<Shared<S>>,
+) -> Box<dyn Fn(&Exclusion) + Send> {
+    let shared = Arc::downgrade(shared);
     Box::new(move |notice| {
-        if let Some(hub) = hub.upgrade() {
-            estranged(&hub, notice);
+        if let Some(shared) = shared.upgrade() {
+            estranged(&shared, notice);
         }
     })
 }
 
 /// Implements [`Shared::estranged`].
-pub fn estranged<S: StateMachine>(hub: &Hub<S>, estranged: &Estranged) {
+pub fn estranged<S: StateMachine>(shared: &Shared<S>, estranged: &Exclusion) {
     let Some((folder, address)) = &estranged.known else {
         return;
     };
     if !estranged.was_member {
-        let is_new = hub.membership.note_outside();
-        let own_address = hub.config.told_address(None);
-        if let (true, false, Some(own)) = (is_new, hub.config.rejoins, own_address) {
-            explain_waiting(hub.config.id, &own);
+        let is_new = shared.membership.note_outside();
+        let own_address = shared.config.advertised_address(None);
+        if let (true, false, Some(own)) = (is_new, shared.config.rejoins, own_address) {
+            explain_waiting(shared.config.id, &own);
         }
-        hub.look_again();
+        shared.notify_changed();
     } else if folder.is_some() {
-        hub.stop(Some(NodeError::Replaced {
-            id: hub.config.id,
+        shared.stop(Some(NodeError::Replaced {
+            id: shared.config.id,
             address: address.clone(),
             index: estranged.configuration,
         }));
@@ -347,10 +350,10 @@ mod tests {
         assert_eq!(note(&mut joiner, 40), 0);
         joiner.pause = LONGEST_PAUSE;
         assert_eq!([note(&mut joiner, 40), note(&mut joiner, 90)], [1, 1]);
-        for number in 0..3 * MOST {
+        for number in 0..3 * MAX_REMEMBERED {
             joiner.note(Some("x".repeat(number)));
         }
-        assert_eq!(joiner.reasons.len(), MOST);
+        assert_eq!(joiner.reasons.len(), MAX_REMEMBERED);
     }
 
     #[test]

@@ -44,9 +44,10 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
             return Err(format!("the address {address} is listed twice"));
         }
     }
-    match members.is_empty() {
-        true => Err("the list is empty: name every node as ID=HOST:PORT".to_string()),
-        false => Ok(members),
+    if members.is_empty() {
+        Err("the list is empty: name every node as ID=HOST:PORT".to_string())
+    } else {
+        Ok(members)
     }
 }
 

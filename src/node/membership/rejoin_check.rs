@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::node::config::Config;
-use crate::node::peers::tcp::question;
+use crate::node::peers::tcp::call;
 use crate::raft::{FolderId, LoggedConfiguration};
 use crate::storage::DamagedFolder;
 use crate::wire::client::{Answer, Ask};
@@ -21,17 +21,17 @@ use crate::wire::handshake::Caller;
 use crate::wire::members::MembersReport;
 
 /// How long the others are asked again and again: they may be starting, or choosing a leader.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_FOR: Duration = Duration::from_secs(10);
 /// How long one of them may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 /// How many addresses are asked at a time. Each takes a thread.
-const MOST_ADDRESSES: usize = 32;
+const MAX_ADDRESSES: usize = 32;
 /// Who has not answered its leader for so long counts as silent, in milliseconds.
 const SILENT_MS: u128 = 2000;
 
 /// A node with a damaged folder that asks the others.
-pub struct Asking {
+pub struct RejoinCheck {
     config: Config,
     /// The number of the damaged folder.
     folder: FolderId,
@@ -57,19 +57,19 @@ pub enum Verdict {
 ///
 /// # Errors
 /// A sentence that says why it cannot.
-pub fn can_begin_anew(config: &Config, damaged: &DamagedFolder) -> Result<(), String> {
-    let mut asking = Asking::of(config, damaged);
-    if asking.addresses.is_empty() {
+pub fn check_rejoin(config: &Config, damaged: &DamagedFolder) -> Result<(), String> {
+    let mut check = RejoinCheck::of(config, damaged);
+    if check.addresses.is_empty() {
         return Err("no other node is known that could be asked".into());
     }
     let damage = damaged.problem().damage().unwrap_or_default();
     log::warn!("{damage}. Asking the other nodes whether they can give this one what it needs");
     let begun = Instant::now();
     loop {
-        match asking.round(begun.elapsed()) {
+        match check.round(begun.elapsed()) {
             Verdict::Willing => return Ok(()),
-            Verdict::Never(sentence) => return Err(sentence),
-            Verdict::NotNow(sentence) if begun.elapsed() >= PATIENCE => return Err(sentence),
+            Verdict::Never(reason) => return Err(reason),
+            Verdict::NotNow(reason) if begun.elapsed() >= RETRY_FOR => return Err(reason),
             Verdict::NotNow(_) => thread::sleep(PAUSE),
         }
     }
@@ -88,7 +88,7 @@ pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) ->
     all.filter(|address| !address.is_empty()).collect()
 }
 
-impl Asking {
+impl RejoinCheck {
     /// What the node knows from its settings and from what is left of its folder.
     pub fn of(config: &Config, damaged: &DamagedFolder) -> Self {
         let known = damaged.members();
@@ -109,14 +109,14 @@ impl Asking {
     fn round(&mut self, asked_for: Duration) -> Verdict {
         let ask = |address: &String| {
             let (cluster, tls) = (&*self.config.cluster, self.config.tls.as_ref());
-            let own = self.config.told_address(None);
+            let own = self.config.advertised_address(None);
             let caller = Caller::Node {
                 address: own.unwrap_or_default(),
             };
-            match question(cluster, tls, caller, address, &Ask::Members, TIMEOUT) {
+            match call(cluster, tls, caller, address, &Ask::Members, TIMEOUT) {
                 Ok(Answer::Members(report)) => Ok(report),
                 Ok(_) => Err(format!("at {address} is no node that knows its members")),
-                Err(sentence) => Err(sentence),
+                Err(reason) => Err(reason),
             }
         };
         let answers: Vec<_> = thread::scope(|scope| {
@@ -147,7 +147,7 @@ impl Asking {
     ) -> Verdict {
         for report in reports {
             let named = others_of(&self.config, Some(&report.configuration));
-            let room = MOST_ADDRESSES.saturating_sub(self.addresses.len());
+            let room = MAX_ADDRESSES.saturating_sub(self.addresses.len());
             self.addresses.extend(named.into_iter().take(room));
         }
         let mut leaders = reports
@@ -203,11 +203,12 @@ impl Asking {
             let mut its = report.members.iter().filter(|its| its.id == id);
             id == leader || its.any(|its| its.silent_ms < since_ms)
         };
-        match configuration.has_quorum(|voter| voter.id != id && is_heard(voter.id)) {
-            true => Verdict::Willing,
-            false => Verdict::NotNow(format!(
+        if configuration.has_quorum(|voter| voter.id != id && is_heard(voter.id)) {
+            Verdict::Willing
+        } else {
+            Verdict::NotNow(format!(
                 "without node {id} no majority of the voters answers node {leader}, which leads"
-            )),
+            ))
         }
     }
 }

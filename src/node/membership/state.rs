@@ -11,7 +11,7 @@ use crate::wire::members::MemberList;
 
 /// What was announced of the members last. It has a lock of its own, so that nobody waits for the
 /// replica's lock to look up an address.
-struct Known {
+struct Published {
     /// The number of the news; see [`Consequences::news`](crate::node::Consequences::news).
     number: u64,
     /// This node.
@@ -22,7 +22,7 @@ struct Known {
 
 /// The membership state that a node's threads share.
 pub(crate) struct Membership {
-    known: Mutex<Known>,
+    known: Mutex<Published>,
     /// A peer has reported that the cluster has this id with another data directory.
     is_outside: AtomicBool,
     /// This node may still take part in founding its cluster.
@@ -34,7 +34,7 @@ pub(crate) struct Membership {
 impl Membership {
     pub fn new(raft: &Raft, config: &Config) -> Self {
         Self {
-            known: Mutex::new(Known {
+            known: Mutex::new(Published {
                 number: 0,
                 me: raft.member(),
                 contacts: raft.contacts(),

@@ -24,9 +24,9 @@ pub(crate) const KINDS: [(Kind, &str); 2] = [(Kind::Write, "write"), (Kind::Read
 
 /// What is counted outside of the stages.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct Counters {
     ended: [[AtomicU64; OUTCOMES.len()]; KINDS.len()],
-    office: Mutex<Office>,
+    seen: Mutex<Elections>,
     /// How many snapshots of its own state the node has written.
     pub snapshots_taken: AtomicU64,
     /// How long that took, from the copy of the state to the file's name.
@@ -37,21 +37,21 @@ pub(crate) struct Tally {
 
 /// What was seen of elections.
 #[derive(Default)]
-struct Office {
+struct Elections {
     leader: Option<NodeId>,
     changes: u64,
     elections: u64,
 }
 
-impl Tally {
+impl Counters {
     /// A role, a term or a leader has changed.
     pub fn changed(&self, events: &[Event]) {
-        let mut office = self.office.lock();
+        let mut seen = self.seen.lock();
         for event in events {
-            office.elections += u64::from(event.role == RoleName::Candidate);
-            if event.leader.is_some() && event.leader != office.leader {
-                office.leader = event.leader;
-                office.changes += 1;
+            seen.elections += u64::from(event.role == RoleName::Candidate);
+            if event.leader.is_some() && event.leader != seen.leader {
+                seen.leader = event.leader;
+                seen.changes += 1;
             }
         }
     }
@@ -79,7 +79,7 @@ impl Tally {
     }
 
     pub fn totals(&self) -> Totals {
-        let office = self.office.lock();
+        let seen = self.seen.lock();
         let kinds = KINDS.iter().zip(&self.ended);
         let ended = kinds.flat_map(|((_, kind), counts)| {
             let counts = OUTCOMES.iter().zip(counts);
@@ -88,8 +88,8 @@ impl Tally {
         let taken = self.snapshots_taken.load(Ordering::Relaxed);
         let received = self.snapshots_received.load(Ordering::Relaxed);
         Totals {
-            leader_changes: office.changes,
-            elections: office.elections,
+            leader_changes: seen.changes,
+            elections: seen.elections,
             snapshots: [("taken", taken), ("received", received)],
             snapshot_times: *self.snapshot_times.lock(),
             ended: ended.collect(),
@@ -105,21 +105,21 @@ mod tests {
 
     #[test]
     fn a_leader_that_is_heard_again_is_no_other_one() {
-        let tally = Tally::default();
+        let counters = Counters::default();
         let event = |role, term, leader| Event {
             role,
             term,
             leader,
             reason: Reason::NoLeaderHeard,
         };
-        tally.changed(&[
+        counters.changed(&[
             event(RoleName::Follower, 1, Some(2)),
             event(RoleName::PreCandidate, 1, None),
             event(RoleName::Follower, 1, Some(2)),
             event(RoleName::Candidate, 2, None),
             event(RoleName::Leader, 2, Some(1)),
         ]);
-        let totals = tally.totals();
+        let totals = counters.totals();
         assert_eq!((totals.leader_changes, totals.elections), (2, 1));
     }
 }

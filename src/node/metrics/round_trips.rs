@@ -50,7 +50,7 @@ impl Acknowledged {
 }
 
 /// The kind of a message that is to be timed, and the first and last number that it carries.
-fn question(message: &Message) -> Option<(Kind, u64, u64)> {
+fn timed_range(message: &Message) -> Option<(Kind, u64, u64)> {
     match message {
         // An append without entries only asks where the logs agree: it is not timed.
         Message::Append { prev, entries, .. } => {
@@ -63,10 +63,10 @@ fn question(message: &Message) -> Option<(Kind, u64, u64)> {
 }
 
 /// Whether any of these messages is to be timed.
-pub fn has_question(messages: &[Envelope]) -> bool {
+pub fn has_timed(messages: &[Envelope]) -> bool {
     messages
         .iter()
-        .any(|envelope| question(&envelope.message).is_some())
+        .any(|envelope| timed_range(&envelope.message).is_some())
 }
 
 /// Messages on their way to one follower, in ascending order of their numbers, each with the moment
@@ -100,7 +100,7 @@ impl Rounds {
             to, term, message, ..
         } in messages
         {
-            let Some((kind, first, last)) = question(message) else {
+            let Some((kind, first, last)) = timed_range(message) else {
                 continue;
             };
             if *term != self.term {
@@ -258,7 +258,7 @@ mod tests {
     fn probes_and_what_is_too_much_are_not_timed() {
         let start = Instant::now();
         let mut rounds = Rounds::new(start);
-        assert!(!has_question(&[append(2, 5, 9, 9)]));
+        assert!(!has_timed(&[append(2, 5, 9, 9)]));
         for index in 0..10 * MAX_TIMED as u64 {
             rounds.sent(&[append(2, 5, index, index + 1)], start);
         }

@@ -19,7 +19,7 @@ use crate::node::runtime::sync::Mutex;
 use crate::wire::client::Doubt;
 
 /// What a node remembers to tell why requests are slow.
-pub(crate) struct Slowness {
+pub(crate) struct SlowLog {
     /// From how long on something is slow; `None` if nothing is named.
     limit: Option<Duration>,
     /// The last slow write of the log: when it was durable, and how long the disk took.
@@ -30,7 +30,7 @@ pub(crate) struct Slowness {
 /// had the replies.
 pub(crate) type Moments = (Instant, Instant, Instant);
 
-impl Slowness {
+impl SlowLog {
     pub fn new(limit: Option<Duration>) -> Self {
         Self {
             limit,

@@ -137,7 +137,7 @@ impl Stages {
 
     /// Notes when these messages leave, if they are to be timed: they are about to be sent.
     pub fn sending(&self, messages: &[Envelope]) {
-        if super::round_trips::has_question(messages) {
+        if super::round_trips::has_timed(messages) {
             let now = sync::now();
             self.rounds.lock().sent(messages, now);
         }
@@ -200,7 +200,7 @@ impl Stages {
     }
 
     /// The times of all stages lately, in the order in which a command passes the stages.
-    pub fn lately(&self) -> Vec<Stage> {
+    pub fn recent(&self) -> Vec<Stage> {
         let now = sync::now();
         // Each lock is taken for one copy only, and the copies are summed up without a lock, so
         // that the busy threads wait for no more than a copy.
@@ -262,7 +262,7 @@ mod tests {
         });
         stages.executed((us(140), us(145), None), std::iter::empty());
         let rounded = |stage: Stage| (stage.name, stage.count, stage.max_ns / 1000);
-        let shown: Vec<_> = stages.lately().into_iter().map(rounded).collect();
+        let shown: Vec<_> = stages.recent().into_iter().map(rounded).collect();
         let expected = [
             ("queue", 1, 10),
             ("write", 1, 20),

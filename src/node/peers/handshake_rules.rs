@@ -12,7 +12,7 @@
 //! Its messages do no harm: the core decides which of them count. It draws a conclusion that it
 //! cannot take back only from an index above 0: then what is committed lacks its folder.
 
-use super::registry::{Acquainted, Greeted, Register};
+use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
 use crate::raft::{EntryId, FolderId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
 use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, Welcome};
 use crate::wire::replica::Founding;
@@ -45,7 +45,7 @@ pub struct View<'a> {
 
 /// How a greeting is judged, before it is known whether the caller's folder is written down.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Judged {
+pub enum HelloVerdict {
     /// The caller gets this answer.
     Answered(Welcome),
     /// The caller is another node, and is let in: the register is asked about it, and [`let_in`]
@@ -56,31 +56,31 @@ pub enum Judged {
         /// The address that the newest configuration has for the caller's id, if it has any.
         address: Option<String>,
         /// What the register needs to know.
-        greeted: Greeted,
+        greeted: HelloFacts,
         /// What the caller is told, but for what the register knows.
         welcome: PeerWelcome,
     },
 }
 
 /// Judges a greeting.
-pub fn judge(hello: &Hello, view: &View<'_>) -> Judged {
-    if let Some(sentence) = objection(hello, view) {
-        return Judged::Answered(Welcome::Refused(sentence));
+pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
+    if let Some(reason) = objection(hello, view) {
+        return HelloVerdict::Answered(Welcome::Refused(reason));
     }
     match &hello.caller {
         Caller::Client | Caller::User(_) | Caller::Node { .. } => {
-            Judged::Answered(Welcome::Accepted {
+            HelloVerdict::Answered(Welcome::Accepted {
                 cluster: view.cluster.to_string(),
                 id: view.own.id,
             })
         }
-        Caller::Probe { .. } => Judged::Answered(Welcome::Peer(view.welcome(None))),
+        Caller::Probe { .. } => HelloVerdict::Answered(Welcome::Peer(view.welcome(None))),
         Caller::Peer(peer) => {
             let who = MemberId {
                 id: peer.from,
                 folder: peer.folder,
             };
-            let greeted = Greeted {
+            let greeted = HelloFacts {
                 logged_here: view.newest.index > 0,
                 // A node of version 0.1.0 does not say which founders it was given.
                 same_founders: view.founding != 0
@@ -89,7 +89,7 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> Judged {
             let contact = view.newest.configuration.contact(who.id);
             let address = contact.map(|member| member.address.clone());
             let welcome = view.welcome(Some(who));
-            Judged::Peer {
+            HelloVerdict::Peer {
                 who,
                 address,
                 greeted,
@@ -103,15 +103,15 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> Judged {
 /// as that is not on disk. `known` is the folder that is written down for the node's id, and the
 /// address of that.
 pub fn let_in(
-    acquainted: Acquainted,
+    status: WitnessStatus,
     mut welcome: PeerWelcome,
     known: Option<(FolderId, String)>,
 ) -> Option<Welcome> {
-    match acquainted {
-        Acquainted::NotYet => return None,
-        Acquainted::Known => welcome.standing = Standing::Witness,
-        Acquainted::NoWitness => {}
-        Acquainted::OtherFolder => {
+    match status {
+        WitnessStatus::NotYet => return None,
+        WitnessStatus::Known => welcome.standing = Standing::Witness,
+        WitnessStatus::NoWitness => {}
+        WitnessStatus::OtherFolder => {
             welcome.standing = Standing::Stranger {
                 configuration: 0,
                 known: known.map(|(folder, address)| (Some(folder), address)),
@@ -221,9 +221,9 @@ pub(crate) fn short(folder: FolderId) -> String {
 
 impl<'a> View<'a> {
     /// What a node knows whose core is `raft`, with what it was `given` at its start.
-    pub fn of(raft: &'a Raft, given: &'a Given, register: &Register) -> Self {
+    pub fn of(raft: &'a Raft, given: &'a HandshakeConfig, registry: &PeerRegistry) -> Self {
         let newest = raft.configuration();
-        let founds = newest.index == 0 && register.is_founding();
+        let founds = newest.index == 0 && registry.is_founding();
         Self {
             cluster: &given.cluster,
             machine: &given.machine,
@@ -232,7 +232,7 @@ impl<'a> View<'a> {
             newest,
             committed: raft.committed_configuration(),
             founding: if founds { given.founding } else { 0 },
-            is_blank: raft.last() == EntryId::ZERO && !register.is_admitted(),
+            is_blank: raft.last() == EntryId::ZERO && !registry.is_admitted(),
             has_older_peers: given.has_older_peers && founds,
         }
     }
@@ -288,7 +288,7 @@ pub fn founding_digest(ids: impl IntoIterator<Item = NodeId>) -> u64 {
 
 /// What a node was given at its start, as far as greetings need it.
 #[derive(Clone, Debug)]
-pub struct Given {
+pub struct HandshakeConfig {
     /// The name of its cluster.
     pub cluster: String,
     /// The identity of its state machine.
@@ -311,7 +311,7 @@ pub struct Given {
 
 /// What a node that was welcomed knows of itself.
 #[derive(Clone, Copy, Debug)]
-pub struct Own<'a> {
+pub struct OwnMembership<'a> {
     /// Its id and its folder.
     pub me: MemberId,
     /// Its newest configuration, committed or not.
@@ -328,7 +328,7 @@ pub struct Own<'a> {
 
 /// What a node learns from a welcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Learned {
+pub enum WelcomeVerdict {
     /// Nothing that it has to act on.
     Nothing,
     /// The other node is a witness of its folder.
@@ -343,15 +343,15 @@ pub enum Learned {
 }
 
 /// What a node learns from being welcomed.
-pub fn learn(welcome: &PeerWelcome, own: &Own<'_>) -> Learned {
+pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     let Standing::Stranger {
         configuration,
         known,
     } = &welcome.standing
     else {
         return match welcome.standing {
-            Standing::Witness => Learned::Witness,
-            _ => Learned::Nothing,
+            Standing::Witness => WelcomeVerdict::Witness,
+            _ => WelcomeVerdict::Nothing,
         };
     };
     let (committed, newest) = (own.committed, own.newest);
@@ -359,44 +359,46 @@ pub fn learn(welcome: &PeerWelcome, own: &Own<'_>) -> Learned {
         // Nothing follows from that: the other node may not have heard what this one has.
         let is_another = matches!(known, Some((Some(_), _)));
         let is_news = committed.index == 0 && !own.is_admitted && is_another;
-        return match is_news && !(newest.index > 0 && is_member(newest, own.me)) {
-            true => Learned::OtherFolder,
-            false => Learned::Nothing,
+        return if is_news && !(newest.index > 0 && is_member(newest, own.me)) {
+            WelcomeVerdict::OtherFolder
+        } else {
+            WelcomeVerdict::Nothing
         };
     }
     if *configuration <= committed.index {
         // A leader that knows this node's id alone sends it the log. So a founder that lost its
         // folder may have read itself that it has no place, before anybody could tell it.
         let is_member = is_member(committed, own.me) || is_member(newest, own.me);
-        return match is_member || own.seated > 0 || own.is_admitted {
-            true => Learned::Nothing,
-            false => Learned::Outside,
+        return if is_member || own.seated > 0 || own.is_admitted {
+            WelcomeVerdict::Nothing
+        } else {
+            WelcomeVerdict::Outside
         };
     }
     // Only what was committed proves that this folder was a member: the entry that let it in may
     // have been lost with the leader that made it, and stand in this log all the same.
     let was_member = committed.index > 0 && is_member(committed, own.me);
     if was_member || own.seated > 0 && own.seated < *configuration {
-        return Learned::Removed;
+        return WelcomeVerdict::Removed;
     }
     // What the other node has is older than what this one has read, which may be committed as well.
     let is_in_log = newest.index >= *configuration && is_member(newest, own.me);
     if own.seated > 0 || is_in_log {
-        return Learned::Nothing;
+        return WelcomeVerdict::Nothing;
     }
     // The seat of an admitted founder may be empty in the log: the leader fills it with this
     // folder. Only if another folder has the seat it is lost. A node that catches up as it joins
     // has configurations that lack it.
     match (own.is_admitted, known) {
-        (true, Some((Some(_), _))) => Learned::Removed,
-        (true, Some((None, _)) | None) if committed.index == 0 => Learned::Nothing,
-        _ => Learned::Outside,
+        (true, Some((Some(_), _))) => WelcomeVerdict::Removed,
+        (true, Some((None, _)) | None) if committed.index == 0 => WelcomeVerdict::Nothing,
+        _ => WelcomeVerdict::Outside,
     }
 }
 
 /// That another node knows this one with another folder, or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Estranged {
+pub struct Exclusion {
     /// The node that says so, and where it was dialled.
     pub by: (NodeId, String),
     /// The index of its committed configuration, one of the log.

@@ -14,13 +14,13 @@ use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::replica::Replica;
 use crate::node::runtime::sync::{Mutex, Nudged};
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::raft::{Index, NodeId};
 use crate::storage::{Grounds, Peers, StorageError, may_witness, welcomes_needed};
 
 /// What the event loop and the thread `peers` share: which folders are on disk, and which are to be
 /// written.
-pub struct Register {
+pub struct PeerRegistry {
     state: Mutex<State>,
     /// Wakes the thread `peers`.
     nudge: Box<dyn Fn() + Send + Sync>,
@@ -47,7 +47,7 @@ struct State {
 
 /// What a greeting is judged by, besides the caller's folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Greeted {
+pub struct HelloFacts {
     /// The newest configuration of the node that is greeted is one of the log, committed or not:
     /// its index is not 0.
     pub logged_here: bool,
@@ -57,7 +57,7 @@ pub struct Greeted {
 
 /// What is known of a node that calls with a folder number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acquainted {
+pub enum WitnessStatus {
     /// The number of this folder is on disk: this node is a witness of it.
     Known,
     /// The number of another folder of the same node is on disk. This node is no witness.
@@ -76,7 +76,7 @@ enum Entry {
     FoundsNoMore,
 }
 
-impl Register {
+impl PeerRegistry {
     /// A register of what is on disk. `founders` are the ids of all nodes that the cluster is
     /// founded with, as this node was told: with its own id, or none at a node that is to join a
     /// cluster. `nudge` wakes the [`Registrar`].
@@ -133,7 +133,7 @@ impl Register {
     /// Looks up a node that calls with this folder number. If this node may be a witness and knows
     /// no folder of the caller, this number will be written, unless another folder of the caller
     /// waits to be written already: the first folder that a node calls with is the one that counts.
-    pub fn meet(&self, peer: NodeId, folder: u128, greeted: Greeted) -> Acquainted {
+    pub fn meet(&self, peer: NodeId, folder: u128, greeted: HelloFacts) -> WitnessStatus {
         let mut state = self.state.lock();
         let is_witness = may_witness(Grounds {
             logged_here: greeted.logged_here,
@@ -141,15 +141,15 @@ impl Register {
             same_founders: greeted.same_founders && self.others.contains(&peer),
         });
         if !is_witness {
-            return Acquainted::NoWitness;
+            return WitnessStatus::NoWitness;
         }
         match state.known.get(&peer) {
-            Some(known) if *known == folder => Acquainted::Known,
-            Some(_) => Acquainted::OtherFolder,
+            Some(known) if *known == folder => WitnessStatus::Known,
+            Some(_) => WitnessStatus::OtherFolder,
             None => {
                 state.wanted.entry(peer).or_insert(folder);
                 (self.nudge)();
-                Acquainted::NotYet
+                WitnessStatus::NotYet
             }
         }
     }
@@ -222,8 +222,8 @@ impl Register {
 }
 
 /// Writes to the peers file what the event loop asks for.
-pub struct Registrar {
-    register: Arc<Register>,
+pub struct RegistryWriter {
+    registry: Arc<PeerRegistry>,
     peers: Peers,
 }
 
@@ -242,45 +242,45 @@ pub enum Written {
     FoundsNoMore,
 }
 
-impl Registrar {
+impl RegistryWriter {
     /// Writes to the peers file from which the register was made.
-    pub fn new(register: Arc<Register>, peers: Peers) -> Self {
-        Self { register, peers }
+    pub fn new(registry: Arc<PeerRegistry>, peers: Peers) -> Self {
+        Self { registry, peers }
     }
 
     /// Whether there is something to write.
     pub fn is_busy(&self) -> bool {
-        self.register.next().is_some()
+        self.registry.next().is_some()
     }
 
     /// Writes the next item, and only then lets it take effect.
     ///
     /// # Errors
     /// [`NodeError::Storage`] if the file cannot be written. The item has no effect then.
-    pub fn step<S: StateMachine>(&mut self, hub: &Hub<S>) -> Result<Written, NodeError> {
+    pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>) -> Result<Written, NodeError> {
         let written = self.write().map_err(NodeError::Storage)?;
         match written {
             Written::Nothing | Written::Folder => {}
             Written::Admission => {
                 log::info!(
                     "{} others know this node with this data folder: it may vote and acknowledge",
-                    self.register.needed
+                    self.registry.needed
                 );
-                hub.update(Replica::admit);
+                shared.update(Replica::admit);
             }
             Written::FoundsNoMore => {
                 log::info!(
                     "the cluster exists, and this data folder is no member's: the node may vote \
                      and acknowledge once a change of members has let it in"
                 );
-                hub.founds_no_more();
+                shared.stop_founding();
             }
         }
         Ok(written)
     }
 
     fn write(&mut self) -> Result<Written, StorageError> {
-        let Some(entry) = self.register.next() else {
+        let Some(entry) = self.registry.next() else {
             return Ok(Written::Nothing);
         };
         let written = match entry {
@@ -288,7 +288,7 @@ impl Registrar {
             Entry::Admission => self.peers.admit().map(|()| Written::Admission),
             Entry::FoundsNoMore => self.peers.found_no_more().map(|()| Written::FoundsNoMore),
         }?;
-        self.register.written(&entry);
+        self.registry.written(&entry);
         Ok(written)
     }
 }
@@ -296,13 +296,13 @@ impl Registrar {
 /// Takes the steps of a registrar until nothing will be written any more, or the node stops. `wake`
 /// makes the event loop look again: for callers that wait, and for what this node is itself.
 pub(crate) fn write<S: StateMachine>(
-    hub: &Hub<S>,
-    mut registrar: Registrar,
+    shared: &Shared<S>,
+    mut writer: RegistryWriter,
     nudged: &Nudged,
     wake: impl Fn(),
 ) -> Result<(), NodeError> {
-    while !registrar.register.is_complete() && !hub.is_stopping() {
-        match registrar.step(hub)? {
+    while !writer.registry.is_complete() && !shared.is_stopping() {
+        match writer.step(shared)? {
             Written::Nothing => nudged.wait(),
             Written::Folder | Written::FoundsNoMore => wake(),
             Written::Admission => {}

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use super::registry::Register;
+use super::registry::PeerRegistry;
 use crate::net::{Announced, Peers};
 use crate::node::runtime::sync::{AtomicU64, thread};
-use crate::node::{ProbeEnd, Transport};
+use crate::node::{ProbeCallback, Transport};
 use crate::raft::{Contact, Envelope, NodeId};
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask, Request, Response};
@@ -39,7 +39,7 @@ pub(crate) struct Tcp {
     pub announced: Arc<Announced>,
     /// How many lists of members have come.
     pub lists: AtomicU64,
-    pub register: Arc<Register>,
+    pub registry: Arc<PeerRegistry>,
     pub cluster: String,
     pub tls: Option<Arc<Credentials>>,
     /// Where this node is reached, as its certificate says.
@@ -64,7 +64,7 @@ impl Transport for Tcp {
         self.announced.announce(list);
         self.peers.set(number, contacts);
         if index > 0 {
-            self.register.settled();
+            self.registry.settled();
         }
     }
 
@@ -72,7 +72,7 @@ impl Transport for Tcp {
         self.announced.reached_at(address);
     }
 
-    fn probe(&self, id: NodeId, address: &str, then: ProbeEnd) {
+    fn probe(&self, id: NodeId, address: &str, then: ProbeCallback) {
         let dialled = self.reach.get(&id).map_or(address, String::as_str);
         let (cluster, address) = (self.cluster.clone(), dialled.to_string());
         let tls = self.tls.clone();
@@ -92,7 +92,7 @@ impl Transport for Tcp {
             address: self.address.clone(),
         };
         let tls = self.tls.as_ref();
-        question(&self.cluster, tls, caller, address, ask, timeout)
+        call(&self.cluster, tls, caller, address, ask, timeout)
     }
 }
 
@@ -105,7 +105,7 @@ impl Tcp {
             caller: Caller::Node {
                 address: self.address.clone(),
             },
-            line: None,
+            conn: None,
         }
     }
 }
@@ -115,34 +115,34 @@ pub(crate) struct Link {
     cluster: String,
     tls: Option<Arc<Credentials>>,
     caller: Caller,
-    line: Option<Line>,
+    conn: Option<Connection>,
 }
 
 impl Link {
     /// Any error closes the connection, so a late answer is never taken for the next one.
     pub fn ask(&mut self, address: &str, ask: &Ask, timeout: Duration) -> Result<Answer, String> {
-        let mut line = match self.line.take().filter(|line| line.address == address) {
-            Some(line) => line,
+        let mut conn = match self.conn.take().filter(|conn| conn.address == address) {
+            Some(conn) => conn,
             None => self.connect(address, timeout)?,
         };
-        line.deadline = Instant::now() + timeout;
+        conn.deadline = Instant::now() + timeout;
         let mut bytes = Vec::new();
         frame::put(&request(ask, timeout), &mut bytes);
-        line.write(&bytes)?;
-        let response: Response = line.hear(MAX_ANSWER)?;
-        self.line = Some(line);
+        conn.write(&bytes)?;
+        let response: Response = conn.receive(MAX_ANSWER)?;
+        self.conn = Some(conn);
         Ok(response.answer)
     }
 
-    fn connect(&self, address: &str, timeout: Duration) -> Result<Line, String> {
-        let mut line = Line::open(address, self.tls.as_ref(), timeout)?;
-        line.stream
+    fn connect(&self, address: &str, timeout: Duration) -> Result<Connection, String> {
+        let mut conn = Connection::open(address, self.tls.as_ref(), timeout)?;
+        conn.stream
             .socket()
             .set_nodelay(true)
-            .map_err(|error| line.broken(&error))?;
-        line.say(&self.cluster, self.caller.clone(), None)?;
-        accepted(line.hear(MAX_HELLO)?, &self.cluster)?;
-        Ok(line)
+            .map_err(|error| conn.broken(&error))?;
+        conn.say(&self.cluster, self.caller.clone(), None)?;
+        accepted(conn.receive(MAX_HELLO)?, &self.cluster)?;
+        Ok(conn)
     }
 }
 
@@ -165,7 +165,7 @@ fn request(ask: &Ask, timeout: Duration) -> Request {
 }
 
 /// Asks whoever is at an address, as a client of the cluster.
-pub(crate) fn question(
+pub(crate) fn call(
     cluster: &str,
     tls: Option<&Arc<Credentials>>,
     caller: Caller,
@@ -173,10 +173,10 @@ pub(crate) fn question(
     ask: &Ask,
     timeout: Duration,
 ) -> Result<Answer, String> {
-    let mut line = Line::open(address, tls, timeout)?;
-    line.say(cluster, caller, Some(&request(ask, timeout)))?;
-    accepted(line.hear(MAX_HELLO)?, cluster).map_err(|why| format!("at {address}: {why}"))?;
-    line.hear::<Response>(MAX_ANSWER).map(|it| it.answer)
+    let mut conn = Connection::open(address, tls, timeout)?;
+    conn.say(cluster, caller, Some(&request(ask, timeout)))?;
+    accepted(conn.receive(MAX_HELLO)?, cluster).map_err(|why| format!("at {address}: {why}"))?;
+    conn.receive::<Response>(MAX_ANSWER).map(|it| it.answer)
 }
 
 fn probe(
@@ -186,9 +186,9 @@ fn probe(
     address: &str,
     timeout: Duration,
 ) -> Result<PeerWelcome, String> {
-    let mut line = Line::open(address, tls, timeout)?;
-    line.say(cluster, Caller::Probe { to: id }, None)?;
-    match line.hear::<Welcome>(MAX_HELLO)? {
+    let mut conn = Connection::open(address, tls, timeout)?;
+    conn.say(cluster, Caller::Probe { to: id }, None)?;
+    match conn.receive::<Welcome>(MAX_HELLO)? {
         Welcome::Peer(welcome) => Ok(welcome),
         Welcome::Refused(why) | Welcome::Denied(why) => Err(format!("at {address}: {why}")),
         Welcome::Accepted { cluster, id } => Err(format!(
@@ -199,7 +199,7 @@ fn probe(
 }
 
 /// A connection for one question.
-struct Line {
+struct Connection {
     stream: Stream,
     address: String,
     timeout: Duration,
@@ -208,7 +208,7 @@ struct Line {
     read: Vec<u8>,
 }
 
-impl Line {
+impl Connection {
     /// Connects to the first of the addresses that the name stands for and that takes the call.
     fn open(
         address: &str,
@@ -264,7 +264,7 @@ impl Line {
     }
 
     /// Waits for the next frame.
-    fn hear<T: DeserializeOwned>(&mut self, limit: usize) -> Result<T, String> {
+    fn receive<T: DeserializeOwned>(&mut self, limit: usize) -> Result<T, String> {
         loop {
             let split = frame::split(&self.read, limit);
             let split = split.map_err(|error| self.foreign(&error))?;
@@ -289,9 +289,10 @@ impl Line {
     /// The time that is left; an error if it is up.
     fn left(&self) -> Result<Duration, String> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        match left.is_zero() {
-            true => Err(self.late()),
-            false => Ok(left),
+        if left.is_zero() {
+            Err(self.late())
+        } else {
+            Ok(left)
         }
     }
 

@@ -14,7 +14,7 @@ const LARGE_FROM: usize = 16 << 10;
 
 /// How much work a thread takes on at a time.
 #[derive(Clone, Copy, Debug)]
-pub struct Share {
+pub struct ApplyBudget {
     /// How many bytes of log entries, about.
     pub log_bytes: usize,
     /// How many bytes of answers to reads, about, as the state machine weighs them. The number of
@@ -23,44 +23,44 @@ pub struct Share {
     /// An answer that weighs more than this is large.
     pub large_from: usize,
     /// Which kinds of work the thread takes on.
-    pub takes: Takes,
+    pub takes: ApplyScope,
 }
 
-impl Share {
+impl ApplyBudget {
     /// A share without bounds.
     pub const EVERYTHING: Self = Self {
         log_bytes: usize::MAX,
         reply_bytes: usize::MAX,
         large_from: usize::MAX,
-        takes: Takes::All,
+        takes: ApplyScope::All,
     };
 }
 
 /// How much the threads of a node execute at a time.
 #[derive(Clone, Copy, Debug)]
-pub struct Shares {
+pub struct ApplyBudgets {
     /// The share of the apply thread. Large enough that the cost of the locks is spread over many
     /// entries; small enough that the first client of a batch does not wait long, for replies leave
     /// when the batch is done.
-    pub own: Share,
+    pub own: ApplyBudget,
     /// The share of a thread that has other tasks: `rpc` and `replicator`.
-    pub here: Share,
+    pub here: ApplyBudget,
 }
 
-impl Default for Shares {
+impl Default for ApplyBudgets {
     fn default() -> Self {
         Self {
-            own: Share {
+            own: ApplyBudget {
                 log_bytes: 1 << 20,
                 reply_bytes: 256 << 10,
                 large_from: LARGE_FROM,
-                takes: Takes::All,
+                takes: ApplyScope::All,
             },
-            here: Share {
+            here: ApplyBudget {
                 log_bytes: 128 << 10,
                 reply_bytes: 128 << 10,
                 large_from: LARGE_FROM,
-                takes: Takes::Short,
+                takes: ApplyScope::Short,
             },
         }
     }
@@ -68,7 +68,7 @@ impl Default for Shares {
 
 /// Which kinds of work a thread takes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Takes {
+pub enum ApplyScope {
     /// No snapshot to install and no read with a large answer. For a thread that has other tasks:
     /// while it restored a state or gathered a page of ten thousand keys, it would answer no
     /// heartbeat.
@@ -79,7 +79,7 @@ pub enum Takes {
 
 /// What the state machine does next: installs, executes and answers, in this order.
 #[derive(Debug)]
-pub struct Work<W> {
+pub struct ApplyBatch<W> {
     /// A snapshot, already on disk, whose state takes the place of the present one.
     pub install: Option<SnapshotMeta>,
     /// Committed entries in log order, each with the waiter for its reply, if there is one.
@@ -90,14 +90,14 @@ pub struct Work<W> {
     pub reads: ReadyReads<W>,
 }
 
-impl<W> Work<W> {
+impl<W> ApplyBatch<W> {
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
         self.install.is_none() && self.entries.is_empty() && self.reads.is_empty()
     }
 }
 
-impl<W> Default for Work<W> {
+impl<W> Default for ApplyBatch<W> {
     fn default() -> Self {
         Self {
             install: None,
@@ -147,24 +147,24 @@ impl<W> ReadyReads<W> {
         &mut self,
         machine: &S,
         now_ms: u64,
-        share: &Share,
+        budget: &ApplyBudget,
         mut reply: impl FnMut((W, Bytes), S::Reply),
     ) {
         let mut produced = 0;
-        while produced < share.reply_bytes
+        while produced < budget.reply_bytes
             && let Some(read) = self.untried.pop_front()
         {
-            if let Some(answer) = machine.query_within(now_ms, &read.query, share.large_from) {
+            if let Some(answer) = machine.query_within(now_ms, &read.query, budget.large_from) {
                 produced += S::weight(&answer);
                 reply((read.waiter, read.query), answer);
             } else {
                 // The machine has gathered about this many bytes before it gave up.
-                produced += share.large_from;
+                produced += budget.large_from;
                 self.found_large.push_back(read);
             }
         }
         produced = 0;
-        while produced < share.reply_bytes
+        while produced < budget.reply_bytes
             && let Some(read) = self.large.pop_front()
         {
             let answer = machine.query(now_ms, &read.query);

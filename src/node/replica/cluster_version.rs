@@ -31,7 +31,7 @@ use crate::raft::{EntryId, MemberProgress, NodeId, RoleName};
 
 /// The levels of the state machine, as a replica needs them.
 #[derive(Clone, Copy, Debug)]
-pub struct Levels {
+pub struct ClusterVersion {
     /// The newest level whose commands this node can execute.
     newest: u32,
     level_of: fn(&[u8]) -> u32,
@@ -45,7 +45,7 @@ pub struct Levels {
 }
 
 /// The levels of a machine that never changes.
-impl Default for Levels {
+impl Default for ClusterVersion {
     fn default() -> Self {
         Self {
             newest: 1,
@@ -58,7 +58,7 @@ impl Default for Levels {
     }
 }
 
-impl Levels {
+impl ClusterVersion {
     /// The levels of a machine that has executed all that the replica knows to be executed.
     pub fn of<S: StateMachine>(machine: &S) -> Self {
         Self {
@@ -79,7 +79,7 @@ impl Levels {
 
 /// The members that keep a command out of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lacking {
+pub struct VersionBlockers {
     /// Those that run a version that cannot execute it.
     pub older: Vec<NodeId>,
     /// Those that have not answered for an election timeout: they may run such a version.
@@ -88,12 +88,12 @@ pub struct Lacking {
     is_awaited: bool,
 }
 
-impl Lacking {
+impl VersionBlockers {
     fn is_known(&self) -> bool {
         !(self.older.is_empty() && self.silent.is_empty())
     }
 
-    fn is_nobody(&self) -> bool {
+    fn is_empty(&self) -> bool {
         !self.is_known() && !self.is_awaited
     }
 
@@ -137,8 +137,8 @@ impl<W> Replica<W> {
     }
 
     /// Whether a client's command may enter the log of this leader.
-    pub(crate) fn may_enter(&self, command: &[u8]) -> Result<(), End> {
-        let Levels {
+    pub(crate) fn check_version(&self, command: &[u8]) -> Result<(), End> {
+        let ClusterVersion {
             newest, in_force, ..
         } = self.levels;
         // The gate admits no command above the newest level. So in a cluster whose nodes all run
@@ -150,17 +150,18 @@ impl<W> Replica<W> {
         if level <= in_force {
             return Ok(());
         }
-        match self.knows_level() && self.lacking(level).is_known() {
-            true => Err(End::NotYet { level }),
+        if self.knows_level() && self.lacking(level).is_known() {
+            Err(End::NotYet { level })
+        } else {
             // It is to be found out which level is in force, or the command that raises it is on
             // its way.
-            false => Err(End::Busy),
+            Err(End::Busy)
         }
     }
 
     /// The members that are not known to execute the commands of this level.
-    pub fn lacking(&self, level: u32) -> Lacking {
-        let mut lacking = Lacking::default();
+    pub fn lacking(&self, level: u32) -> VersionBlockers {
+        let mut lacking = VersionBlockers::default();
         for member in self.others() {
             match member.level {
                 Some(its) if its < level => lacking.older.push(member.id),
@@ -189,31 +190,32 @@ impl<W> Replica<W> {
 
     /// Whether a node that can execute the commands up to this level may become a member. To be
     /// asked under the same lock under which the change is made.
-    pub(crate) fn may_come_in(&self, newest: u32) -> Result<(), TooOld> {
+    pub(crate) fn check_new_member(&self, newest: u32) -> Result<(), TooOld> {
         let term = self.raft().term();
         let raising = self.levels.raising.filter(|(id, _)| id.term == term);
         let needed = raising.map_or(0, |(_, level)| level).max(self.level());
-        match self.knows_level() {
-            _ if newest < needed => Err(TooOld::Older { needed }),
-            // A new member has no origin: as the leader, it would not propose the fork.
-            _ if self.is_forking() => Err(TooOld::NotKnownYet),
-            // A predecessor may have raised the level further.
-            false if newest < self.levels.newest => Err(TooOld::NotKnownYet),
-            _ => Ok(()),
+        if newest < needed {
+            return Err(TooOld::Older { needed });
         }
+        // A new member has no origin, so as leader it would not propose a pending fork. And an
+        // earlier leader may have raised the version further.
+        if self.is_forking() || !self.knows_level() && newest < self.levels.newest {
+            return Err(TooOld::NotKnownYet);
+        }
+        Ok(())
     }
 
     /// Raises the level, if this node leads and all members can execute the commands of a higher
     /// one.
-    pub(crate) fn mind_level(&mut self) {
-        let Levels {
+    pub(crate) fn maybe_raise_version(&mut self) {
+        let ClusterVersion {
             newest, in_force, ..
         } = self.levels;
         let raft = self.raft();
         let term = raft.term();
         let raising = self.levels.raising;
-        let is_under_way = raising.is_some_and(|(id, level)| id.term == term && level > in_force);
-        if in_force >= newest || is_under_way || !self.knows_level() {
+        let is_pending = raising.is_some_and(|(id, level)| id.term == term && level > in_force);
+        if in_force >= newest || is_pending || !self.knows_level() {
             return;
         }
         // A change that is not committed may be taken back, and an older node be a member again.
@@ -227,7 +229,7 @@ impl<W> Replica<W> {
             return;
         }
         let mut higher = (in_force + 1..=newest).rev();
-        let Some(level) = higher.find(|level| self.lacking(*level).is_nobody()) else {
+        let Some(level) = higher.find(|level| self.lacking(*level).is_empty()) else {
             return;
         };
         let command = (self.levels.raise)(level);

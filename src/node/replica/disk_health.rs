@@ -18,10 +18,10 @@ use crate::raft::{Message, NodeId, Raft, RoleName, WriteId};
 
 /// For how many election timeouts a write may be under way before the disk counts as hanging: by
 /// default one second, which no disk in order takes for one write.
-const PATIENCE: u64 = 4;
+const STALL_TIMEOUTS: u64 = 4;
 
 /// How long a node does not hand over again because of its disk, in milliseconds.
-const REST_MS: u64 = 60_000;
+const COOLDOWN_MS: u64 = 60_000;
 
 /// What the threads of a node know of its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,13 +47,13 @@ pub enum DiskNotice {
         /// The voter that is to lead.
         to: NodeId,
         /// What is wrong with the disk.
-        why: Trouble,
+        why: DiskProblem,
     },
 }
 
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum DiskProblem {
     /// It is full.
     Full,
     /// A write has not returned for so many milliseconds.
@@ -63,11 +63,11 @@ pub enum Trouble {
     },
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for DiskProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trouble::Full => f.write_str("the disk of this node is full"),
-            Trouble::Hangs { ms } => {
+            DiskProblem::Full => f.write_str("the disk of this node is full"),
+            DiskProblem::Hangs { ms } => {
                 write!(f, "a write of this node's log has not returned for {ms} ms")
             }
         }
@@ -98,18 +98,18 @@ impl fmt::Display for DiskNotice {
 
 /// A node's own disk, as it was at the last tick.
 #[derive(Debug, Default)]
-pub(crate) struct OwnDisk {
+pub(crate) struct DiskHealth {
     state: DiskState,
     /// For how many ticks the write in `state` has been under way.
     write_ticks: u64,
     /// How many ticks have to pass before this node may hand over again because of its disk.
-    rest: u64,
+    cooldown: u64,
     /// The voter that leadership was handed to last.
     handed_to: Option<NodeId>,
     notices: Vec<DiskNotice>,
 }
 
-impl OwnDisk {
+impl DiskHealth {
     /// Notes the state of the disk; a tick follows.
     pub fn note(&mut self, state: DiskState) {
         if state.write != self.state.write {
@@ -144,36 +144,37 @@ impl OwnDisk {
 
     /// One tick has passed. Returns the voter that leadership is to be handed to, if it is.
     pub fn tick(&mut self, raft: &Raft) -> Option<NodeId> {
-        self.rest = self.rest.saturating_sub(1);
+        self.cooldown = self.cooldown.saturating_sub(1);
         if self.state.write.is_some() {
             self.write_ticks += 1;
-            if self.write_ticks == patience(raft) && !self.state.is_full {
+            if self.write_ticks == stall_ticks(raft) && !self.state.is_full {
                 let ms = self.write_ticks * raft.tick_ms();
                 self.notices.push(DiskNotice::Hangs { ms });
             }
         }
-        if self.rest > 0 || raft.role() != RoleName::Leader {
+        if self.cooldown > 0 || raft.role() != RoleName::Leader {
             return None;
         }
         let why = self.trouble(raft)?;
         let to = raft.successor_by_disk(self.handed_to)?;
-        self.rest = REST_MS / raft.tick_ms().max(1);
+        self.cooldown = COOLDOWN_MS / raft.tick_ms().max(1);
         self.handed_to = Some(to);
         self.notices.push(DiskNotice::HandsOver { to, why });
         Some(to)
     }
 
-    fn trouble(&self, raft: &Raft) -> Option<Trouble> {
+    fn trouble(&self, raft: &Raft) -> Option<DiskProblem> {
         let ms = self.write_ticks * raft.tick_ms();
-        match self.state.is_full {
-            true => Some(Trouble::Full),
-            false => (self.write_ticks >= patience(raft)).then_some(Trouble::Hangs { ms }),
+        if self.state.is_full {
+            Some(DiskProblem::Full)
+        } else {
+            (self.write_ticks >= stall_ticks(raft)).then_some(DiskProblem::Hangs { ms })
         }
     }
 }
 
-fn patience(raft: &Raft) -> u64 {
-    PATIENCE * u64::from(raft.election_ticks())
+fn stall_ticks(raft: &Raft) -> u64 {
+    STALL_TIMEOUTS * u64::from(raft.election_ticks())
 }
 
 #[cfg(test)]

@@ -24,12 +24,12 @@ use crate::raft::{
     WriteId,
 };
 use crate::wire::client::Doubt;
-use apply_batch::{ReadyReads, Share, Takes, Work};
-use cluster_version::Levels;
-use disk_health::{DiskState, OwnDisk};
-use output::{Consequences, End, Errands, Left, Wanted};
-use snapshot_policy::SnapshotDue;
-use timed_proposal::OwnWish;
+use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
+use cluster_version::ClusterVersion;
+use disk_health::{DiskHealth, DiskState};
+use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
+use snapshot_policy::SnapshotPolicy;
+use timed_proposal::TimedProposal;
 use waiters::{Reads, Writes};
 
 /// A node's part of the cluster: its consensus, and the requests that wait for it.
@@ -45,12 +45,12 @@ pub struct Replica<W> {
     applying: Index,
     /// The term that this node led after the last input; `None` if it did not lead.
     led: Option<Term>,
-    due: SnapshotDue,
+    due: SnapshotPolicy,
     /// How many news of the members were handed out.
     news: u64,
-    own_disk: OwnDisk,
-    levels: Levels,
-    own_wish: OwnWish,
+    disk_health: DiskHealth,
+    levels: ClusterVersion,
+    timed: TimedProposal,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
     /// it would hand out ids that the old cluster has used, so a leader serves nobody.
     pub(super) awaits_fork: bool,
@@ -67,7 +67,7 @@ impl<W> Replica<W> {
     /// when somebody asks for one.
     pub fn new(raft: Raft, max_waiting: usize, snapshot_log_bytes: Option<u64>) -> Self {
         Self {
-            due: SnapshotDue::new(snapshot_log_bytes),
+            due: SnapshotPolicy::new(snapshot_log_bytes),
             applying: raft.applied_index(),
             raft,
             ticks: 0,
@@ -77,9 +77,9 @@ impl<W> Replica<W> {
             max_waiting,
             led: None,
             news: 0,
-            own_disk: OwnDisk::default(),
-            levels: Levels::default(),
-            own_wish: OwnWish::default(),
+            disk_health: DiskHealth::default(),
+            levels: ClusterVersion::default(),
+            timed: TimedProposal::default(),
             awaits_fork: false,
             stopped: false,
         }
@@ -87,7 +87,7 @@ impl<W> Replica<W> {
 
     /// The same replica for a state machine with these levels. Without them it is for one that
     /// never changes.
-    pub fn with_levels(self, levels: Levels) -> Self {
+    pub fn with_levels(self, levels: ClusterVersion) -> Self {
         Self { levels, ..self }
     }
 
@@ -104,12 +104,12 @@ impl<W> Replica<W> {
     /// How the disk of this node is. To be called before each tick, for what does not return is
     /// measured in ticks.
     pub fn note_disk(&mut self, state: DiskState) {
-        self.own_disk.note(state);
+        self.disk_health.note(state);
     }
 
     /// For how many ticks the present write of the log has been under way.
     pub fn write_ticks(&self) -> u64 {
-        self.own_disk.write_ticks()
+        self.disk_health.write_ticks()
     }
 
     /// The node's clock shows `now`; to be called before every other input. See
@@ -127,7 +127,7 @@ impl<W> Replica<W> {
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.raft.tick();
-        if let Some(to) = self.own_disk.tick(&self.raft) {
+        if let Some(to) = self.disk_health.tick(&self.raft) {
             self.raft.transfer(Some(to));
         }
         let late = self.writes.expired(self.ticks).into_iter();
@@ -135,14 +135,14 @@ impl<W> Replica<W> {
         let ends = late.map(|waiter| (waiter, End::Unknown(Doubt::Timeout)));
         self.ended.extend(ends);
         self.establish_lineage();
-        self.mind_level();
+        self.maybe_raise_version();
         self.settle();
-        self.serve_machine();
+        self.propose_timed();
     }
 
     /// A message of a peer has arrived.
     pub fn step(&mut self, envelope: Envelope) {
-        if !self.own_disk.admits(&envelope.message, &self.raft) {
+        if !self.disk_health.admits(&envelope.message, &self.raft) {
             return;
         }
         self.raft.step(envelope);
@@ -161,15 +161,16 @@ impl<W> Replica<W> {
         if self.stopped {
             return self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
         }
-        if self.own_disk.is_full() && self.raft.role() == RoleName::Leader {
+        if self.disk_health.is_full() && self.raft.role() == RoleName::Leader {
             return self.refuse(waiter, End::NoSpace);
         }
-        if let Err(end) = self.may_enter(&command) {
+        if let Err(end) = self.check_version(&command) {
             return self.refuse(waiter, end);
         }
-        let accepted = match self.is_overloaded() || self.is_forking() {
-            true => Err(ProposeError::Busy),
-            false => self.raft.propose(command),
+        let accepted = if self.is_overloaded() || self.is_forking() {
+            Err(ProposeError::Busy)
+        } else {
+            self.raft.propose(command)
         };
         match accepted {
             Ok(id) => {
@@ -185,7 +186,7 @@ impl<W> Replica<W> {
 
     /// Proposes a command of this node's own, for whose reply nobody waits.
     pub(super) fn enter(&mut self, command: Bytes) -> Option<EntryId> {
-        let has_space = !self.stopped && !self.own_disk.is_full();
+        let has_space = !self.stopped && !self.disk_health.is_full();
         has_space.then(|| self.raft.propose(command).ok()).flatten()
     }
 
@@ -196,9 +197,10 @@ impl<W> Replica<W> {
             return;
         }
         let id = self.reads.fresh_id();
-        let accepted = match self.is_overloaded() || self.is_forking() {
-            true => Err(ReadError::Busy),
-            false => self.raft.read(id),
+        let accepted = if self.is_overloaded() || self.is_forking() {
+            Err(ReadError::Busy)
+        } else {
+            self.raft.read(id)
         };
         match accepted {
             Ok(()) => self.reads.add(id, query, self.ticks + timeout, waiter),
@@ -249,12 +251,12 @@ impl<W> Replica<W> {
     }
 
     /// Proposes the state machine's timed command if it is due. The next tick retries a refusal.
-    fn serve_machine(&mut self) {
-        if let Some(command) = self.own_wish.due(&self.raft)
+    fn propose_timed(&mut self) {
+        if let Some(command) = self.timed.due(&self.raft)
             && !self.awaits_lineage()
             && let Some(id) = self.enter(command.clone())
         {
-            self.own_wish.proposed = id;
+            self.timed.proposed = id;
         }
     }
 
@@ -293,10 +295,10 @@ impl<W> Replica<W> {
 
     /// The state machine has executed all entries up to `index`, and now has this wish; see
     /// [`StateMachine::due`](crate::machine::StateMachine::due).
-    pub fn applied(&mut self, index: Index, wish: Option<(u64, Bytes)>) {
+    pub fn applied(&mut self, index: Index, next: Option<(u64, Bytes)>) {
         self.raft.applied(index);
-        self.own_wish.wish = wish;
-        self.serve_machine();
+        self.timed.next = next;
+        self.propose_timed();
     }
 
     /// A part of a snapshot has been stored; see [`Raft::part_stored`].
@@ -395,13 +397,15 @@ impl<W> Replica<W> {
 
     /// What the inputs since the last call lead to, as far as it is `wanted` by the thread that
     /// asks. To be called after each input, before the lock that guards the replica is released.
-    pub fn output(&mut self, wanted: Wanted) -> Consequences<W> {
+    pub fn output(&mut self, wanted: ReadyFilter) -> Ready<W> {
         let output = self.raft.output(Room {
             messages: wanted.messages,
             write: wanted.write,
             parts: wanted.errands,
-            install: wanted.work.is_some_and(|share| share.takes == Takes::All),
-            entry_bytes: wanted.work.map_or(0, |share| share.log_bytes),
+            install: wanted
+                .work
+                .is_some_and(|budget| budget.takes == ApplyScope::All),
+            entry_bytes: wanted.work.map_or(0, |budget| budget.log_bytes),
         });
         self.decided(output.reads);
         if output.wants_snapshot && !self.due.is_pending() {
@@ -412,18 +416,18 @@ impl<W> Replica<W> {
         // look for a snapshot and to hand out work is one step, under one lock. In two steps, a
         // snapshot that came in between would be installed by a thread that has no time for it.
         let work = match wanted.work {
-            Some(share) if !left.install && !is_faulty => {
-                self.work(share, output.install, output.entries)
+            Some(budget) if !left.install && !is_faulty => {
+                self.work(budget, output.install, output.entries)
             }
-            _ => Work::default(),
+            _ => ApplyBatch::default(),
         };
         let reads_wait = self.reads.has_ready(self.applying);
         self.news += u64::from(output.news.is_some());
-        Consequences {
+        Ready {
             fault: output.fault,
             messages: output.messages,
             write: output.write,
-            errands: Errands {
+            errands: SnapshotJobs {
                 to_store: output.to_store,
                 to_send: output.to_send,
             },
@@ -432,9 +436,9 @@ impl<W> Replica<W> {
             news: output.news.map(|news| (self.news, news)),
             events: output.events,
             configuration_events: output.configuration_events,
-            disk_notices: self.own_disk.take_notices(),
+            disk_notices: self.disk_health.take_notices(),
             removed: output.removed,
-            left: Left {
+            left: Remaining {
                 write: left.write,
                 errands: left.parts,
                 work: !is_faulty
@@ -447,10 +451,10 @@ impl<W> Replica<W> {
     /// reads that may be answered after them.
     fn work(
         &mut self,
-        share: Share,
+        budget: ApplyBudget,
         install: Option<SnapshotMeta>,
         entries: Vec<Entry>,
-    ) -> Work<W> {
+    ) -> ApplyBatch<W> {
         let lost = End::Unknown(Doubt::LeadershipLost);
         if let Some(meta) = &install {
             let covered = self.writes.take_up_to(meta.last.index);
@@ -472,11 +476,11 @@ impl<W> Replica<W> {
             };
             (entry, waiter)
         });
-        Work {
+        ApplyBatch {
             install,
             entries: entries.collect(),
             now_ms: self.raft.time_ms(),
-            reads: self.reads.take_ready(self.applying, share),
+            reads: self.reads.take_ready(self.applying, budget),
         }
     }
 
@@ -484,13 +488,12 @@ impl<W> Replica<W> {
     /// unanswered, because its share was used up. Each waits for a later batch, up to its deadline.
     /// If the node has stopped there is no later batch, so they end as unknown.
     pub fn give_back(&mut self, reads: ReadyReads<W>) {
-        match self.stopped {
-            false => self.reads.give_back(reads),
-            true => {
-                let unknown = End::Unknown(Doubt::ShuttingDown);
-                let ends = reads.into_waiters().map(|waiter| (waiter, unknown));
-                self.ended.extend(ends);
-            }
+        if self.stopped {
+            let unknown = End::Unknown(Doubt::ShuttingDown);
+            let ends = reads.into_waiters().map(|waiter| (waiter, unknown));
+            self.ended.extend(ends);
+        } else {
+            self.reads.give_back(reads)
         }
     }
 

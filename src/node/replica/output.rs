@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::apply_batch::{Share, Work};
+use super::apply_batch::{ApplyBatch, ApplyBudget};
 use super::disk_health::DiskNotice;
 use crate::raft::{
     ConfigurationEvent, Envelope, Event, Fault, News, NodeId, Part, PartRequest, Removed, RoleName,
@@ -13,7 +13,7 @@ use crate::wire::client::Doubt;
 /// Which kinds of work a thread takes now. Each thread asks for its own kinds, when it has finished
 /// the work it took before; see [`Room`](crate::raft::Room).
 #[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+pub struct ReadyFilter {
     /// The thread takes messages, and sends them to the other nodes.
     pub messages: bool,
     /// The thread takes the next write for the disk.
@@ -21,10 +21,10 @@ pub struct Wanted {
     /// The thread takes errands: work with the files of snapshots.
     pub errands: bool,
     /// The thread takes work for the state machine, as much as this share allows.
-    pub work: Option<Share>,
+    pub work: Option<ApplyBudget>,
 }
 
-impl Wanted {
+impl ReadyFilter {
     /// Wants no work. What every thread carries out at once, such as the ends of requests, comes
     /// all the same.
     pub const NOTHING: Self = Self {
@@ -53,9 +53,9 @@ impl Wanted {
     };
 
     /// Wants work for the state machine, as much as this share allows, and nothing else.
-    pub const fn work(share: Share) -> Self {
+    pub const fn work(budget: ApplyBudget) -> Self {
         Self {
-            work: Some(share),
+            work: Some(budget),
             ..Self::NOTHING
         }
     }
@@ -65,7 +65,7 @@ impl Wanted {
 /// waiter of a request.
 #[derive(Debug)]
 #[must_use = "each item is handed out once"]
-pub struct Consequences<W> {
+pub struct Ready<W> {
     /// Why the node has to stop. If there is a fault, there is no work, now and later; only the
     /// requests in `ended` are still answered.
     pub fault: Option<Fault>,
@@ -74,9 +74,9 @@ pub struct Consequences<W> {
     /// The next write for the disk: term and vote, entries, or both.
     pub write: Option<Write>,
     /// Work with the files of snapshots: parts to store and to send.
-    pub errands: Errands,
+    pub errands: SnapshotJobs,
     /// Work for the state machine: a snapshot to install, entries to execute, reads to answer.
-    pub work: Work<W>,
+    pub work: ApplyBatch<W>,
     /// Requests that end without having been executed here.
     pub ended: Vec<(W, End)>,
     /// Whom the node speaks to, or the committed configuration, is another one now. The numbers
@@ -92,12 +92,12 @@ pub struct Consequences<W> {
     /// because to free many takes long.
     pub removed: Removed,
     /// Which kinds of work other threads have to do, or this one later.
-    pub left: Left,
+    pub left: Remaining,
 }
 
 /// The next work with the files of snapshots.
 #[derive(Debug, Default)]
-pub struct Errands {
+pub struct SnapshotJobs {
     /// Received parts of a snapshot, to be stored.
     pub to_store: VecDeque<Part>,
     /// A part to read and send. Parts are handed out one at a time: meanwhile a follower may no
@@ -108,7 +108,7 @@ pub struct Errands {
 /// Which kinds of work wait because the thread has not [asked](Wanted) for them, or has asked for
 /// less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Left {
+pub struct Remaining {
     /// There is a term, a vote or entries to write.
     pub write: bool,
     /// There are parts of snapshots to send or to store.

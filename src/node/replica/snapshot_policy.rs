@@ -7,7 +7,7 @@ const LATE: u64 = 16;
 
 /// Counts the bytes of entries that were applied since the last snapshot.
 #[derive(Debug)]
-pub(crate) struct SnapshotDue {
+pub(crate) struct SnapshotPolicy {
     /// At least so many bytes of entries make a snapshot due; `None`: it is due only when asked
     /// for.
     log_bytes: Option<u64>,
@@ -16,18 +16,18 @@ pub(crate) struct SnapshotDue {
     /// writes.
     last_bytes: u64,
     applied: u64,
-    under_way: bool,
+    in_progress: bool,
     /// A client, or the core for a follower, has asked for a snapshot.
     wanted: bool,
 }
 
-impl SnapshotDue {
+impl SnapshotPolicy {
     pub fn new(log_bytes: Option<u64>) -> Self {
         Self {
             log_bytes,
             last_bytes: 0,
             applied: 0,
-            under_way: false,
+            in_progress: false,
             wanted: false,
         }
     }
@@ -39,13 +39,13 @@ impl SnapshotDue {
 
     pub fn is_due(&self) -> bool {
         let enough = self.enough();
-        !self.under_way && (self.wanted || enough.is_some_and(|bytes| self.applied >= bytes))
+        !self.in_progress && (self.wanted || enough.is_some_and(|bytes| self.applied >= bytes))
     }
 
     /// Whether the snapshot that is being written should soon be done.
     pub fn is_late(&self) -> bool {
         let enough = self.enough();
-        self.under_way && enough.is_some_and(|bytes| self.applied >= bytes.div_ceil(LATE))
+        self.in_progress && enough.is_some_and(|bytes| self.applied >= bytes.div_ceil(LATE))
     }
 
     /// How many bytes of applied entries make a snapshot due; `None` if it is due only when asked
@@ -58,7 +58,7 @@ impl SnapshotDue {
 
     /// Whether a snapshot is being taken, or asked for.
     pub fn is_pending(&self) -> bool {
-        self.under_way || self.wanted
+        self.in_progress || self.wanted
     }
 
     pub fn want(&mut self) {
@@ -66,14 +66,14 @@ impl SnapshotDue {
     }
 
     pub fn begun(&mut self) {
-        self.under_way = true;
+        self.in_progress = true;
         self.wanted = false;
         self.applied = 0;
     }
 
     /// A snapshot of this size, in bytes, is on disk.
     pub fn taken(&mut self, bytes: u64) {
-        self.under_way = false;
+        self.in_progress = false;
         self.last_bytes = bytes;
     }
 
@@ -84,7 +84,7 @@ impl SnapshotDue {
     }
 
     pub fn failed(&mut self) {
-        self.under_way = false;
+        self.in_progress = false;
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn one_is_due_after_as_much_log_as_the_last_one_was_large() {
-        let mut due = SnapshotDue::new(Some(100));
+        let mut due = SnapshotPolicy::new(Some(100));
         due.applied(99);
         assert!(!due.is_due());
         due.applied(1);
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn without_anything_new_none_is_due() {
-        let mut due = SnapshotDue::new(Some(0));
+        let mut due = SnapshotPolicy::new(Some(0));
         assert!(!due.is_due());
         due.applied(1);
         assert!(due.is_due());
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn without_a_threshold_one_is_due_only_when_wanted() {
-        let mut due = SnapshotDue::new(None);
+        let mut due = SnapshotPolicy::new(None);
         due.applied(usize::MAX / 2);
         assert!(!due.is_due());
         due.want();

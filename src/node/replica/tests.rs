@@ -9,7 +9,7 @@ fn leader() -> Replica<&'static str> {
     let mut replica = Replica::new(raft, 10, None);
     while replica.raft().role() != RoleName::Leader {
         replica.tick();
-        if let Some(write) = replica.output(Wanted::WRITE).write {
+        if let Some(write) = replica.output(ReadyFilter::WRITE).write {
             replica.durable(write.id);
         }
     }
@@ -26,7 +26,7 @@ fn a_request_that_comes_after_the_end_is_ended_at_once_and_leaves_no_trace() {
     replica.query(Bytes::from("query"), 100, "query");
     let shutting_down = End::Unknown(Doubt::ShuttingDown);
     let ended = ["before", "command", "query"].map(|waiter| (waiter, shutting_down));
-    assert_eq!(replica.output(Wanted::NOTHING).ended, ended);
+    assert_eq!(replica.output(ReadyFilter::NOTHING).ended, ended);
     assert_eq!(replica.raft().last().index, last.index + 1);
 }
 
@@ -37,7 +37,7 @@ fn a_snapshot_that_is_wanted_before_anything_has_happened_leaves_no_work() {
     let mut replica: Replica<()> = Replica::new(raft, 1, None);
     assert!(!replica.want_snapshot());
     // Otherwise the thread that carries the work out would never rest.
-    assert!(!replica.output(Wanted::NOTHING).left.work);
+    assert!(!replica.output(ReadyFilter::NOTHING).left.work);
 }
 
 /// The header of a snapshot has the members, and a reader refuses one without any.
@@ -48,7 +48,9 @@ fn a_node_that_knows_no_member_yet_takes_no_snapshot() {
     let mut replica = Replica::new(raft, 10, None);
     replica.step(append(EntryId::ZERO));
     write(&mut replica);
-    let work = replica.output(Wanted::work(Share::EVERYTHING)).work;
+    let work = replica
+        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
+        .work;
     assert_eq!(work.entries.len(), 1);
     assert!(replica.want_snapshot());
     let applied = EntryId { term: 1, index: 1 };
@@ -60,7 +62,9 @@ fn a_node_that_knows_no_member_yet_takes_no_snapshot() {
     }
     replica.step(second);
     write(&mut replica);
-    let work = replica.output(Wanted::work(Share::EVERYTHING)).work;
+    let work = replica
+        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
+        .work;
     assert_eq!(work.entries.len(), 1);
     assert!(replica.want_snapshot());
     let applied = EntryId { term: 1, index: 2 };
@@ -68,9 +72,9 @@ fn a_node_that_knows_no_member_yet_takes_no_snapshot() {
     assert_eq!(meta.map(|meta| meta.configuration.index), Some(2));
 }
 
-const SHORT: Share = Share {
-    takes: Takes::Short,
-    ..Share::EVERYTHING
+const SHORT: ApplyBudget = ApplyBudget {
+    takes: ApplyScope::Short,
+    ..ApplyBudget::EVERYTHING
 };
 
 /// An append of one entry after `after`, with a commit index that covers the entry.
@@ -98,7 +102,7 @@ fn append(after: EntryId) -> Envelope {
 }
 
 fn write(replica: &mut Replica<&'static str>) {
-    while let Some(write) = replica.output(Wanted::WRITE).write {
+    while let Some(write) = replica.output(ReadyFilter::WRITE).write {
         replica.durable(write.id);
     }
 }
@@ -112,7 +116,7 @@ fn a_thread_that_others_wait_for_takes_neither_a_snapshot_nor_what_follows_it() 
     replica.step(append(EntryId::ZERO));
     write(&mut replica);
     // A snapshot comes in after there was work that any thread could execute.
-    assert!(replica.output(Wanted::NOTHING).left.work);
+    assert!(replica.output(ReadyFilter::NOTHING).left.work);
     let last = EntryId { term: 1, index: 5 };
     let meta = SnapshotMeta {
         last,
@@ -123,14 +127,19 @@ fn a_thread_that_others_wait_for_takes_neither_a_snapshot_nor_what_follows_it() 
     assert!(replica.install(StoredSnapshot { meta, bytes }));
     replica.step(append(last));
     write(&mut replica);
-    assert!(replica.output(Wanted::work(SHORT)).work.is_empty());
-    assert!(replica.output(Wanted::NOTHING).left.work);
-    let work = replica.output(Wanted::work(Share::EVERYTHING)).work;
+    assert!(replica.output(ReadyFilter::work(SHORT)).work.is_empty());
+    assert!(replica.output(ReadyFilter::NOTHING).left.work);
+    let work = replica
+        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
+        .work;
     assert_eq!(work.install.map(|meta| meta.last), Some(last));
     assert_eq!(work.entries.len(), 1);
     replica.step(append(EntryId { term: 1, index: 6 }));
     write(&mut replica);
-    assert_eq!(replica.output(Wanted::work(SHORT)).work.entries.len(), 1);
+    assert_eq!(
+        replica.output(ReadyFilter::work(SHORT)).work.entries.len(),
+        1
+    );
 }
 
 #[test]
@@ -145,12 +154,12 @@ fn a_node_whose_core_has_found_a_fault_has_no_work() {
     };
     replica.step(of_one_leader);
     write(&mut replica);
-    assert!(replica.output(Wanted::NOTHING).left.work);
+    assert!(replica.output(ReadyFilter::NOTHING).left.work);
     replica.step(of_another);
-    let consequences = replica.output(Wanted::work(Share::EVERYTHING));
-    assert!(consequences.fault.is_some());
-    assert!(consequences.work.is_empty());
-    assert!(!replica.output(Wanted::NOTHING).left.work);
+    let ready = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING));
+    assert!(ready.fault.is_some());
+    assert!(ready.work.is_empty());
+    assert!(!replica.output(ReadyFilter::NOTHING).left.work);
 }
 
 /// A configuration that is not committed may be taken back, and a snapshot cannot be.
@@ -162,7 +171,9 @@ fn a_snapshot_names_the_members_as_of_its_last_entry_and_none_that_may_be_taken_
     let mut replica = Replica::new(raft, 10, None);
     replica.step(append(EntryId::ZERO));
     write(&mut replica);
-    let work = replica.output(Wanted::work(Share::EVERYTHING)).work;
+    let work = replica
+        .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
+        .work;
     let applied = work.entries.last().expect("it is committed").0.id;
     replica.applied(applied.index, None);
     // What follows is not committed.

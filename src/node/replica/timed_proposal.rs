@@ -11,22 +11,23 @@ use bytes::Bytes;
 use crate::raft::{EntryId, Raft};
 
 #[derive(Debug, Default)]
-pub struct OwnWish {
+pub struct TimedProposal {
     /// The cluster time from which on the machine wants the command, and the command.
-    pub wish: Option<(u64, Bytes)>,
+    pub next: Option<(u64, Bytes)>,
     /// The entry that was proposed last.
     pub proposed: EntryId,
 }
 
-impl OwnWish {
+impl TimedProposal {
     /// The command to propose now, if this node leads and the command is due.
     pub fn due(&self, raft: &Raft) -> Option<&Bytes> {
-        let (from_ms, command) = self.wish.as_ref()?;
+        let (from_ms, command) = self.next.as_ref()?;
         let proposed = self.proposed;
         // An entry of an earlier term lies before the first one of this term, or is lost.
-        let awaited = match proposed.term == raft.term() {
-            true => Some(proposed.index),
-            false => raft.leads_since(),
+        let awaited = if proposed.term == raft.term() {
+            Some(proposed.index)
+        } else {
+            raft.leads_since()
         };
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
         (is_up_to_date && *from_ms <= raft.time_ms()).then_some(command)
@@ -38,7 +39,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::node::{Replica, Share, Wanted};
+    use crate::node::{ApplyBudget, ReadyFilter, Replica};
     use crate::raft::{Config, Configuration, Entry, HardState, Payload, RoleName};
 
     const SECOND: u64 = 1000;
@@ -75,7 +76,7 @@ mod tests {
         }
 
         fn write(&mut self) {
-            while let Some(write) = self.replica.output(Wanted::WRITE).write {
+            while let Some(write) = self.replica.output(ReadyFilter::WRITE).write {
                 self.replica.durable(write.id);
             }
         }
@@ -83,19 +84,19 @@ mod tests {
         /// Executes the next entry that is committed. Returns whether it was a command.
         fn execute(&mut self) -> bool {
             self.write();
-            let next = Share {
+            let next = ApplyBudget {
                 log_bytes: 1,
-                ..Share::EVERYTHING
+                ..ApplyBudget::EVERYTHING
             };
-            let work = self.replica.output(Wanted::work(next)).work;
+            let work = self.replica.output(ReadyFilter::work(next)).work;
             let Some((entry, _)) = work.entries.first() else {
                 return false;
             };
             assert_eq!(work.entries.len(), 1);
             let is_command = matches!(entry.payload, Payload::Command(_));
             self.left = self.left.saturating_sub(usize::from(is_command));
-            let wish = (self.left > 0).then(|| (SECOND, Bytes::from("sweep")));
-            self.replica.applied(entry.id.index, wish);
+            let next = (self.left > 0).then(|| (SECOND, Bytes::from("sweep")));
+            self.replica.applied(entry.id.index, next);
             is_command
         }
     }

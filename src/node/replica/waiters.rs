@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::apply_batch::{Read, ReadyReads, Share, Takes};
+use super::apply_batch::{ApplyBudget, ApplyScope, Read, ReadyReads};
 use crate::raft::{EntryId, Index, ReadId, Term};
 
 /// How many reads are handed out at a time. The weight of their answers has a bound of its own;
@@ -167,7 +167,7 @@ impl<W> Reads<W> {
 
     /// Reads that may be answered once `index` is applied, at most as many as the share allows.
     /// Those that are left unanswered must be [given back](Self::give_back).
-    pub fn take_ready(&mut self, index: Index, share: Share) -> ReadyReads<W> {
+    pub fn take_ready(&mut self, index: Index, budget: ApplyBudget) -> ReadyReads<W> {
         let mut ready = ReadyReads::default();
         while ready.untried.len() < READS_AT_ONCE
             && let Some(first) = self.confirmed.first_entry()
@@ -175,10 +175,10 @@ impl<W> Reads<W> {
         {
             ready.untried.push_back(first.remove());
         }
-        if share.takes == Takes::All {
+        if budget.takes == ApplyScope::All {
             // More of the large reads could not be answered: together they weigh more than the
             // share.
-            let most = share.reply_bytes / share.large_from.max(1);
+            let most = budget.reply_bytes / budget.large_from.max(1);
             let most = most.saturating_add(1).min(self.large.len());
             ready.large = self.large.drain(..most).collect();
         }
@@ -278,8 +278,8 @@ mod tests {
         reads.add(b, Bytes::from("b"), 100, "b");
         reads.confirm(a, 7);
         assert!(!reads.has_ready(6) && reads.has_ready(7));
-        assert!(reads.take_ready(6, Share::EVERYTHING).is_empty());
-        let ready = reads.take_ready(7, Share::EVERYTHING).untried;
+        assert!(reads.take_ready(6, ApplyBudget::EVERYTHING).is_empty());
+        let ready = reads.take_ready(7, ApplyBudget::EVERYTHING).untried;
         let ready: Vec<_> = ready
             .iter()
             .map(|read| (&read.query[..], read.waiter))

@@ -12,16 +12,16 @@ use crate::node::apply_loop::validation::{self, in_message};
 use crate::node::apply_loop::{self};
 use crate::node::metrics::stages::Acknowledged;
 use crate::node::outcome::{Outcome, Waiter};
-use crate::node::replica::output::Wanted;
+use crate::node::replica::output::ReadyFilter;
 use crate::node::runtime::sync;
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::raft::{Envelope, NodeId, Raft};
 use crate::wire::client::Answer;
 
 /// Gathers what one wake-up of the event loop brings in, and puts all of it into the replica under
 /// one lock.
 pub struct Intake<S: StateMachine> {
-    hub: Arc<Hub<S>>,
+    shared: Arc<Shared<S>>,
     inputs: Vec<Input<S::Reply>>,
     /// The acknowledgements among the gathered messages, by which the stages `round` and
     /// `heartbeat` are measured.
@@ -39,9 +39,9 @@ enum Input<R> {
 
 impl<S: StateMachine> Intake<S> {
     /// An intake for the node of this hub.
-    pub fn new(hub: Arc<Hub<S>>) -> Self {
+    pub fn new(shared: Arc<Shared<S>>) -> Self {
         Self {
-            hub,
+            shared,
             inputs: Vec::new(),
             acknowledged: Vec::new(),
         }
@@ -55,7 +55,7 @@ impl<S: StateMachine> Intake<S> {
     /// A peer has sent a message. If it holds a command that this node cannot execute, the core
     /// does not see the message and the node stops; see [`admissible`](crate::node::apply_loop::validation).
     pub fn message(&mut self, envelope: Envelope) {
-        if !accepts(&self.hub, &envelope) {
+        if !accepts(&self.shared, &envelope) {
             return;
         }
         self.acknowledged.extend(Acknowledged::by(&envelope));
@@ -65,16 +65,16 @@ impl<S: StateMachine> Intake<S> {
     /// A client wants a command executed. A command that the state machine cannot execute is
     /// refused here: once it is in the log, no replica can go on.
     pub fn submit(&mut self, command: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
-        match validation::in_request(self.hub.execution.gate(), &command) {
+        match validation::in_request(self.shared.execution.gate(), &command) {
             Ok(()) => {
-                let ticks = self.hub.deadline(timeout);
+                let ticks = self.shared.deadline(timeout);
                 self.inputs.push(Input::Submit(command, ticks, waiter));
             }
-            Err(sentence) => {
-                self.hub.tally.invalid(&waiter);
+            Err(reason) => {
+                self.shared.counters.invalid(&waiter);
                 match waiter {
-                    Waiter::Remote(to) => to.send(Answer::Invalid(sentence)),
-                    Waiter::Local(tell) => tell(Outcome::Invalid(sentence)),
+                    Waiter::Remote(to) => to.send(Answer::Invalid(reason)),
+                    Waiter::Local(respond) => respond(Outcome::Invalid(reason)),
                 }
             }
         }
@@ -82,7 +82,7 @@ impl<S: StateMachine> Intake<S> {
 
     /// A client sends a query, which reads the state and changes nothing.
     pub fn query(&mut self, query: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
-        let ticks = self.hub.deadline(timeout);
+        let ticks = self.shared.deadline(timeout);
         self.inputs.push(Input::Query(query, ticks, waiter));
     }
 
@@ -93,10 +93,10 @@ impl<S: StateMachine> Intake<S> {
             return;
         }
         let at = sync::now();
-        self.hub.stages.acknowledged(&self.acknowledged, at);
+        self.shared.stages.acknowledged(&self.acknowledged, at);
         self.acknowledged.clear();
         let inputs = self.inputs.drain(..);
-        apply_loop::update_and_apply(&self.hub, at, Wanted::MESSAGES, |replica| {
+        apply_loop::update_and_apply(&self.shared, at, ReadyFilter::MESSAGES, |replica| {
             for input in inputs {
                 match input {
                     Input::Absent(peer) => replica.absent(peer),
@@ -114,16 +114,16 @@ impl<S: StateMachine> Intake<S> {
 /// Whether a peer's message may be handed to the core. If it holds a command that this node
 /// could never execute, the node stops instead; see the module comment. Called without the
 /// replica's lock, for the gate reads every command.
-pub(crate) fn accepts<S: StateMachine>(hub: &Hub<S>, envelope: &Envelope) -> bool {
-    let Some(found) = in_message(hub.execution.gate(), envelope) else {
+pub(crate) fn accepts<S: StateMachine>(shared: &Shared<S>, envelope: &Envelope) -> bool {
+    let Some(found) = in_message(shared.execution.gate(), envelope) else {
         return true;
     };
     // The core drops a message of an earlier term without looking at its entries, so it does no
     // harm there, and its sender may have been repaired since. The node's term never goes back:
     // a message of an earlier term is still of an earlier term when the core gets it.
-    if envelope.term < hub.with_raft(Raft::term) {
+    if envelope.term < shared.with_raft(Raft::term) {
         return true;
     }
-    hub.stop(Some(NodeError::Inadmissible(found)));
+    shared.stop(Some(NodeError::Inadmissible(found)));
     false
 }

@@ -13,12 +13,12 @@ use super::history::handshake::judge_hello;
 use super::membership::change;
 use super::metrics::status;
 use super::outcome::Waiter;
-use super::peers::handshake::Greeter;
+use super::peers::handshake::HandshakeHandler;
 use super::peers::tcp::Link;
 use super::runtime::scheduling::Worker;
 use super::runtime::sync;
 use super::runtime::threads::Threads;
-use super::shared::Hub;
+use super::shared::Shared;
 use super::{StartError, watch};
 use crate::machine::StateMachine;
 use crate::net::{Kind, Patience, Replies, ReplyTo, Service, TellWho};
@@ -31,9 +31,9 @@ use intake::Intake;
 
 /// The node as the event loop sees it.
 pub(super) struct NodeService<S: StateMachine> {
-    hub: Arc<Hub<S>>,
+    shared: Arc<Shared<S>>,
     /// Decides who is let in, and what to make of what others say.
-    greeter: Greeter,
+    handshake: HandshakeHandler,
     /// Verifies passwords.
     logins: Logins,
     /// Gathers the requests and messages of one wake-up of the event loop.
@@ -51,20 +51,22 @@ pub(super) struct NodeService<S: StateMachine> {
 impl<S: StateMachine> NodeService<S> {
     /// Starts the threads that the service needs.
     pub fn start(
-        hub: &Arc<Hub<S>>,
+        shared: &Arc<Shared<S>>,
         threads: &mut Threads,
-        greeter: Greeter,
+        handshake: HandshakeHandler,
         link: Link,
     ) -> Result<Self, StartError> {
-        let (logins, clerk) = Logins::new();
-        threads.start("login", hub, move |hub| clerk.run(hub))?;
-        threads.start("confirm", hub, move |hub| confirmer::run(hub, link))?;
-        hub.with_raft(|raft| greeter.notice(raft));
+        let (logins, authenticator) = Logins::new();
+        threads.start("login", shared, move |shared| authenticator.run(shared))?;
+        threads.start("confirm", shared, move |shared| {
+            confirmer::run(shared, link)
+        })?;
+        shared.with_raft(|raft| handshake.notice(raft));
         Ok(Self {
-            greeter,
+            handshake,
             logins,
-            intake: Intake::new(hub.clone()),
-            hub: hub.clone(),
+            intake: Intake::new(shared.clone()),
+            shared: shared.clone(),
             ask_for_status: Vec::new(),
             now: None,
             worker: Worker::new(),
@@ -79,7 +81,7 @@ impl<S: StateMachine> NodeService<S> {
         if self.ask_for_status.is_empty() {
             return;
         }
-        let status = status::status(&self.hub);
+        let status = status::status(&self.shared);
         let mut replies = Replies::new();
         for client in std::mem::take(&mut self.ask_for_status) {
             client.queue(Answer::Status(Box::new(status.clone())), &mut replies);
@@ -89,31 +91,31 @@ impl<S: StateMachine> NodeService<S> {
 
 impl<S: StateMachine> Service for NodeService<S> {
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
-        let judged = judge_hello(&self.hub, &self.greeter, hello);
-        self.greeter.answer(judged)
+        let judged = judge_hello(&self.shared, &self.handshake, hello);
+        self.handshake.answer(judged)
     }
 
-    fn log_in(&mut self, login: Login, from: SocketAddr, tell: TellWho) {
-        self.logins.put(&self.hub, login, from.ip(), tell);
+    fn log_in(&mut self, login: Login, from: SocketAddr, respond: TellWho) {
+        self.logins.put(&self.shared, login, from.ip(), respond);
     }
 
-    fn confirm(&mut self, who: Who, patience: Patience, tell: TellWho) {
-        let hub = self.hub.clone();
-        confirmer::confirm(&self.hub, patience, move |confirmed| {
-            tell(access::confirmed_as(&hub, who, confirmed))
+    fn confirm(&mut self, who: Who, patience: Patience, respond: TellWho) {
+        let shared = self.shared.clone();
+        confirmer::confirm(&self.shared, patience, move |confirmed| {
+            respond(access::confirmed_as(&shared, who, confirmed))
         });
     }
 
     fn turns_strangers_away(&self) -> bool {
-        access::turns_strangers_away(&self.hub)
+        access::requires_login(&self.shared)
     }
 
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str) {
-        let greeter = &self.greeter;
-        let learned = |raft: &Raft| greeter.learn(welcome, raft);
-        let learned = self.hub.with_raft(learned);
+        let handshake = &self.handshake;
+        let learned = |raft: &Raft| handshake.learn(welcome, raft);
+        let learned = self.shared.with_raft(learned);
         // What follows is logged, which may take its time: the core is free again.
-        greeter.conclude(learned, welcome, address);
+        handshake.conclude(learned, welcome, address);
     }
 
     fn absent(&mut self, peer: NodeId) {
@@ -126,10 +128,10 @@ impl<S: StateMachine> Service for NodeService<S> {
 
     fn request(&mut self, request: Request, reply: ReplyTo) {
         let timeout = Duration::from_millis(request.timeout_ms.into());
-        if !access::decides_at_once(&self.hub, &request.ask, reply.who()) {
-            return authorize_and_serve(&self.hub, request.ask, timeout, reply);
+        if !access::decides_at_once(&self.shared, &request.ask, reply.who()) {
+            return authorize_and_serve(&self.shared, request.ask, timeout, reply);
         }
-        let ask = match access::entitled(&self.hub, request.ask, reply.who()) {
+        let ask = match access::check_rights(&self.shared, request.ask, reply.who()) {
             Ok(ask) => ask,
             Err(denied) => return reply.send(denied),
         };
@@ -143,26 +145,26 @@ impl<S: StateMachine> Service for NodeService<S> {
                 self.intake.query(query, timeout, waiter);
             }
             Ask::Status => self.ask_for_status.push(reply),
-            ask => serve(&self.hub, ask, timeout, reply),
+            ask => serve(&self.shared, ask, timeout, reply),
         }
     }
 
     fn flush(&mut self) {
         self.now = None;
-        self.worker.look(&self.hub.scheduling);
+        self.worker.look(&self.shared.scheduling);
         self.intake.flush();
         self.answer_statuses();
     }
 }
 
 fn authorize_and_serve<S: StateMachine>(
-    hub: &Arc<Hub<S>>,
+    shared: &Arc<Shared<S>>,
     ask: Ask,
     timeout: Duration,
     reply: ReplyTo,
 ) {
-    let (node, arrived) = (hub.clone(), hub.uptime());
-    access::authorize(hub, ask, reply.who(), timeout, move |authorized| {
+    let (node, arrived) = (shared.clone(), shared.uptime());
+    access::authorize(shared, ask, reply.who(), timeout, move |authorized| {
         if let Some(who) = authorized.who.filter(|who| *who != reply.who()) {
             reply.confirm_as(who);
         }
@@ -176,21 +178,21 @@ fn authorize_and_serve<S: StateMachine>(
 }
 
 /// Serves an authorized request on any thread.
-fn serve<S: StateMachine>(hub: &Arc<Hub<S>>, ask: Ask, timeout: Duration, reply: ReplyTo) {
-    let tell = |reply: ReplyTo| Box::new(|answer| reply.send(answer));
+fn serve<S: StateMachine>(shared: &Arc<Shared<S>>, ask: Ask, timeout: Duration, reply: ReplyTo) {
+    let respond = |reply: ReplyTo| Box::new(|answer| reply.send(answer));
     match ask {
         // Only the event loop takes these in.
         Ask::Submit(_) | Ask::Query(_) => reply.send(Answer::Busy),
-        Ask::Watch(question) => watch::watch(hub, question, timeout, Waiter::Remote(reply)),
-        Ask::Status => reply.send(Answer::Status(Box::new(status::status(hub)))),
+        Ask::Watch(question) => watch::watch(shared, question, timeout, Waiter::Remote(reply)),
+        Ask::Status => reply.send(Answer::Status(Box::new(status::status(shared)))),
         Ask::Members => {
-            let report = hub.replica().members_report();
+            let report = shared.replica().members_report();
             reply.send(Answer::Members(Box::new(report)));
         }
-        Ask::Transfer(to) => reply.send(transfer(hub, to)),
-        Ask::Snapshot => reply.send(snapshot(hub)),
-        Ask::Change { change, force } => change::change(hub, change, force, tell(reply)),
-        Ask::Join(request) => change::join(hub, request, tell(reply)),
-        Ask::Fetch { snapshot, offset } => admin::lend(hub, snapshot, offset, tell(reply)),
+        Ask::Transfer(to) => reply.send(transfer(shared, to)),
+        Ask::Snapshot => reply.send(snapshot(shared)),
+        Ask::Change { change, force } => change::change(shared, change, force, respond(reply)),
+        Ask::Join(request) => change::join(shared, request, respond(reply)),
+        Ask::Fetch { snapshot, offset } => admin::lend(shared, snapshot, offset, respond(reply)),
     }
 }

@@ -23,7 +23,7 @@ const FEWEST_TURNS: u64 = 8;
 /// The longest average wait for a processor that is accepted. As measured: nodes that share
 /// processors with each other wait a tenth of this; beside a program that computes without end, a
 /// thread waits twice as long as this each time.
-const PATIENCE: Duration = Duration::from_millis(1);
+const MAX_WAIT: Duration = Duration::from_millis(1);
 /// For how long the threads keep the default policy after a wait that was too long: the first time,
 /// and at the most. Each pause is twice as long as the last one, unless the last one ended longer
 /// than [`LONGEST_PAUSE`] ago; then it is the first length again.
@@ -48,9 +48,10 @@ impl Pauses {
             return;
         }
         let went_well = self.until.is_some_and(|end| now - end > LONGEST_PAUSE);
-        self.last = match self.last.is_zero() || went_well {
-            true => FIRST_PAUSE,
-            false => (self.last * 2).min(LONGEST_PAUSE),
+        self.last = if self.last.is_zero() || went_well {
+            FIRST_PAUSE
+        } else {
+            (self.last * 2).min(LONGEST_PAUSE)
         };
         self.until = Some(now + self.last);
     }
@@ -72,7 +73,7 @@ impl Turns {
     fn were_late(&self, before: &Self) -> bool {
         let count = self.count.saturating_sub(before.count);
         let waited = self.waited.saturating_sub(before.waited);
-        count >= FEWEST_TURNS && waited.as_nanos() > PATIENCE.as_nanos() * u128::from(count)
+        count >= FEWEST_TURNS && waited.as_nanos() > MAX_WAIT.as_nanos() * u128::from(count)
     }
 }
 
@@ -169,9 +170,10 @@ mod system {
 
     /// Whether the system lets this process change the policy of its threads.
     pub fn set_batch(batch: bool) -> bool {
-        let policy = match batch {
-            true => NormalThreadSchedulePolicy::Batch,
-            false => NormalThreadSchedulePolicy::Other,
+        let policy = if batch {
+            NormalThreadSchedulePolicy::Batch
+        } else {
+            NormalThreadSchedulePolicy::Other
         };
         let Ok(usual) = USUAL_PRIORITY.try_into() else {
             return false;

@@ -6,27 +6,27 @@ use std::sync::Arc;
 use super::sync::Mutex;
 use super::sync::thread::{self, JoinHandle, ThreadId};
 use crate::machine::StateMachine;
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::node::{NodeError, StartError};
 
 /// Starts a named thread, which stops the node if it ends by an error or a panic.
 fn spawn<S: StateMachine>(
     name: &'static str,
-    hub: &Arc<Hub<S>>,
-    run: impl FnOnce(&Arc<Hub<S>>) -> Result<(), NodeError> + Send + 'static,
+    shared: &Arc<Shared<S>>,
+    run: impl FnOnce(&Arc<Shared<S>>) -> Result<(), NodeError> + Send + 'static,
 ) -> Result<JoinHandle<()>, StartError> {
-    let hub = hub.clone();
+    let shared = shared.clone();
     let body = move || {
-        let _guard = StopOnPanic(&hub, name);
-        if let Err(error) = run(&hub) {
-            hub.stop(Some(error));
+        let _guard = StopOnPanic(&shared, name);
+        if let Err(error) = run(&shared) {
+            shared.stop(Some(error));
         }
     };
     let thread = thread::Builder::new().name(name.to_string());
     thread.spawn(body).map_err(StartError::Thread)
 }
 
-struct StopOnPanic<'a, S: StateMachine>(&'a Arc<Hub<S>>, &'static str);
+struct StopOnPanic<'a, S: StateMachine>(&'a Arc<Shared<S>>, &'static str);
 
 impl<S: StateMachine> Drop for StopOnPanic<'_, S> {
     fn drop(&mut self) {
@@ -48,10 +48,10 @@ impl Threads {
     pub fn start<S: StateMachine>(
         &mut self,
         name: &'static str,
-        hub: &Arc<Hub<S>>,
-        run: impl FnOnce(&Arc<Hub<S>>) -> Result<(), NodeError> + Send + 'static,
+        shared: &Arc<Shared<S>>,
+        run: impl FnOnce(&Arc<Shared<S>>) -> Result<(), NodeError> + Send + 'static,
     ) -> Result<(), StartError> {
-        let thread = spawn(name, hub, run)?;
+        let thread = spawn(name, shared, run)?;
         self.ids.push(thread.thread().id());
         self.running.lock().push(thread);
         Ok(())

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::node::outcome::Tell;
+use crate::node::outcome::AnswerCallback;
 use crate::node::runtime::sync::Mutex;
 use crate::raft::Index;
 use crate::storage::{Snapshots, StorageError};
@@ -13,14 +13,14 @@ use crate::wire::client::Answer;
 
 /// How many bytes a piece has. Each one costs the client a round trip, and the node this much
 /// memory.
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// How many pieces may wait to be read. A client asks for one at a time.
 const MAX_WAITING: usize = 16;
 
 /// The pieces that clients have asked for, in the order in which they asked.
 #[derive(Default)]
-pub(crate) struct Lending {
+pub(crate) struct BackupQueue {
     waiting: Mutex<VecDeque<BackupRead>>,
 }
 
@@ -31,24 +31,29 @@ pub(crate) struct BackupRead {
     /// Where in the snapshot's file the piece begins.
     offset: u64,
     /// Gets the answer.
-    tell: Tell,
+    respond: AnswerCallback,
 }
 
-impl Lending {
+impl BackupQueue {
     pub fn next(&self) -> Option<BackupRead> {
         self.waiting.lock().pop_front()
     }
 
     /// Queues a request. Gives the callback back if the queue is full.
-    pub fn push(&self, snapshot: Index, offset: u64, tell: Tell) -> Result<(), Tell> {
+    pub fn push(
+        &self,
+        snapshot: Index,
+        offset: u64,
+        respond: AnswerCallback,
+    ) -> Result<(), AnswerCallback> {
         let mut waiting = self.waiting.lock();
         if waiting.len() == MAX_WAITING {
-            return Err(tell);
+            return Err(respond);
         }
         waiting.push_back(BackupRead {
             snapshot,
             offset,
-            tell,
+            respond,
         });
         Ok(())
     }
@@ -57,8 +62,8 @@ impl Lending {
 impl BackupRead {
     /// Reads the piece and answers the client.
     pub fn serve(self, files: &Snapshots) {
-        let piece = files.lend(self.snapshot, self.offset, PIECE);
-        (self.tell)(match piece {
+        let piece = files.lend(self.snapshot, self.offset, CHUNK_BYTES);
+        (self.respond)(match piece {
             Ok((bytes, length)) => Answer::Piece { bytes, length },
             Err(StorageError::NoSnapshot { .. }) => Answer::Invalid(format!(
                 "there is no snapshot up to index {} any more: take a new one",

@@ -9,7 +9,7 @@ use crate::storage::{Snapshots, StorageError};
 
 /// Reads parts of snapshots, and remembers which snapshots were verified.
 #[derive(Default)]
-pub(crate) struct Sending {
+pub(crate) struct ChunkReader {
     /// The last entries of the snapshots whose files were found whole and whose last part has not
     /// been sent since. At most as many as there are files: two.
     verified: BTreeSet<EntryId>,
@@ -26,7 +26,7 @@ pub(crate) struct Gone {
     pub error: StorageError,
 }
 
-impl Sending {
+impl ChunkReader {
     /// Reads a part that is to be sent. Before the first part is read, the whole file is verified:
     /// a follower refuses a damaged file, and the leader would send it again and again. A damaged
     /// file is set aside instead.
@@ -91,9 +91,10 @@ impl Sending {
     }
 
     fn verify(&mut self, files: &Snapshots, last: EntryId) -> Result<(), StorageError> {
-        let verified = match self.verified.contains(&last) {
-            true => files.open(last).map(drop),
-            false => files.verify(last).map(drop),
+        let verified = if self.verified.contains(&last) {
+            files.open(last).map(drop)
+        } else {
+            files.verify(last).map(drop)
         };
         match &verified {
             Ok(()) => {

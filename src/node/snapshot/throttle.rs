@@ -30,7 +30,7 @@ pub(crate) enum Pace {
 }
 
 /// A writer that writes in bursts, and asks `pace` after each burst how to go on.
-pub(crate) struct Unhurried<W, P> {
+pub(crate) struct Throttled<W, P> {
     out: W,
     clock: Clock,
     pace: P,
@@ -38,7 +38,7 @@ pub(crate) struct Unhurried<W, P> {
     since: Instant,
 }
 
-impl<W: Write, P: Fn() -> Pace> Unhurried<W, P> {
+impl<W: Write, P: Fn() -> Pace> Throttled<W, P> {
     pub fn new(out: W, clock: Clock, pace: P) -> Self {
         Self {
             out,
@@ -54,7 +54,7 @@ impl<W: Write, P: Fn() -> Pace> Unhurried<W, P> {
     }
 }
 
-impl<W: Write, P: Fn() -> Pace> Write for Unhurried<W, P> {
+impl<W: Write, P: Fn() -> Pace> Write for Throttled<W, P> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         let took = (self.clock.now)() - self.since;
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn it_rests_for_most_of_the_time() {
         let begun = sync::now();
-        let mut out = Unhurried::new(Slow(Vec::new()), Clock::default(), || Pace::Rest);
+        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), || Pace::Rest);
         for _ in 0..10 {
             out.write_all(b"piece ").unwrap();
         }
@@ -115,7 +115,7 @@ mod tests {
             asked.set(asked.get() + 1);
             Pace::Hurry
         };
-        let mut out = Unhurried::new(Slow(Vec::new()), Clock::default(), pace);
+        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), pace);
         for piece in [&b"piece "[..], b"", b"piece "] {
             out.write_all(piece).unwrap();
         }
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn what_is_not_wanted_any_more_is_given_up_after_one_burst() {
-        let mut out = Unhurried::new(Slow(Vec::new()), Clock::default(), || Pace::GiveUp);
+        let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), || Pace::GiveUp);
         assert!(out.write_all(b"piece ").is_err());
         assert_eq!(out.into_inner().0, b"piece ");
     }

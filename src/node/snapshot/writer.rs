@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use super::throttle::{Pace, Unhurried};
+use super::throttle::{Pace, Throttled};
 use crate::machine::StateMachine;
 use crate::node::NodeError;
-use crate::node::apply_loop::state::Copied;
+use crate::node::apply_loop::state::StateCopy;
 use crate::node::disk::io_worker::stored_as;
 use crate::node::runtime::sync::{self, Nudged};
-use crate::node::shared::Hub;
+use crate::node::shared::Shared;
 use crate::raft::{EntryId, Index};
 use crate::storage::{Sealed, SnapshotInfo, SnapshotWriter, StorageError};
 
 /// Writes copies of the state to the disk, one at a time. If a snapshot fails, the node goes on and
 /// its log stays as long as it is: nothing that was acknowledged depends on a snapshot.
-pub struct Taker<S: StateMachine> {
-    under_way: Option<Stage<S>>,
+pub struct Snapshotter<S: StateMachine> {
+    current: Option<Stage<S>>,
     /// When the state was copied that is under way.
     since: Option<Instant>,
 }
@@ -28,69 +28,72 @@ pub struct Taker<S: StateMachine> {
 /// between two steps anything else may happen to the node, a crash included.
 enum Stage<S: StateMachine> {
     /// The state is copied, nothing is written.
-    Copied(Copied<S>),
+    StateCopy(StateCopy<S>),
     /// The whole state is in the file, which is neither complete nor durable.
     Written(EntryId, SnapshotWriter),
     /// The file is complete and durable, under a name that the next start removes.
     Sealed(EntryId, Sealed),
 }
 
-impl<S: StateMachine> Taker<S> {
+impl<S: StateMachine> Snapshotter<S> {
     pub(crate) fn new() -> Self {
         Self {
-            under_way: None,
+            current: None,
             since: None,
         }
     }
 
     /// Takes the next step with the snapshot that is under way, or takes on the copy that waits.
     /// Returns false if there is no snapshot to go on with.
-    pub fn step(&mut self, hub: &Hub<S>) -> bool {
-        if let Some(stage) = self.under_way.take() {
+    pub fn step(&mut self, shared: &Shared<S>) -> bool {
+        if let Some(stage) = self.current.take() {
             let index = stage.last().index;
-            match stage.advance(hub) {
-                Ok(ControlFlow::Continue(stage)) => self.under_way = Some(stage),
+            match stage.advance(shared) {
+                Ok(ControlFlow::Continue(stage)) => self.current = Some(stage),
                 Ok(ControlFlow::Break(info)) => {
-                    let now = (hub.clock().now)();
+                    let now = (shared.clock().now)();
                     let took = now.saturating_duration_since(self.since.unwrap_or(now));
-                    (hub.tally.snapshot_times.lock()).note(took.as_millis() as u64);
-                    hub.tally.snapshots_taken.fetch_add(1, Ordering::Relaxed);
+                    (shared.counters.snapshot_times.lock()).note(took.as_millis() as u64);
+                    shared
+                        .counters
+                        .snapshots_taken
+                        .fetch_add(1, Ordering::Relaxed);
                     log::info!("snapshot up to {index}: {} bytes in {took:.1?}", info.bytes);
-                    hub.compact_log();
-                    hub.update(|replica| replica.snapshot_taken(stored_as(info)));
+                    shared.compact_log();
+                    shared.update(|replica| replica.snapshot_taken(stored_as(info)));
                 }
                 Err(error) => {
-                    tell_of_failure(index, &*error, hub.is_stopping());
+                    log_failure(index, &*error, shared.is_stopping());
                     // The core may not know the snapshot that is there: a late report that a file
                     // with the same contents is gone makes the core forget it. Without this word
                     // the core would want another one, which would be refused, and so on.
-                    let there = hub
+                    let there = shared
                         .files
                         .snapshots
                         .newest()
-                        .filter(|_| is_overtaken(&*error));
-                    hub.update(|replica| match there {
+                        .filter(|_| is_superseded(&*error));
+                    shared.update(|replica| match there {
                         Some(info) => replica.snapshot_taken(stored_as(info)),
                         None => replica.snapshot_failed(),
                     });
                 }
             }
         }
-        if self.under_way.is_none() {
-            self.under_way = hub.next_copied().map(Stage::Copied);
-            self.since = Some((hub.clock().now)());
+        if self.current.is_none() {
+            self.current = shared.take_state_copy().map(Stage::StateCopy);
+            self.since = Some((shared.clock().now)());
         }
-        self.under_way.is_some()
+        self.current.is_some()
     }
 
     /// Whether there is a snapshot to go on with.
     pub fn is_busy(&self) -> bool {
-        self.under_way.is_some()
+        self.current.is_some()
     }
 
     /// If the next step gives the snapshot its final name, the last entry of that snapshot.
     pub fn placing(&self) -> Option<EntryId> {
-        match self.under_way {
+        match self.current {
             Some(Stage::Sealed(last, _)) => Some(last),
             _ => None,
         }
@@ -98,10 +101,10 @@ impl<S: StateMachine> Taker<S> {
 
     /// The body of the snapshot thread: writes snapshots until the node stops. It runs at a low
     /// priority, for no request waits for a snapshot.
-    pub(crate) fn run(mut self, hub: &Arc<Hub<S>>, nudged: &Nudged) -> Result<(), NodeError> {
-        sync::yield_to_others();
-        while !hub.is_stopping() {
-            if !self.step(hub) {
+    pub(crate) fn run(mut self, shared: &Arc<Shared<S>>, nudged: &Nudged) -> Result<(), NodeError> {
+        sync::lower_priority();
+        while !shared.is_stopping() {
+            if !self.step(shared) {
                 nudged.wait();
             }
         }
@@ -112,7 +115,7 @@ impl<S: StateMachine> Taker<S> {
 impl<S: StateMachine> Stage<S> {
     fn last(&self) -> EntryId {
         match self {
-            Self::Copied(copied) => copied.meta.last,
+            Self::StateCopy(copied) => copied.meta.last,
             Self::Written(last, _) | Self::Sealed(last, _) => *last,
         }
     }
@@ -120,20 +123,24 @@ impl<S: StateMachine> Stage<S> {
     /// Takes the step to the next stage. Breaks with the snapshot when it has its final name.
     fn advance(
         self,
-        hub: &Hub<S>,
+        shared: &Shared<S>,
     ) -> Result<ControlFlow<SnapshotInfo, Self>, Box<dyn Error + Send + Sync>> {
         let stage = match self {
-            Self::Copied(copied) => {
+            Self::StateCopy(copied) => {
                 let last = copied.meta.last;
                 // A node that stops gives the snapshot up: to write the state of a large store
                 // takes minutes, and the caller of the shutdown waits for this thread.
-                let pace = || match hub.is_stopping() {
-                    true => Pace::GiveUp,
-                    false if hub.replica().snapshot_is_late() => Pace::Hurry,
-                    false => Pace::Rest,
+                let pace = || {
+                    if shared.is_stopping() {
+                        Pace::GiveUp
+                    } else if shared.replica().snapshot_is_late() {
+                        Pace::Hurry
+                    } else {
+                        Pace::Rest
+                    }
                 };
-                let file = hub.files.snapshots.create(copied.meta)?;
-                let mut file = Unhurried::new(file, hub.clock(), pace);
+                let file = shared.files.snapshots.create(copied.meta)?;
+                let mut file = Throttled::new(file, shared.clock(), pace);
                 S::write_snapshot(&copied.state, &mut file)?;
                 Self::Written(last, file.into_inner())
             }
@@ -144,10 +151,10 @@ impl<S: StateMachine> Stage<S> {
     }
 }
 
-fn tell_of_failure(index: Index, error: &(dyn Error + 'static), is_stopping: bool) {
+fn log_failure(index: Index, error: &(dyn Error + 'static), is_stopping: bool) {
     if is_stopping {
         log::info!("no snapshot up to {index}: the node stops");
-    } else if is_overtaken(error) {
+    } else if is_superseded(error) {
         log::info!("no snapshot up to {index}: a newer one has come from the leader");
     } else {
         log::error!("no snapshot up to {index}: {error}. The log keeps growing");
@@ -155,7 +162,7 @@ fn tell_of_failure(index: Index, error: &(dyn Error + 'static), is_stopping: boo
 }
 
 /// Whether a snapshot failed only because a newer one is on disk by now.
-pub(crate) fn is_overtaken(error: &(dyn Error + 'static)) -> bool {
+pub(crate) fn is_superseded(error: &(dyn Error + 'static)) -> bool {
     let error = error.downcast_ref();
     matches!(error, Some(StorageError::Superseded { .. }))
 }

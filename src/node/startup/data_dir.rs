@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::node::StartError;
 use crate::node::config::Config;
 use crate::node::membership::join::{Joiner, explain_waiting};
-use crate::node::peers::registry::Register;
+use crate::node::peers::registry::PeerRegistry;
 use crate::raft::{Index, LoggedConfiguration, MemberId, NodeId, Payload};
 use crate::storage::{self, Disk, Identity, Recovered, Storage, StorageError};
 
@@ -26,7 +26,7 @@ pub(crate) struct Opened {
     pub logged: Option<LoggedConfiguration>,
     /// If this folder has taken the place of a damaged one or has asked to be let in, and was not
     /// let in yet: the members that are known to have been committed, if there are any.
-    pub anew: Option<LoggedConfiguration>,
+    pub rejoin: Option<LoggedConfiguration>,
     /// The index of a configuration that is known to have been committed, and that has this folder;
     /// 0 if none is known.
     pub seated: Index,
@@ -34,13 +34,13 @@ pub(crate) struct Opened {
 
 impl Opened {
     /// Takes over whether the folder is admitted.
-    pub fn admitted_by(&mut self, register: &Register) {
-        self.admitted = register.is_admitted();
-        if register.is_founding() && !self.admitted {
+    pub fn admitted_by(&mut self, registry: &PeerRegistry) {
+        self.admitted = registry.is_admitted();
+        if registry.is_founding() && !self.admitted {
             log::info!(
                 "this data folder is new to the cluster: the node votes and acknowledges once it \
                  has met {} others",
-                register.needed()
+                registry.needed()
             );
         }
     }
@@ -66,7 +66,7 @@ impl Opened {
 
     /// Where this node is reached, by its log, or by that of the damaged folder before.
     pub fn own_address(&self, config: &Config) -> Option<String> {
-        let logged = self.logged.as_ref().or(self.anew.as_ref())?;
+        let logged = self.logged.as_ref().or(self.rejoin.as_ref())?;
         let member = logged.configuration.contact(config.id)?;
         Some(member.address.clone()).filter(|address| !address.is_empty())
     }
@@ -115,11 +115,11 @@ pub(crate) fn open(
         log::warn!("{note}");
     }
     let book = storage.address_book()?;
-    let anew = book
+    let rejoin = book
         .begins_anew()
         .then(|| book.members().cloned().unwrap_or_default());
     Ok(Opened {
-        anew,
+        rejoin,
         seated: book.seated(),
         storage,
         logged: logged(&recovered),
@@ -151,12 +151,13 @@ pub(crate) fn admin_address(
     let admin = resolve(text)?;
     let is_everywhere = admin.ip().is_unspecified() || listen.ip().is_unspecified();
     let is_taken = admin.port() == listen.port() && (is_everywhere || admin.ip() == listen.ip());
-    match is_taken && admin.port() != 0 {
-        false => Ok(Some(admin)),
-        true => Err(StartError::Config(format!(
+    if is_taken && admin.port() != 0 {
+        Err(StartError::Config(format!(
             "the node itself listens at {listen}, so it cannot serve HTTP apart at {admin}: choose \
              another port for --admin-listen, or leave it out, and HTTP is served with all else"
-        ))),
+        )))
+    } else {
+        Ok(Some(admin))
     }
 }
 
@@ -173,14 +174,17 @@ pub(crate) fn resolve(text: &str) -> Result<SocketAddr, StartError> {
 /// any, make the settings of the first start idle; but a folder that has asked before and was in no
 /// committed configuration since asks again: what its log has of it may have been taken back.
 pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>, StartError> {
-    if let Some(members) = &opened.anew {
+    if let Some(members) = &opened.rejoin {
         let folder = opened.storage.own_folder();
         // Only what was committed counts: who asks to be added may stand in its log.
         let had_place = members.configuration.contact(config.id).is_some();
         let newer = opened.logged.as_ref().filter(|it| it.index > members.index);
         let members = newer.unwrap_or(members);
-        let joiner = Joiner::back(config, folder, members, had_place);
-        if let (None, Some(address)) = (&joiner, config.told_address(opened.own_address(config))) {
+        let joiner = Joiner::rejoining(config, folder, members, had_place);
+        if let (None, Some(address)) = (
+            &joiner,
+            config.advertised_address(opened.own_address(config)),
+        ) {
             explain_waiting(config.id, &address);
         }
         return Ok(joiner);
@@ -202,9 +206,9 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
     }
     let recovered = &opened.recovered;
     let is_blank = recovered.entries.is_empty() && recovered.hard_state.term == 0;
-    check_is_told(config, is_blank)?;
+    check_bootstrap(config, is_blank)?;
     let is_told = !config.members.is_empty() || !config.join.is_empty();
-    if let (false, Some(address)) = (is_told, config.told_address(None)) {
+    if let (false, Some(address)) = (is_told, config.advertised_address(None)) {
         explain_waiting(config.id, &address);
     }
     Ok(Joiner::of(config, opened.storage.own_folder()))
@@ -212,20 +216,23 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
 
 /// Refuses settings that do not say what a node is to do whose log names no members. `is_blank`:
 /// its data folder is new.
-pub(crate) fn check_is_told(config: &Config, is_blank: bool) -> Result<(), StartError> {
+pub(crate) fn check_bootstrap(config: &Config, is_blank: bool) -> Result<(), StartError> {
     let is_told = !config.members.is_empty() || !config.join.is_empty() || !config.rejoins;
-    match is_blank {
-        _ if is_told => Ok(()),
-        false => Err(StartError::Config(
-            "the log in this data folder does not name the members yet, and nothing else does: \
-             start the node with the --cluster list with which its cluster was founded"
-                .into(),
-        )),
-        true => Err(StartError::Config(
+    if is_told {
+        return Ok(());
+    }
+    if is_blank {
+        Err(StartError::Config(
             "this data folder is new, and nothing says what to do with it: found a new cluster \
              with --cluster, or name nodes of one that exists with --join"
                 .into(),
-        )),
+        ))
+    } else {
+        Err(StartError::Config(
+            "the log in this data folder does not name the members yet, and nothing else does: \
+             start the node with the --cluster list with which its cluster was founded"
+                .into(),
+        ))
     }
 }
 
@@ -236,18 +243,18 @@ mod tests {
     #[test]
     fn only_an_empty_folder_is_called_new_if_nothing_names_the_members() {
         let mut config = Config::new(1, [], "in memory");
-        let sentence = |config: &Config, is_blank| {
-            let refused = check_is_told(config, is_blank).expect_err("nothing is told");
+        let reason = |config: &Config, is_blank| {
+            let refused = check_bootstrap(config, is_blank).expect_err("nothing is told");
             refused.to_string()
         };
-        assert!(sentence(&config, true).contains("this data folder is new"));
-        let begun = sentence(&config, false);
+        assert!(reason(&config, true).contains("this data folder is new"));
+        let begun = reason(&config, false);
         assert!(
             begun.contains("--cluster") && !begun.contains("new"),
             "{begun}"
         );
         config.rejoins = false;
-        assert!(check_is_told(&config, false).is_ok());
+        assert!(check_bootstrap(&config, false).is_ok());
     }
 
     #[test]
@@ -257,7 +264,7 @@ mod tests {
         let places = |config: &Config, logged: Option<&str>| {
             let logged = logged.map(str::to_string);
             (
-                config.told_address(logged.clone()),
+                config.advertised_address(logged.clone()),
                 config.listens_at(logged),
             )
         };

@@ -12,21 +12,21 @@ use rustix::process::{Resource, getrlimit};
 
 use super::membership::join;
 use super::metrics::status;
-use super::nudge::between_threads;
-use super::peers::handshake::Greeter;
-use super::peers::handshake_rules::{Given, founding_digest};
-use super::peers::registry::{self, Register, Registrar};
+use super::nudge::channels;
+use super::peers::handshake::HandshakeHandler;
+use super::peers::handshake_rules::{HandshakeConfig, founding_digest};
+use super::peers::registry::{self, PeerRegistry, RegistryWriter};
 use super::peers::tcp::Tcp;
 use super::rpc_loop::NodeService;
 use super::runtime::clock::Clock;
 use super::runtime::sync;
-use super::shared::{Hub, Surroundings};
-use super::{Config, Danger, Handle, NodeError, Shares, StartError, Transport};
+use super::shared::{Environment, Shared};
+use super::{ApplyBudgets, Config, Danger, Handle, NodeError, StartError, Transport};
 use crate::machine::StateMachine;
 use crate::net::{self, Home, Net};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
 use crate::wire::replica::Founding;
-use data_dir::{Opened, admin_address, check_is_told, joiner, listen_address, open, resolve};
+use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
 use parts::assemble;
 
 /// Starts nodes.
@@ -70,16 +70,13 @@ impl Node {
         let admin = config.admin_listen.as_deref();
         admin.map(resolve).transpose()?;
         finish_interrupted(&config.data)?;
-        match config.data.exists() {
+        if config.data.exists() {
+            let listens = config.listens_at(None);
+            listens.as_deref().map(resolve).transpose()?;
+        } else {
             // There is no log that could say it.
-            false => {
-                check_is_told(&config, true)?;
-                listen_address(&config, None)?;
-            }
-            true => {
-                let listens = config.listens_at(None);
-                listens.as_deref().map(resolve).transpose()?;
-            }
+            check_bootstrap(&config, true)?;
+            listen_address(&config, None)?;
         }
         let disk = open_disk(&config.data)?;
         Self::serve(config, machine, &disk)
@@ -99,9 +96,9 @@ impl Node {
         let known = opened.storage.peers()?;
         let founders = config.members.keys().copied();
         let (nudger, nudged) = sync::nudges();
-        let register = Register::new(&known, founders, Box::new(move || nudger.nudge()));
-        opened.admitted_by(&register);
-        let given = given(&config, &opened, machine.identity(), &register);
+        let registry = PeerRegistry::new(&known, founders, Box::new(move || nudger.nudge()));
+        opened.admitted_by(&registry);
+        let given = given(&config, &opened, machine.identity(), &registry);
         let mut net = Net::bind(net::Config {
             listen,
             admin,
@@ -117,30 +114,32 @@ impl Node {
             tls: config.tls.clone(),
             limits: limits(),
         })?;
-        let (stopper, writer) = (net.stopper(), register.clone());
+        let (stopper, writer) = (net.stopper(), registry.clone());
         let on_stop = Box::new(move || {
             stopper.stop();
             writer.stop();
         });
-        let transport = transport(&config, &given, &register, &net);
+        let transport = transport(&config, &given, &registry, &net);
         let link = transport.link();
         let mut handle = launch(config, machine, opened, Arc::new(transport), on_stop)?;
-        receive_guests(&given, &handle.hub, &mut net)?;
+        add_protocols(&given, &handle.shared, &mut net)?;
         (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
-        if !register.is_founding() {
-            handle.hub.founds_no_more();
+        if !registry.is_founding() {
+            handle.shared.stop_founding();
         }
-        let (registrar, wake) = (Registrar::new(register.clone(), known), net.waker());
-        handle.threads.start("peers", &handle.hub, move |hub| {
-            registry::write(hub, registrar, &nudged, wake)
-        })?;
-        let on_estranged = join::on_estranged(&handle.hub);
-        let greeter = Greeter::new(given, register, net.announced(), on_estranged);
-        let service = NodeService::start(&handle.hub, &mut handle.threads, greeter, link)?;
-        handle.threads.start("rpc", &handle.hub, move |_| {
+        let (writer, wake) = (RegistryWriter::new(registry.clone(), known), net.waker());
+        handle
+            .threads
+            .start("peers", &handle.shared, move |shared| {
+                registry::write(shared, writer, &nudged, wake)
+            })?;
+        let on_excluded = join::on_excluded(&handle.shared);
+        let handshake = HandshakeHandler::new(given, registry, net.announced(), on_excluded);
+        let service = NodeService::start(&handle.shared, &mut handle.threads, handshake, link)?;
+        handle.threads.start("rpc", &handle.shared, move |_| {
             net.run(service).map_err(NodeError::Net)
         })?;
-        say_who_gets_in(&handle.hub.config, listen);
+        log_exposure(&handle.shared.config, listen);
         Ok(handle)
     }
 
@@ -175,7 +174,7 @@ fn checked(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartEr
 }
 
 /// Says who gets in at a node that listens here.
-fn say_who_gets_in(config: &Config, listen: SocketAddr) {
+fn log_exposure(config: &Config, listen: SocketAddr) {
     if let Some(Danger { what, .. }) = &config.danger {
         log::warn!("INSECURE: this node listens at {listen}, and {what}");
     } else if listen.ip().is_loopback() {
@@ -184,14 +183,19 @@ fn say_who_gets_in(config: &Config, listen: SocketAddr) {
 }
 
 /// The way to the other nodes.
-fn transport(config: &Config, given: &Given, register: &Arc<Register>, net: &Net) -> Tcp {
+fn transport(
+    config: &Config,
+    given: &HandshakeConfig,
+    registry: &Arc<PeerRegistry>,
+    net: &Net,
+) -> Tcp {
     Tcp {
         address: given.address.clone(),
         tls: config.tls.clone(),
         peers: net.peers(),
         announced: net.announced(),
         lists: sync::AtomicU64::new(0),
-        register: register.clone(),
+        registry: registry.clone(),
         cluster: config.cluster.clone(),
         reach: config.reach.clone(),
     }
@@ -215,46 +219,52 @@ fn limits() -> net::Limits {
 }
 
 /// What the node tells others of itself.
-fn given(config: &Config, opened: &Opened, machine: String, register: &Register) -> Given {
-    let address = config.told_address(opened.own_address(config));
+fn given(
+    config: &Config,
+    opened: &Opened,
+    machine: String,
+    registry: &PeerRegistry,
+) -> HandshakeConfig {
+    let address = config.advertised_address(opened.own_address(config));
     let founders = config.members.keys().copied();
-    Given {
+    HandshakeConfig {
         cluster: config.cluster.clone(),
         machine,
-        founding: founding_digest(founders.filter(|_| register.is_founding())),
+        founding: founding_digest(founders.filter(|_| registry.is_founding())),
         address: address.unwrap_or_default(),
         seated: opened.seated,
         has_older_peers: opened.storage.is_older(),
-        begins_anew: opened.anew.is_some(),
+        begins_anew: opened.rejoin.is_some(),
     }
 }
 
 /// Has clients that speak other protocols received by those whom the settings name.
-fn receive_guests<S: StateMachine>(
-    given: &Given,
-    hub: &Arc<Hub<S>>,
+fn add_protocols<S: StateMachine>(
+    given: &HandshakeConfig,
+    shared: &Arc<Shared<S>>,
     net: &mut Net,
 ) -> Result<(), StartError> {
     let listens = net.local_addr();
-    let (observed, clients) = (hub.clone(), net.clients());
-    let (knowing, following) = (hub.clone(), hub.clone());
+    let (observed, clients) = (shared.clone(), net.clients());
+    let (knowing, following) = (shared.clone(), shared.clone());
     let home = Home {
         cluster: given.cluster.clone(),
-        address: match given.address.is_empty() {
-            true => listens.to_string(),
-            false => given.address.clone(),
+        address: if given.address.is_empty() {
+            listens.to_string()
+        } else {
+            given.address.clone()
         },
         listens,
         admin: net.admin_addr(),
-        names: hub.config.http_hosts.clone(),
-        tls: hub.config.tls.clone(),
+        names: shared.config.http_hosts.clone(),
+        tls: shared.config.tls.clone(),
         users: Arc::new(move || knowing.known_users.all()),
-        requires_login: hub.config.requires_login,
+        requires_login: shared.config.requires_login,
         leader_elsewhere: Arc::new(move || status::leader_elsewhere(&following)),
         look: Arc::new(move || status::overview(&observed, clients())),
         wake: Arc::new(net.waker()),
     };
-    for make_host in &hub.config.hosts {
+    for make_host in &shared.config.hosts {
         net.receive_guests(make_host(home.clone()).map_err(StartError::Thread)?);
     }
     Ok(())
@@ -271,20 +281,22 @@ pub(super) fn launch<S: StateMachine>(
     let mut core = config.raft(opened.seed)?;
     core.admitted = opened.admitted;
     let joiner = joiner(&config, &opened)?;
-    let (wake, sleepers) = between_threads();
-    let surroundings = Surroundings {
+    let (wake, receivers) = channels();
+    let env = Environment {
         transport,
         wake,
         on_stop,
         clock: Clock::default(),
-        shares: Shares::default(),
+        shares: ApplyBudgets::default(),
     };
     let opened = (opened.storage, opened.recovered);
-    let parts = assemble(config, core, machine, opened, surroundings, sync::now())?;
-    let mut handle = Handle::start_threads(parts, sleepers)?;
+    let parts = assemble(config, core, machine, opened, env, sync::now())?;
+    let mut handle = Handle::start_threads(parts, receivers)?;
     if let Some(joiner) = joiner {
-        let hub = handle.hub.clone();
-        handle.threads.start("join", &hub, |hub| joiner.run(hub))?;
+        let shared = handle.shared.clone();
+        handle
+            .threads
+            .start("join", &shared, |shared| joiner.run(shared))?;
     }
     Ok(handle)
 }

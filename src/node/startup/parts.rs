@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::machine::StateMachine;
-use crate::node::apply_loop::applier::{Executor, restore};
+use crate::node::apply_loop::applier::{Applier, restore};
 use crate::node::apply_loop::state::Machine;
 use crate::node::apply_loop::validation;
 use crate::node::config::Config;
 use crate::node::disk::files::Files;
-use crate::node::disk::io_worker::{Courier, stored_as};
-use crate::node::disk::log_writer::Replicator;
+use crate::node::disk::io_worker::{IoWorker, stored_as};
+use crate::node::disk::log_writer::LogWriter;
 use crate::node::disk::scrubber::Scrubber;
 use crate::node::history::History;
 use crate::node::replica::Replica;
-use crate::node::replica::cluster_version::Levels;
-use crate::node::shared::{Hub, Surroundings};
-use crate::node::snapshot::writer::Taker;
+use crate::node::replica::cluster_version::ClusterVersion;
+use crate::node::shared::{Environment, Shared};
+use crate::node::snapshot::writer::Snapshotter;
 use crate::node::ticker::Ticker;
 use crate::node::watch::Watcher;
 use crate::node::{NodeError, StartError};
@@ -27,13 +27,13 @@ use crate::users::Users;
 /// The parts of a node that does not run yet.
 pub struct Parts<S: StateMachine> {
     /// The state that the tasks share, and the signals by which they wake each other.
-    pub hub: Arc<Hub<S>>,
+    pub hub: Arc<Shared<S>>,
     /// Carries out [`Task::Replicate`].
-    pub replicator: Replicator,
+    pub replicator: LogWriter,
     /// Carries out [`Task::Carry`].
-    pub courier: Courier,
+    pub courier: IoWorker,
     /// Carries out [`Task::TakeSnapshot`].
-    pub taker: Taker<S>,
+    pub taker: Snapshotter<S>,
     /// Carries out [`Task::Watch`].
     pub watcher: Watcher<S>,
     /// Carries out [`Task::Tick`].
@@ -54,16 +54,16 @@ pub fn assemble<S: StateMachine>(
     core: raft::Config,
     machine: S,
     (storage, recovered): (Storage, Recovered),
-    surroundings: Surroundings,
+    env: Environment,
     now: Instant,
 ) -> Result<Parts<S>, StartError> {
     validation::in_log(&machine.gate(), &config.data, &recovered.entries)?;
     let history = History::of(&storage)?;
     let files = Files::of(&storage)?;
     let identity = machine.identity();
-    let (machine, meta) = revive(machine, &files.snapshots, recovered.snapshot.as_ref())?;
-    let executor = Executor::behind(meta);
-    let logged = logged_users(&machine, executor.last(), &recovered.entries);
+    let (machine, meta) = restore_newest(machine, &files.snapshots, recovered.snapshot.as_ref())?;
+    let applier = Applier::after(meta);
+    let logged = logged_users(&machine, applier.last(), &recovered.entries);
     let snapshot = recovered.snapshot.clone().map(stored_as);
     let core = raft::Config {
         folder: storage.own_folder(),
@@ -80,30 +80,22 @@ pub fn assemble<S: StateMachine>(
         raft.last().index
     );
     let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
-        .with_levels(Levels::of(&machine).with_older_founders(storage.is_older()));
+        .with_levels(ClusterVersion::of(&machine).with_older_founders(storage.is_older()));
     history.note_index_offset(machine.index_offset());
     replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();
-    let machine = Machine::new(machine, executor);
+    let machine = Machine::new(machine, applier);
     let ticker = Ticker::new(&config.timing, now);
     let scrubber = Scrubber::new(storage.scrub(), config.scrub);
-    let hub = Hub::new(
-        config,
-        identity,
-        replica,
-        machine,
-        files,
-        history,
-        surroundings,
-    );
+    let shared = Shared::new(config, identity, replica, machine, files, history, env);
     if let Some((last, users)) = logged {
-        hub.known_users.set_logged(last, users);
+        shared.known_users.set_logged(last, users);
     }
 
     Ok(Parts {
-        hub: Arc::new(hub),
-        replicator: Replicator::new(storage),
-        courier: Courier::default(),
-        taker: Taker::new(),
+        hub: Arc::new(shared),
+        replicator: LogWriter::new(storage),
+        courier: IoWorker::default(),
+        taker: Snapshotter::new(),
         watcher: Watcher::new(),
         ticker,
         scrubber,
@@ -126,7 +118,7 @@ fn logged_users<S: StateMachine>(
 
 /// Restores the machine from `snapshot`, and returns it with the snapshot's meta data; without a
 /// snapshot, returns the machine as it is.
-fn revive<'a, S: StateMachine>(
+fn restore_newest<'a, S: StateMachine>(
     machine: S,
     files: &Snapshots,
     snapshot: Option<&'a SnapshotInfo>,

@@ -15,7 +15,7 @@ fn store() -> Handle<Kv> {
 
 fn confirm(node: &Handle<Kv>) -> Receiver<Result<(), Stale>> {
     let (tell, told) = sync_channel(1);
-    node.hub
+    node.shared
         .confirm(Patience::WhileLed(PATIENCE), move |result| {
             let _ = tell.send(result);
         });
@@ -35,13 +35,13 @@ fn leader_at(revision: u64) -> Answer {
 fn a_read_confirms_only_requests_that_arrived_before_it_began() {
     let node = store();
     let early = confirm(&node);
-    let read = node.hub.begin_confirmation().unwrap();
+    let read = node.shared.begin_confirmation().unwrap();
     let late = confirm(&node);
-    assert!(!node.hub.finish_confirmation(&read, &Answer::Busy));
-    assert!(node.hub.finish_confirmation(&read, &leader_at(1)));
+    assert!(!node.shared.finish_confirmation(&read, &Answer::Busy));
+    assert!(node.shared.finish_confirmation(&read, &leader_at(1)));
     assert_eq!(early.recv_timeout(PATIENCE), Ok(Ok(())));
     assert!(
-        node.hub.begin_confirmation().is_some(),
+        node.shared.begin_confirmation().is_some(),
         "confirmed by an earlier read"
     );
     node.shutdown();
@@ -52,10 +52,10 @@ fn a_read_confirms_only_requests_that_arrived_before_it_began() {
 fn a_confirmation_waits_until_the_leaders_revision_is_applied() {
     let node = store();
     let told = confirm(&node);
-    let read = node.hub.begin_confirmation().unwrap();
-    node.hub.finish_confirmation(&read, &leader_at(20));
+    let read = node.shared.begin_confirmation().unwrap();
+    node.shared.finish_confirmation(&read, &leader_at(20));
     assert!(
-        node.hub.confirmations.is_awaited(),
+        node.shared.confirmations.is_awaited(),
         "confirmed while lagging"
     );
     for _ in 0..20 {
@@ -71,9 +71,9 @@ fn a_confirmation_waits_until_the_leaders_revision_is_applied() {
 fn a_diverged_replica_confirms_nothing_and_lends_no_snapshot() {
     let node = store();
     let told = confirm(&node);
-    let read = node.hub.begin_confirmation().unwrap();
-    node.hub.update(Replica::abandon);
-    node.hub.finish_confirmation(&read, &leader_at(1));
+    let read = node.shared.begin_confirmation().unwrap();
+    node.shared.update(Replica::abandon);
+    node.shared.finish_confirmation(&read, &leader_at(1));
     for told in [told, confirm(&node)] {
         assert_eq!(told.recv_timeout(PATIENCE), Ok(Err(Stale::Stopping)));
     }

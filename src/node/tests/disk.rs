@@ -31,10 +31,10 @@ struct Hanging {
 impl WatchedDisk {
     pub fn new() -> Self {
         let watch = Arc::<Watch>::default();
-        let watching = watch.clone();
+        let watches = watch.clone();
         let disk = HookedDisk::new(SimDisk::new(1), move |name, access| match access {
-            Access::Read(bytes) => drop(watching.read.fetch_add(bytes as u64, Ordering::SeqCst)),
-            Access::Write => watching.wait(name),
+            Access::Read(bytes) => drop(watches.read.fetch_add(bytes as u64, Ordering::SeqCst)),
+            Access::Write => watches.wait(name),
             Access::Open | Access::Sync => {}
         });
         let disk = Arc::new(disk);

@@ -68,7 +68,7 @@ fn refusal(mut raw: Raw) -> String {
 #[test]
 fn a_caller_that_means_another_folder_or_machine_is_refused() {
     let node = node(&WatchedDisk::new());
-    let folder = node.hub.with_raft(|raft| raft.member().folder);
+    let folder = node.shared.with_raft(|raft| raft.member().folder);
     let meant = |to_folder| PeerHello {
         to_folder: Some(to_folder),
         ..peer_hello(2, 7)
@@ -99,7 +99,7 @@ fn nodes_that_were_given_different_lists_refuse_each_other() {
 #[test]
 fn a_probe_is_told_which_folder_is_here_and_whether_it_is_blank() {
     let node = node(&WatchedDisk::new());
-    let folder = node.hub.with_raft(|raft| raft.member().folder);
+    let folder = node.shared.with_raft(|raft| raft.member().folder);
     match Raw::open(&node, Caller::Probe { to: 1 }).receive() {
         Welcome::Peer(welcome) => {
             assert_eq!((welcome.id, welcome.folder), (1, folder));
@@ -118,11 +118,11 @@ fn a_probe_is_told_which_folder_is_here_and_whether_it_is_blank() {
 fn a_node_is_admitted_only_by_those_who_say_that_they_are_witnesses() {
     let (second, third) = (Other::new(2), Other::new(3));
     let node = node_among(&WatchedDisk::new(), [second.port(), third.port()]);
-    let is_admitted = || node.hub.with_raft(|raft| raft.is_admitted());
+    let is_admitted = || node.shared.with_raft(|raft| raft.is_admitted());
     for standing in [Standing::Member, stranger(0, Some(9))] {
         let one = second.welcomes(standing.clone());
         let other = third.welcomes(standing);
-        let own = node.hub.with_raft(|raft| raft.member().folder);
+        let own = node.shared.with_raft(|raft| raft.member().folder);
         assert_eq!((one.1.folder, other.1.folder), (own, own));
     }
     // The node has dialled them again, so it has read what they said before.
@@ -156,7 +156,7 @@ fn a_node_that_hears_that_the_cluster_exists_founds_it_no_more_after_a_restart_e
     let (_third, hello) = third.welcomes(Standing::Witness);
     assert_eq!(hello.to, 3);
     // The thread `peers` ends when it has written that the node founds no more.
-    let founds = || node.hub.membership.is_founding();
+    let founds = || node.shared.membership.is_founding();
     while founds() {
         assert!(Instant::now() < deadline, "it is not written down");
         std::thread::yield_now();
@@ -186,7 +186,7 @@ fn a_node_that_was_moved_while_it_runs_tells_those_that_do_not_know_it() {
         force: false,
     };
     let deadline = Instant::now() + PATIENCE;
-    while node.hub.membership.address_of(1).as_ref() != Some(&moved) {
+    while node.shared.membership.address_of(1).as_ref() != Some(&moved) {
         let answer = node.ask(&ask, PATIENCE);
         // At first the folder of the founder is being entered into the log.
         assert!(Instant::now() < deadline, "{answer:?}");

@@ -52,9 +52,12 @@ impl StateMachine for Sum {
 
     fn gate(&self) -> Gate {
         let newest = self.newest;
-        Arc::new(move |command| match Self::level_of(command) <= newest {
-            true => Ok(()),
-            false => Err("no such command".into()),
+        Arc::new(move |command| {
+            if Self::level_of(command) <= newest {
+                Ok(())
+            } else {
+                Err("no such command".into())
+            }
         })
     }
 

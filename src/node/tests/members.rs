@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Machine, PATIENCE};
 use crate::machine::StateMachine;
-use crate::node::peers::handshake_rules::Estranged;
+use crate::node::peers::handshake_rules::Exclusion;
 use crate::node::startup::data_dir::open;
 use crate::node::startup::launch;
 use crate::node::{Config, NodeError, Transport};
@@ -301,8 +301,8 @@ fn estranged(
     configuration: Index,
     known: Option<(Option<FolderId>, String)>,
     was_member: bool,
-) -> Estranged {
-    Estranged {
+) -> Exclusion {
+    Exclusion {
         by: (2, address(2)),
         configuration,
         known,
@@ -327,12 +327,12 @@ fn a_node_whose_place_another_folder_has_taken_stops_and_says_what_to_do() {
     // It goes on if it was removed and nobody has its place, or only a seat without a folder is
     // left.
     for known in [None, elsewhere(None)] {
-        node.hub
+        node.shared
             .estranged(&estranged(report.committed + 1, known, true));
     }
-    assert!(!node.hub.is_stopping());
+    assert!(!node.shared.is_stopping());
     let replaced = estranged(report.committed + 1, elsewhere(Some(own + 1)), true);
-    node.hub.estranged(&replaced);
+    node.shared.estranged(&replaced);
     let end = node.wait();
     let Err(error @ NodeError::Replaced { .. }) = end else {
         panic!("{end:?}");
@@ -370,9 +370,9 @@ fn a_founder_with_a_new_folder_asks_for_its_place_once_it_knows_that_the_cluster
     let node = node.expect("the node starts");
     assert!(node.introduction().is_blank);
     let known = Some((Some(folder + 1), address(1)));
-    node.hub.estranged(&estranged(7, known, false));
+    node.shared.estranged(&estranged(7, known, false));
     assert!(asked.try_recv().is_err(), "it may still found the cluster");
-    node.hub.founds_no_more();
+    node.shared.stop_founding();
     let (whom, ask) = asked.recv_timeout(PATIENCE).expect("it asks");
     assert_eq!(whom, address(2));
     let request = JoinRequest {
@@ -454,10 +454,10 @@ fn news_that_come_late_do_not_take_the_place_of_newer_ones() {
             address: address.to_string(),
         };
         let committed = node
-            .hub
+            .shared
             .with_raft(|raft| raft.committed_configuration().clone());
         let contacts = vec![contact];
-        node.hub.announce(Some((
+        node.shared.announce(Some((
             number,
             News {
                 contacts,
@@ -467,5 +467,8 @@ fn news_that_come_late_do_not_take_the_place_of_newer_ones() {
     };
     news(1002, "new:1");
     news(1001, "old:1");
-    assert_eq!(node.hub.membership.address_of(2).as_deref(), Some("new:1"));
+    assert_eq!(
+        node.shared.membership.address_of(2).as_deref(),
+        Some("new:1")
+    );
 }

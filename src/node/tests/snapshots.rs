@@ -5,9 +5,9 @@ use std::io::Write;
 use std::sync::Arc;
 
 use super::disk::WatchedDisk;
-use crate::node::disk::io_worker::{Courier, Stored, in_its_place, stored_as};
-use crate::node::snapshot::reader::Sending;
-use crate::node::snapshot::writer::is_overtaken;
+use crate::node::disk::io_worker::{IoWorker, Stored, or_newest, stored_as};
+use crate::node::snapshot::reader::ChunkReader;
+use crate::node::snapshot::writer::is_superseded;
 use crate::raft::{Configuration, EntryId, LoggedConfiguration, Part, PartRequest, SnapshotMeta};
 use crate::storage::{
     Disk, Identity, Options, SimDisk, SnapshotInfo, Snapshots, Storage, StorageError, Unreadable,
@@ -58,9 +58,9 @@ fn part(of: &SnapshotInfo, offset: u64, data: bytes::Bytes) -> Part {
 }
 
 /// Stores a part, and if it is the last one, verifies the file and gives it its final name.
-fn store(courier: &mut Courier, files: &Snapshots, part: Part) -> Result<Stored, StorageError> {
-    match courier.store(files, part).1? {
-        Stored::Complete(incoming) => in_its_place(files, incoming.seal()?.place()),
+fn store(worker: &mut IoWorker, files: &Snapshots, part: Part) -> Result<Stored, StorageError> {
+    match worker.store(files, part).1? {
+        Stored::Complete(incoming) => or_newest(files, incoming.seal()?.place()),
         stored => Ok(stored),
     }
 }
@@ -70,14 +70,14 @@ fn a_snapshot_is_whole_once_its_last_part_has_come() {
     let (sender, receiver) = (files(), files());
     let info = write(&sender, 7);
     let read = |offset, max| sender.read_chunk(info.meta.last, offset, max).unwrap();
-    let mut courier = Courier::default();
+    let mut worker = IoWorker::default();
     let first = part(&info, 0, read(0, 5000));
     assert!(matches!(
-        store(&mut courier, &receiver, first),
+        store(&mut worker, &receiver, first),
         Ok(Stored::Partly(5000))
     ));
     let rest = part(&info, 5000, read(5000, usize::MAX));
-    let stored = store(&mut courier, &receiver, rest);
+    let stored = store(&mut worker, &receiver, rest);
     assert!(matches!(stored, Ok(Stored::Whole(stored)) if stored.meta == info.meta));
 }
 
@@ -88,19 +88,19 @@ fn a_snapshot_that_was_overtaken_by_a_newer_one_is_no_failure_to_worry_about() {
     slow.write_all(b"a state").unwrap();
     write(&files, 7);
     let error: Box<dyn Error + Send + Sync> = slow.finish().unwrap_err().into();
-    assert!(is_overtaken(&*error), "{error}");
-    assert!(!is_overtaken(&std::io::Error::other("the disk is full")));
+    assert!(is_superseded(&*error), "{error}");
+    assert!(!is_superseded(&std::io::Error::other("the disk is full")));
 }
 
 #[test]
 fn a_snapshot_that_is_there_already_is_not_asked_for_again() {
     let files = files();
     let info = write(&files, 7);
-    let mut courier = Courier::default();
+    let mut worker = IoWorker::default();
     for index in [7, 6] {
         let mut again = part(&info, 0, "the start of it".into());
         again.meta = meta(index);
-        let stored = store(&mut courier, &files, again);
+        let stored = store(&mut worker, &files, again);
         assert!(matches!(stored, Ok(Stored::Whole(stored)) if stored.meta == info.meta));
     }
 }
@@ -124,11 +124,11 @@ fn the_first_part_asked_for_again_and_again_verifies_the_file_once() {
     let disk = WatchedDisk::new();
     let files = files_on(disk.disk());
     let info = write(&files, 7);
-    let mut sending = Sending::default();
-    sending.fetch(&files, request(&info, 0, 10)).unwrap();
+    let mut reader = ChunkReader::default();
+    reader.fetch(&files, request(&info, 0, 10)).unwrap();
     let before = disk.bytes_read();
     for _ in 0..100 {
-        sending.fetch(&files, request(&info, 0, 10)).unwrap();
+        reader.fetch(&files, request(&info, 0, 10)).unwrap();
     }
     let header_and_footer = 2 * 4096;
     assert!(disk.bytes_read() - before <= 100 * (10 + header_and_footer));
@@ -140,11 +140,11 @@ fn a_file_whose_header_went_bad_after_it_was_verified_is_noticed_when_it_is_sent
     let disk = SimDisk::new(1);
     let files = files_on(Arc::new(disk.clone()));
     let info = write(&files, 7);
-    let mut sending = Sending::default();
-    sending.fetch(&files, request(&info, 0, 10)).unwrap();
+    let mut reader = ChunkReader::default();
+    reader.fetch(&files, request(&info, 0, 10)).unwrap();
     let names = snapshots_on(&disk);
     disk.flip_bit(&names[0], 2000, 3);
-    let again = sending.fetch(&files, request(&info, 0, 10));
+    let again = reader.fetch(&files, request(&info, 0, 10));
     let gone = again.expect_err("the header is not valid any more");
     assert!(
         matches!(gone.error, StorageError::Damaged { .. }),
@@ -159,15 +159,15 @@ fn a_file_that_went_bad_after_it_was_verified_is_noticed_once_it_was_sent_and_re
     let disk = SimDisk::new(1);
     let files = files_on(Arc::new(disk.clone()));
     let info = write(&files, 7);
-    let mut sending = Sending::default();
-    sending.fetch(&files, request(&info, 0, 10)).unwrap();
+    let mut reader = ChunkReader::default();
+    reader.fetch(&files, request(&info, 0, 10)).unwrap();
     let names = snapshots_on(&disk);
     disk.flip_bit(&names[0], info.bytes as usize / 2, 3);
-    sending.fetch(&files, request(&info, 0, 10)).unwrap();
-    sending
+    reader.fetch(&files, request(&info, 0, 10)).unwrap();
+    reader
         .fetch(&files, request(&info, 10, info.bytes - 10))
         .unwrap();
-    let gone = sending.fetch(&files, request(&info, 0, 10)).unwrap_err();
+    let gone = reader.fetch(&files, request(&info, 0, 10)).unwrap_err();
     assert!(
         matches!(gone.error, StorageError::Damaged { .. }),
         "{gone:?}"
@@ -181,13 +181,13 @@ fn a_file_that_became_shorter_after_it_was_verified_is_set_aside_at_the_next_par
     let disk = SimDisk::new(1);
     let files = files_on(Arc::new(disk.clone()));
     let info = write(&files, 7);
-    let mut sending = Sending::default();
-    sending.fetch(&files, request(&info, 0, 10)).unwrap();
+    let mut reader = ChunkReader::default();
+    reader.fetch(&files, request(&info, 0, 10)).unwrap();
     let names = snapshots_on(&disk);
     let mut contents = disk.contents(&names[0]).unwrap();
     contents.truncate(20);
     disk.set_contents(&names[0], &contents);
-    let sent = sending.fetch(&files, request(&info, 10, 10));
+    let sent = reader.fetch(&files, request(&info, 10, 10));
     let gone = sent.expect_err("a part of a file that ends too early");
     assert!(
         matches!(gone.error, StorageError::Damaged { .. }),
@@ -204,13 +204,13 @@ fn a_snapshot_that_cannot_be_read_makes_way_for_another_one_of_the_same_entry() 
     let files = files_on(Arc::new(disk.clone()));
     let info = write(&files, 7);
     let names = snapshots_on(&disk);
-    let mut sending = Sending::default();
+    let mut reader = ChunkReader::default();
     for (first, offset) in [(true, 0), (false, 10)] {
         if !first {
-            sending.fetch(&files, request(&info, 0, 10)).unwrap();
+            reader.fetch(&files, request(&info, 0, 10)).unwrap();
         }
         disk.fail_reads(Unreadable::File(names[0].clone()));
-        let gone = sending.fetch(&files, request(&info, offset, 10));
+        let gone = reader.fetch(&files, request(&info, offset, 10));
         let gone = gone.unwrap_err();
         assert!(matches!(gone.error, StorageError::Io { .. }), "{gone:?}");
         assert!(disk.contents(&names[0]).is_some(), "its file stays");
@@ -229,8 +229,8 @@ fn no_part_of_another_file_of_the_same_entry_is_sent() {
             bytes,
             ..there.clone()
         };
-        let mut sending = Sending::default();
-        let gone = sending.fetch(&files, request(&before, 0, 10));
+        let mut reader = ChunkReader::default();
+        let gone = reader.fetch(&files, request(&before, 0, 10));
         let gone = gone.expect_err("the follower was told another size");
         assert_eq!(gone.snapshot, stored_as(before));
         assert_eq!(files.newest().as_ref(), Some(&there), "it stays");

@@ -101,7 +101,7 @@ impl StateMachine for Bell {
 
 fn wait_for(node: &Handle<Bell>, watches: u64) {
     let deadline = Instant::now() + PATIENCE;
-    let count = || node.hub.watching.count();
+    let count = || node.shared.watches.count();
     while count() != watches {
         assert!(
             Instant::now() < deadline,

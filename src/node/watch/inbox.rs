@@ -11,38 +11,38 @@ use crate::node::runtime::permit::Permit;
 use crate::node::runtime::sync::{AtomicU64, Mutex};
 
 /// How many questions may wait. A further one is refused as busy.
-const MOST: u64 = 65_536;
+const MAX_WATCHES: u64 = 65_536;
 
 /// What the task that answers questions shares with the threads that bring questions and events.
-pub(crate) struct Watching<R> {
+pub(crate) struct Inbox<R> {
     /// The questions that have come since the task looked last; `None` when the node has stopped.
     arrived: Mutex<Option<Vec<Arrival<R>>>>,
     /// How many questions there are, those included that the task has not seen yet.
     count: Arc<AtomicU64>,
     /// The task has something to do from this moment on, in milliseconds since the node's start,
     /// even if nobody wakes it.
-    look_at_ms: AtomicU64,
+    wake_at_ms: AtomicU64,
 }
 
 pub(super) struct Arrival<R> {
     pub question: Bytes,
     /// When the question ends, as time since the node's start.
     pub end: Duration,
-    pub asker: Asker<R>,
+    pub client: Client<R>,
 }
 
 /// A client that waits for an answer, and the place that it takes up among those who may wait.
-pub(super) struct Asker<R> {
+pub(super) struct Client<R> {
     pub waiter: Waiter<R>,
-    pub _place: Permit,
+    pub _permit: Permit,
 }
 
-impl<R> Watching<R> {
+impl<R> Inbox<R> {
     pub fn new() -> Self {
         Self {
             arrived: Mutex::new(Some(Vec::new())),
             count: Arc::new(AtomicU64::new(0)),
-            look_at_ms: AtomicU64::new(u64::MAX),
+            wake_at_ms: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -69,7 +69,7 @@ impl<R> Watching<R> {
 
     /// Counts a new watch; `None` if there are too many.
     pub(super) fn reserve(&self) -> Option<Permit> {
-        Permit::take(&self.count, MOST)
+        Permit::take(&self.count, MAX_WATCHES)
     }
 
     /// Refuses further watches, and returns those that were not taken.
@@ -79,11 +79,11 @@ impl<R> Watching<R> {
 
     pub(super) fn wake_at(&self, uptime: Option<Duration>) {
         let ms = uptime.map_or(u64::MAX, |at| at.as_millis() as u64);
-        self.look_at_ms.store(ms, Ordering::SeqCst);
+        self.wake_at_ms.store(ms, Ordering::SeqCst);
     }
 
     /// Whether the ticker has to wake the thread.
     pub fn is_due(&self, uptime: Duration) -> bool {
-        uptime.as_millis() >= u128::from(self.look_at_ms.load(Ordering::SeqCst))
+        uptime.as_millis() >= u128::from(self.wake_at_ms.load(Ordering::SeqCst))
     }
 }

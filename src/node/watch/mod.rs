@@ -34,17 +34,17 @@ use super::outcome::{Outcome, Waiter};
 use super::replica::output::End;
 use super::runtime::scheduling::Worker;
 use super::runtime::sync::{Nudged, thread};
-use super::shared::Hub;
+use super::shared::Shared;
 use crate::machine::{Events, StateMachine};
 use crate::net::Replies;
 use crate::raft::Index;
 use crate::wire::client::Doubt;
-use inbox::{Arrival, Asker};
-use registry::Watchers;
+use inbox::{Arrival, Client};
+use registry::WatchRegistry;
 
 /// How often the task looks for clients that have left, and whether there is a leader, while
 /// nothing happens that would wake it.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A question ends by this part of its time, and by no more than [`LOOK_EVERY`], before its time is
 /// up: its answer has to reach the client while the client waits.
@@ -56,92 +56,92 @@ const ANSWERS_AT_ONCE: usize = 16;
 type Question<S> = <<S as StateMachine>::Events as Events<<S as StateMachine>::Reply>>::Question;
 
 /// Who waits for the same answer, and until when each of them does.
-type Askers<R> = Vec<(Duration, Asker<R>)>;
+type Clients<R> = Vec<(Duration, Client<R>)>;
 
 /// Implements [`Shared::watch`].
 pub fn watch<S: StateMachine>(
-    hub: &Hub<S>,
+    shared: &Shared<S>,
     question: Bytes,
     timeout: Duration,
     waiter: Waiter<S::Reply>,
 ) {
-    let Some(place) = hub.watching.reserve() else {
-        return hub.end_all(vec![(waiter, End::Busy)]);
+    let Some(permit) = shared.watches.reserve() else {
+        return shared.end_all(vec![(waiter, End::Busy)]);
     };
-    let timeout = timeout.min(hub.config.max_request_time);
+    let timeout = timeout.min(shared.config.max_request_time);
     let arrival = Arrival {
         question,
-        end: hub.uptime() + timeout - (timeout / EARLY).min(LOOK_EVERY),
-        asker: Asker {
+        end: shared.uptime() + timeout - (timeout / EARLY).min(SWEEP_INTERVAL),
+        client: Client {
             waiter,
-            _place: place,
+            _permit: permit,
         },
     };
-    match hub.watching.put(arrival) {
-        None => hub.wake(Task::Watch),
+    match shared.watches.put(arrival) {
+        None => shared.wake(Task::Watch),
         Some(late) => {
             let end = End::Unknown(Doubt::ShuttingDown);
-            hub.end_all(vec![(late.asker.waiter, end)]);
+            shared.end_all(vec![(late.client.waiter, end)]);
         }
     }
 }
 
 /// How a question ends at a node that follows no leader; `None` if it follows one.
-fn refusal<S: StateMachine>(hub: &Hub<S>) -> Option<End> {
-    Some(match hub.followed_leader().err()? {
+fn refusal<S: StateMachine>(shared: &Shared<S>) -> Option<End> {
+    Some(match shared.followed_leader().err()? {
         Stale::Stopping => End::Unknown(Doubt::ShuttingDown),
-        _ => hub.replica().not_leader(),
+        _ => shared.replica().not_leader(),
     })
 }
 
 /// Answers the questions of clients that watch.
 pub struct Watcher<S: StateMachine> {
-    waiting: Watchers<Question<S>, Asker<S::Reply>>,
+    waiting: WatchRegistry<Question<S>, Client<S::Reply>>,
     /// Nothing up to this index answers any of the questions that wait.
     looked: Index,
     /// Since when the node has known no leader, as far as the task has noticed.
     leaderless_since: Option<Duration>,
     /// When the task has last looked for what nobody wakes it for.
-    looked_around: Duration,
+    swept_at: Duration,
 }
 
 impl<S: StateMachine> Watcher<S> {
     pub(super) fn new() -> Self {
         Self {
-            waiting: Watchers::new(),
+            waiting: WatchRegistry::new(),
             looked: 0,
             leaderless_since: None,
-            looked_around: Duration::ZERO,
+            swept_at: Duration::ZERO,
         }
     }
 
     /// Answers all questions for which there is something to tell.
-    pub fn step(&mut self, hub: &Hub<S>) {
-        let arrived = hub.watching.take_arrived();
+    pub fn step(&mut self, shared: &Shared<S>) {
+        let arrived = shared.watches.take_arrived();
         if !(arrived.is_empty() && self.waiting.is_empty()) {
-            let (last, events) = hub.execution.latest_events();
-            let now = hub.uptime();
-            let refusal = refusal(hub);
+            let (last, events) = shared.execution.latest_events();
+            let now = shared.uptime();
+            let refusal = refusal(shared);
             self.leaderless_since = refusal.and(self.leaderless_since.or(Some(now)));
-            let mut answers = Answers::new(hub);
-            self.tell(&events, &mut answers);
+            let mut answers = Answers::new(shared);
+            self.respond(&events, &mut answers);
             self.looked = last;
-            self.take_in(arrived, &events, refusal, &mut answers);
-            if self.look_at().is_some_and(|look_at| now >= look_at) {
-                self.look_around(now, &events, refusal, &mut answers);
+            self.register_new(arrived, &events, refusal, &mut answers);
+            if self.sweep_at().is_some_and(|sweep_at| now >= sweep_at) {
+                self.sweep(now, &events, refusal, &mut answers);
             }
         }
-        hub.watching.wake_at(self.look_at());
+        shared.watches.wake_at(self.sweep_at());
     }
 
     /// When the task has to look around even if nobody wakes it; `None` if nobody waits.
-    fn look_at(&self) -> Option<Duration> {
+    fn sweep_at(&self) -> Option<Duration> {
         let first_end = self.waiting.earliest()?;
-        Some(first_end.min(self.looked_around + LOOK_EVERY))
+        Some(first_end.min(self.swept_at + SWEEP_INTERVAL))
     }
 
     /// Answers the questions that wait and are about what has happened since the last look.
-    fn tell(&mut self, events: &S::Events, answers: &mut Answers<'_, S>) {
+    fn respond(&mut self, events: &S::Events, answers: &mut Answers<'_, S>) {
         if self.waiting.is_empty() {
             return;
         }
@@ -149,9 +149,10 @@ impl<S: StateMachine> Watcher<S> {
         let reaches_back = events.since(self.looked, &mut |name| {
             names.insert(name.to_vec());
         });
-        let asked = match reaches_back {
-            true => self.waiting.about(&names),
-            false => self.waiting.all(),
+        let asked = if reaches_back {
+            self.waiting.about(&names)
+        } else {
+            self.waiting.all()
         };
         for asked in asked {
             let question = self.waiting.question(&asked);
@@ -163,74 +164,75 @@ impl<S: StateMachine> Watcher<S> {
     }
 
     /// Answers new questions, or lets them wait.
-    fn take_in(
+    fn register_new(
         &mut self,
         arrived: Vec<Arrival<S::Reply>>,
         events: &S::Events,
         refusal: Option<End>,
         answers: &mut Answers<'_, S>,
     ) {
-        let mut questions: BTreeMap<Bytes, Askers<S::Reply>> = BTreeMap::new();
+        let mut questions: BTreeMap<Bytes, Clients<S::Reply>> = BTreeMap::new();
         for Arrival {
             question,
             end,
-            asker,
+            client,
         } in arrived
         {
-            questions.entry(question).or_default().push((end, asker));
+            questions.entry(question).or_default().push((end, client));
         }
-        for (asked, askers) in questions {
+        for (asked, clients) in questions {
             let outcome = match (refusal, S::Events::read(&asked)) {
                 (Some(end), _) => Outcome::Ended(end),
-                (None, Err(sentence)) => Outcome::Invalid(sentence),
+                (None, Err(reason)) => Outcome::Invalid(reason),
                 (None, Ok(question)) => match events.answer(&question, None) {
                     Some(reply) => Outcome::Reply(reply),
                     None => {
                         let names = S::Events::names(&question);
-                        self.waiting.add(asked, (question, names), askers);
+                        self.waiting.add(asked, (question, names), clients);
                         continue;
                     }
                 },
             };
-            answers.send(askers.into_iter().map(|(_, asker)| asker), &outcome);
+            answers.send(clients.into_iter().map(|(_, client)| client), &outcome);
         }
     }
 
     /// Ends the questions whose time is up, or that nobody waits for any more, or all if the node
     /// seems to be cut off.
-    fn look_around(
+    fn sweep(
         &mut self,
         now: Duration,
         events: &S::Events,
         refusal: Option<End>,
         answers: &mut Answers<'_, S>,
     ) {
-        self.looked_around = now;
+        self.swept_at = now;
         let leaderless = self.leaderless_since.map(|since| now - since);
-        let is_cut_off = leaderless.is_some_and(|time| time >= answers.hub.config.timing.election);
+        let is_cut_off =
+            leaderless.is_some_and(|time| time >= answers.shared.config.timing.election);
         let until = if is_cut_off { Duration::MAX } else { now };
-        let has_left = |asker: &Asker<S::Reply>| asker.waiter.has_left();
-        self.waiting.end(until, has_left, |question, askers| {
+        let has_left = |client: &Client<S::Reply>| client.waiter.has_left();
+        self.waiting.end(until, has_left, |question, clients| {
             let outcome = match refusal {
                 Some(end) => Outcome::Ended(end),
                 None => Outcome::Reply(events.nothing(question)),
             };
-            answers.send(askers, &outcome);
+            answers.send(clients, &outcome);
         });
     }
 
     /// The body of the thread: answers until the node stops.
-    pub(super) fn run(mut self, hub: &Hub<S>, nudged: &Nudged) -> Result<(), NodeError> {
+    pub(super) fn run(mut self, shared: &Shared<S>, nudged: &Nudged) -> Result<(), NodeError> {
         let mut worker = Worker::new();
-        while !hub.is_stopping() {
-            worker.look(&hub.scheduling);
-            self.step(hub);
+        while !shared.is_stopping() {
+            worker.look(&shared.scheduling);
+            self.step(shared);
             nudged.wait();
         }
-        let arrived = hub.watching.close();
-        let arrived = arrived.into_iter().map(|arrival| arrival.asker);
+        let arrived = shared.watches.close();
+        let arrived = arrived.into_iter().map(|arrival| arrival.client);
         let outcome = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
-        let mut answers = Answers::new(hub);
+        let mut answers = Answers::new(shared);
         answers.send(arrived, &outcome);
         for asked in self.waiting.all() {
             answers.send(self.waiting.take(&asked), &outcome);
@@ -241,15 +243,15 @@ impl<S: StateMachine> Watcher<S> {
 
 /// Sends answers, a few at a time.
 struct Answers<'a, S: StateMachine> {
-    hub: &'a Hub<S>,
+    shared: &'a Shared<S>,
     replies: Replies,
     queued: usize,
 }
 
 impl<'a, S: StateMachine> Answers<'a, S> {
-    fn new(hub: &'a Hub<S>) -> Self {
+    fn new(shared: &'a Shared<S>) -> Self {
         Self {
-            hub,
+            shared,
             replies: Replies::new(),
             queued: 0,
         }
@@ -258,14 +260,14 @@ impl<'a, S: StateMachine> Answers<'a, S> {
     /// Gives all these the same answer.
     fn send(
         &mut self,
-        askers: impl IntoIterator<Item = Asker<S::Reply>>,
+        clients: impl IntoIterator<Item = Client<S::Reply>>,
         outcome: &Outcome<S::Reply>,
     ) {
-        let answer = self.hub.answer(outcome.clone());
-        for asker in askers {
-            match asker.waiter {
+        let answer = self.shared.answer(outcome.clone());
+        for client in clients {
+            match client.waiter {
                 Waiter::Remote(to) => to.queue(answer.clone(), &mut self.replies),
-                Waiter::Local(tell) => tell(outcome.clone()),
+                Waiter::Local(respond) => respond(outcome.clone()),
             }
             self.queued += 1;
             if self.queued.is_multiple_of(ANSWERS_AT_ONCE) {

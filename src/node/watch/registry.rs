@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::machine::Names;
 
 /// `Q` is a question as the state machine has read it, and `W` whoever waits for the answer.
-pub(crate) struct Watchers<Q, W> {
+pub(crate) struct WatchRegistry<Q, W> {
     /// The questions, each under the bytes in which it was asked.
     waiting: BTreeMap<Bytes, Group<Q, W>>,
     /// The questions about each single name.
@@ -31,7 +31,7 @@ struct Group<Q, W> {
     waiters: Vec<(Duration, W)>,
 }
 
-impl<Q, W> Watchers<Q, W> {
+impl<Q, W> WatchRegistry<Q, W> {
     pub fn new() -> Self {
         Self {
             waiting: BTreeMap::new(),

@@ -46,8 +46,8 @@ fn led(configuration: Configuration, term: u64, heard: &[NodeId]) -> Box<Members
     })
 }
 
-fn asking() -> Asking {
-    Asking {
+fn asking() -> RejoinCheck {
+    RejoinCheck {
         config: Config::new(3, [], "in memory"),
         folder: DAMAGED,
         lineage: LINEAGE,
@@ -115,11 +115,11 @@ fn a_node_that_was_removed_or_replaced_or_whose_cluster_was_made_anew_never_begi
     let mut other = voters(5).members().to_vec();
     other[2].folder = Some(99);
     let other = Configuration::of(LINEAGE, other, Vec::new());
-    let anew = Configuration::of(8, voters(5).members().to_vec(), Vec::new());
+    let rejoin = Configuration::of(8, voters(5).members().to_vec(), Vec::new());
     for (configuration, says) in [
         (without, "no member any more"),
         (other, "another data folder by now"),
-        (anew, "another cluster of the same name"),
+        (rejoin, "another cluster of the same name"),
     ] {
         let Verdict::Never(sentence) = decided(&[led(configuration, 4, &[2, 4, 5])]) else {
             panic!("an operator has to decide: {says}");

@@ -69,27 +69,27 @@ fn hello(caller: Caller) -> Hello {
     }
 }
 
-fn judged(peer: PeerHello, view: &View<'_>) -> Judged {
+fn judged(peer: PeerHello, view: &View<'_>) -> HelloVerdict {
     judge(&hello(Caller::Peer(peer)), view)
 }
 
 /// What a peer is told if the register says this of it, and knows the folder 20 of its id.
-fn told(peer: PeerHello, view: &View<'_>, register: Acquainted) -> Standing {
-    let Judged::Peer {
+fn told(peer: PeerHello, view: &View<'_>, registry: WitnessStatus) -> Standing {
+    let HelloVerdict::Peer {
         welcome, address, ..
     } = judged(peer, view)
     else {
         panic!("it is not let in");
     };
-    match let_in(register, welcome, Some(20).zip(address)) {
+    match let_in(registry, welcome, Some(20).zip(address)) {
         Some(Welcome::Peer(welcome)) => welcome.standing,
         other => panic!("{other:?}"),
     }
 }
 
-fn refusal(judged: Judged) -> String {
+fn refusal(judged: HelloVerdict) -> String {
     match judged {
-        Judged::Answered(Welcome::Refused(why)) => why,
+        HelloVerdict::Answered(Welcome::Refused(why)) => why,
         other => panic!("{other:?}"),
     }
 }
@@ -139,24 +139,24 @@ fn whoever_means_another_cluster_node_folder_or_machine_is_told_so() {
 /// Its cluster had no lineage yet, so that tells nothing.
 #[test]
 fn a_founder_of_the_cluster_of_which_this_one_was_made_anew_is_refused() {
-    let mut anew = logged(5, &[(1, 10)]);
-    let members = anew.configuration.members().to_vec();
+    let mut rejoin = logged(5, &[(1, 10)]);
+    let members = rejoin.configuration.members().to_vec();
     let lineage = Configuration::lineage_made_anew(8);
-    anew.configuration = Configuration::of(lineage, members, Vec::new());
+    rejoin.configuration = Configuration::of(lineage, members, Vec::new());
     let founder = |admitted| PeerHello { admitted, ..peer() };
-    let why = refusal(judged(founder(true), &view(&anew, &anew)));
+    let why = refusal(judged(founder(true), &view(&rejoin, &rejoin)));
     assert!(why.contains("kvnode recover"), "{why}");
     // Where the cluster was founded, a founder may have missed how that ended. One that is not
     // admitted may have lost its folder, and has to hear where it stands.
-    let mut founded = anew.clone();
-    let members = anew.configuration.members().to_vec();
+    let mut founded = rejoin.clone();
+    let members = rejoin.configuration.members().to_vec();
     let lineage = Configuration::lineage_founded(9);
     founded.configuration = Configuration::of(lineage, members, Vec::new());
-    for (logged, admitted) in [(&founded, true), (&anew, false)] {
+    for (logged, admitted) in [(&founded, true), (&rejoin, false)] {
         let standing = told(
             founder(admitted),
             &view(logged, logged),
-            Acquainted::NoWitness,
+            WitnessStatus::NoWitness,
         );
         assert!(
             matches!(standing, Standing::Stranger { .. }),
@@ -174,7 +174,7 @@ fn a_node_that_does_not_know_the_configuration_yet_is_let_in() {
         founding: 0,
         ..peer()
     };
-    let is_in = |peer, view: &View<'_>| matches!(judged(peer, view), Judged::Peer { .. });
+    let is_in = |peer, view: &View<'_>| matches!(judged(peer, view), HelloVerdict::Peer { .. });
     assert!(is_in(joins.clone(), &view(&log, &log)));
     assert!(is_in(joins, &view(&founds, &founds)));
     assert!(is_in(peer(), &view(&log, &log)));
@@ -193,10 +193,10 @@ fn a_node_that_does_not_know_the_configuration_yet_is_let_in() {
 fn only_a_founder_with_the_same_founders_is_written_down() {
     let (founds, log) = (founding(), logged(5, &[(1, 10), (2, 20)]));
     let asked = |peer, view: &View<'_>| match judged(peer, view) {
-        Judged::Peer { greeted, .. } => greeted,
+        HelloVerdict::Peer { greeted, .. } => greeted,
         other => panic!("{other:?}"),
     };
-    let greeted = |logged_here, same_founders| Greeted {
+    let greeted = |logged_here, same_founders| HelloFacts {
         logged_here,
         same_founders,
     };
@@ -225,7 +225,7 @@ fn a_caller_is_a_member_with_the_folder_of_the_configuration_and_a_stranger_with
             folder,
             ..peer()
         };
-        told(caller, &view, Acquainted::NoWitness)
+        told(caller, &view, WitnessStatus::NoWitness)
     };
     let stranger = |known| Standing::Stranger {
         configuration: 5,
@@ -246,7 +246,7 @@ fn who_is_a_stranger_only_to_what_may_be_taken_back_is_told_so_with_the_index_0(
     );
     let pending = view(&new, &old);
     let with = |folder| PeerHello { folder, ..peer() };
-    let no_witness = Acquainted::NoWitness;
+    let no_witness = WitnessStatus::NoWitness;
     assert_eq!(told(with(20), &pending, no_witness), Standing::Member);
     assert_eq!(told(with(21), &pending, no_witness), Standing::Member);
     let after = view(&new, &new);
@@ -272,13 +272,16 @@ fn while_a_cluster_is_founded_the_register_decides() {
         configuration: 0,
         known: Some((Some(20), "host2:1".into())),
     };
-    assert_eq!(told(peer(), &view, Acquainted::Known), Standing::Witness);
-    assert_eq!(told(peer(), &view, Acquainted::OtherFolder), stranger);
-    assert_eq!(told(peer(), &view, Acquainted::NoWitness), Standing::Member);
-    let Judged::Peer { welcome, .. } = judged(peer(), &view) else {
+    assert_eq!(told(peer(), &view, WitnessStatus::Known), Standing::Witness);
+    assert_eq!(told(peer(), &view, WitnessStatus::OtherFolder), stranger);
+    assert_eq!(
+        told(peer(), &view, WitnessStatus::NoWitness),
+        Standing::Member
+    );
+    let HelloVerdict::Peer { welcome, .. } = judged(peer(), &view) else {
         panic!("it is not let in");
     };
-    assert_eq!(let_in(Acquainted::NotYet, welcome, None), None);
+    assert_eq!(let_in(WitnessStatus::NotYet, welcome, None), None);
 }
 
 #[test]
@@ -286,7 +289,7 @@ fn a_probe_learns_who_answers_and_a_client_is_let_in_by_any_name() {
     let log = logged(5, &[(1, 10)]);
     let view = view(&log, &log);
     match judge(&hello(Caller::Probe { to: 1 }), &view) {
-        Judged::Answered(Welcome::Peer(welcome)) => {
+        HelloVerdict::Answered(Welcome::Peer(welcome)) => {
             assert_eq!((welcome.id, welcome.folder, welcome.lineage), (1, 10, 7));
             assert_eq!(
                 (welcome.machine.as_str(), welcome.is_blank),
@@ -297,7 +300,7 @@ fn a_probe_learns_who_answers_and_a_client_is_let_in_by_any_name() {
     }
     let mut client = hello(Caller::Client);
     client.cluster = String::new();
-    let accepted = Judged::Answered(Welcome::Accepted {
+    let accepted = HelloVerdict::Answered(Welcome::Accepted {
         cluster: "test".into(),
         id: 1,
     });
@@ -308,7 +311,11 @@ fn a_probe_learns_who_answers_and_a_client_is_let_in_by_any_name() {
 }
 
 /// What node 2 with folder 20 learns from this standing.
-fn learned(standing: Standing, committed: &LoggedConfiguration, is_admitted: bool) -> Learned {
+fn learned(
+    standing: Standing,
+    committed: &LoggedConfiguration,
+    is_admitted: bool,
+) -> WelcomeVerdict {
     learned_with(standing, (committed, committed), (0, is_admitted))
 }
 
@@ -318,8 +325,8 @@ fn learned_with(
     standing: Standing,
     (newest, committed): (&LoggedConfiguration, &LoggedConfiguration),
     (seated, is_admitted): (Index, bool),
-) -> Learned {
-    let own = Own {
+) -> WelcomeVerdict {
+    let own = OwnMembership {
         me: who(2, 20),
         newest,
         committed,
@@ -346,51 +353,78 @@ fn a_node_draws_conclusions_only_from_what_is_committed_later_than_what_it_has()
         configuration,
         known: known.map(|folder| (Some(folder), "host2:1".into())),
     };
-    assert_eq!(learned(Standing::Witness, &founds, false), Learned::Witness);
-    assert_eq!(learned(Standing::Member, &founds, false), Learned::Nothing);
+    assert_eq!(
+        learned(Standing::Witness, &founds, false),
+        WelcomeVerdict::Witness
+    );
+    assert_eq!(
+        learned(Standing::Member, &founds, false),
+        WelcomeVerdict::Nothing
+    );
     // It founds, and the other one knows another folder of it, or has the log already.
-    assert_eq!(learned(stranger(0, None), &founds, false), Learned::Nothing);
+    assert_eq!(
+        learned(stranger(0, None), &founds, false),
+        WelcomeVerdict::Nothing
+    );
     assert_eq!(
         learned(stranger(0, Some(21)), &founds, false),
-        Learned::OtherFolder
+        WelcomeVerdict::OtherFolder
     );
     assert_eq!(
         learned(stranger(0, Some(21)), &founds, true),
-        Learned::Nothing
+        WelcomeVerdict::Nothing
     );
-    assert_eq!(learned(stranger(5, None), &founds, false), Learned::Outside);
+    assert_eq!(
+        learned(stranger(5, None), &founds, false),
+        WelcomeVerdict::Outside
+    );
     assert_eq!(
         learned(stranger(5, Some(21)), &founds, false),
-        Learned::Outside
+        WelcomeVerdict::Outside
     );
     // It is admitted: its seat may be empty, or somebody else's.
-    assert_eq!(learned(stranger(5, None), &founds, true), Learned::Nothing);
+    assert_eq!(
+        learned(stranger(5, None), &founds, true),
+        WelcomeVerdict::Nothing
+    );
     assert_eq!(
         learned(stranger(5, Some(21)), &founds, true),
-        Learned::Removed
+        WelcomeVerdict::Removed
     );
     // It has the log. The other one has less of it, or more.
-    assert_eq!(learned(stranger(0, None), &log, false), Learned::Nothing);
-    assert_eq!(learned(stranger(4, None), &log, false), Learned::Nothing);
-    assert_eq!(learned(stranger(6, None), &log, true), Learned::Removed);
+    assert_eq!(
+        learned(stranger(0, None), &log, false),
+        WelcomeVerdict::Nothing
+    );
+    assert_eq!(
+        learned(stranger(4, None), &log, false),
+        WelcomeVerdict::Nothing
+    );
+    assert_eq!(
+        learned(stranger(6, None), &log, true),
+        WelcomeVerdict::Removed
+    );
     assert_eq!(
         learned(stranger(6, Some(21)), &log, false),
-        Learned::Removed
+        WelcomeVerdict::Removed
     );
     // It has started again, and does not know yet that its log is committed.
     let restarted = |standing| learned_with(standing, (&log, &founds), (5, false));
-    assert_eq!(restarted(stranger(0, Some(21))), Learned::Nothing);
-    assert_eq!(restarted(stranger(5, Some(21))), Learned::Nothing);
-    assert_eq!(restarted(stranger(6, Some(21))), Learned::Removed);
+    assert_eq!(restarted(stranger(0, Some(21))), WelcomeVerdict::Nothing);
+    assert_eq!(restarted(stranger(5, Some(21))), WelcomeVerdict::Nothing);
+    assert_eq!(restarted(stranger(6, Some(21))), WelcomeVerdict::Removed);
     // Nobody ever knew that what is in its log is committed: it may have been lost, and others may
     // have been committed since, or nothing.
     let unsure = |standing| learned_with(standing, (&log, &founds), (0, false));
-    assert_eq!(unsure(stranger(5, Some(21))), Learned::Nothing);
-    assert_eq!(unsure(stranger(6, Some(21))), Learned::Outside);
-    assert_eq!(unsure(stranger(6, None)), Learned::Outside);
+    assert_eq!(unsure(stranger(5, Some(21))), WelcomeVerdict::Nothing);
+    assert_eq!(unsure(stranger(6, Some(21))), WelcomeVerdict::Outside);
+    assert_eq!(unsure(stranger(6, None)), WelcomeVerdict::Outside);
     // It joins, and has read of the time before it was let in.
     let before = logged(5, &[(1, 10)]);
-    assert_eq!(learned(stranger(6, None), &before, false), Learned::Outside);
+    assert_eq!(
+        learned(stranger(6, None), &before, false),
+        WelcomeVerdict::Outside
+    );
 }
 
 /// A leader that knows the node's id alone has sent it the log.
@@ -405,9 +439,9 @@ fn a_founder_with_a_new_folder_that_has_read_the_log_already_learns_that_it_has_
         };
         for configuration in [4, 5] {
             let told = stranger(configuration);
-            assert_eq!(learned(told.clone(), &log, false), Learned::Outside);
+            assert_eq!(learned(told.clone(), &log, false), WelcomeVerdict::Outside);
             let seated = learned_with(told, (&log, &log), (3, false));
-            assert_eq!(seated, Learned::Nothing, "it was a member before");
+            assert_eq!(seated, WelcomeVerdict::Nothing, "it was a member before");
         }
     }
     // The leader fills the seat of an admitted one.
@@ -416,13 +450,13 @@ fn a_founder_with_a_new_folder_that_has_read_the_log_already_learns_that_it_has_
         configuration: 5,
         known: Some((None, "host2:1".into())),
     };
-    assert_eq!(learned(told, &empty, true), Learned::Nothing);
+    assert_eq!(learned(told, &empty, true), WelcomeVerdict::Nothing);
 }
 
 #[test]
 fn a_node_that_joins_learns_nothing_of_its_folder_from_a_founder() {
     let nothing = LoggedConfiguration::default();
-    let own = Own {
+    let own = OwnMembership {
         me: who(4, 40),
         newest: &nothing,
         committed: &nothing,
@@ -436,10 +470,10 @@ fn a_node_that_joins_learns_nothing_of_its_folder_from_a_founder() {
         founding: 0,
         ..peer()
     };
-    let Judged::Peer { welcome, .. } = judged(caller, &view(&founds, &founds)) else {
+    let HelloVerdict::Peer { welcome, .. } = judged(caller, &view(&founds, &founds)) else {
         panic!("it is not let in");
     };
-    assert_eq!(learn(&welcome, &own), Learned::Nothing);
+    assert_eq!(learn(&welcome, &own), WelcomeVerdict::Nothing);
 }
 
 #[test]

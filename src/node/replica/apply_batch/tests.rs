@@ -63,16 +63,16 @@ impl StateMachine for Echo {
     }
 }
 
-const APPLY: Share = Share {
+const APPLY: ApplyBudget = ApplyBudget {
     log_bytes: 0,
     reply_bytes: 1000,
     large_from: 100,
-    takes: Takes::All,
+    takes: ApplyScope::All,
 };
 
-const IN_PASSING: Share = Share {
+const IN_PASSING: ApplyBudget = ApplyBudget {
     reply_bytes: 250,
-    takes: Takes::Short,
+    takes: ApplyScope::Short,
     ..APPLY
 };
 
@@ -90,10 +90,10 @@ fn reads(weights: &[usize]) -> Reads<usize> {
 }
 
 /// The places of the reads that one share answers.
-fn answered(reads: &mut Reads<usize>, share: Share) -> Vec<usize> {
+fn answered(reads: &mut Reads<usize>, budget: ApplyBudget) -> Vec<usize> {
     let mut answered = Vec::new();
-    let mut ready = reads.take_ready(7, share);
-    ready.answer(&Echo, 0, &share, |(place, _), _| answered.push(place));
+    let mut ready = reads.take_ready(7, budget);
+    ready.answer(&Echo, 0, &budget, |(place, _), _| answered.push(place));
     reads.give_back(ready);
     answered
 }

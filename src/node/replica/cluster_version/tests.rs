@@ -1,7 +1,7 @@
 //! A leader whose followers say what the test wants.
 
 use super::*;
-use crate::node::{Share, Wanted};
+use crate::node::{ApplyBudget, ReadyFilter};
 use crate::raft::{
     Config, Configuration, Envelope, HardState, Index, Member, MemberId, MemberRole, Message,
     Payload, Raft, Term,
@@ -24,8 +24,8 @@ fn members() -> Configuration {
 const OTHERS: [NodeId; 3] = [2, 3, 4];
 
 /// The levels of a machine whose commands begin with their level, and which knows this one.
-fn levels(newest: u32) -> Levels {
-    Levels {
+fn levels(newest: u32) -> ClusterVersion {
+    ClusterVersion {
         has_older_founders: true,
         newest,
         level_of: |command| command.first().map_or(1, |first| (*first).into()),
@@ -69,7 +69,7 @@ impl Leader {
     }
 
     fn write(&mut self) {
-        while let Some(write) = self.0.output(Wanted::WRITE).write {
+        while let Some(write) = self.0.output(ReadyFilter::WRITE).write {
             self.0.durable(write.id);
         }
     }
@@ -88,7 +88,10 @@ impl Leader {
         for id in OTHERS {
             self.says(id, 1, Message::Accepted { matched });
         }
-        let work = self.0.output(Wanted::work(Share::EVERYTHING)).work;
+        let work = self
+            .0
+            .output(ReadyFilter::work(ApplyBudget::EVERYTHING))
+            .work;
         for (entry, _) in work.entries {
             if let Payload::Command(command) = &entry.payload
                 && command.ends_with(b"!")
@@ -115,7 +118,7 @@ impl Leader {
     /// How a client's command of this level ends; `None` if it enters the log.
     fn submit(&mut self, level: u8) -> Option<End> {
         let entered = self.0.submit(vec![level].into(), 1000, "client");
-        let ended = self.0.output(Wanted::NOTHING).ended.pop();
+        let ended = self.0.output(ReadyFilter::NOTHING).ended.pop();
         assert_eq!(entered.is_none(), ended.is_some());
         ended.map(|(_, end)| end)
     }
@@ -194,14 +197,18 @@ fn who_asks_too_early_is_told_which_nodes_are_waited_for_or_asks_again() {
 #[test]
 fn a_node_that_could_not_execute_the_log_does_not_come_in() {
     let mut leader = Leader::new(2);
-    assert_eq!(leader.0.may_come_in(2), Ok(()));
-    assert_eq!(leader.0.may_come_in(1), Err(TooOld::NotKnownYet));
+    assert_eq!(leader.0.check_new_member(2), Ok(()));
+    assert_eq!(leader.0.check_new_member(1), Err(TooOld::NotKnownYet));
     leader.commit();
-    assert_eq!(leader.0.may_come_in(1), Ok(()), "no command is above it");
+    assert_eq!(
+        leader.0.check_new_member(1),
+        Ok(()),
+        "no command is above it"
+    );
     leader.hears(&[(2, 2), (3, 2), (4, 2)]);
     leader.0.tick();
     let refused = Err(TooOld::Older { needed: 2 });
-    assert_eq!(leader.0.may_come_in(1), refused, "it is being raised");
+    assert_eq!(leader.0.check_new_member(1), refused, "it is being raised");
     leader.commit();
-    assert_eq!(leader.0.may_come_in(1), refused);
+    assert_eq!(leader.0.check_new_member(1), refused);
 }

@@ -1,7 +1,7 @@
 //! Three replicas whose disks do what the test says.
 
 use super::*;
-use crate::node::{Replica, Wanted};
+use crate::node::{ReadyFilter, Replica};
 use crate::raft::{Config, Configuration, Envelope, HardState, Write};
 
 const SIZE: u64 = 3;
@@ -58,15 +58,15 @@ impl Trio {
                     self.replicas[at].durable(write.id);
                 }
                 let wanted = match self.writes[at] {
-                    None => Wanted::WRITE,
-                    Some(_) => Wanted::MESSAGES,
+                    None => ReadyFilter::WRITE,
+                    Some(_) => ReadyFilter::MESSAGES,
                 };
-                let consequences = self.replicas[at].output(wanted);
-                messages.extend(consequences.messages);
-                let notices = consequences.disk_notices.into_iter();
+                let ready = self.replicas[at].output(wanted);
+                messages.extend(ready.messages);
+                let notices = ready.disk_notices.into_iter();
                 self.notices.extend(notices.map(|notice| (id, notice)));
-                if consequences.write.is_some() {
-                    self.writes[at] = consequences.write;
+                if ready.write.is_some() {
+                    self.writes[at] = ready.write;
                 }
             }
             let at_rest = |(at, write): (usize, &Option<Write>)| {
@@ -98,8 +98,8 @@ impl Trio {
         accepted.is_some()
     }
 
-    fn patience(&self) -> u64 {
-        patience(self.replicas[0].raft())
+    fn stall_ticks(&self) -> u64 {
+        stall_ticks(self.replicas[0].raft())
     }
 }
 
@@ -108,20 +108,20 @@ fn a_leader_whose_disk_hangs_hands_over_when_the_others_have_written_what_it_has
     let mut trio = Trio::new();
     let first = trio.leader().expect("one leads");
     trio.hung.push(first);
-    for _ in 0..2 * trio.patience() {
+    for _ in 0..2 * trio.stall_ticks() {
         trio.tick();
     }
     assert_eq!(trio.leader(), Some(first), "nothing is under way");
     assert!(trio.put(first));
-    for _ in 1..trio.patience() {
+    for _ in 1..trio.stall_ticks() {
         trio.tick();
         assert_eq!(trio.leader(), Some(first), "not so soon");
     }
     trio.tick();
     let next = trio.leader().expect("the others can elect one");
     assert_ne!(next, first);
-    let ms = trio.patience() * trio.replicas[0].raft().tick_ms();
-    let why = Trouble::Hangs { ms };
+    let ms = trio.stall_ticks() * trio.replicas[0].raft().tick_ms();
+    let why = DiskProblem::Hangs { ms };
     let hands_over = DiskNotice::HandsOver { to: next, why };
     assert_eq!(
         trio.notices,
@@ -140,7 +140,7 @@ fn a_slow_disk_that_returns_is_left_alone() {
         trio.hung = vec![leader];
         assert!(trio.put(leader));
         // One tick comes before the disk is seen to have returned.
-        for _ in 2..trio.patience() {
+        for _ in 2..trio.stall_ticks() {
             trio.tick();
         }
         trio.hung.clear();
@@ -157,7 +157,7 @@ fn a_leader_whose_disk_hangs_leads_on_where_the_others_are_no_better() {
     let other = leader % SIZE + 1;
     trio.hung = vec![leader, other];
     assert!(trio.put(leader));
-    for _ in 0..3 * trio.patience() {
+    for _ in 0..3 * trio.stall_ticks() {
         trio.tick();
     }
     assert_eq!(trio.leader(), Some(leader));
@@ -176,7 +176,7 @@ fn where_all_disks_are_full_leadership_stays_where_it_is_but_for_one_try_a_minut
     trio.full = vec![1, 2, 3];
     trio.tick();
     assert!(!trio.put(leader), "there is no space");
-    let ticks = REST_MS / trio.replicas[0].raft().tick_ms();
+    let ticks = COOLDOWN_MS / trio.replicas[0].raft().tick_ms();
     for _ in 0..2 * ticks - 10 {
         trio.tick();
     }

@@ -17,7 +17,7 @@ pub use shuttle::sync::atomic::{AtomicBool, AtomicU64};
 pub use shuttle::thread;
 
 /// Does nothing: the explorer decides which thread goes on.
-pub fn yield_to_others() {}
+pub fn lower_priority() {}
 
 /// The present moment, which is always the same.
 pub fn now() -> Instant {

@@ -55,7 +55,7 @@ mod real {
 
     /// Gives the calling thread a low priority: no request waits for what it does. If the system
     /// has no priorities of threads, or refuses, the thread keeps the one that it has.
-    pub fn yield_to_others() {
+    pub fn lower_priority() {
         #[cfg(target_os = "linux")]
         let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10);
     }

@@ -1,6 +1,6 @@
 use super::*;
 
-type Waiting = Watchers<&'static str, u32>;
+type Waiting = WatchRegistry<&'static str, u32>;
 
 fn range(start: &'static str, end: Option<&'static str>) -> Names {
     Names::Range {
@@ -18,7 +18,7 @@ fn waiting() -> Waiting {
         ("a to k", range("a", Some("k"))),
         ("turned round", range("z", Some("a"))),
     ];
-    let mut waiting = Watchers::new();
+    let mut waiting = WatchRegistry::new();
     for (number, (asked, names)) in (1..).zip(questions) {
         let end = Duration::from_secs(number.into());
         waiting.add(asked.into(), (asked, names), vec![(end, number)]);
