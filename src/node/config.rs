@@ -18,83 +18,69 @@ pub struct Config {
     pub id: NodeId,
     /// The cluster's name. Nodes and clients of another name are refused.
     pub cluster: String,
-    /// The nodes that found the cluster, this one included, each with the address, `host:port`, at
-    /// which the others and clients reach it. Empty at a node that comes into a cluster which
-    /// exists. As soon as the log has a list of the members, only that one counts.
+    /// The founding members, including this node, with their advertised `host:port`. Empty for a
+    /// node that joins an existing cluster. Ignored once the log has a configuration.
     pub members: BTreeMap<NodeId, String>,
-    /// Where to listen. By default at the node's own address: the one in `members`, else the one
-    /// in `address`, else the one that the log has.
+    /// The listen address. Defaults to this node's address in `members`, `address` or the log.
     pub listen: Option<String>,
-    /// Where to serve HTTP, if not at the address at which it listens for everything else.
+    /// A separate listen address for HTTP. By default HTTP shares the main port.
     pub admin_listen: Option<String>,
-    /// Host names by which browsers and tools may ask this node over HTTP, besides those in the
-    /// members' addresses.
+    /// Host names accepted in HTTP requests, besides those in the members' addresses.
     pub http_hosts: Vec<String>,
-    /// How this node dials other nodes for which the address in `members` does not do, for instance
-    /// through a proxy or past an address translation. It counts for this node only: the log and
-    /// what clients are told keep the address that `members` has.
+    /// Overrides the addresses at which this node dials its peers, for a proxy or NAT. The log and
+    /// clients keep the advertised addresses.
     pub reach: BTreeMap<NodeId, String>,
-    /// Where the others and clients reach this node, `host:port`, if that is neither its entry in
-    /// `members` nor `listen`.
+    /// The advertised `host:port`, if it differs from the entry in `members` and from `listen`.
     pub address: Option<String>,
-    /// The addresses of nodes of a cluster that this one is to join. They are asked to let it in,
-    /// if its log has no list of members.
+    /// Addresses of an existing cluster to join, used while the log has no configuration.
     pub join: Vec<String>,
-    /// What the node becomes when it joins: [`MemberRole::Joining`], so that it votes once it has
-    /// caught up, or [`MemberRole::Learner`].
+    /// The role to join with: [`MemberRole::Joining`], which votes once it has caught up, or
+    /// [`MemberRole::Learner`].
     pub joins_as: MemberRole,
-    /// Whether a node with a new data folder asks by itself to be let in. If not, it waits until an
-    /// operator changes the members.
+    /// Whether a node with a new data directory asks to join, instead of waiting for an operator.
     pub rejoins: bool,
-    /// The folder that holds all that must survive a crash. It belongs to this node alone.
+    /// The data directory. No other node may use it.
     pub data: PathBuf,
-    /// The times by which leaders are elected; see [`Timing`].
+    /// Heartbeat and election timing.
     pub timing: Timing,
-    /// The longest time that a request may take. A client that asks for more time gets this much.
+    /// The upper limit on request timeouts.
     pub max_request_time: Duration,
-    /// From how long on a request or a write to the disk is named in the log as slow; `None`:
-    /// never.
+    /// Requests and disk writes that take this long are logged as slow; `None` disables that.
     pub slow_request: Option<Duration>,
-    /// After how many bytes of log a snapshot is taken; after as many bytes as the last snapshot
-    /// has, if that is more. With `None` a snapshot is taken only when somebody asks for one, and
-    /// the log grows until then.
+    /// A snapshot is taken after this many bytes of log, or the size of the last snapshot if that
+    /// is larger. With `None`, snapshots are taken only on request, and the log grows until then.
     pub snapshot_log_bytes: Option<u64>,
-    /// Within what time all of the log and all snapshots are read again and verified. With `None`
-    /// they are not.
+    /// The period in which the log and all snapshots are verified; `None` disables scrubbing.
     pub scrub: Option<Duration>,
-    /// How many requests may wait for their end at a time; further ones are refused as busy.
+    /// The limit on pending requests; further ones are refused as busy.
     pub max_waiting: usize,
-    /// Receive clients that speak other protocols on the node's port: the first one that knows a
-    /// client's. Without them there are no such clients.
+    /// Servers for other protocols on the node's port. The first to recognize a client serves it.
     pub hosts: Vec<MakeHost>,
-    /// What the node shows of itself with TLS, and whom it believes. Without it nothing is
-    /// encrypted.
+    /// TLS certificate and trusted authorities. Without them nothing is encrypted.
     pub tls: Option<Arc<Credentials>>,
-    /// Whether the node serves nobody who has not logged in, also while the cluster has no users
-    /// yet.
+    /// Whether anonymous clients are refused even while the cluster has no users.
     pub requires_login: bool,
-    /// What strangers on other machines could do at this node, if they could do anything. Then it
-    /// listens for programs on its own machine only.
+    /// What unauthenticated remote clients could do. If set, the node listens on loopback only.
     pub danger: Option<Danger>,
-    /// Whether the node listens for others all the same. Its status says so.
+    /// Allows other addresses despite `danger`. The status reports that.
     pub allows_danger: bool,
 }
 
-/// What strangers could do at a node.
+/// What unauthenticated clients could do at a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Danger {
-    /// What they could do, and what helps, as a part of a sentence.
+    /// The risk and its remedy, as a clause for messages.
     pub what: String,
-    /// Whether that ends as soon as the cluster has users.
+    /// Whether the risk ends once the cluster has users.
     pub ends_with_users: bool,
 }
 
-/// The times by which leaders are elected. All nodes should have the same times.
+/// Heartbeat and election timing. It should be the same on all nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// The length of a tick, the unit in which the other times are counted.
     pub tick: Duration,
-    /// How long the leader waits from one heartbeat to the next.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
     /// The shortest election timeout. Each timeout is drawn between this and twice this.
     pub election: Duration,
@@ -136,7 +122,7 @@ impl Timing {
 }
 
 impl Config {
-    /// The usual settings for node `id` of a cluster with these members, in the data folder `data`.
+    /// The default settings for node `id` with these founding members and data directory.
     pub fn new(
         id: NodeId,
         members: impl IntoIterator<Item = (NodeId, String)>,
@@ -169,27 +155,26 @@ impl Config {
         }
     }
 
-    /// What strangers on other machines can do if the node listens at this address, as it is
-    /// allowed to.
+    /// The accepted risk of listening at this address, if there is one.
     ///
     /// # Errors
-    /// A sentence that says what to do, if they can do something and that is not allowed.
+    /// There is a risk, and `allows_danger` is not set.
     pub fn danger_at(&self, listens: SocketAddr) -> Result<Option<&Danger>, String> {
         let danger = self.danger.as_ref();
         match danger.filter(|_| !listens.ip().is_loopback()) {
             Some(Danger { what, .. }) if !self.allows_danger => Err(format!(
-                "this node would listen at {listens}, and {what}. On a network where nobody else \
-                 is, --insecure allows it"
+                "this node would listen at {listens}, and {what}. On a trusted network, --insecure \
+                 allows it"
             )),
             danger => Ok(danger),
         }
     }
 
-    /// The settings of the core that follow from these. `seed` decides the node's election
-    /// timeouts. The number of the data folder is not among them: the caller sets it.
+    /// The Raft core's settings. `seed` determines the election timeouts. The caller sets the data
+    /// directory's id.
     ///
     /// # Errors
-    /// [`StartError::Config`] if the settings cannot work.
+    /// [`StartError::Config`] if the settings are invalid.
     pub fn raft(&self, seed: u64) -> Result<raft::Config, StartError> {
         self.timing.validate().map_err(StartError::Config)?;
         self.validate_reach().map_err(StartError::Config)?;
@@ -209,20 +194,20 @@ impl Config {
         Ok(config)
     }
 
-    /// Where this node dials a node whose address is `address` for everybody else.
+    /// The address at which this node dials a peer that advertises `address`.
     pub(super) fn dials(&self, id: NodeId, address: &str) -> String {
         let own_way = self.reach.get(&id).map(String::as_str);
         own_way.unwrap_or(address).to_string()
     }
 
-    /// Whom this node dials, and where: the others of `members`.
+    /// The other founders, with the addresses to dial.
     pub(super) fn dialled_members(&self) -> Vec<(NodeId, String)> {
         let others = self.members.iter().filter(|(id, _)| **id != self.id);
         let dialled = others.map(|(id, address)| (*id, self.dials(*id, address)));
         dialled.collect()
     }
 
-    /// A node of `reach` that is no member is no mistake: it may become a member later.
+    /// `reach` may name non-members: they may join later.
     fn validate_reach(&self) -> Result<(), String> {
         if self.reach.contains_key(&self.id) {
             Err(format!(
@@ -235,29 +220,28 @@ impl Config {
         }
     }
 
-    /// Nobody can dial the address on which a node listens everywhere.
+    /// Peers cannot dial a wildcard address.
     fn validate_advertised(&self) -> Result<(), String> {
         let told = self.advertised_address(None).unwrap_or_default();
         let everywhere = ["0.0.0.0:", "[::]:"];
         if everywhere.iter().any(|host| told.starts_with(host)) && !self.join.is_empty() {
             Err(format!(
-                "{told} is no address at which other nodes reach this one: name that one as well, \
-                 with --address HOST:PORT"
+                "other nodes cannot dial {told}: set the advertised address with --address \
+                 HOST:PORT"
             ))
         } else {
             Ok(())
         }
     }
 
-    /// Where the others are told to reach this node, if its log has it at the address `logged`. The
-    /// log comes before the list of the first start, which may be out of date.
+    /// The `logged` address takes precedence over the founding list, which may be out of date.
     pub(super) fn advertised_address(&self, logged: Option<String>) -> Option<String> {
         let own = self.members.get(&self.id).or(self.listen.as_ref());
         let told = self.address.clone().or(logged);
         told.or_else(|| own.cloned())
     }
 
-    /// Where this node listens, if its log has it at the address `logged`.
+    /// The listen address, given this node's address in the log.
     pub fn listens_at(&self, logged: Option<String>) -> Option<String> {
         let own = self.members.get(&self.id);
         let listens = self.listen.as_ref().or(own).or(self.address.as_ref());

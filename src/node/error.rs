@@ -8,39 +8,38 @@ use crate::storage::StorageError;
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings contradict each other.
-    #[error("the settings cannot work: {0}")]
+    /// The settings are invalid.
+    #[error("invalid settings: {0}")]
     Config(String),
-    /// The data folder cannot be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The node cannot listen, or not reach its peers' addresses.
     #[error(transparent)]
     Net(#[from] NetError),
-    /// The state machine cannot take over the snapshot in the data folder.
+    /// The state machine cannot restore the snapshot in the data directory.
     #[error(transparent)]
     Restore(NodeError),
-    /// The log in the data folder holds a command that the state machine cannot execute.
+    /// The log in the data directory holds a command that the state machine cannot execute.
     #[error(transparent)]
     Inadmissible(#[from] InadmissibleInLog),
-    /// The system refused a thread.
+    /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
 }
 
-/// Why a node that was running stopped without being told to.
+/// Why a running node stopped by itself.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The disk failed. It is not known any more what the disk holds; a restart reads it.
+    /// The disk failed. Its contents are unknown until a restart reads them.
     #[error(transparent)]
     Storage(StorageError),
-    /// A snapshot is whole, but the state machine cannot take it over.
+    /// A snapshot is intact, but the state machine cannot restore it.
     #[error(
-        "the state of the snapshot up to {index} cannot be taken over: {reason}. Do all nodes run \
-         the same version?"
+        "cannot restore the snapshot up to {index}: {reason}. Do all nodes run the same version?"
     )]
     Restore {
-        /// The last index that the snapshot stands for.
+        /// The last index that the snapshot covers.
         index: Index,
         /// What is wrong with the snapshot.
         reason: String,
@@ -48,22 +47,21 @@ pub enum NodeError {
     /// A leader has sent a command that the state machine cannot execute. It was not written.
     #[error(transparent)]
     Inadmissible(InadmissibleFromLeader),
-    /// A [`Fault`]: proof that the promises of the cluster are broken.
+    /// The core found a violated Raft invariant.
     #[error(transparent)]
     Fault(Fault),
-    /// Another folder has taken the place of this node's.
+    /// Another data directory has replaced this one as a member.
     #[error(
-        "another data folder has taken the place of this one: since entry {index} of the cluster's \
-         log, node {id} is the one at {address}. This folder counts for nothing any more: move it \
-         away; to let this machine in again, start it on an empty folder with another --id and \
-         --join"
+        "another data directory has replaced this one: since entry {index} of the cluster's log, \
+         node {id} is at {address}. Move this directory away. To add this machine again, start it \
+         on an empty directory with another --id and --join"
     )]
     Replaced {
-        /// The id of both.
+        /// The node id.
         id: NodeId,
-        /// Where the other one is reached.
+        /// The replacement's address.
         address: String,
-        /// The index of the configuration that has the other one.
+        /// The index of the configuration that has the replacement.
         index: Index,
     },
     /// The event loop failed.

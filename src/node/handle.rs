@@ -1,4 +1,4 @@
-//! A running node, as the program that started it sees it.
+//! The embedding program's handle to a running node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl<S: StateMachine> Handle<S> {
             ticker,
             scrubber,
         } = parts;
-        // If a thread cannot be started, the handle is dropped, which ends those that run already.
+        // If a spawn fails, dropping the handle stops the threads that already run.
         let mut handle = Self {
             shared: shared.clone(),
             threads: Threads::default(),
@@ -92,16 +92,16 @@ impl<S: StateMachine> Handle<S> {
         self.address
     }
 
-    /// Where the node serves HTTP, if that is an address of its own.
+    /// The separate HTTP address, if there is one.
     pub fn admin_address(&self) -> Option<SocketAddr> {
         self.admin_address
     }
 
-    /// Appends a command to the log and returns its entry at once. The command ends within
-    /// `timeout`, with a reply or without.
+    /// Appends a command to the log, nudges the log writer to replicate it, and returns at once.
+    /// The command ends within `timeout`, with or without a reply.
     ///
     /// # Errors
-    /// How the command ended at once: it was refused, and is never executed.
+    /// The command was refused, and is never executed.
     pub fn start(
         &self,
         command: impl Into<Bytes>,
@@ -111,7 +111,7 @@ impl<S: StateMachine> Handle<S> {
         validation::in_request(self.shared.execution.gate(), &command).map_err(Outcome::Invalid)?;
         let (waiter, outcome) = channel();
         let ticks = self.shared.deadline(timeout);
-        // The replicator is woken. It sends the entry to the followers and writes it.
+        // The nudge: `update` wakes the log writer, which sends the entry and writes it.
         let id = self
             .shared
             .update(|replica| replica.submit(command, ticks, waiter));
@@ -131,15 +131,15 @@ impl<S: StateMachine> Handle<S> {
         receive(&outcome, timeout)
     }
 
-    /// Asks what has happened, and waits until there is something to tell or the time is up. Any
-    /// node answers that knows a leader; see [`Events`](crate::machine::Events).
+    /// Waits for matching events until the timeout. Any node that has a leader answers; see
+    /// [`Events`](crate::machine::Events).
     pub fn watch(&self, question: impl Into<Bytes>, timeout: Duration) -> Outcome<S::Reply> {
         let (waiter, outcome) = channel();
         watch::watch(&self.shared, question.into(), timeout, waiter);
         receive(&outcome, timeout)
     }
 
-    /// Serves one request as the node would serve it on a connection, and waits for its end.
+    /// Serves one protocol request and waits for its answer.
     pub fn ask(&self, ask: &Ask, timeout: Duration) -> Answer {
         let outcome = match ask {
             Ask::Submit(command) => match self.start(command.clone(), timeout) {
@@ -171,23 +171,22 @@ impl<S: StateMachine> Handle<S> {
         self.shared.answer(outcome)
     }
 
-    /// What the node knows of the members.
+    /// The membership as this node sees it.
     pub fn members(&self) -> MembersReport {
         self.shared.replica().members_report()
     }
 
-    /// The committed list of members, if it is newer than the one with this index: what a client
-    /// is told with an answer.
+    /// The committed member list, if its index is above `known`.
     pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
         self.shared.membership.members_after(known)
     }
 
-    /// What the node says of itself to whoever probes its address.
+    /// The node's answer to a [probe](super::Transport::probe).
     pub fn introduction(&self) -> PeerWelcome {
         status::introduction(&self.shared, Standing::Member)
     }
 
-    /// Hands over messages that have reached this node by another way than its own sockets.
+    /// Delivers messages that arrived on a custom [`Transport`](super::Transport).
     pub fn deliver(&self, messages: impl IntoIterator<Item = Envelope>) {
         let messages = messages.into_iter();
         let messages: Vec<Envelope> = messages.filter(|m| accepts(&self.shared, m)).collect();
@@ -199,8 +198,7 @@ impl<S: StateMachine> Handle<S> {
             .update_and_send(|replica| messages.for_each(|message| replica.step(message)));
     }
 
-    /// Begins to take a snapshot, or notes that one is to be taken when the present one is done.
-    /// Returns whether one is to come: none is, if nothing was executed since the last one.
+    /// Requests a snapshot, after any in progress. Returns false if nothing new was applied.
     pub fn take_snapshot(&self) -> bool {
         self.shared.update(|replica| replica.want_snapshot())
     }
@@ -221,8 +219,7 @@ impl<S: StateMachine> Handle<S> {
         self.shared.with_raft(look)
     }
 
-    /// How many ticks have passed since the node started. While the node is alive, the number
-    /// grows.
+    /// The ticks since the node started. A growing number shows that it is alive.
     pub fn ticks(&self) -> u64 {
         self.shared.replica().ticks()
     }
@@ -232,20 +229,19 @@ impl<S: StateMachine> Handle<S> {
         self.shared.execution.with_machine(look)
     }
 
-    /// Waits until the node's core satisfies a condition that a change of role or of the applied
-    /// index can bring about. Returns whether it does before the time is up.
+    /// Waits for a condition on the role or the applied index. Returns whether it held in time.
     pub fn wait_until(&self, timeout: Duration, mut holds: impl FnMut(&Raft) -> bool) -> bool {
         self.shared
             .wait_until(timeout, |replica| holds(replica.raft()))
     }
 
-    /// Hands leadership over, if this node leads and another voter can take over. Returns whether
-    /// this node does not lead any more when `timeout` has passed.
+    /// Transfers leadership to another voter. Returns false if this node still leads at the
+    /// timeout.
     pub fn resign(&self, timeout: Duration) -> bool {
         let successor = self
             .shared
             .update_and_send(|replica| replica.transfer(None));
-        // There is no other voter to lead, so nothing is to be waited for.
+        // Without a successor there is nothing to wait for.
         let timeout = successor.map_or(Duration::ZERO, |_| timeout);
         self.wait_until(timeout, |raft| raft.role() != RoleName::Leader)
     }
@@ -260,13 +256,13 @@ impl<S: StateMachine> Handle<S> {
         self.shared.history.quarantined()
     }
 
-    /// Whether the node stops, or has stopped.
+    /// Whether the node is stopping or has stopped.
     pub fn is_stopping(&self) -> bool {
         self.shared.is_stopping()
     }
 
-    /// Stops the node and waits until its threads have ended, unless one of them is the caller.
-    /// Requests that are under way end as unknown; later requests end as unknown at once.
+    /// Stops the node and joins its threads, unless one of them is the caller. Pending and later
+    /// requests end with an unknown outcome.
     pub fn shutdown(&self) {
         self.shared.stop(None);
         self.join();
@@ -287,10 +283,9 @@ impl<S: StateMachine> Handle<S> {
     }
 }
 
-/// A channel for one answer.
 fn answer_channel() -> (AnswerCallback, Receiver<Answer>) {
     let (sender, answer) = bounded(1);
-    // If the receiver has given up, sending fails, and no one waits for the answer.
+    // Sending fails only if the receiver has given up.
     let respond = move |answer| drop(sender.try_send(answer));
     (Box::new(respond), answer)
 }

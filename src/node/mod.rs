@@ -1,27 +1,31 @@
-//! A running node: the threads that carry inputs to the pure core and outputs away from it.
+//! A running node: the threads around the pure Raft core. Start one with [`Node::start`].
 //!
-//! Each task is a type or a function with a step ([`steps`]). Each thread takes one step after the
-//! other, and waits when there is nothing to do. A simulator takes the same steps, in an order and
-//! at times that it draws.
+//! The `replica` (the core and the requests that wait for it) makes every decision. Threads reach
+//! it through `shared`, feed it inputs and carry out its output. Four parts drive a command:
 //!
-//! | thread | steps | what it does |
+//! | part | module | job |
 //! | --- | --- | --- |
-//! | `rpc` | [`Intake::flush`](steps::Intake::flush) | the event loop: messages of peers and requests of clients in, messages out |
-//! | `ticker` | [`Ticker::step`](steps::Ticker::step) | counts time |
-//! | `replicator` | [`Replicator::step`](steps::Replicator::step) | writes the log and syncs it, sends what waited for that |
-//! | `apply` | [`Hub::finish_apply`](steps::Hub::finish_apply) | executes what is committed, answers |
-//! | `courier` | [`Courier::step`](steps::Courier::step) | sends and stores parts of snapshots, removes files |
-//! | `snapshot` | [`Taker::step`](steps::Taker::step) | writes snapshots |
-//! | `watch` | [`Watcher::step`](steps::Watcher::step) | answers clients that watch |
-//! | `scrub` | [`Scrubber::step`](steps::Scrubber::step) | verifies the files of the log and of snapshots |
-//! | `verify` | [`Verifier::step`](steps::Verifier::step) | compares the state with that of the other replicas |
-//! | `confirm` | [`Hub::begin_confirmation`](steps::Hub::begin_confirmation) | asks the leader for its revision before access is granted |
-//! | `join` | | asks to be let in, if the node is new; ends when it is a member |
-//! | `peers` | [`Registrar::step`](steps::Registrar::step) | writes down which founders the node has met, and whether its folder is admitted; ends when nothing of that can change any more |
+//! | ticker | `ticker` | turns time into election and heartbeat ticks |
+//! | RPC loop | `rpc_loop` | takes in peer messages and client requests |
+//! | `start()` nudge | `nudge` | [`Handle::start`] wakes `disk::log_writer`, which replicates and syncs the entry |
+//! | apply loop | `apply_loop` | applies committed entries and answers clients |
 //!
-//! The threads share a [`Hub`](steps::Hub): the core and the requests that wait for it under one
-//! lock, and the signals by which the threads wake each other. All decisions are made by
-//! [`Replica`] and the modules that it uses. A program starts a node with [`Node::start`].
+//! Their threads are `ticker`, `rpc`, `replicator` and `apply`. The other folders:
+//!
+//! | folder | threads | job |
+//! | --- | --- | --- |
+//! | `startup` | | opens the data directory and spawns the threads |
+//! | `disk` | `courier`, `scrub` | background file I/O and verification |
+//! | `snapshot` | `snapshot` | writes and reads snapshots |
+//! | `membership` | `join` | changes members, joins a cluster |
+//! | `peers` | `peers`, `probe` | handshakes and the TCP transport |
+//! | `history` | `verify` | keeps forked histories apart, compares replicas |
+//! | `auth` | `login`, `confirm` | authentication and authorization |
+//! | `watch` | `watch` | answers watches |
+//! | `metrics`, `runtime` | | status and latencies; locks and threads |
+//!
+//! Imports go one way: tasks use `shared`, which holds each subsystem's state types. A task runs in
+//! steps, and `steps` exposes those, so that the simulator runs the production code.
 
 mod apply_loop;
 mod auth;

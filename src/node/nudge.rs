@@ -1,27 +1,26 @@
-//! How one task of a node wakes another.
+//! The nudge: how one task wakes another.
+//!
+//! [`Handle::start`](super::Handle::start) nudges [`Task::Replicate`], so a new entry is replicated
+//! at once and not at the next tick.
 
 use super::runtime::sync::{Nudged, Nudger, nudges};
 
-/// The tasks of a node. Each task waits for other events than the rest, so each has a thread of its
-/// own in production; the simulator carries out all tasks in one thread, a step at a time.
+/// A node's tasks. Each has a thread in production; the simulator steps them all in one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Executes committed commands and answers reads: [`Hub::apply`](super::shared::Hub::apply).
+    /// The apply loop.
     Apply,
-    /// Writes the log: [`Replicator`](super::disk::log_writer::Replicator).
+    /// The [`LogWriter`](super::steps::LogWriter).
     Replicate,
-    /// Sends parts of snapshots to followers, stores received parts, and removes files that the log
-    /// needs no more: [`Courier`](super::disk::io_worker::Courier).
+    /// The [`IoWorker`](super::steps::IoWorker).
     Carry,
-    /// Writes a snapshot of the state: [`Taker`](super::snapshot::writer::Taker).
+    /// The [`Snapshotter`](super::steps::Snapshotter).
     TakeSnapshot,
-    /// Answers clients that watch: [`Watcher`](super::watch::Watcher).
+    /// The [`Watcher`](super::steps::Watcher).
     Watch,
-    /// Counts time: [`Ticker`](super::ticker::Ticker). It sleeps until its next tick is due, and is
-    /// woken by others only when the node stops.
+    /// The [`Ticker`](super::steps::Ticker). It runs on a timer, and is woken only to stop.
     Tick,
-    /// Verifies the files of the log and of snapshots: [`Scrubber`](super::disk::scrubber::Scrubber). It
-    /// sleeps until its next step is due, and is woken by others only when the node stops.
+    /// The [`Scrubber`](super::steps::Scrubber). It runs on a timer, and is woken only to stop.
     Scrub,
 }
 
@@ -29,7 +28,7 @@ pub enum Task {
 /// during a step takes another step afterwards. It is called without the replica's lock.
 pub type Wake = Box<dyn Fn(Task) + Send + Sync>;
 
-/// The receiving ends of the signals, at which the threads of a node wait: one for each task.
+/// The receiving end of each task's nudge channel.
 pub(super) struct Receivers {
     pub apply: Nudged,
     pub replicate: Nudged,
@@ -40,8 +39,7 @@ pub(super) struct Receivers {
     pub scrub: Nudged,
 }
 
-/// The signals between threads. Each is a channel with room for one token. One is enough: the token
-/// says "look again", and a thread that looks sees everything that was put in before.
+/// A channel for each task. One token is enough, because a woken thread sees all earlier work.
 pub(super) fn channels() -> (Wake, Receivers) {
     let (apply_end, apply) = nudges();
     let (replicate_end, replicate) = nudges();

@@ -1,4 +1,4 @@
-//! How a request ends, and the way back to the client that sent it.
+//! Request outcomes, and their delivery to clients.
 
 use std::time::Duration;
 
@@ -21,19 +21,17 @@ pub enum Outcome<R> {
     Ended(End),
 }
 
-/// Whoever waits for a request's end, and hears of it exactly once. If a waiter is dropped instead,
-/// a client in this process takes its request to have ended because the node stopped, and a client
-/// on a connection waits until its time is up or the connection closes.
+/// Receives a request's outcome exactly once. If it is dropped instead, a local client sees a
+/// shutdown, and a remote client waits for its timeout or for the connection to close.
 pub enum Waiter<R> {
     /// A client on a connection.
     Remote(ReplyTo),
-    /// A client in this process. The function must not block: the thread that calls it has other
-    /// requests to answer, and may hold the machine's lock.
+    /// A client in this process. Must not block: the caller may hold the machine lock.
     Local(Box<dyn FnOnce(Outcome<R>) + Send>),
 }
 
 impl<R> Waiter<R> {
-    /// What the client has asked for, if that is counted.
+    /// The request's kind and arrival time, if metrics count it.
     pub(super) fn asked(&self) -> Option<Asked> {
         match self {
             Self::Remote(to) => to.asked(),
@@ -41,7 +39,7 @@ impl<R> Waiter<R> {
         }
     }
 
-    /// Whether the connection of the client has closed, so that nobody waits any more.
+    /// Whether the client's connection has closed.
     pub(super) fn has_left(&self) -> bool {
         match self {
             Self::Remote(to) => to.has_left(),
@@ -50,22 +48,19 @@ impl<R> Waiter<R> {
     }
 }
 
-/// A command that has entered the log and has not ended yet; see
-/// [`Handle::start`](super::Handle::start).
+/// A command that [`Handle::start`](super::Handle::start) has appended to the log.
 pub struct Pending<R> {
     pub(super) id: EntryId,
     pub(super) outcome: Receiver<Outcome<R>>,
 }
 
 impl<R> Pending<R> {
-    /// The entry that the command became. If another entry is committed at its index, the command
-    /// was not executed.
+    /// The command's entry. If another entry commits at its index, the command was not executed.
     pub fn id(&self) -> EntryId {
         self.id
     }
 
-    /// Waits for the command's end. The command ends by its own deadline at the latest; `timeout`
-    /// is how long to wait for it here.
+    /// Waits up to `timeout` for the outcome. The command also has its own deadline.
     pub fn wait(&self, timeout: Duration) -> Outcome<R> {
         receive(&self.outcome, timeout)
     }
@@ -74,7 +69,7 @@ impl<R> Pending<R> {
 /// A channel for one outcome, and the waiter that sends it there.
 pub(super) fn channel<R: Send + 'static>() -> (Waiter<R>, Receiver<Outcome<R>>) {
     let (sender, outcome) = bounded(1);
-    // If the receiver has given up, sending fails, and no one waits for the outcome.
+    // Sending fails only if the receiver has given up.
     let respond = move |outcome| drop(sender.try_send(outcome));
     (Waiter::Local(Box::new(respond)), outcome)
 }
@@ -84,7 +79,7 @@ pub(super) fn receive<R>(outcome: &Receiver<Outcome<R>>, timeout: Duration) -> O
     outcome.recv_timeout(timeout).unwrap_or_else(|error| {
         Outcome::Ended(End::Unknown(match error {
             Timeout => Doubt::Timeout,
-            // The waiter was dropped without hearing of an end: the node stopped.
+            // The waiter was dropped: the node stopped.
             Disconnected => Doubt::ShuttingDown,
         }))
     })
@@ -103,15 +98,13 @@ pub(super) fn reply<S: StateMachine>(
 }
 
 pub(super) fn encode<S: StateMachine>(reply: &S::Reply) -> Answer {
-    // A page of a scan has megabytes: a buffer that grew step by step would copy them several
-    // times.
+    // Preallocate: a scan page has megabytes.
     let mut bytes = Vec::with_capacity(S::weight(reply));
     S::encode_reply(reply, &mut bytes);
     Answer::Reply(bytes.into())
 }
 
-/// The answer that tells a client how its request ended. `shortage` is why the disk is full, and
-/// `address_of` gives a node's address.
+/// The answer for a request that was not executed. `shortage` is why the disk is full.
 pub(super) fn answer(
     end: End,
     id: crate::raft::NodeId,
@@ -125,16 +118,16 @@ pub(super) fn answer(
             term,
             leader: leader.and_then(|leader| Some((leader, address_of(leader)?))),
         }),
-        // Whom it waits for has been looked for, and is nobody any more.
+        // The caller found no member that still holds the version back.
         End::Busy | End::NotYet { .. } => Answer::Busy,
         End::NoSpace => Answer::NoSpace(match shortage {
             Some(shortage) => format!("on node {id} {}", shortage.reason),
-            // It has ended since the request was refused.
+            // Space has been freed since the refusal.
             None => format!("the disk of node {id} was full until now"),
         }),
         End::Unknown(doubt) => Answer::Unknown(doubt),
     }
 }
 
-/// Takes the answer to a request. It must not block.
+/// Receives the answer to a request. Must not block.
 pub type AnswerCallback = Box<dyn FnOnce(Answer) + Send>;

@@ -1,11 +1,13 @@
-//! What the tasks of a node share: the replica under one lock, and the signals by which the tasks
-//! wake each other.
+//! The state that a node's threads share: the replica under one lock, and each subsystem's state.
 //!
-//! Each task puts inputs into the replica and then acts on the consequences: it wakes other tasks,
-//! ends requests, sends messages. [`Hub::input`], [`Hub::exchange`] and
-//! `Hub::exchange_and_execute` do both. The consequences of an input are collected before the
-//! replica's lock is released, so there is never something to do of which no thread knows. They are
-//! acted upon after the lock is released, so that no thread waits for a system call of another one.
+//! | input method | after changing the replica |
+//! | --- | --- |
+//! | [`Shared::update`] | wakes the tasks that have work, and answers ended requests |
+//! | [`Shared::update_and_send`] | also sends the outgoing messages |
+//! | [`update_and_apply`](super::apply_loop::update_and_apply) | also applies committed entries on this thread |
+//!
+//! Output is collected under the replica lock, so no work goes unnoticed. It is dispatched after
+//! the lock is released, so no thread waits for another's system call.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,59 +41,52 @@ use crate::raft::{ConfigurationEvent, Envelope, Event, Fault, News, NodeId, Raft
 use crate::storage::QuarantineCause;
 use crate::wire::client::Answer;
 
-/// What a node is given from outside: the network, a way to wake its tasks, the clock.
+/// A node's injected dependencies.
 pub struct Environment {
-    /// Takes messages to the other nodes.
+    /// Carries messages to the peers.
     pub transport: Arc<dyn Transport>,
     /// Wakes the tasks of the node.
     pub wake: Wake,
-    /// Called when the node stops, after all waiting requests have ended. It may be called more
-    /// than once.
+    /// Called when the node stops, after all requests have ended; possibly more than once.
     pub on_stop: Box<dyn Fn() + Send + Sync>,
-    /// The clock by which the node counts time.
+    /// The node's clock.
     pub clock: Clock,
-    /// How much a thread executes at a time. Tests set less than the [default](Shares::default), so
-    /// that a batch ends before all its work is done.
+    /// The limits on apply batches. Tests lower them to split batches.
     pub shares: ApplyBudgets,
 }
 
-/// What the tasks of a node share.
+/// The state that a node's tasks share.
 ///
-/// Lock order: `sending`, then the machine's lock in `execution`, then `replica`. Under the locks
-/// of `files`, `known`, `copied`, `end`, `scheduling` and `stages` no other lock of the hub is
-/// taken; those of `stages` are not taken under `replica`. Under `replica` no system call is made
-/// and no waiter is answered.
+/// Lock order: `sending`, the machine lock in `execution`, `replica`. No other of these locks is
+/// taken under those of `files`, `membership`, `copied`, `end`, `scheduling` and `stages`, and
+/// those of `stages` are not taken under `replica`. Under `replica`, no system call is made and no
+/// waiter is answered.
 pub struct Shared<S: StateMachine> {
     pub(super) config: Config,
     replica: Mutex<Replica<Waiter<S::Reply>>>,
     /// Signalled when a role, a term, the applied index or the members have changed.
     pub(super) changed: Condvar,
-    /// Signalled when the node stops. A condition of its own, so that a thread that waits for the
-    /// end of the node is not woken by each command.
+    /// Signalled when the node stops. Separate, so that its waiters do not wake for each command.
     ended: Condvar,
     env: Environment,
-    /// Held from before messages are taken out of the replica until they are sent. Otherwise a
-    /// thread could send later messages first, and a follower that gets entries out of order
-    /// refuses them as if the earlier ones had been lost.
+    /// Held from taking messages until they are sent. Otherwise threads could reorder appends,
+    /// which a follower rejects as if the earlier ones were lost.
     sending: Mutex<()>,
     pub(super) membership: Membership,
     pub(super) history: History,
     /// The identity of the state machine.
     pub(super) identity: String,
     pub(super) execution: ApplyState<S>,
-    /// The users, for what this node judges itself.
     pub(super) known_users: KnownUsers,
     pub(super) confirmations: Confirmations,
     pub(super) files: Files,
-    /// A copy of the state that is to be written as a snapshot. At most one: the replica lets no
-    /// copy be made until the last one is written or has failed.
+    /// The next state to write as a snapshot. The replica allows one snapshot at a time.
     copied: Mutex<Option<StateCopy<S>>>,
     pub(super) watches: Inbox<S::Reply>,
     pub(super) verification: Verification<S>,
     pub(super) stages: Stages,
     pub(super) slow_log: SlowLog,
     pub(super) counters: Counters,
-    /// Which scheduling policy the busy threads have.
     pub(super) scheduling: Scheduling,
     started: Instant,
     stopping: AtomicBool,
@@ -135,7 +130,7 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    /// Locks the replica for an input, or to take work out of it.
+    /// Locks the replica and advances its clock.
     fn replica_now(&self) -> MutexGuard<'_, Replica<Waiter<S::Reply>>> {
         let mut replica = self.replica.lock();
         // Read under the lock, so that the clock never goes back for the replica.
@@ -143,8 +138,7 @@ impl<S: StateMachine> Shared<S> {
         replica
     }
 
-    /// Locks the replica for a look at it. A thread that changes the replica has to act on the
-    /// consequences.
+    /// Locks the replica for reading. Use [`update`](Self::update) to change it.
     pub(super) fn replica(&self) -> MutexGuard<'_, Replica<Waiter<S::Reply>>> {
         self.replica.lock()
     }
@@ -154,23 +148,21 @@ impl<S: StateMachine> Shared<S> {
         look(self.replica.lock().raft())
     }
 
-    /// Gives the replica an input, by `put`, and wakes the tasks that have to act on it. Messages
-    /// stay in the replica until a thread takes them in an [`exchange`](Self::exchange): the
-    /// replicator, which is woken if there is something to write, or the ticker with the next tick.
+    /// Changes the replica and wakes the tasks that have work. Messages stay queued for the log
+    /// writer, if there is something to write, or for the next tick.
     pub fn update<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
         let (result, ready) = self.collect(sync::now(), ReadyFilter::NOTHING, put);
         self.dispatch(ready);
         result
     }
 
-    /// As [`input`](Self::input), and sends the messages that may leave now.
+    /// Like [`update`](Self::update), and sends the outgoing messages.
     pub fn update_and_send<T>(&self, put: impl FnOnce(&mut Replica<Waiter<S::Reply>>) -> T) -> T {
         let (result, ready) = self.collect_and_send(sync::now(), ReadyFilter::MESSAGES, put);
         self.dispatch(ready);
         result
     }
 
-    /// Takes the next errands from the replica, for the courier.
     pub(super) fn next_snapshot_jobs(&self) -> SnapshotJobs {
         let ((), mut ready) = self.collect_and_send(sync::now(), ReadyFilter::ERRANDS, |_| ());
         let errands = std::mem::take(&mut ready.errands);
@@ -178,7 +170,7 @@ impl<S: StateMachine> Shared<S> {
         errands
     }
 
-    /// Takes the next write from the replica, and sends the messages that may leave before it.
+    /// Takes the next write, and sends the messages that may precede it.
     pub(super) fn next_write(&self) -> Option<Write> {
         let ((), mut ready) = self.collect_and_send(sync::now(), ReadyFilter::WRITE, |_| ());
         let write = ready.write.take();
@@ -186,17 +178,14 @@ impl<S: StateMachine> Shared<S> {
         write
     }
 
-    /// One share of the state machine's work; `None` if there is none. The threads know of the rest
-    /// already, from the input that led to it.
+    /// Takes the next apply batch. Wakes no task: the input that caused the work has done so.
     pub(super) fn next_work(&self, budget: ApplyBudget) -> Option<ApplyBatch<Waiter<S::Reply>>> {
         let mut replica = self.replica_now();
         let ready = replica.output(ReadyFilter::work(budget));
         let work = ready.work;
         if let Some(meta) = &work.install {
-            // The snapshot is pinned before the replica's lock is released. When a newer snapshot
-            // gets its final name, files of older ones are removed, and the core hears of the newer
-            // one under this lock. If the pin came later, two newer snapshots could have had this
-            // file removed.
+            // Pin under the replica lock, under which the core learns of newer snapshots. Otherwise
+            // two newer ones could get this file removed first.
             self.files.snapshots.pin(meta.last);
         }
         drop(replica);
@@ -216,8 +205,7 @@ impl<S: StateMachine> Shared<S> {
         let sending = self.sending.lock();
         let (result, mut ready) = self.collect(at, wanted, put);
         let messages = std::mem::take(&mut ready.messages);
-        // Messages leave before the replicator is woken: a follower needs a round trip and a sync
-        // to acknowledge an entry, and this node's disk only the sync.
+        // Send before waking the log writer: a follower needs a round trip on top of its sync.
         if !messages.is_empty() {
             self.stages.sending(&messages);
             self.env.transport.send(messages);
@@ -226,9 +214,8 @@ impl<S: StateMachine> Shared<S> {
         (result, ready)
     }
 
-    /// Gives the replica an input, by `put`, that came at the moment `at`, and collects the
-    /// consequences. The caller carries out the work that it `wanted`; the rest is for
-    /// [`act`](Self::act).
+    /// Changes the replica and collects its output. The caller does the `wanted` work, and passes
+    /// the rest to [`dispatch`](Self::dispatch).
     fn collect<T>(
         &self,
         at: Instant,
@@ -291,7 +278,6 @@ impl<S: StateMachine> Shared<S> {
         self.env.clock
     }
 
-    /// For how long the node has been up.
     pub(super) fn uptime(&self) -> Duration {
         (self.clock().now)().saturating_duration_since(self.started)
     }
@@ -300,8 +286,7 @@ impl<S: StateMachine> Shared<S> {
         (self.env.wake)(task);
     }
 
-    /// Sends a part of a snapshot. The order of parts and other messages does not matter, for the
-    /// receiver looks at the offset of each part.
+    /// Sends a snapshot chunk without the `sending` lock: chunks carry their offsets.
     pub(super) fn transmit(&self, message: Envelope) {
         self.env.transport.send(vec![message]);
     }
@@ -329,12 +314,12 @@ impl<S: StateMachine> Shared<S> {
         })
     }
 
-    /// The number of ticks after which a request that asks for this time ends.
+    /// A request's timeout in ticks, capped by the configured limit.
     pub(super) fn deadline(&self, timeout: Duration) -> u64 {
         self.config.ticks(timeout.min(self.config.max_request_time))
     }
 
-    /// Leaves a copy of the state to the taker of snapshots.
+    /// Hands a copy of the state to the snapshotter.
     pub(super) fn write_snapshot(&self, copied: StateCopy<S>) {
         *self.copied.lock() = Some(copied);
         self.wake(Task::TakeSnapshot);
@@ -344,12 +329,12 @@ impl<S: StateMachine> Shared<S> {
         self.copied.lock().take()
     }
 
-    /// Whether the node stops, or has stopped.
+    /// Whether the node is stopping or has stopped.
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::SeqCst)
     }
 
-    /// Ends all tasks. [`failure`](Self::failure) tells the first reason that was given.
+    /// Stops all tasks. [`failure`](Self::failure) returns the first reason.
     pub fn stop(&self, reason: Option<NodeError>) {
         if let Some(error) = reason {
             let mut end = self.end.lock();
@@ -358,8 +343,7 @@ impl<S: StateMachine> Shared<S> {
                 *end = Some(error);
             }
         }
-        // Set under the lock: a thread that waits for a condition looks at `stopping` under the
-        // same lock, so it sees the mark, or waits already when it is notified.
+        // Set under the lock, so a waiting thread either sees the flag or gets the notification.
         let mut replica = self.replica.lock();
         self.stopping.store(true, Ordering::SeqCst);
         replica.abandon();
@@ -367,8 +351,7 @@ impl<S: StateMachine> Shared<S> {
         drop(replica);
         self.changed.notify_all();
         self.ended.notify_all();
-        // The waiting requests are answered before the event loop is told to end: it still sends
-        // the answers, and then closes.
+        // Answer before stopping the event loop, which still sends the answers.
         self.end_all(ready.ended);
         let tasks = [
             Task::Apply,
@@ -392,31 +375,27 @@ impl<S: StateMachine> Shared<S> {
         self.end.lock().take()
     }
 
-    /// The machine has executed entries: wakes the threads that wait for that.
     pub(super) fn notify_applied(&self) {
         self.changed.notify_all();
     }
 
-    /// Something has changed that a thread may wait for and that the replica's lock does not guard.
-    /// With the lock taken once, a thread that waits has either seen the change or waits already.
+    /// Signals a change outside the replica lock. Taking the lock once prevents a lost wake-up.
     pub(super) fn notify_changed(&self) {
         drop(self.replica.lock());
         self.changed.notify_all();
     }
 
-    /// The way to the other nodes.
     pub(super) fn transport(&self) -> &dyn Transport {
         &*self.env.transport
     }
 
-    /// Waits until the condition holds, or the node stops, or the time is up. Returns whether it
-    /// holds.
+    /// Waits for the condition, a stop or the timeout. Returns whether the condition holds.
     pub(super) fn wait_until(
         &self,
         timeout: Duration,
         mut holds: impl FnMut(&Replica<Waiter<S::Reply>>) -> bool,
     ) -> bool {
-        // `None` if the deadline lies beyond what the clock can count to.
+        // `None` if the deadline overflows the clock.
         let deadline = sync::now().checked_add(timeout);
         let mut replica = self.replica.lock();
         loop {
@@ -436,7 +415,6 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    /// Waits until the node has been told to stop, or stops by itself.
     pub(super) fn wait_for_end(&self) {
         let mut replica = self.replica.lock();
         while !self.is_stopping() {
@@ -444,9 +422,8 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    /// Logs what the core reports for people, and wakes the threads that wait for another role or
-    /// term. Each output is the only one that has its events: a thread that takes an output and
-    /// does not come here leaves a gap in the log.
+    /// Logs the core's events and wakes threads that wait for a role or term. Events are handed out
+    /// once, so every output must pass through here.
     fn log_events(&self, events: &[Event], members: &[ConfigurationEvent], notices: &[DiskNotice]) {
         events.iter().for_each(|event| log::info!("{event}"));
         members.iter().for_each(|event| log::info!("{event}"));
@@ -477,8 +454,7 @@ impl<S: StateMachine> Shared<S> {
         }
     }
 
-    /// This node takes no part in founding its cluster any more, and its disk says so. If it is
-    /// told that another folder has its place, it asks for it from now on.
+    /// Call once it is durable that this node no longer founds its cluster. It may then join.
     pub(super) fn stop_founding(&self) {
         self.membership.stop_founding();
         self.notify_changed();

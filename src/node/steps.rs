@@ -2,16 +2,15 @@
 //! simulator, above all. Other programs start a node with [`Node::start`](super::Node::start).
 //!
 //! [`assemble`] puts a node together from what was found on its disk. From then on the caller takes
-//! a step of a task whenever [`Surroundings::wake`] names the task, and another one as long as a
+//! a step of a task whenever [`Environment::wake`] names the task, and another one as long as a
 //! step returns that there is more to do. The [`Ticker`] and the [`Scrubber`] return when their
-//! next steps are due. Nothing
-//! happens between steps. The steps of one task must be taken one after the other; those of
-//! different tasks may be taken in any order, and from any thread.
+//! next steps are due. Nothing happens between steps. The steps of one task must be taken one after
+//! the other; those of different tasks may be taken in any order, and from any thread.
 //!
-//! Access is decided in steps too. A login is [`Hub::confirm`] and then [`Hub::identify`]; each
-//! request passes [`Hub::authorize`]. After these, and again after ticks, the caller sends the
-//! [`LeaderRead`] of [`Hub::begin_confirmation`], if there is one, and passes its answer to
-//! [`Hub::finish_confirmation`]. A machine that wraps another has to forward `users`,
+//! Access is decided in steps too. A login is [`Shared::confirm`] and then [`Shared::identify`];
+//! each request passes [`Shared::authorize`]. After these, and again after ticks, the caller sends
+//! the [`LeaderRead`] of [`Shared::begin_confirmation`], if there is one, and passes its answer to
+//! [`Shared::finish_confirmation`]. A machine that wraps another has to forward `users`,
 //! `users_after`, `revision_query`, `revision_in` and `index_offset`.
 
 use std::sync::Arc;
@@ -74,42 +73,41 @@ pub use self::{
 
 /// The subsystems' entry points, for callers outside this crate.
 impl<S: StateMachine> Shared<S> {
-    /// What this node knows of the members.
+    /// The membership as this node sees it.
     pub fn members_report(&self) -> MembersReport {
         self.replica().members_report()
     }
 
-    /// Changes the members as an operator asks, if this node leads. Never blocks: if an address has
-    /// to be probed, the answer comes from another thread.
+    /// Makes an operator's membership change, if this node leads. Never blocks: after a probe, the
+    /// answer comes from another thread.
     pub fn change(self: &Arc<Self>, request: ChangeRequest, force: bool, respond: AnswerCallback) {
         change::change(self, request, force, respond);
     }
 
-    /// Lets a node in that asks for itself, or gives it its place back, if this node leads.
+    /// Handles a node's request to join or rejoin, if this node leads.
     pub fn join(self: &Arc<Self>, request: JoinRequest, respond: AnswerCallback) {
         change::join(self, request, respond);
     }
 
-    /// The committed list of members, if it is newer than the one with this index.
+    /// The committed member list, if its index is above `known`.
     pub fn members_after(&self, known: Index) -> Option<Box<MemberList>> {
         self.membership.members_after(known)
     }
 
-    /// What this node says of itself to a peer or a probe, to which its folder has this standing.
+    /// This node's welcome to a peer or probe that has this standing.
     pub fn introduction(&self, standing: Standing) -> PeerWelcome {
         status::introduction(self, standing)
     }
 
-    /// Another node says that this one, with its folder, is outside of the cluster.
+    /// Handles a peer's report that this data directory is not a member.
     ///
-    /// If this node never was a member, it asks to be let in, provided that the cluster has its id:
-    /// an id that the others do not have is one that was removed, and to come back it is added. If
-    /// another folder has taken the place of this node's, it stops: it would only campaign in vain.
+    /// A directory that never was a member asks to join, unless its id was removed. A directory
+    /// that was replaced stops the node, which could only campaign in vain.
     pub fn estranged(&self, estranged: &Exclusion) {
         join::estranged(self, estranged);
     }
 
-    /// Has the courier read a piece of the snapshot up to this index, for a client.
+    /// Has the I/O worker read a chunk of the snapshot up to this index, for a backup.
     pub fn lend(&self, snapshot: Index, offset: u64, respond: AnswerCallback) {
         admin::lend(self, snapshot, offset, respond);
     }
@@ -119,7 +117,7 @@ impl<S: StateMachine> Shared<S> {
         self.history.quarantined()
     }
 
-    /// Judges a hello as `greeter` does, and by the history of this node's data directory.
+    /// Checks a hello as `handshake` does, and against the history of this node's data directory.
     pub fn judge_hello(&self, handshake: &HandshakeHandler, hello: &Hello) -> HelloVerdict {
         judge_hello(self, handshake, hello)
     }
@@ -139,12 +137,12 @@ impl<S: StateMachine> Shared<S> {
         confirmer::begin_confirmation(self)
     }
 
-    /// Takes the answer to a read that this hub began. Returns false if another read is needed.
+    /// Takes the answer to a read that this node began. Returns false if another read is needed.
     pub fn finish_confirmation(&self, read: &LeaderRead, answer: &Answer) -> bool {
         confirmer::finish_confirmation(self, read, answer)
     }
 
-    /// Who a login proves the client to be; `None` if it is wrong. `confirmed` is the result of a
+    /// The identity that a login proves; `None` if it is wrong. `confirmed` is the result of a
     /// [`confirm`](Self::confirm) that began after the login arrived: after an error the identity
     /// is provisional. `is_password` verifies the password, and is also called if there is no such
     /// user, so that both take equally long. A login without a password has shown a certificate.
@@ -169,37 +167,31 @@ impl<S: StateMachine> Shared<S> {
         access::authorize(self, ask, who, timeout, then);
     }
 
-    /// A client asks what has happened. The waiter gets an answer when there is something to tell,
-    /// or a little before `timeout` has passed.
+    /// Starts a watch. It is answered on a matching event, or shortly before `timeout`.
     pub fn watch(&self, question: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
         watch::watch(self, question, timeout, waiter);
     }
 
-    /// Takes one share of the state machine's work from the replica, for
-    /// [`finish_apply`](Self::finish_apply). Returns false if there is no work.
-    ///
-    /// Production does both under one lock, in [`apply`](Self::apply). For the simulator they are
-    /// two steps: between them anything may happen that another thread could do meanwhile.
+    /// Takes a batch for [`finish_apply`](Self::finish_apply). Returns false if there is none.
+    /// Production does both under one lock; the simulator interleaves other steps.
     pub fn begin_apply(&self) -> bool {
         apply_loop::begin_apply(self)
     }
 
-    /// Executes what [`begin_apply`](Self::begin_apply) took, and answers the requests that wait
-    /// for it.
+    /// Applies the batch that [`begin_apply`](Self::begin_apply) took, and answers its requests.
     ///
     /// # Errors
-    /// [`NodeError`] if the state of a snapshot cannot be taken over.
+    /// [`NodeError`] if a snapshot cannot be restored.
     pub fn finish_apply(&self) -> Result<(), NodeError> {
         apply_loop::finish_apply(self)
     }
 
-    /// The snapshot whose state the next [`finish_apply`](Self::finish_apply) takes over, if there
-    /// is one.
+    /// The snapshot that the next [`finish_apply`](Self::finish_apply) installs, if any.
     pub fn installing(&self) -> Option<SnapshotMeta> {
         self.execution.installing()
     }
 
-    /// The last entry that the machine has executed.
+    /// The last applied entry.
     pub fn executed(&self) -> EntryId {
         self.execution.executed()
     }
@@ -209,7 +201,7 @@ impl<S: StateMachine> Shared<S> {
         self.execution.with_machine(look)
     }
 
-    /// The node's status at present.
+    /// The node's status.
     pub fn status(&self) -> Status {
         status::status(self)
     }
@@ -219,13 +211,12 @@ impl<S: StateMachine> Shared<S> {
         &self.files.snapshots
     }
 
-    /// What was found damaged in this node's files, and is not repaired.
+    /// Corruption that the scrubber has found and not repaired yet.
     pub fn damage(&self) -> Option<String> {
         self.files.damage()
     }
 
-    /// The index up to which, inclusive, the replicator is to drop the log on disk; 0 if nothing is
-    /// to be dropped.
+    /// The index, inclusive, up to which the log writer is to compact; 0 for nothing.
     pub fn cut_to(&self) -> Index {
         self.files.cut_to()
     }

@@ -1,4 +1,4 @@
-//! Counting time: turns the clock into ticks for the core.
+//! The ticker: turns elapsed time into the ticks that drive elections, heartbeats and timeouts.
 
 use std::time::{Duration, Instant};
 
@@ -10,20 +10,20 @@ use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
 use crate::machine::StateMachine;
 
-/// Turns the time that has passed into ticks, and hands them to the replica.
+/// Feeds ticks to the replica.
 pub struct Ticker {
     tick: Duration,
-    /// The most ticks that are handed in at one time.
+    /// The most ticks in one step.
     max_burst: u64,
     /// When the next tick is due.
     next: Instant,
-    /// How many ticks there are between two looks whether a full disk has space again.
+    /// [`SPACE_RETRY`] in ticks.
     retry_every: u64,
-    /// After how many ticks the next look is due.
+    /// Ticks until the next retry.
     retry_in: u64,
 }
 
-/// How often a node whose disk is full looks whether there is space again.
+/// How often a full disk is checked for space.
 const SPACE_RETRY: Duration = Duration::from_millis(500);
 
 impl Ticker {
@@ -42,12 +42,10 @@ impl Ticker {
         }
     }
 
-    /// Hands in the ticks that have become due by `now`. Returns when the next one is due.
+    /// Delivers the ticks that are due by `now`, and returns when the next is due.
     ///
-    /// After a pause of the whole process (SIGSTOP, a suspended machine) at most as many ticks are
-    /// handed in as make one heartbeat; the rest of the pause is ignored. Otherwise the election
-    /// timeout would be over before the node has read the leader's messages that came meanwhile,
-    /// and the node would depose a leader that is alive.
+    /// After a process pause (SIGSTOP, suspend), at most one heartbeat interval is made up for.
+    /// Otherwise the node would time out before reading a live leader's queued messages.
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>, now: Instant) -> Instant {
         if now < self.next {
             return self.next;
@@ -84,8 +82,7 @@ impl Ticker {
         self.next
     }
 
-    /// The body of the ticker's thread: ticks until the node stops, of which
-    /// [`Task::Tick`](super::nudge::Task::Tick) tells it.
+    /// Runs until the node stops.
     pub(super) fn run<S: StateMachine>(
         mut self,
         shared: &Shared<S>,

@@ -1,5 +1,4 @@
-//! How far the state machine has come in the log, and how it executes the next entry or takes over
-//! a snapshot.
+//! Applies entries and snapshots to the state machine, and tracks the applied position.
 
 use bytes::Bytes;
 
@@ -9,19 +8,18 @@ use crate::node::replica::Replica;
 use crate::raft::{Entry, EntryId, Payload, SnapshotMeta};
 use crate::storage::Snapshots;
 
-/// How far a state machine has come in the log.
+/// A state machine's position in the log.
 #[derive(Debug)]
 pub(crate) struct Applier {
-    /// The last entry that the machine has executed, and its cluster time.
+    /// The last applied entry; `time_ms` is its cluster time.
     last: EntryId,
     time_ms: u64,
-    /// The last entry that the replica knows to be executed: `told <= last`.
+    /// The last entry reported to the replica: `reported <= last`.
     reported: EntryId,
 }
 
 impl Applier {
-    /// For a machine that has the state of the snapshot from which the node starts, and a replica
-    /// that knows so. Without a snapshot the machine is empty.
+    /// For a machine that was restored from `snapshot`, or is empty.
     pub fn after(snapshot: Option<&SnapshotMeta>) -> Self {
         let last = snapshot.map_or(EntryId::ZERO, |meta| meta.last);
         let time_ms = snapshot.map_or(0, |meta| meta.time_ms);
@@ -32,7 +30,7 @@ impl Applier {
         }
     }
 
-    /// The last entry that the machine has executed.
+    /// The last applied entry.
     pub fn last(&self) -> EntryId {
         self.last
     }
@@ -62,8 +60,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Tells the replica how far the machine has come, which level it has there, and what it wants
-    /// if it has moved. If a snapshot of the present state is to be taken, returns its meta data.
+    /// Reports the applied index, the cluster version and the `next` timed command to the replica.
+    /// Returns the metadata for a snapshot, if one is due.
     pub fn report<S: StateMachine, W>(
         &mut self,
         machine: &S,

@@ -1,21 +1,15 @@
-//! Executing committed entries in log order, and answering the requests that wait for them.
+//! The apply loop: applies committed entries in log order and answers the waiting requests.
 //!
-//! A thread executes while it holds the machine's lock. With a [quick](StateMachine::QUICK)
-//! machine, most of the time that is the thread whose input committed the entries (`rpc` or
-//! `replicator`): to wake the apply thread would take longer than the work. The apply thread
-//! executes the rest:
+//! The thread that holds the machine lock ([`state`]) applies. For a [quick](StateMachine::QUICK)
+//! machine that is usually the RPC loop or the log writer, whose input committed the entries:
+//! waking the `apply` thread would cost more than the work. The `apply` thread ([`run`]) takes:
 //!
-//! - what becomes committed while another thread executes;
-//! - a snapshot to be installed, and reads with large answers: other threads wait for `rpc` and
-//!   `replicator`, so these do no work that takes long;
-//! - everything, for a machine that is not quick, or was slow the last time.
+//! - entries that commit while another thread applies;
+//! - snapshot installs and large reads, which would stall the other two threads;
+//! - everything, if the machine is not quick or its last batch was slow.
 //!
-//! The apply thread works in batches, and begins each batch with what is committed by then. So a
-//! write waits for a page or two of a scan at the most, however many scans there are.
-//!
-//! Which thread executes is decided here alone: [`Hub::execute_here`] refuses or executes, and
-//! [`Hub::apply`] does all that is left. No work is forgotten between the two: each thread that
-//! leaves work wakes the apply thread after it has released the replica's lock.
+//! Each batch starts with the committed entries, so a write waits for at most a page or two of
+//! scans. A thread that leaves work wakes the `apply` thread after releasing the replica lock.
 
 pub(crate) mod applier;
 pub(crate) mod state;
@@ -36,8 +30,7 @@ use crate::machine::StateMachine;
 use crate::raft::Write;
 use state::{Machine, StateCopy};
 
-/// If the machine took longer than this for its last batch, the apply thread executes the next one,
-/// whichever thread committed it.
+/// After a batch that took longer, the next one goes to the `apply` thread.
 const SLOW_BATCH: Duration = Duration::from_millis(2);
 
 /// Implements [`Shared::begin_apply`].
@@ -56,7 +49,7 @@ pub fn finish_apply<S: StateMachine>(shared: &Shared<S>) -> Result<(), NodeError
     Ok(())
 }
 
-/// Executes one share of the work. Returns false if there was no work.
+/// Applies one batch. Returns false if there was none.
 fn apply<S: StateMachine>(shared: &Shared<S>) -> Result<bool, NodeError> {
     let mut machine = shared.execution.machine.lock();
     let has_begun = begin(&mut machine, shared, shared.shares().own);
@@ -66,8 +59,7 @@ fn apply<S: StateMachine>(shared: &Shared<S>) -> Result<bool, NodeError> {
     Ok(has_begun)
 }
 
-/// The apply thread: executes until the node stops. Entries that are committed and not executed
-/// by then are left: all requests have ended, and the next start executes them from the log.
+/// Runs until the node stops. Entries that are unapplied by then are replayed at the next start.
 pub(super) fn run<S: StateMachine>(shared: &Shared<S>, nudged: &Nudged) -> Result<(), NodeError> {
     while !shared.is_stopping() {
         if !apply(shared)? {
@@ -77,16 +69,13 @@ pub(super) fn run<S: StateMachine>(shared: &Shared<S>, nudged: &Nudged) -> Resul
     Ok(())
 }
 
-/// Executes one share of short work on the caller's thread, `rpc` or `replicator`. Returns
-/// false if work may be left: then the caller must wake the apply thread.
+/// Applies one short batch on this thread. If it returns false, wake the `apply` thread.
 fn apply_inline<S: StateMachine>(shared: &Shared<S>) -> bool {
-    // A machine that does not say that it is quick may take long, or hang. Elections and the
-    // log must go on meanwhile.
+    // A machine that is not quick may hang. Elections and the log must continue meanwhile.
     if !S::QUICK {
         return false;
     }
-    // Another thread is executing. The caller wakes the apply thread, which waits for the
-    // machine's lock and then looks for work.
+    // If another thread is applying, the `apply` thread will wait for the lock instead.
     let Some(mut machine) = shared.execution.machine.try_lock() else {
         return false;
     };
@@ -98,7 +87,7 @@ fn apply_inline<S: StateMachine>(shared: &Shared<S>) -> bool {
     }
     let finished = finish(&mut machine, shared);
     drop(machine);
-    // If more work is left, the apply thread has been woken with the report to the replica.
+    // If work remains, the report to the replica has woken the `apply` thread.
     match finished {
         Ok(has_moved) => after_batch(shared, has_moved),
         Err(error) => shared.stop(Some(error)),
@@ -106,12 +95,9 @@ fn apply_inline<S: StateMachine>(shared: &Shared<S>) -> bool {
     true
 }
 
-/// As [`exchange`](Self::exchange), and executes on this thread the entries that have become
-/// committed: to wake the apply thread would take longer than the work. `at` is the moment at
-/// which the input came.
-///
-/// If the thread wants a write and gets one, it executes nothing. The write comes first, for
-/// clients of the whole cluster wait for it, and the apply thread can execute meanwhile.
+/// Like [`Shared::update_and_send`], and applies newly committed entries on this thread. `at` is
+/// the input's arrival time. If a write is returned, applying is left to the `apply` thread,
+/// because the whole cluster's clients wait for that write.
 pub(super) fn update_and_apply<S: StateMachine>(
     shared: &Shared<S>,
     at: Instant,
@@ -128,8 +114,7 @@ pub(super) fn update_and_apply<S: StateMachine>(
     write
 }
 
-/// Takes one share of the state machine's work from the replica. Returns false if there is
-/// none.
+/// Takes a batch from the replica. Returns false if there is none.
 fn begin<S: StateMachine>(
     machine: &mut Machine<S>,
     shared: &Shared<S>,
@@ -146,8 +131,8 @@ fn begin<S: StateMachine>(
     true
 }
 
-/// Executes the batch that was taken, answers the requests in it, and reports to the replica.
-/// Returns whether the state may be another one now.
+/// Applies the batch, answers its requests and reports to the replica. Returns whether the applied
+/// index has advanced.
 fn finish<S: StateMachine>(
     machine: &mut Machine<S>,
     shared: &Shared<S>,
@@ -157,8 +142,7 @@ fn finish<S: StateMachine>(
     };
     let now = shared.clock().now;
     let (began, started) = (sync::now(), now());
-    // The stage `apply` shows how long a batch takes; a batch that installs a snapshot would
-    // distort it.
+    // A snapshot install would distort the `apply` stage's latency.
     let is_batch = work.install.is_none() && !work.is_empty();
     if let Some(meta) = &work.install {
         let files = &shared.files.snapshots;
@@ -199,7 +183,7 @@ fn finish<S: StateMachine>(
         (snapshot, before, replica.level())
     });
     if before != version {
-        log::info!("level {version} of the state machine is in force: its commands may be used");
+        log::info!("the cluster version is now {version}");
     }
     if moved {
         shared.notify_applied();
@@ -226,8 +210,7 @@ fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
     }
 }
 
-/// A batch is done, and the lock of the state machine is free again. If the batch has changed
-/// something, those who wait for that are told.
+/// Notifies confirmations and watches. Call after releasing the machine lock.
 fn after_batch<S: StateMachine>(shared: &Shared<S>, has_moved: bool) {
     confirmer::release_confirmed(shared);
     if has_moved && shared.watches.count() > 0 {

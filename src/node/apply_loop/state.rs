@@ -11,12 +11,10 @@ use crate::node::runtime::sync::Mutex;
 use crate::raft::{EntryId, Index, Payload, SnapshotMeta};
 use crate::users::Users;
 
-/// The state machine, and what other threads may learn of it without waiting for it.
+/// The state machine, and what other threads can read without its lock.
 pub(crate) struct ApplyState<S: StateMachine> {
-    /// The state machine under its lock: the thread that holds the lock executes committed entries.
     pub(super) machine: Mutex<Machine<S>>,
-    /// A copy of the machine's gauges, made after its last batch. A status shows the copy, because
-    /// the machine's lock may be held for long and a status must not wait for it.
+    /// Copied after each batch, so that a status never waits for the machine lock.
     pub(super) gauges: Mutex<Vec<(&'static str, u64)>>,
     gate: Gate,
 }
@@ -30,7 +28,6 @@ impl<S: StateMachine> ApplyState<S> {
         }
     }
 
-    /// Says whether the machine can execute a command, and why not.
     pub fn gate(&self) -> &Gate {
         &self.gate
     }
@@ -59,17 +56,16 @@ impl<S: StateMachine> ApplyState<S> {
     }
 }
 
-/// The state machine, and how far it has come in the log.
+/// The state machine and its position in the log.
 pub(crate) struct Machine<S: StateMachine> {
     pub(super) state: S,
     pub(super) applier: Applier,
-    /// The batch that was taken from the replica and is not executed yet. Threads take and execute
-    /// a batch under one lock, so a thread always finds `None`; only the simulator finds a batch.
+    /// A batch that is taken but not applied. Only the simulator releases the lock in between.
     pub(super) taken: Option<(ApplyBatch<Waiter<S::Reply>>, ApplyBudget)>,
     pub(super) replies: Replies,
-    /// The requests that were answered in this batch, and what they asked for.
+    /// The requests answered in this batch, for metrics.
     pub(super) asked: Vec<(Asked, Bytes)>,
-    /// Whether the last batch took longer than [`PATIENCE`].
+    /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,
 }
 
@@ -89,8 +85,8 @@ impl<S: StateMachine> Machine<S> {
         self.state.users()
     }
 
-    /// The command that a leader proposes by itself, and from which cluster time on. A pending fork
-    /// comes before anything else, as soon as its level is in force.
+    /// The command that a leader proposes by itself, and its cluster time. A pending fork comes
+    /// first, as soon as the cluster version allows it.
     pub(super) fn next_command(&self, fork: Option<Bytes>) -> Option<(u64, Bytes)> {
         match fork {
             Some(fork) => (S::level_of(&fork) <= self.state.level()).then_some((0, fork)),
@@ -98,8 +94,7 @@ impl<S: StateMachine> Machine<S> {
         }
     }
 
-    /// Executes the entries, then answers reads. Returns the reads that were left because the share
-    /// was used up.
+    /// Applies the entries, then answers reads. Returns the reads that exceeded the budget.
     pub(super) fn execute(
         &mut self,
         work: ApplyBatch<Waiter<S::Reply>>,
@@ -117,7 +112,7 @@ impl<S: StateMachine> Machine<S> {
         }
         let mut reads = work.reads;
         if !reads.large.is_empty() {
-            // The replies to writes leave now: to gather the large answers may take long.
+            // Write replies must not wait for large reads.
             self.replies.flush();
         }
         let (replies, asked) = (&mut self.replies, &mut self.asked);
@@ -134,7 +129,7 @@ impl<S: StateMachine> Machine<S> {
     }
 }
 
-/// A copy of the state, and what it stands for. The copy is made in O(1) between two commands.
+/// A copy of the state for a snapshot, made in O(1) between two commands.
 pub(crate) struct StateCopy<S: StateMachine> {
     pub meta: SnapshotMeta,
     pub state: S::Snapshot,

@@ -1,21 +1,12 @@
-//! Commands that this node's state machine cannot execute, and how they are kept out.
+//! Keeps commands that the state machine cannot execute out of the log.
 //!
-//! A command passes the leader's [gate](crate::machine::StateMachine::gate) before the leader
-//! appends it. So a correct leader of the same version sends no command that a follower's gate
-//! refuses; a leader that does is faulty, or runs another version. If such an entry were committed,
-//! every replica would have to execute it, at each start again, and none could. Therefore a node
-//! checks every command that enters its log from outside:
+//! Once such an entry is committed, every replica fails on it at every start. So a node passes each
+//! command through the machine's [gate](crate::machine::StateMachine::gate): those of clients
+//! ([`in_request`]), of the leader ([`in_message`]) and of the log found at startup ([`in_log`]).
 //!
-//! - the commands that a leader sends, before the core sees the message, and so before they are
-//!   written ([`in_message`]);
-//! - the commands in the log on disk, before the node starts ([`in_log`]).
-//!
-//! A node that finds such a command stops, with the index and the advice, and has changed nothing
-//! on its disk. What reaches [`apply`](crate::machine::StateMachine::apply) has passed the gate of
-//! this very process: there a command that does not decode is a bug of our own, and panics.
-//!
-//! The cost: a follower decodes each command once more. The gate reads the command in place,
-//! without a copy and without a lock, in a fraction of a microsecond.
+//! A leader that sends a bad command is faulty or runs another version; the node stops without
+//! changing its disk. A command that fails to decode in `apply` is therefore a bug, and panics. The
+//! check takes no copy and no lock, and costs a fraction of a microsecond.
 
 use std::path::{Path, PathBuf};
 
@@ -39,7 +30,7 @@ pub struct InadmissibleFromLeader {
     pub term: Term,
     /// The index of the command's entry.
     pub index: Index,
-    /// What is wrong with the command, in the words of the state machine's gate.
+    /// Why the state machine's gate refuses the command.
     pub reason: String,
 }
 
@@ -53,11 +44,11 @@ pub struct InadmissibleFromLeader {
     folder.display(), id.index, id.term, folder.display()
 )]
 pub struct InadmissibleInLog {
-    /// The data folder that holds the log.
+    /// The data directory that holds the log.
     pub folder: PathBuf,
     /// The entry that holds the command.
     pub id: EntryId,
-    /// What is wrong with the command, in the words of the state machine's gate.
+    /// Why the state machine's gate refuses the command.
     pub reason: String,
 }
 
@@ -75,7 +66,7 @@ pub(crate) fn in_message(gate: &Gate, envelope: &Envelope) -> Option<Inadmissibl
     })
 }
 
-/// Checks that the gate admits every command of the log that was found in a data folder.
+/// Checks that the gate admits every command of the log that was found in a data directory.
 pub(crate) fn in_log(
     gate: &Gate,
     folder: &Path,
@@ -107,9 +98,7 @@ const _: () = assert!(
     "the store's commands and replies fit a frame"
 );
 
-/// Whether a command may enter the log. The log must not hold a command that does not decode,
-/// for every replica would fail on it, nor one that no message can carry, for no follower would
-/// get it.
+/// Checks a client's command: it must decode, and fit into a message to the followers.
 pub(crate) fn in_request(gate: &Gate, command: &[u8]) -> Result<(), String> {
     if command.len() > MAX_COMMAND {
         return Err(format!(

@@ -1,7 +1,7 @@
-//! What a node does for whom: the rights to what concerns the node itself, and the signatures by
-//! which the state machine judges everything else ([`users`](crate::users)).
+//! Authorization. The node checks requests about the node itself. Others get a principal header, by
+//! which the state machine checks them ([`users`](crate::users)).
 //!
-//! | request | judged by |
+//! | request | checked against |
 //! | --- | --- |
 //! | command, query | the leader's state machine |
 //! | status, members, snapshot | this node's users, stale or not |
@@ -24,24 +24,24 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 
 const REPLACED: &str = "the login of this connection is no longer valid: log in again";
 
-/// What [`Hub::authorize`] has decided.
+/// What [`Shared::authorize`] has decided.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Authorized {
-    /// The request to serve, signed if it needs to be, or the refusal.
+    /// The request to serve, with a principal header if it needs one, or the refusal.
     pub request: Result<Ask, Answer>,
-    /// Who the client is from now on; `None` if its connection is to be closed.
+    /// The client's identity from now on; `None` closes its connection.
     pub who: Option<Who>,
 }
 
-/// Whether strangers on other machines could do anything here, as the node was told to allow.
+/// Whether the node is exposed to unauthenticated remote clients (`--insecure`).
 pub(crate) fn is_open<S: StateMachine>(shared: &Shared<S>) -> bool {
     let danger = shared.config.danger.as_ref();
     let has_users = shared.known_users.are_any();
     danger.is_some_and(|danger| !(danger.ends_with_users && has_users))
 }
 
-/// Whether clients that have not logged in are refused.
+/// Whether anonymous clients are refused.
 pub(crate) fn requires_login<S: StateMachine>(shared: &Shared<S>) -> bool {
     shared.config.requires_login || shared.known_users.are_any()
 }
@@ -77,7 +77,7 @@ pub fn identify<S: StateMachine>(
     })
 }
 
-/// Who a client is after an attempt to confirm the users.
+/// A client's identity after an attempt to confirm the users.
 pub(crate) fn confirmed_as<S: StateMachine>(
     shared: &Shared<S>,
     who: Who,
@@ -93,14 +93,14 @@ pub(crate) fn confirmed_as<S: StateMachine>(
     user.ok_or_else(|| Denial::Wrong(REPLACED.into()))
 }
 
-/// Whether [`entitled`](Self::entitled) alone decides this request.
+/// Whether [`check_rights`](Self::check_rights) alone decides this request.
 pub(crate) fn decides_at_once<S: StateMachine>(shared: &Shared<S>, ask: &Ask, who: Who) -> bool {
     match ask {
         _ if who.is_provisional() => false,
         Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Members | Ask::Snapshot => true,
         _ if S::revision_query().is_none() => true,
         _ if who == Who::Nobody && requires_login(shared) => true,
-        // A cluster without users does not pay a read for each poll, nor does a node's feed.
+        // Neither a cluster without users nor a node's own watch pays a read for each poll.
         Ask::Watch(_) => !matches!(who, Who::User(_)) && was_confirmed_recently(shared),
         _ => who == Who::Node,
     }
@@ -197,12 +197,8 @@ fn unconfirmed<S: StateMachine>(shared: &Shared<S>, ask: &Ask, why: String) -> A
     shared.answer_to_end(end)
 }
 
-/// Checks whether a client may make this request. The node judges requests about nodes here. It
-/// signs commands, queries and watches with the user's id, and the state machine judges those
-/// when it executes them: rights may change until then.
-///
-/// # Errors
-/// The answer to a client that may not ask this.
+/// Authorizes a request, or returns the denial. Commands, queries and watches only get a principal
+/// header: rights may change before the state machine executes them.
 pub(crate) fn check_rights<S: StateMachine>(
     shared: &Shared<S>,
     ask: Ask,
@@ -220,16 +216,15 @@ pub(crate) fn check_rights<S: StateMachine>(
         return Err(Answer::Denied(why));
     }
     if by == By::Nobody {
-        // The state machine would say the same, but for a command it would take an entry in the
-        // log. So those who have not logged in cost the cluster nothing.
+        // The state machine would refuse too, but that would cost a log entry.
         if requires_login(shared) {
             return denied(LOG_IN);
         }
     }
     let judged = match &ask {
-        // Only nodes sign by themselves.
+        // Only nodes may set the principal header.
         Ask::Submit(bytes) | Ask::Query(bytes) | Ask::Watch(bytes) if By::has_signed(bytes) => {
-            return denied("a client cannot sign what it asks for");
+            return denied("a client cannot set the principal of a request");
         }
         Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if by == By::Nobody => return Ok(ask),
         Ask::Submit(command) => return Ok(Ask::Submit(by.sign(command))),

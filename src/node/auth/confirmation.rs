@@ -55,7 +55,7 @@ impl Stale {
 }
 
 /// A read that the caller sends to the leader as a node, and then passes to
-/// [`Hub::finish_confirmation`]. Reads may overlap or get lost.
+/// `Shared::finish_confirmation`. Reads may overlap or get lost.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LeaderRead {
@@ -195,7 +195,7 @@ impl Confirmations {
         }
     }
 
-    /// Ends the requests that can wait no longer.
+    /// Fails the requests that can wait no longer.
     pub fn expire(&self, now: Duration, leader: Result<NodeId, Stale>) {
         let mut failed = Vec::new();
         self.change(|queue| {

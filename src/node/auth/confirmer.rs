@@ -1,5 +1,5 @@
-//! The thread `confirm`: carries the reads of [`confirmation`](super::confirmation) to the leader,
-//! one at a time.
+//! Drives [`confirmation`](super::confirmation). The `confirm` thread sends its reads to the
+//! leader, one at a time.
 
 use std::time::Duration;
 

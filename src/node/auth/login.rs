@@ -1,15 +1,11 @@
-//! Logins: a thread verifies the passwords of those who connect.
+//! Verifies passwords on the `login` thread, because each takes about 20 ms.
 //!
-//! To verify one takes some 20 ms, so no other thread can do it. Who has given the right password
-//! once need not wait for that again: the thread keeps a keyed hash of it. So clients that all come
-//! back after a change of leader are let in at once.
-//!
-//! A wrong password is answered [`WAIT`] after it came, and further ones from the same address
-//! twice as late, and only [`MAX_GUESSES`] of them wait at a time: so nobody guesses quickly. Who
-//! has given the right one before does not wait, whoever guesses at the same address.
+//! Verified passwords are cached as keyed hashes, so reconnects after a failover are fast. A wrong
+//! password is answered after [`WAIT`], further ones from that address after twice as long, and
+//! only [`MAX_GUESSES`] wait at a time. Cached passwords bypass this rate limit.
 //!
 //! Each login first waits for a [confirmation](super::confirmation) that the users are current.
-//! Without one, a right password gives a provisional login, and a wrong one is told to try again.
+//! Without one, a right password gives a provisional login, and a wrong one is told to retry.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
@@ -29,24 +25,22 @@ use crate::node::shared::Shared;
 use crate::users::{User, Who, hash, is_password};
 use crate::wire::handshake::Login;
 
-/// After what time the first wrong password from an address is answered.
+/// The delay for the first wrong password from an address.
 const WAIT: Duration = Duration::from_millis(250);
-/// How often that time doubles at the most. A client that waits for a second would take the node
-/// for a dead one, and never learn that the password is wrong.
+/// How often the delay doubles. After a second a client would time out and miss the error.
 const DOUBLINGS: u32 = 1;
-/// For how long an address counts as one from which somebody guesses.
+/// How long an address's failures are remembered.
 const REMEMBERED: Duration = Duration::from_secs(60);
-/// How many addresses are remembered. Those who guess from more of them have many machines.
+/// Expired addresses are purged above this count.
 const MAX_ADDRESSES: usize = 4096;
-/// How many logins wait for the thread, and how many wrong ones for their answer.
+/// The limits on queued logins, and on delayed refusals.
 const MAX_QUEUED: (usize, usize) = (1024, 1024);
-/// How many wrong passwords from one address wait for their answer. Meanwhile no other one from
-/// there is verified.
+/// With this many delayed refusals, no more passwords from that address are verified.
 const MAX_GUESSES: u32 = 8;
-/// How many right passwords are remembered.
+/// The size of the cache of verified passwords.
 const MAX_PROVED: usize = 4096;
 
-/// Where the event loop leaves logins. Dropping it ends the thread.
+/// The queue to the `login` thread. Dropping it ends the thread.
 pub(crate) struct Logins(Sender<Attempt>);
 
 struct Attempt {
@@ -58,13 +52,12 @@ struct Attempt {
 }
 
 impl Logins {
-    /// The two ends of the way to the thread.
     pub fn new() -> (Self, Authenticator) {
         let (sender, attempts) = bounded(MAX_QUEUED.0);
         (Self(sender), Authenticator::new(attempts))
     }
 
-    /// Leaves a login to the thread, once the users are confirmed or cannot be.
+    /// Queues a login once the users are confirmed, or cannot be.
     pub fn put<S: StateMachine>(
         &self,
         shared: &Shared<S>,
@@ -82,15 +75,14 @@ impl Logins {
                 respond,
             };
             if let Err(error) = attempts.try_send(attempt) {
-                let why = "too many log in at this moment: try again".to_string();
+                let why = "too many concurrent logins: try again".to_string();
                 (error.into_inner().respond)(Err(Denial::NotNow(why)));
             }
         });
     }
 }
 
-/// The address by which those who guess are told apart. In version 6, one machine has all those
-/// that begin with the same eight bytes.
+/// The key for rate limiting. In IPv6, one host may own a whole /64.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         address @ IpAddr::V4(_) => address,
@@ -101,21 +93,18 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Verifies passwords.
 pub(crate) struct Authenticator {
     attempts: Receiver<Attempt>,
-    /// The logins that were wrong and are answered at a later time, with the number by which they
-    /// are found.
+    /// When each delayed refusal is due, and its key in `wrong`.
     due: BinaryHeap<Reverse<(Instant, u64)>>,
     /// Those logins, each with whether there were users when it was verified.
     wrong: HashMap<u64, (Attempt, bool)>,
     last: u64,
-    /// The addresses from which wrong passwords came lately.
     guesses: HashMap<IpAddr, Guesses>,
-    /// The keyed hashes of right passwords, each with its user and what is kept of it.
+    /// Keyed hashes of verified passwords, together with the user's id and stored hash.
     proved: HashSet<(u64, u64)>,
     keys: (RandomState, RandomState),
-    /// What a password is compared with if there is no such user: so that takes as long.
+    /// Verified for unknown users, so that timing does not reveal which users exist.
     dummy_hash: String,
 }
 
@@ -141,7 +130,6 @@ impl Authenticator {
         }
     }
 
-    /// The body of the thread.
     pub fn run<S: StateMachine>(mut self, shared: &Shared<S>) -> Result<(), NodeError> {
         loop {
             let next = self.due.peek().map(|Reverse((due, _))| *due);
@@ -163,7 +151,7 @@ impl Authenticator {
         }
     }
 
-    /// Answers a login that is right, and lets a wrong one wait.
+    /// Accepts a valid login, and delays the refusal of an invalid one.
     fn verify(
         &mut self,
         attempt: Attempt,
@@ -186,7 +174,7 @@ impl Authenticator {
         self.wrong.insert(self.last, (attempt, has_users));
     }
 
-    /// For how long a wrong password from this address waits.
+    /// Counts a wrong password and returns its delay.
     fn wait(&mut self, from: IpAddr, now: Instant) -> Duration {
         let is_over = |guesses: &Guesses| {
             guesses.waiting == 0 && now.saturating_duration_since(guesses.last) > REMEMBERED
@@ -197,8 +185,7 @@ impl Authenticator {
         if self.guesses.get(&from).is_some_and(is_over) {
             self.guesses.remove(&from);
         }
-        // There are hardly more: the thread verifies few passwords in the time for which an address
-        // is remembered.
+        // The map barely exceeds its limit: few passwords can be verified within `REMEMBERED`.
         let guesses = self.guesses.entry(from).or_insert(Guesses {
             count: 0,
             last: now,
@@ -210,8 +197,7 @@ impl Authenticator {
         WAIT * (1 << before.min(DOUBLINGS))
     }
 
-    /// Whether the login has the user's password. If there is no `time` to verify a password, only
-    /// one that was right before counts.
+    /// Whether the password is the user's. Unless `may_hash`, only a cached password counts.
     fn is_right(&mut self, login: &Login, user: Option<&User>, may_hash: bool) -> bool {
         let kept = user.map_or(&self.dummy_hash, |user| &user.password);
         let proof = (user.map(|user| user.id), kept, &login.password);
@@ -228,7 +214,7 @@ impl Authenticator {
         true
     }
 
-    /// Answers the wrong logins whose time has come.
+    /// Sends the refusals that are due.
     fn answer_wrong<S: StateMachine>(&mut self, shared: &Shared<S>) {
         while let Some(Reverse((due, number))) = self.due.peek().copied()
             && due <= sync::now()

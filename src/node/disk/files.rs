@@ -1,6 +1,7 @@
-//! The files of a node, and the work on them that one thread leaves to another: the snapshot thread
-//! and the courier tell the replicator how far it may cut the log on disk, and the replicator
-//! leaves files to the courier to be removed.
+//! Disk state that threads share, and the file work that they hand to each other.
+//!
+//! A new snapshot lets the log writer compact the log, and the log writer leaves the obsolete
+//! segments to the I/O worker. The caller wakes the thread that has the work.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -13,40 +14,33 @@ use crate::raft::{Index, LoggedConfiguration, WriteId};
 use crate::storage::{AddressBook, Snapshots, Spares, Storage, StorageError, Unneeded};
 use crate::wire::client::DiskStatus;
 
-/// Stands for no write.
 const NO_WRITE: WriteId = WriteId::MAX;
 
-/// The files of a node, as the replicator, the courier and the taker of snapshots share them.
 pub(crate) struct Files {
-    /// The snapshots on this node's disk.
     pub snapshots: Snapshots,
 
-    /// Makes the log's next segments ready.
+    /// Preallocates log segments.
     pub spares: Spares,
     /// The size of the log on disk, for the status.
     log_bytes: AtomicU64,
-    /// The replicator may drop the log on disk up to this index, inclusive; 0 if nothing is to be
-    /// dropped.
+    /// The log writer may compact up to this index, inclusive; 0 for nothing.
     cut_to: AtomicU64,
-    /// The write of the log that is under way, or [`NO_WRITE`].
+    /// The log write in flight, or [`NO_WRITE`].
     write: AtomicU64,
     /// Whether a write that waits for space may be tried again.
     may_write_again: AtomicBool,
-    /// How many bytes have been verified since the start, and how many times all of them.
+    /// The scrubber's bytes and complete passes since the start.
     verified_bytes: AtomicU64,
     verified_times: AtomicU64,
-    /// How many bytes are free on the disk; the highest number if that is not known.
+    /// `u64::MAX` if unknown.
     free_bytes: AtomicU64,
-    /// What was found damaged, and is not repaired.
+    /// Corruption that was found and is not repaired yet.
     damage: Mutex<Option<String>>,
-    /// Files that the log needs no more and that the courier has not removed yet. At most one item
-    /// for each snapshot that was taken since.
+    /// Obsolete segments to remove; at most one item for each snapshot.
     unneeded: Mutex<VecDeque<Unneeded>>,
-    /// The pieces of snapshots that clients copy.
     pub backups: BackupQueue,
-    /// The file in which the courier writes down the members.
     address_book: Mutex<AddressBook>,
-    /// The index of the newest committed members, and these, if the courier has to write them.
+    /// The index of the newest committed configuration, and the configuration until it is written.
     members: Mutex<(Index, Option<LoggedConfiguration>)>,
 }
 
@@ -71,8 +65,7 @@ impl Files {
         })
     }
 
-    /// Leaves committed members to the courier, which writes them down. Two threads may come here
-    /// in another order than the one in which they got their news, so older ones do not count.
+    /// Queues members for the address book. Returns false if newer ones have overtaken them.
     pub fn note_members(&self, members: LoggedConfiguration) -> bool {
         let mut newest = self.members.lock();
         let is_newer = members.index > newest.0;
@@ -86,21 +79,19 @@ impl Files {
         self.members.lock().1.take()
     }
 
-    /// Writes the members down. Only the courier does this. If it fails, the node goes on: the
-    /// address book is of use only when the other files are damaged.
+    /// A failure is tolerated: the address book is needed only when other files are damaged.
     pub fn write_members(&self, members: &LoggedConfiguration) {
         if let Err(error) = self.address_book.lock().write(members) {
-            log::warn!("the members are not written down for a later start: {error}");
+            log::warn!("cannot record the members for the next start: {error}");
         }
     }
 
-    /// Writes down that this node asks to be let in, so that it goes on with that after a restart.
-    /// If it fails, the node asks all the same, until it stops.
+    /// Makes the node resume joining after a restart. On failure it still asks until it stops.
     pub fn record_join_request(&self) {
         if let Err(error) = self.address_book.lock().ask() {
             log::warn!(
-                "it is not written down that this node asks to be let in: {error}. If it stops \
-                 before it is let in, start it with --join on an empty data folder"
+                "cannot record the join request: {error}. If this node stops before it has joined, \
+                 start it with --join on an empty data directory"
             );
         }
     }
@@ -113,24 +104,21 @@ impl Files {
         self.log_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// The replicator notes which write is under way, from when the core hands it out until it is
-    /// durable.
+    /// Records the write in flight: handed out by the core and not durable yet.
     pub fn note_write(&self, write: Option<WriteId>) {
         self.write
             .store(write.unwrap_or(NO_WRITE), Ordering::Relaxed);
     }
 
-    /// So many more bytes have been verified.
     pub fn verified(&self, bytes: u64) {
         self.verified_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// All of the log and all snapshots have been verified once more.
+    /// The scrubber has completed a pass.
     pub fn verified_all(&self) {
         self.verified_times.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Something was found damaged, or has been repaired.
     pub fn note_damage(&self, damage: Option<String>) {
         *self.damage.lock() = damage;
     }
@@ -139,15 +127,13 @@ impl Files {
         self.damage.lock().clone()
     }
 
-    /// Looks how much space there is. The courier and the scrubber do this now and then, because
-    /// the operating system may take its time.
+    /// Refreshes the free space. The call may be slow, so only background threads make it.
     pub fn note_free_bytes(&self) {
         let free = self.snapshots.free_bytes().unwrap_or(u64::MAX);
         self.free_bytes.store(free, Ordering::Relaxed);
     }
 
-    /// How the disk is, for the status. `write_ms` is how long the present write has been under
-    /// way.
+    /// `write_ms` is the age of the write in flight.
     pub fn disk_status(&self, write_ms: u64) -> DiskStatus {
         let free = self.free_bytes.load(Ordering::Relaxed);
         DiskStatus {
@@ -160,7 +146,6 @@ impl Files {
         }
     }
 
-    /// How the disk is, for the next tick.
     pub fn disk_state(&self) -> DiskState {
         let write = self.write.load(Ordering::Relaxed);
         DiskState {
@@ -169,8 +154,8 @@ impl Files {
         }
     }
 
-    /// Has the courier and the replicator look whether a full disk has space again. No system tells
-    /// that by itself, so the ticker calls this now and then.
+    /// Allows another try on a full disk, and returns the task to wake. The ticker polls this,
+    /// because the OS does not announce free space.
     pub fn retry_full_disk(&self) -> Option<Task> {
         if self.spares.shortage()?.log_waits {
             self.may_write_again.store(true, Ordering::SeqCst);
@@ -181,14 +166,12 @@ impl Files {
         }
     }
 
-    /// Whether a write that waits for space may be tried again; only once for each
-    /// [`look_for_space`](Self::look_for_space).
+    /// True once for each [`retry_full_disk`](Self::retry_full_disk) that finds a waiting write.
     pub fn take_retry(&self) -> bool {
         self.may_write_again.swap(false, Ordering::SeqCst)
     }
 
-    /// The index up to which, inclusive, the replicator is to drop the log on disk, if there is
-    /// one. The next call returns an index only after another [`cut_log`](Self::cut_log).
+    /// Takes the index, inclusive, that [`cut_log`](Self::cut_log) has set.
     pub fn take_cut(&self) -> Option<Index> {
         match self.cut_to.swap(0, Ordering::SeqCst) {
             0 => None,
@@ -205,13 +188,11 @@ impl Files {
         self.unneeded.lock().pop_front()
     }
 
-    /// Leaves files that the log needs no more to the courier, which removes them.
     pub fn queue_removal(&self, unneeded: Unneeded) {
         self.unneeded.lock().push_back(unneeded);
     }
 
-    /// Called when a new snapshot has its final name: lets the replicator cut the log on disk up to
-    /// where the older of the newest two snapshots ends.
+    /// Allows compaction up to the older of the two newest snapshots.
     pub fn cut_log(&self) {
         let index = self.snapshots.log_needed_behind();
         self.cut_to.fetch_max(index, Ordering::SeqCst);

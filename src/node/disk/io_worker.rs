@@ -1,6 +1,4 @@
-//! Work with files that takes long and that the log's next write does not depend on: sending and
-//! storing parts of snapshots, also for clients that copy them, removing files of the log that are
-//! no longer needed, making the log's next segment ready, writing down the members.
+//! Slow file I/O that neither heartbeats nor log writes may wait for. The thread is `courier`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -14,50 +12,44 @@ use crate::node::snapshot::reader::{ChunkReader, Gone};
 use crate::raft::{EntryId, LoggedConfiguration, Part, PartRequest, StoredSnapshot};
 use crate::storage::{Incoming, Sealed, SnapshotInfo, Snapshots, StorageError, Unneeded};
 
-/// Runs one errand after the other, on a thread of its own, so that neither heartbeats nor the log
-/// wait for them.
+/// Runs background I/O jobs, one at a time.
 #[derive(Default)]
 pub struct IoWorker {
-    /// The errand that the next step runs; `None` if there is no errand.
+    /// The job that the next step runs.
     current: Option<Job>,
-    /// The errands after that one: those that the core handed out at one time. The courier asks the
-    /// core for more only when this queue is empty.
+    /// Jobs from the core. The worker asks for more only when this is empty.
     waiting: VecDeque<Job>,
-    /// The snapshot that is being received: its last entry, and its file as far as it has come.
+    /// The snapshot being received: its last entry and its partial file.
     incoming: Option<(EntryId, Incoming)>,
     reader: ChunkReader,
 }
 
-/// One piece of work with files, which one step runs from its beginning to its end. Between two
-/// steps anything else may happen to the node, a crash included.
+/// The work of one step. Anything may happen between two steps, including a crash.
 enum Job {
-    /// Removes files of the log that the snapshots cover.
+    /// Removes log segments that the snapshots cover.
     Remove(Unneeded),
-    /// Makes a little more of the log's next segment ready.
+    /// Preallocates a little more of the next log segment.
     MakeSpare,
-    /// Writes the members of the cluster down, for a start at which the log cannot be read.
+    /// Writes the address book, for a start with an unreadable log.
     NoteMembers(LoggedConfiguration),
-    /// Reads a piece of a snapshot for a client that makes a backup.
+    /// Reads a snapshot chunk for a client's backup.
     Backup(BackupRead),
-    /// Reads a part of a snapshot and sends it to the follower that needs it.
+    /// Reads a snapshot chunk and sends it to a follower.
     Send(PartRequest),
-    /// Stores a part of a snapshot that the leader has sent.
+    /// Stores a snapshot chunk from the leader.
     Store(Part),
-    /// All parts of a snapshot have come: verifies the file and makes it durable.
+    /// Verifies and syncs a completely received snapshot.
     Seal(EntryId, Incoming),
-    /// Gives the file its final name, durably, and tells the core, which then has the state machine
-    /// take over the state.
+    /// Durably gives the file its final name, and tells the core to install it.
     Place(EntryId, Sealed),
 }
 
 impl IoWorker {
-    /// Runs the errand that is under way, and chooses the next one. Returns false if there is no
-    /// next one.
+    /// Runs the current job and chooses the next. Returns false if there is none.
     ///
     /// # Errors
-    /// [`NodeError::Storage`] if files of the log cannot be removed: then the disk has failed, and
-    /// the node must stop. If another errand fails, the node goes on: nothing that was acknowledged
-    /// depends on it.
+    /// [`NodeError::Storage`] if log segments cannot be removed; the node must stop. Other failures
+    /// are tolerated, because nothing acknowledged depends on those jobs.
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>) -> Result<bool, NodeError> {
         let follow_up = match self.current.take() {
             Some(job) => self.run_job(shared, job)?,
@@ -70,7 +62,7 @@ impl IoWorker {
         Ok(self.current.is_some())
     }
 
-    /// If the next step gives a received snapshot its final name, the last entry of that snapshot.
+    /// The last entry of the received snapshot that the next step renames, if any.
     pub fn placing(&self) -> Option<EntryId> {
         match self.current {
             Some(Job::Place(last, _)) => Some(last),
@@ -78,7 +70,7 @@ impl IoWorker {
         }
     }
 
-    /// Whether there is an errand under way.
+    /// Whether there is a job to run.
     pub fn is_busy(&self) -> bool {
         self.current.is_some()
     }
@@ -88,8 +80,7 @@ impl IoWorker {
         matches!(self.current, Some(Job::Remove(_)))
     }
 
-    /// Chooses the next errand. To remove files comes first: if the disk is full, only that makes
-    /// room for the other errands.
+    /// Removal comes first: on a full disk, it makes room for the other jobs.
     fn next<S: StateMachine>(&mut self, shared: &Shared<S>) -> Option<Job> {
         if let Some(unneeded) = shared.files.next_unneeded() {
             return Some(Job::Remove(unneeded));
@@ -100,9 +91,8 @@ impl IoWorker {
             let to_store = errands.to_store.into_iter().map(Job::Store);
             self.waiting = to_send.chain(to_store).collect();
         }
-        // Parts come before segments: a follower waits for the part, but the log needs the next
-        // segment only when the present one is full. If the segment is not ready then, the writer
-        // of the log makes it.
+        // Chunks come before preallocation: a follower is waiting, while the log writer can create
+        // a missing segment itself.
         let spare = shared.files.spares.are_wanted().then_some(Job::MakeSpare);
         let members = || shared.files.next_members().map(Job::NoteMembers);
         let backup = || shared.files.backups.next().map(Job::Backup);
@@ -110,7 +100,7 @@ impl IoWorker {
         own.or_else(backup)
     }
 
-    /// Runs an errand. Returns the errand that has to follow it at once, if there is one.
+    /// Returns the job that must follow at once, if any.
     fn run_job<S: StateMachine>(
         &mut self,
         shared: &Shared<S>,
@@ -126,10 +116,10 @@ impl IoWorker {
             Job::MakeSpare => {
                 let was_short = shared.files.spares.shortage().is_some();
                 match shared.files.spares.make() {
-                    // A disk that stays full is in the log once.
+                    // A disk that stays full is logged once.
                     Err(StorageError::NoSpace { .. }) if was_short => {}
                     Err(error) => {
-                        log::warn!("the log's next segment is not ready ahead of time: {error}");
+                        log::warn!("cannot preallocate the next log segment: {error}");
                     }
                     Ok(()) => {}
                 }
@@ -179,8 +169,7 @@ impl IoWorker {
         }
     }
 
-    /// Writes a part to the file of its snapshot. After an error the file is dropped, and the
-    /// leader has to send the snapshot from the start.
+    /// Writes a chunk. An error drops the file, and the leader must restart the transfer.
     pub(crate) fn store(
         &mut self,
         files: &Snapshots,
@@ -204,7 +193,7 @@ impl IoWorker {
         (last, stored)
     }
 
-    /// The body of the courier's thread: runs errands until the node stops.
+    /// Runs until the node stops.
     pub(crate) fn run<S: StateMachine>(
         mut self,
         shared: &Shared<S>,
@@ -219,7 +208,7 @@ impl IoWorker {
     }
 }
 
-/// How much of a snapshot's file there is after a part was stored.
+/// The state of a snapshot file after a chunk was stored.
 pub(crate) enum Stored {
     /// The file holds the bytes up to this offset, and more are to come.
     Partly(u64),
@@ -229,10 +218,8 @@ pub(crate) enum Stored {
     Whole(SnapshotInfo),
 }
 
-/// Judges a snapshot that was to get its final name. If it was refused because this disk has a
-/// newer snapshot or the same one, the snapshot on the disk counts as the one that has arrived.
-/// This happens if the core could not install it when it came. If it were reported as an error, the
-/// leader would send the snapshot again and again.
+/// Treats a superseded snapshot as the arrival of the newest one on disk, which the core could not
+/// install earlier. An error would make the leader resend forever.
 pub(crate) fn or_newest(
     files: &Snapshots,
     result: Result<SnapshotInfo, StorageError>,
@@ -243,14 +230,14 @@ pub(crate) fn or_newest(
     }
 }
 
-/// Tells the core how far the file of the snapshot up to `last` is.
+/// Reports the progress of the snapshot up to `last` to the core.
 fn report_stored<S: StateMachine>(
     shared: &Shared<S>,
     last: EntryId,
     stored: Result<Stored, StorageError>,
 ) {
     match stored {
-        // The core hears of a complete file only when it is verified and under its final name.
+        // The core is told only after verification and the rename.
         Ok(Stored::Complete(_)) => {}
         Ok(Stored::Partly(received)) => {
             shared.update_and_send(|replica| replica.part_stored(last, received))
@@ -266,13 +253,12 @@ fn report_stored<S: StateMachine>(
             shared.update_and_send(|replica| replica.install(stored_as(info)));
         }
         Err(error) => {
-            log::error!("cannot take in the leader's snapshot: {error}");
+            log::error!("cannot store the leader's snapshot: {error}");
             shared.update_and_send(|replica| replica.part_stored(last, 0));
         }
     }
 }
 
-/// Converts the description of a snapshot on disk to the one that the core uses.
 pub(crate) fn stored_as(info: SnapshotInfo) -> StoredSnapshot {
     StoredSnapshot {
         meta: info.meta,

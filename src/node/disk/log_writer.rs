@@ -1,4 +1,5 @@
-//! Writing the log, and sending the messages that had to wait for the write.
+//! Writes and syncs the local log, and sends the messages around each write. The thread is
+//! `replicator`.
 
 use std::sync::Arc;
 
@@ -13,13 +14,12 @@ use crate::node::{NodeError, apply_loop};
 use crate::raft::Write;
 use crate::storage::{Storage, StorageError};
 
-/// Writes the log, one write after the other. All entries that are proposed or received while one
-/// write is under way go into the next write together (group commit).
+/// Writes the log with group commit: entries that arrive during one write share the next.
 pub struct LogWriter {
     storage: Storage,
     /// The write that the core has handed out and that is not durable yet.
     in_flight: Option<Write>,
-    /// Whether the write that is under way waits for space on the disk.
+    /// Whether that write waits for disk space.
     waits: bool,
 }
 
@@ -32,13 +32,13 @@ impl LogWriter {
         }
     }
 
-    /// The write that the next step brings to the disk, if there is one.
+    /// The write that the next step makes durable.
     pub fn under_way(&self) -> Option<&Write> {
         self.in_flight.as_ref()
     }
 
-    /// Whether the write that is under way waits for space on the disk. Of such a write term and
-    /// vote are durable, and nothing of its entries is written.
+    /// Whether the write waits for disk space. Its term and vote are durable, its entries
+    /// unwritten.
     pub fn waits_for_space(&self) -> bool {
         self.waits
     }
@@ -48,20 +48,17 @@ impl LogWriter {
         &mut self.storage
     }
 
-    /// Brings the write that is under way to the disk, reports it as durable, and takes the next
-    /// one. In the same step the messages leave that waited for the disk, and so do the entries of
-    /// the next write, before that write begins: the followers write at the same time as this node
-    /// (thesis 10.2.1). Returns false if there is nothing to write, or no space for it: then the
-    /// same write is tried again later, when [`Task::Replicate`](crate::node::nudge::Task::Replicate)
-    /// is woken.
+    /// Makes the current write durable, sends the messages that waited for it, and takes the next
+    /// write. Its entries are sent first, so followers write in parallel (Raft thesis, 10.2.1).
+    /// Returns false if there is no write, or no space until [`Task::Replicate`] is woken again.
     ///
     /// # Errors
-    /// [`NodeError::Storage`] if the disk failed. The node must stop: after a failed sync it is not
-    /// known what the disk holds, and another sync may report success for data that was lost.
+    /// [`NodeError::Storage`] if the disk failed. The node must stop: a retried sync may report
+    /// success for lost data.
     pub fn step<S: StateMachine>(&mut self, shared: &Arc<Shared<S>>) -> Result<bool, NodeError> {
         self.in_flight = match self.in_flight.take() {
             None => shared.next_write(),
-            // Whatever else wakes the replicator, a full disk is not asked more often than that.
+            // A full disk is retried only when the ticker allows it.
             Some(write) if self.waits && !shared.files.take_retry() => Some(write),
             Some(write) => self.try_to_write(shared, write)?,
         };
@@ -72,8 +69,7 @@ impl LogWriter {
         Ok(self.in_flight.is_some() && !self.waits)
     }
 
-    /// Makes a write durable, if there is space for it. Returns the next one, or the same one if
-    /// there is no space.
+    /// Returns the next write, or the same one if the disk is full.
     fn try_to_write<S: StateMachine>(
         &mut self,
         shared: &Arc<Shared<S>>,
@@ -111,7 +107,7 @@ impl LogWriter {
             entries: write.entries.len(),
         });
         if let Some(written) = &written {
-            // Before the requests are answered that have waited for this write.
+            // Before the replies, so that the slow request log can blame this write.
             shared.slow_log.wrote(written);
         }
         if shared.files.spares.are_wanted() {
@@ -126,9 +122,8 @@ impl LogWriter {
         Ok(next)
     }
 
-    /// Drops the part of the log on disk that the snapshots cover, and notes the log's size for the
-    /// status. This is done after each write, even if another write waits: two groups of clients
-    /// that take turns can keep a write waiting for hours, and the log would fill the disk.
+    /// Drops the segments that snapshots cover, and records the log's size. Runs after every write:
+    /// under steady load the writer is never idle, and the log would fill the disk.
     fn compact<S: StateMachine>(&mut self, shared: &Shared<S>) {
         if let Some(index) = shared.files.take_cut() {
             let unneeded = self.storage.let_go_if_covered(index);
@@ -140,7 +135,7 @@ impl LogWriter {
         shared.files.note_log_bytes(self.storage.log_bytes());
     }
 
-    /// The body of the replicator's thread: writes the log until the node stops.
+    /// Runs until the node stops.
     pub(crate) fn run<S: StateMachine>(
         mut self,
         shared: &Arc<Shared<S>>,

@@ -1,21 +1,15 @@
-//! Verifying the node's files while it runs, and repairing what has gone bad.
+//! Verifies the node's files in the background, and repairs corruption.
 //!
-//! All of the log and all snapshots are read once in a [period](crate::node::Config::scrub), a little at
-//! a time. Nothing else reads the log while a node runs: followers that lag are sent entries from
-//! memory, or a snapshot, which is verified as a whole before its first part leaves.
+//! Nothing else reads the log while a node runs, so the scrubber reads it and all snapshots once a
+//! [period](crate::node::Config::scrub). Repair uses the state in memory, and needs no peer:
 //!
-//! What is found is repaired from the state in memory, which no flipped bit on the disk has
-//! touched. The node need not stop for that, nor does it need the other nodes:
-//! - *A damaged snapshot* is set aside, and another one is taken.
-//! - *A damaged segment* is needed as long as the older of the two snapshots does not cover it. So
-//!   snapshots are taken until the segment is cut off the log: two, with at least one command
-//!   between them. The segment that is being written is given up: the log goes on in the next one.
+//! - A damaged snapshot is set aside, and another is taken.
+//! - A damaged segment is compacted away, which takes two snapshots with a command between them. If
+//!   it is the active segment, the log moves on to the next.
 //!
-//! Until then the entries in the segment are on one disk fewer than they should be, and the node
-//! would not start again from its folder. So a leader hands over as soon as it finds damage in its
-//! log, if another voter can take over. If no snapshot can be taken, the disk is past help: the
-//! node stops with the error of the damage, and its next start has to get the state from the
-//! others.
+//! Until then those entries have one copy fewer and the node could not restart, so a leader
+//! transfers leadership if it can. If snapshots keep failing, the node stops with the corruption
+//! error, and its next start must get the state from its peers.
 
 use std::time::Duration;
 
@@ -27,23 +21,20 @@ use crate::node::shared::Shared;
 use crate::raft::Index;
 use crate::storage::{DamagedPart, Scrub, Scrubbed, StorageError};
 
-/// The most bytes that are read in a second, however large the folder is and short the period.
 const MAX_BYTES_PER_SECOND: u64 = 32 << 20;
 
-/// A wait is at most this fraction (one part in so many) of the period. So a small folder is read
-/// more often than asked for, and one that has grown is not waited for too long.
+/// A wait is at most the period divided by this, so a directory that grows is noticed soon.
 const LONGEST_WAIT: u32 = 1000;
 
-/// How often the node looks whether a damaged part has gone out of use.
 const REPAIR_POLL: Duration = Duration::from_millis(500);
 
 /// How many snapshots in a row may fail before the node stops.
 const ATTEMPTS: u32 = 10;
 
-/// Reads the node's files again and verifies them.
+/// Verifies the node's files.
 pub struct Scrubber {
     scrub: Scrub,
-    /// In which time all files are read once; `None`: they are not.
+    /// The duration of one pass; `None` disables scrubbing.
     period: Option<Duration>,
     repair: Option<Repair>,
 }
@@ -52,7 +43,7 @@ pub struct Scrubber {
 struct Repair {
     part: DamagedPart,
     error: StorageError,
-    /// The newest snapshot when one was asked for last.
+    /// The newest snapshot's index when another was last requested.
     asked: Option<Index>,
     /// How many snapshots in a row have failed.
     failed: u32,
@@ -67,11 +58,11 @@ impl Scrubber {
         }
     }
 
-    /// Reads a little more, or goes on with a repair. Returns how long to wait before the next
-    /// step; `None` if nothing is to be read.
+    /// Verifies a little more, or continues a repair. Returns the delay until the next step; `None`
+    /// if scrubbing is disabled.
     ///
     /// # Errors
-    /// [`NodeError::Storage`] with what is damaged, if it cannot be repaired: the node must stop.
+    /// [`NodeError::Storage`] if corruption cannot be repaired. The node must stop.
     pub fn step<S: StateMachine>(
         &mut self,
         shared: &Shared<S>,
@@ -93,7 +84,7 @@ impl Scrubber {
                 period / LONGEST_WAIT
             }
             Scrubbed::Unread(error) => {
-                log::warn!("a file could not be verified, as it could not be read: {error}");
+                log::warn!("cannot read a file to verify it: {error}");
                 period / LONGEST_WAIT
             }
             Scrubbed::Damaged(part, error) => {
@@ -103,7 +94,7 @@ impl Scrubber {
         }))
     }
 
-    /// How long to wait after so many bytes, so that all files take the whole period.
+    /// The delay that spreads a pass over the period.
     fn wait_after(&self, bytes: u64, period: Duration) -> Duration {
         let all = self.scrub.bytes().max(bytes).max(1);
         let budget = period.mul_f64(bytes as f64 / all as f64);
@@ -117,7 +108,7 @@ impl Scrubber {
         error: StorageError,
         shared: &Shared<S>,
     ) {
-        log::error!("found while the files were verified: {error}");
+        log::error!("the scrubber found corruption: {error}");
         shared.files.note_damage(Some(error.to_string()));
         match part {
             DamagedPart::Segment(number) => {
@@ -149,8 +140,7 @@ impl Scrubber {
         });
     }
 
-    /// Asks for snapshots until the damaged part is not used any more, and another snapshot is
-    /// there in the place of a damaged one.
+    /// Requests snapshots until the damaged file is obsolete or replaced.
     fn continue_repair<S: StateMachine>(
         &mut self,
         mut repair: Repair,
@@ -164,7 +154,7 @@ impl Scrubber {
             DamagedPart::Snapshot(last) => newest >= last.index,
         };
         if is_repaired {
-            log::info!("repaired: what was damaged is not used any more");
+            log::info!("repaired: the damaged file is no longer used");
             shared.files.note_damage(None);
             return Ok(Duration::ZERO);
         }
@@ -188,7 +178,7 @@ impl Scrubber {
         Ok(REPAIR_POLL)
     }
 
-    /// The body of the scrubber's thread: verifies files until the node stops, at a low priority.
+    /// Runs at low priority until the node stops.
     pub(crate) fn run<S: StateMachine>(
         mut self,
         shared: &Shared<S>,
@@ -196,7 +186,7 @@ impl Scrubber {
     ) -> Result<(), NodeError> {
         sync::lower_priority();
         if let Some(period) = self.period {
-            // A node that starts has other things to do, and has just verified its files.
+            // Startup has just verified the files.
             nudged.wait_for(period / LONGEST_WAIT);
         }
         while !shared.is_stopping() {

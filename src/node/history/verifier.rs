@@ -175,7 +175,7 @@ impl Verifier {
             .map_or(Ok(()), Err)
     }
 
-    /// The body of the thread `verify`.
+    /// Runs until the node stops.
     pub(in crate::node) fn run<S: StateMachine>(
         mut self,
         shared: &Shared<S>,

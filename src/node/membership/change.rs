@@ -1,12 +1,9 @@
-//! Changes of members that operators and nodes ask for.
+//! The leader's side of membership changes.
 //!
-//! The core judges a change by what is in the log. Two things it cannot know, and they are found
-//! out here, before it is asked: which data folder is behind an address, and whether the node there
-//! is of this cluster at all. A wrong address must not get into the log: as a voter it would count
-//! towards every majority and never answer.
-//!
-//! To ask an address takes time, and leadership may be lost meanwhile. So the core is asked twice:
-//! whether it would make the change at all, and then to make it.
+//! The core validates a change against the log, but cannot know which node and data directory are
+//! behind an address. A wrong address must stay out of the log: as a voter it would count towards
+//! every quorum and never answer. So the leader probes the address first. Leadership may be lost
+//! meanwhile, so the core checks the change both before and after the probe.
 
 use std::sync::Arc;
 
@@ -25,20 +22,20 @@ use crate::wire::client::{Answer, Doubt};
 use crate::wire::handshake::PeerWelcome;
 use crate::wire::members::{ChangeRequest, JoinRequest};
 
-/// How many addresses may be probed at a time. Further requests are told to try again later.
+/// The limit on concurrent probes. Further requests are refused as busy.
 const MAX_PROBES: u64 = 8;
 
-/// Stands for a folder that is not known yet; no folder has this number.
+/// A placeholder until the probe answers; no data directory has this id.
 const NO_FOLDER: FolderId = 0;
 
-/// A change that gives a node an address: who answers there has to be found out first.
+/// A change that names an address, which must be probed first.
 #[derive(Clone)]
 struct Target {
     id: NodeId,
     kind: Kind,
-    /// `None`: the address that the member has.
+    /// `None` keeps the member's address.
     address: Option<String>,
-    /// The folder that must answer, if that is known: who asks for itself has named it.
+    /// The data directory that must answer; a join request names it.
     folder: Option<FolderId>,
     force: bool,
 }
@@ -48,8 +45,7 @@ enum Kind {
     Add(MemberRole),
     Replace,
     Move,
-    /// A node asks for itself: what it needs depends on whether its id is a member's. If it only
-    /// wants its place back it is not added.
+    /// A node's own request: replaces the member with its id, or adds it unless `only_back`.
     Join {
         role: MemberRole,
         only_back: bool,
@@ -88,23 +84,21 @@ enum Refused {
 }
 
 impl Refused {
-    /// A node wants its place back, and its id has none.
     fn removed(target: &Target) -> Self {
         let (id, address) = (target.id, target.address.as_deref().unwrap_or("HOST:PORT"));
         Self::Reason(format!(
-            "node {id} was removed: it is no member any more, and does not come back by itself. To \
-             let it in again, run `kvcli member add {id}={address}`"
+            "node {id} was removed and cannot rejoin by itself. To add it again, run `kvcli member \
+             add {id}={address}`"
         ))
     }
 
-    /// The node cannot execute what the log may hold.
     fn older(id: NodeId, level: u32, too_old: TooOld) -> Self {
         match too_old {
             TooOld::NotKnownYet => Self::Ended(End::Busy),
             TooOld::Older { needed } => Self::Reason(format!(
-                "node {id} runs an older version than this cluster: it can execute commands up to \
-                 level {level}, and level {needed} is in force. Start it with the version that the \
-                 other nodes run"
+                "node {id} runs an older version than this cluster: it supports cluster version \
+                 {level}, and {needed} is required. Start it with the version that the other nodes \
+                 run"
             )),
         }
     }
@@ -113,20 +107,18 @@ impl Refused {
         match error {
             ChangeError::NotLeader => Self::Ended(replica.not_leader()),
             ChangeError::Busy | ChangeError::HandingOver { .. } => Self::Ended(End::Busy),
-            // A plain configuration, such as the one with the founders' folders, is committed a
-            // round trip later: the client asks again.
+            // A non-joint configuration commits within a round trip, so the client retries.
             ChangeError::UnderWay { joint: false, .. } => Self::Ended(End::Busy),
             _ => Self::Reason(error.to_string()),
         }
     }
 }
 
-/// What comes before a change that gives a node an address.
+/// The result of checking a change before its probe.
 enum Precheck {
-    /// Nothing: this is what has become of it.
+    /// No probe is needed.
     Ended(Result<Changed, Refused>),
-    /// The address is probed. If nobody answers there as expected, and there is a refusal already
-    /// that depends on who answers, that one tells more.
+    /// If the probe fails, `refusal` is the more helpful error to report.
     Probe {
         target: Target,
         address: String,
@@ -180,7 +172,7 @@ pub fn join<S: StateMachine>(
 
 fn begin<S: StateMachine>(shared: &Arc<Shared<S>>, target: Target, respond: AnswerCallback) {
     if target.id == 0 {
-        return respond(Answer::Invalid("0 is no node id".to_string()));
+        return respond(Answer::Invalid("0 is not a node id".to_string()));
     }
     if let Some(Err(reason)) = target.address.as_deref().map(check_address) {
         return respond(Answer::Invalid(reason));
@@ -206,7 +198,7 @@ fn probe<S: StateMachine>(
         return respond(Answer::Busy);
     };
     let (id, at) = (target.id, address.clone());
-    // The node may stop meanwhile, and its folder must not stay in use for that long.
+    // A slow probe must not keep a stopped node's data directory locked.
     let weak = Arc::downgrade(shared);
     let then = move |answered: Result<PeerWelcome, String>| {
         drop(permit);
@@ -226,7 +218,7 @@ fn probe<S: StateMachine>(
     shared.transport().probe(id, &at, Box::new(then));
 }
 
-/// The folder that answers at an address, if it may come into the cluster.
+/// The probed node's data directory, if the node may join.
 fn vet<S: StateMachine>(
     shared: &Shared<S>,
     target: &Target,
@@ -243,8 +235,7 @@ fn vet<S: StateMachine>(
     here.vet(target, address, welcome)
 }
 
-/// Makes the change for a node that has answered with this folder, and with the newest level
-/// whose commands it can execute.
+/// Makes the change for a probed node that supports cluster versions up to `level`.
 fn admit<S: StateMachine>(
     shared: &Shared<S>,
     target: &Target,
@@ -254,7 +245,7 @@ fn admit<S: StateMachine>(
 ) -> Answer {
     let change = target.change(folder, address);
     let result = shared.update_and_send(|replica| {
-        // Under one lock: the level is raised by this very node, and not in between.
+        // Under one lock, so that this leader cannot raise the version in between.
         let check_new_member = replica.check_new_member(level);
         check_new_member.map_err(|too_old| Refused::older(target.id, level, too_old))?;
         let changed = replica.change(&change, target.force);
@@ -263,7 +254,6 @@ fn admit<S: StateMachine>(
     answer_to_change(shared, result)
 }
 
-/// Makes a change, or says why not.
 fn make<S: StateMachine>(shared: &Shared<S>, change: &Change, force: bool) -> Answer {
     let result = shared.update_and_send(|replica| {
         let changed = replica.change(change, force);
@@ -294,7 +284,7 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     let known = member.and_then(|member| member.folder);
     if let Kind::Join { role, only_back } = target.kind {
         if known.is_some() && known == target.folder {
-            // It has its place. Where it is reached is a matter of `member move`.
+            // Already a member. Only `member move` changes its address.
             let index = replica.raft().configuration().index;
             let is_new = false;
             return Precheck::Ended(Ok(Changed { index, is_new }));
@@ -308,8 +298,8 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     let Some(address) = target.address.clone().or(member.map(|m| m.address.clone())) else {
         return refused(replica, ChangeError::NotMember(target.id));
     };
-    // As long as nobody has answered, the member's own folder stands for the one behind the
-    // address. For a new node, and for one that takes another one's place, one that nobody has.
+    // Until the probe answers, assume the member's own directory, or an unused id for a new or
+    // replacing node.
     let stand_in = match target.kind {
         Kind::Replace => None,
         _ => known,
@@ -317,8 +307,8 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     let stand_in = target.folder.or(stand_in).unwrap_or(NO_FOLDER);
     let change = target.change(stand_in, &address);
     let is_done = change.applied_to(&now).as_ref() == Ok(&now);
-    // A change tells the leader of a cluster that is being founded that it is time to enter the
-    // folders into the log. It is never made before that, whatever it says.
+    // In a founding cluster, any change first makes the leader log the founders' directories; the
+    // change itself is not made yet.
     let judged = if is_done || now.is_founding() {
         match replica.change(&change, target.force) {
             Ok(changed) => return Precheck::Ended(Ok(changed)),
@@ -329,8 +319,7 @@ fn precheck<W>(replica: &mut Replica<W>, mut target: Target) -> Precheck {
     };
     let refusal = match judged {
         Ok(()) => None,
-        // If the very folder answers that has the place already, there is nothing to refuse: the
-        // request is a repetition.
+        // If the member's own directory answers, the request is a harmless retry.
         Err(error @ (ChangeError::StillAlive { .. } | ChangeError::UnderWay { .. }))
             if stand_in == NO_FOLDER && known.is_some() =>
         {
@@ -353,7 +342,7 @@ struct Identity<'a> {
 }
 
 impl Identity<'_> {
-    /// The folder that answers at an address, if it may come into the cluster.
+    /// The probed node's data directory, if the node may join.
     fn vet(
         &self,
         target: &Target,
@@ -376,23 +365,24 @@ impl Identity<'_> {
         }
         if welcome.lineage != 0 && welcome.lineage != self.lineage {
             return Err(format!(
-                "the data folder of node {id} at {address} belongs to another cluster with the \
-                 same name: give the node an empty folder"
+                "the data directory of node {id} at {address} belongs to another cluster with the \
+                 same name: give the node an empty directory"
             ));
         }
         let is_ours = welcome.is_blank || welcome.lineage == self.lineage;
         if !is_ours && !matches!(target.kind, Kind::Move) {
             return Err(format!(
-                "the data folder of node {id} at {address} is not empty, and not known to be of \
-                 this cluster: give the node an empty folder, and start it with --join"
+                "the data directory of node {id} at {address} is not empty, and not known to \
+                 belong to this cluster: give the node an empty directory, and start it with \
+                 --join"
             ));
         }
         if target.folder.is_none_or(|folder| folder == welcome.folder) {
             Ok(welcome.folder)
         } else {
             Err(format!(
-                "at {address} node {id} answers with another data folder than the one that asks \
-                 to be let in: check the node's --address, and that it runs only once"
+                "at {address} node {id} answers with another data directory than the one that \
+                 asked to join: check the node's --address, and that it runs only once"
             ))
         }
     }
@@ -460,7 +450,7 @@ mod tests {
         }
         let join = target(Kind::Replace, Some(45));
         let refused = HERE.vet(&join, "h:1", &blank()).expect_err("another one");
-        assert!(refused.contains("another data folder"), "{refused}");
+        assert!(refused.contains("another data directory"), "{refused}");
     }
 
     #[test]

@@ -1,11 +1,8 @@
-//! How a node with a new data folder comes into a cluster that exists: it asks to be let in.
+//! Joins an existing cluster with a new data directory.
 //!
-//! The node has nothing to say: it has no log, and its folder counts for nobody. So it does not act
-//! on what the others do, it asks the leader to change the members, as an operator would. From then
-//! on the leader sends it the log, and makes it a voter once it has caught up.
-//!
-//! The thread `join` asks until the node finds itself in a committed configuration. To repeat the
-//! request is safe: the leader makes the change once.
+//! The `join` thread asks the leader for a membership change, as an operator would, until the node
+//! is in a committed configuration. The request is idempotent. The leader then sends the log, and
+//! promotes the node once it has caught up.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,31 +18,29 @@ use crate::raft::{FolderId, LoggedConfiguration, NodeId, Raft};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::JoinRequest;
 
-/// How long one node may take to answer: longer than a leader takes to probe an address.
+/// Longer than the leader's probe takes.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// How many addresses are remembered, and how many reasons.
+/// The limit on remembered addresses, and on remembered reasons.
 const MAX_REMEMBERED: usize = 32;
 
-/// Asks to be let in.
 pub(crate) struct Joiner {
     request: JoinRequest,
     config: Config,
-    /// Whether to ask at once. Else only when another node says that the cluster exists: this node
-    /// may as well be one of those that found it.
+    /// If false, the node may be a founder, and asks only once a peer says that the cluster exists.
     at_once: bool,
     addresses: Addresses,
-    /// How long to wait before the nodes are asked again.
+    /// The backoff between rounds.
     pause: Duration,
-    /// Why the node was not let in so far. Each reason is logged once.
+    /// The refusals so far. Each is logged once.
     reasons: BTreeSet<String>,
 }
 
-/// Whom to ask: the nodes that were named, and leaders that these have named.
+/// The configured addresses, and the leaders that they have named.
 struct Addresses {
     all: Vec<String>,
-    /// Those that are still to be asked in this round, the next one last.
+    /// Those still to ask in this round, in reverse order.
     left: Vec<String>,
 }
 
@@ -54,7 +49,7 @@ struct Addresses {
 enum Next {
     /// The change is in the leader's log.
     Accepted,
-    /// Another node may know more. `None`: nothing is worth a line in the log.
+    /// Ask the next node, and log the reason if there is one.
     Other(Option<String>),
     /// No other node will answer otherwise in this round.
     Later(Option<String>),
@@ -72,8 +67,7 @@ impl Addresses {
         self.left = self.all.iter().rev().cloned().collect();
     }
 
-    /// A node has named the leader: it is asked next, and first in later rounds. If it was asked in
-    /// this round already it is not asked again, so that a round ends.
+    /// Asks the leader next, and first in later rounds; but once a round, so that rounds end.
     fn leader_is(&mut self, address: String, asked: &BTreeSet<String>) {
         self.all.retain(|known| *known != address);
         self.all.insert(0, address.clone());
@@ -86,8 +80,7 @@ impl Addresses {
 }
 
 impl Joiner {
-    /// What a node with these settings does whose folder has no logged configuration: `None` if it
-    /// waits for an operator.
+    /// For a directory without a logged configuration; `None` if the node waits for an operator.
     pub fn of(config: &Config, folder: FolderId) -> Option<Self> {
         let address = config.advertised_address(None)?;
         let at_once = !config.join.is_empty();
@@ -114,9 +107,8 @@ impl Joiner {
         })
     }
 
-    /// What a node does whose folder has taken the place of a damaged one, or asked before: it asks
-    /// the `members` that it knows of, and those that it was told of. `None` if it waits for an
-    /// operator. If its id `had_place` in a committed configuration, it only wants that back.
+    /// For a directory that replaces a damaged one, or has an unfinished join; `None` if the node
+    /// waits for an operator. An id that `was_member` asks to be replaced, never to be added.
     pub fn rejoining(
         config: &Config,
         folder: FolderId,
@@ -126,8 +118,7 @@ impl Joiner {
         let own = members.configuration.contact(config.id);
         let own = own.map(|member| member.address.clone());
         let own = own.filter(|address| !address.is_empty());
-        // Who has told the node to join has said where it is. Its id may have another address in
-        // what the node knows: that of the folder whose place it is to take.
+        // With `--join` the configured address counts: the logged one may be the old directory's.
         let told = config
             .advertised_address(None)
             .filter(|_| !config.join.is_empty());
@@ -150,10 +141,10 @@ impl Joiner {
         })
     }
 
-    /// The body of the thread `join`: asks until the node is a member, or stops.
+    /// Asks until the node is a member or stops.
     pub fn run<S: StateMachine>(mut self, shared: &Shared<S>) -> Result<(), NodeError> {
         if !self.at_once {
-            // Whoever joins is nobody's witness, also after a crash.
+            // A joining node must not witness founders, even after a crash.
             let must_join = || shared.membership.must_join();
             shared.wait_until(Duration::MAX, |replica| {
                 must_join() || is_member(replica.raft())
@@ -162,7 +153,7 @@ impl Joiner {
                 return Ok(());
             }
             log::info!(
-                "the cluster exists and has node {} with another data folder: this node asks to \
+                "the cluster exists and has node {} with another data directory: this node asks to \
                  take its place",
                 self.request.id
             );
@@ -180,7 +171,7 @@ impl Joiner {
         Ok(())
     }
 
-    /// Asks one node after the other, until one has let this node in or says that nobody will.
+    /// Asks each node in turn, until one accepts or gives a final refusal.
     fn round<S: StateMachine>(&mut self, shared: &Shared<S>) {
         let mut asked = BTreeSet::new();
         self.addresses.begin_round();
@@ -227,21 +218,21 @@ impl Joiner {
         }
     }
 
-    /// Logs a reason that has not passed after a second, and that is another one than before.
+    /// Logs each distinct reason once, after the backoff has reached its maximum.
     fn note(&mut self, reason: Option<String>) {
         let Some(reason) = reason.filter(|_| self.pause == LONGEST_PAUSE) else {
             return;
         };
-        // How long ago somebody was heard, or how many entries are to come, makes no other reason.
+        // Reasons that differ only in numbers are the same.
         let mut kind = reason.clone();
         kind.retain(|letter| !letter.is_ascii_digit());
         if self.reasons.len() < MAX_REMEMBERED && self.reasons.insert(kind) {
-            log::warn!("this node is not let in yet: {reason}. It goes on asking");
+            log::warn!("this node has not joined yet: {reason}. Retrying");
         }
     }
 }
 
-/// Whether a committed configuration has this node with this folder.
+/// Whether a committed configuration has this node with this directory.
 fn is_member(raft: &Raft) -> bool {
     let committed = raft.committed_configuration();
     let configuration = &committed.configuration;
@@ -249,16 +240,16 @@ fn is_member(raft: &Raft) -> bool {
     committed.index > 0 && members.any(|member| configuration.seats(member, raft.member()))
 }
 
-/// Says once whom a node without a logged configuration has to wait for.
+/// Logs how an operator can add a node that does not ask to join.
 pub(crate) fn explain_waiting(id: NodeId, address: &str) {
     log::info!(
-        "this node is in no cluster and asks for nothing: `kvcli member add {id}={address}` lets \
-         it in, and `kvcli member replace {id}={address}` gives it the place of a member that lost \
-         its data folder"
+        "this node is in no cluster and waits for an operator: `kvcli member add {id}={address}` \
+         adds it, and `kvcli member replace {id}={address}` replaces a member that lost its data \
+         directory"
     );
 }
 
-/// The function that the event loop calls when another node says that this one is outside.
+/// The event loop's callback for an [`Exclusion`].
 pub(crate) fn on_excluded<S: StateMachine>(
     shared: &Arc<Shared<S>>,
 ) -> Box<dyn Fn(&Exclusion) + Send> {
@@ -322,7 +313,7 @@ mod tests {
         let next = joiner.next("a:1", not_leader(Some("c:1")), &asked);
         assert_eq!(next, Next::Other(None));
         assert_eq!(joiner.addresses.left, ["b:1", "c:1"]);
-        // Two nodes that take each other for the leader do not keep the joiner going.
+        // Two nodes that name each other as leader do not cause a loop.
         joiner.addresses.left.pop();
         let asked = BTreeSet::from(["a:1".to_string(), "c:1".to_string()]);
         joiner.next("c:1", not_leader(Some("a:1")), &asked);

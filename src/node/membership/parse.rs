@@ -1,4 +1,4 @@
-//! The list of a cluster's members as people write it.
+//! Parses member lists and addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::raft::NodeId;
 /// ```
 ///
 /// # Errors
-/// A sentence that names the part that is wrong.
+/// A message that names the part that is wrong.
 pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
     let mut members = BTreeMap::new();
     let mut addresses = BTreeSet::new();
@@ -29,7 +29,7 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
             Ok(id) if id != 0 => id,
             _ => {
                 return Err(format!(
-                    "\"{id}\" in \"{part}\" is no node id: a number from 1 on"
+                    "\"{id}\" in \"{part}\" is not a node id: use a number from 1 up"
                 ));
             }
         };
@@ -51,10 +51,10 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
     }
 }
 
-/// Says what is wrong with an address that should be `host:port`, if anything is.
+/// Checks that an address has the form `host:port`.
 ///
 /// # Errors
-/// A sentence.
+/// What is wrong with it.
 pub fn check_address(address: &str) -> Result<(), String> {
     let (host, port) = address
         .rsplit_once(':')
@@ -62,7 +62,7 @@ pub fn check_address(address: &str) -> Result<(), String> {
     match port.parse::<u16>() {
         Ok(port) if port != 0 && !host.is_empty() => Ok(()),
         _ => Err(format!(
-            "\"{address}\" is no address: write HOST:PORT, with a port from 1 to 65535"
+            "\"{address}\" is not an address: write HOST:PORT, with a port from 1 to 65535"
         )),
     }
 }

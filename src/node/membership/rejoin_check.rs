@@ -1,12 +1,9 @@
-//! Whether a node whose data folder is damaged can begin anew: the others are asked, before
-//! anything is changed.
+//! Asks the cluster whether a node may discard its damaged data directory and rejoin.
 //!
-//! The node needs a leader that follows this node's id with the damaged folder and hears a quorum
-//! of the voters without it. Then the change that lets the new folder in can be committed, and
-//! what was ever committed is with those voters. Of two damaged nodes among three neither finds
-//! such a leader, and both stay as they are: their folders may be all that there is.
-//!
-//! Nothing of the decision is kept: a start that comes later asks again.
+//! That needs a leader that has the damaged directory as a member and hears a quorum without it.
+//! Then the replacement can commit, and those voters hold every committed entry. If two of three
+//! nodes are damaged, neither finds such a leader and both keep their directories, which may be the
+//! only copies. The decision is not stored: each start asks again.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -20,31 +17,31 @@ use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::Caller;
 use crate::wire::members::MembersReport;
 
-/// How long the others are asked again and again: they may be starting, or choosing a leader.
+/// The peers may be starting or electing a leader.
 const RETRY_FOR: Duration = Duration::from_secs(10);
-/// How long one of them may take to answer.
+/// The timeout for one peer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 /// How many addresses are asked at a time. Each takes a thread.
 const MAX_ADDRESSES: usize = 32;
-/// Who has not answered its leader for so long counts as silent, in milliseconds.
+/// A voter that the leader has not heard for this long does not count.
 const SILENT_MS: u128 = 2000;
 
-/// A node with a damaged folder that asks the others.
+/// The check of a node whose data directory is damaged.
 pub struct RejoinCheck {
     config: Config,
-    /// The number of the damaged folder.
+    /// The id of the damaged directory.
     folder: FolderId,
     /// The lineage of its cluster; 0 if that is not known.
     lineage: u64,
-    /// Where the others are reached that are asked next.
+    /// The addresses to ask in the next round.
     addresses: BTreeSet<String>,
 }
 
-/// What a report of one node means for the node that asks.
+/// Whether the node may rejoin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The cluster can let the new folder in.
+    /// The cluster can accept a new data directory.
     Willing,
     /// Not now: a leader or a quorum is missing.
     NotNow(String),
@@ -52,18 +49,17 @@ pub enum Verdict {
     Never(String),
 }
 
-/// Asks the other members whether the cluster can let a new folder in for this damaged one. Takes
-/// up to some ten seconds.
+/// Asks the members whether a new data directory can replace the damaged one, for about 10 s.
 ///
 /// # Errors
-/// A sentence that says why it cannot.
+/// Why it cannot.
 pub fn check_rejoin(config: &Config, damaged: &DamagedFolder) -> Result<(), String> {
     let mut check = RejoinCheck::of(config, damaged);
     if check.addresses.is_empty() {
-        return Err("no other node is known that could be asked".into());
+        return Err("no other node is known".into());
     }
     let damage = damaged.problem().damage().unwrap_or_default();
-    log::warn!("{damage}. Asking the other nodes whether they can give this one what it needs");
+    log::warn!("{damage}. Asking the other nodes whether this one can be rebuilt from them");
     let begun = Instant::now();
     loop {
         match check.round(begun.elapsed()) {
@@ -75,7 +71,7 @@ pub fn check_rejoin(config: &Config, damaged: &DamagedFolder) -> Result<(), Stri
     }
 }
 
-/// Where the other nodes are reached, as far as the damaged folder and the settings tell.
+/// The peers' addresses, from a known configuration and the settings.
 pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) -> BTreeSet<String> {
     let known = known.into_iter().flat_map(|it| it.configuration.contacts());
     let others = known.filter(|member| member.id != config.id);
@@ -89,7 +85,7 @@ pub(crate) fn others_of(config: &Config, known: Option<&LoggedConfiguration>) ->
 }
 
 impl RejoinCheck {
-    /// What the node knows from its settings and from what is left of its folder.
+    /// Starts from the settings and the readable part of the directory.
     pub fn of(config: &Config, damaged: &DamagedFolder) -> Self {
         let known = damaged.members();
         Self {
@@ -100,12 +96,12 @@ impl RejoinCheck {
         }
     }
 
-    /// Where the others are reached that are asked next.
+    /// The addresses to ask in the next round.
     pub fn addresses(&self) -> &BTreeSet<String> {
         &self.addresses
     }
 
-    /// Asks all of them at a time.
+    /// Asks all addresses in parallel.
     fn round(&mut self, asked_for: Duration) -> Verdict {
         let ask = |address: &String| {
             let (cluster, tls) = (&*self.config.cluster, self.config.tls.as_ref());
@@ -115,7 +111,7 @@ impl RejoinCheck {
             };
             match call(cluster, tls, caller, address, &Ask::Members, TIMEOUT) {
                 Ok(Answer::Members(report)) => Ok(report),
-                Ok(_) => Err(format!("at {address} is no node that knows its members")),
+                Ok(_) => Err(format!("the node at {address} did not report its members")),
                 Err(reason) => Err(reason),
             }
         };
@@ -135,10 +131,9 @@ impl RejoinCheck {
         self.decide(&reports, &silent, asked_for)
     }
 
-    /// What the reports and the complaints about those who do not answer come to, after the node
-    /// has `asked_for` so long. The leader of the highest term decides: one of a lower term may not
-    /// know yet that it has been deposed. Whoever the reports name is asked the next time: the
-    /// leader may have become a member when this node was down.
+    /// Decides from a round's reports and errors, `asked_for` after the check began. The leader of
+    /// the highest term counts. Members that the reports name are asked next round, because the
+    /// leader may have joined while this node was down.
     pub fn decide(
         &mut self,
         reports: &[Box<MembersReport>],
@@ -159,9 +154,8 @@ impl RejoinCheck {
             _ => Some(report),
         });
         match newest {
-            // A voter counts if the leader heard it after this node began to ask. A leader that has
-            // just lost its quorum goes on for a while, and may say that it heard a node a moment
-            // ago that is down by now, and damaged like this one.
+            // A voter counts only if it was heard after the check began. One that was heard just
+            // before may be down by now, and damaged too.
             Some(report) => self.judge(report, asked_for.as_millis().min(SILENT_MS) as u64),
             None => Verdict::NotNow(format!(
                 "{} of the others {}, and none of them leads{}",
@@ -184,18 +178,18 @@ impl RejoinCheck {
         let lineage = configuration.lineage();
         if lineage != 0 && self.lineage != 0 && lineage != self.lineage {
             return Verdict::Never(format!(
-                "node {leader} belongs to another cluster of the same name: it was made anew \
+                "node {leader} belongs to another cluster of the same name: it was recreated \
                  without this node"
             ));
         }
         let Some(member) = configuration.contact(id) else {
             return Verdict::Never(format!(
-                "node {id} is no member any more, says node {leader}"
+                "node {id} is no longer a member, says node {leader}"
             ));
         };
         if member.folder.is_some_and(|folder| folder != self.folder) {
             return Verdict::Never(format!(
-                "node {id} has another data folder by now, at {}, says node {leader}",
+                "node {id} now has another data directory, at {}, says node {leader}",
                 member.address
             ));
         }

@@ -1,5 +1,4 @@
-//! What a node makes known of the members: to its own network, to clients, to whoever waits for a
-//! change.
+//! The membership as published to the transport and to clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,12 +8,10 @@ use crate::node::{Config, NodeError, Transport};
 use crate::raft::{Contact, Index, LoggedConfiguration, MemberId, News, NodeId, Raft};
 use crate::wire::members::MemberList;
 
-/// What was announced of the members last. It has a lock of its own, so that nobody waits for the
-/// replica's lock to look up an address.
+/// The last published update. Its own lock keeps address lookups off the replica lock.
 struct Published {
-    /// The number of the news; see [`Consequences::news`](crate::node::Consequences::news).
+    /// The update's sequence number; see [`Ready::news`](crate::node::Ready::news).
     number: u64,
-    /// This node.
     me: MemberId,
     contacts: Vec<Contact>,
     committed: LoggedConfiguration,
@@ -98,9 +95,8 @@ impl Membership {
     }
 }
 
-/// Where a committed configuration of the log has this node with this folder. At the start the
-/// address may have been another one: a node that is to be moved is started where it is to be, and
-/// moved afterwards.
+/// This node's address in a committed, logged configuration. It can change while the node runs: a
+/// node is started at its new address first, and moved afterwards.
 fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
     let configuration = &committed.configuration;
     let own = configuration
@@ -109,8 +105,7 @@ fn own_address(committed: &LoggedConfiguration, me: MemberId) -> Option<&str> {
     (committed.index > 0 && !own.address.is_empty()).then_some(&own.address)
 }
 
-/// What clients are told of a committed configuration. In a joint one those who are about to leave
-/// are on the list: one of them may lead.
+/// The member list for clients. It includes outgoing voters, because one of them may lead.
 pub(crate) fn list_of(committed: &LoggedConfiguration) -> MemberList {
     let contacts = committed.configuration.contacts();
     MemberList {
@@ -122,7 +117,7 @@ pub(crate) fn list_of(committed: &LoggedConfiguration) -> MemberList {
     }
 }
 
-/// Why the node stops, if its own log says that another folder has taken the place of its own.
+/// The error to stop with, if the log says that another data directory has replaced this one.
 pub(crate) fn replaced(raft: &Raft) -> Option<NodeError> {
     let committed = raft.committed_configuration();
     let member = committed.configuration.contact(raft.id())?;

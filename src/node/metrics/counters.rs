@@ -1,8 +1,4 @@
-//! The counters of a node that operators see as metrics; see [`Totals`].
-//!
-//! Requests that were executed, and the stages of batches, are counted where their times are taken
-//! ([`stages`](super::stages)). What is left is rare, or is no work: elections, snapshots, and
-//! requests that were not executed here.
+//! Counts elections, snapshots and refused requests; [`stages`](super::stages) counts the rest.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,29 +9,25 @@ use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
 use crate::raft::{Event, NodeId, RoleName};
 
-/// How a request can end that was not executed, by the names in metrics.
+/// The metric labels for requests that were not executed.
 const OUTCOMES: [&str; 5] = ["not_leader", "busy", "no_space", "unknown", "invalid"];
 
-/// The place in [`OUTCOMES`] of a request that no replica could execute.
+/// An index into [`OUTCOMES`].
 const INVALID: usize = 4;
 
-/// The kinds of requests, by their names in metrics.
+/// The metric labels for request kinds.
 pub(crate) const KINDS: [(Kind, &str); 2] = [(Kind::Write, "write"), (Kind::Read, "read")];
 
-/// What is counted outside of the stages.
 #[derive(Default)]
 pub(crate) struct Counters {
     ended: [[AtomicU64; OUTCOMES.len()]; KINDS.len()],
     seen: Mutex<Elections>,
-    /// How many snapshots of its own state the node has written.
     pub snapshots_taken: AtomicU64,
-    /// How long that took, from the copy of the state to the file's name.
+    /// From the copy of the state to the final rename.
     pub snapshot_times: Mutex<Spans>,
-    /// How many snapshots the node has received whole.
     pub snapshots_received: AtomicU64,
 }
 
-/// What was seen of elections.
 #[derive(Default)]
 struct Elections {
     leader: Option<NodeId>,
@@ -67,7 +59,7 @@ impl Counters {
         self.count(waiter, outcome);
     }
 
-    /// A command is refused that no replica could execute.
+    /// Counts a command that failed validation.
     pub fn invalid<R>(&self, waiter: &Waiter<R>) {
         self.count(waiter, INVALID);
     }

@@ -1,4 +1,4 @@
-//! How long a stage has taken lately: a histogram of the last 10 to 20 seconds in constant memory.
+//! A latency histogram of the last 10 to 20 seconds, in constant memory.
 
 use std::time::{Duration, Instant};
 
@@ -7,17 +7,15 @@ use hdrhistogram::Histogram;
 use crate::net::Times as Total;
 use crate::wire::client::Stage;
 
-/// The period that one histogram covers. Two histograms are shown together, the one that is being
-/// filled and the one before it, so the figures are of the last 10 to 20 seconds. Figures of the
-/// whole life of a node would hardly move after a few hours, and would not show that something has
-/// become slow.
+/// The span of one histogram. The current and the previous one are reported together; lifetime
+/// figures would hide a recent slowdown.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// A time that is shorter counts as this; short times differ in steps of about this size.
+/// The lower bound and the resolution.
 const SHORTEST_NS: u64 = 100;
-/// A time that is longer counts as this.
+/// Longer times are clamped to this.
 const LONGEST_NS: u64 = 60_000_000_000;
-/// How exact a histogram is, in decimal digits: to one part in a hundred, which takes 12 KiB.
+/// Significant decimal digits; 1 % precision takes 12 KiB.
 const DIGITS: u8 = 2;
 
 type Times = Histogram<u32>;
@@ -27,10 +25,9 @@ fn times() -> Times {
         .expect("the bounds are those of a histogram")
 }
 
-/// The times that a stage has taken lately. To note a time takes a few nanoseconds and no
-/// allocation. The caller brings both moments: no clock is read here.
+/// A stage's recent latencies. Recording neither allocates nor reads the clock.
 pub struct Recent {
-    /// When the present period began.
+    /// When the current period began.
     began: Instant,
     present: Times,
     previous: Times,
@@ -39,7 +36,6 @@ pub struct Recent {
 }
 
 impl Recent {
-    /// A histogram without times. The first period begins at `now`.
     pub fn new(now: Instant) -> Self {
         Self {
             began: now,
@@ -49,7 +45,6 @@ impl Recent {
         }
     }
 
-    /// Notes that the stage took from the one moment to the other.
     pub fn note(&mut self, from: Instant, to: Instant) {
         self.move_on(to);
         let took = to.saturating_duration_since(from);
@@ -58,21 +53,17 @@ impl Recent {
         self.total.note(ns);
     }
 
-    /// All times that were noted since the node started.
     pub fn total(&self) -> Total {
         self.total
     }
 
-    /// Copies of what was noted in the previous and the present period. They are summed up by the
-    /// caller, without the lock under which this is called: to sum up takes longer than others
-    /// should have to wait.
+    /// Copies both periods, so that the caller can summarize them without the lock.
     pub fn copy(&mut self, now: Instant) -> [Times; 2] {
         self.move_on(now);
         [self.previous.clone(), self.present.clone()]
     }
 
-    /// Begins the next period if the present one is over. Threads read the clock before they come
-    /// here, so `now` may be a little earlier than in the last call.
+    /// Rotates the periods if due. `now` may go back slightly, as threads read it before locking.
     fn move_on(&mut self, now: Instant) {
         let passed = now.saturating_duration_since(self.began);
         if passed < PERIOD {

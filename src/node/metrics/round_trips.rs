@@ -1,7 +1,5 @@
-//! How long the leader waits for its followers: from an append or a heartbeat to the message that
-//! acknowledges it.
-//!
-//! The core owns no clock, so the messages are watched where they leave and arrive.
+//! Times the leader's appends and heartbeats until their acknowledgement. The core has no clock, so
+//! messages are observed as they are sent and received.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -9,15 +7,13 @@ use std::time::Instant;
 use super::histogram::Recent;
 use crate::raft::{Envelope, Message, NodeId, Term};
 
-/// How many messages of one kind are timed on their way to one follower, at the most. Usually fewer
-/// are on their way. More can be only if they are full, and then it is enough to time some.
+/// The limit on timed messages in flight, per kind and follower. Beyond it a sample is enough.
 const MAX_TIMED: usize = 64;
 
-/// The two kinds of messages that are timed, and their places in an array.
+/// The kinds of timed messages; also an array index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// An append with entries; its number is the last entry's index. Acknowledged once the entries
-    /// are on the follower's disk.
+    /// Numbered by its last entry's index, and acknowledged once durable.
     Append,
     /// A heartbeat; its number is its round of read confirmations. The answer needs no disk.
     Heartbeat,
@@ -52,7 +48,7 @@ impl Acknowledged {
 /// The kind of a message that is to be timed, and the first and last number that it carries.
 fn timed_range(message: &Message) -> Option<(Kind, u64, u64)> {
     match message {
-        // An append without entries only asks where the logs agree: it is not timed.
+        // An empty append is a probe, and is not timed.
         Message::Append { prev, entries, .. } => {
             let last = entries.last()?.id.index;
             Some((Kind::Append, prev.index + 1, last))
@@ -69,11 +65,10 @@ pub fn has_timed(messages: &[Envelope]) -> bool {
         .any(|envelope| timed_range(&envelope.message).is_some())
 }
 
-/// Messages on their way to one follower, in ascending order of their numbers, each with the moment
-/// at which it left.
+/// The numbers and send times of the messages in flight to one follower, ascending.
 type Timed = VecDeque<(u64, Instant)>;
 
-/// The timed messages of a leader that are on their way, and how long earlier ones took.
+/// A leader's timed messages in flight, and the latencies of earlier ones.
 pub struct Rounds {
     /// The term in which these messages were sent.
     term: Term,
@@ -94,7 +89,6 @@ impl Rounds {
         }
     }
 
-    /// Notes that these messages leave now.
     pub fn sent(&mut self, messages: &[Envelope], now: Instant) {
         for Envelope {
             to, term, message, ..
@@ -109,8 +103,7 @@ impl Rounds {
             }
             let new = || [(); 2].map(|()| Timed::with_capacity(MAX_TIMED));
             let timed = &mut self.followers.entry(*to).or_insert_with(new)[kind as usize];
-            // The message repeats an earlier one, which was lost, or whose answer would come too
-            // early for this one: only the last of them is timed.
+            // Of retransmitted messages, only the last is timed.
             while timed.back().is_some_and(|(number, _)| *number >= first) {
                 timed.pop_back();
             }
@@ -120,7 +113,6 @@ impl Rounds {
         }
     }
 
-    /// Notes that this acknowledgement has arrived now.
     pub fn acknowledged(&mut self, acknowledged: &Acknowledged, now: Instant) {
         let Acknowledged {
             from,

@@ -1,10 +1,6 @@
-//! Names slow requests, and slow writes to this node's disk, in the log for operators.
+//! Logs requests and disk writes that exceed [`slow_request`](crate::node::Config::slow_request).
 //!
-//! A request is slow if it took [`Config::slow_request`](crate::node::Config::slow_request) or longer
-//! from its arrival to its answer; a write of the log, if the disk took as long. Of the requests
-//! that are executed together only the slowest is named, so that a slow disk under load costs a
-//! line for each batch and not for each client. The program `kvnode` throttles these lines further,
-//! as all others.
+//! Only the slowest request of a batch is logged. `kvnode` rate-limits these lines further.
 
 use std::time::{Duration, Instant};
 
@@ -18,16 +14,14 @@ use crate::node::replica::output::End;
 use crate::node::runtime::sync::Mutex;
 use crate::wire::client::Doubt;
 
-/// What a node remembers to tell why requests are slow.
 pub(crate) struct SlowLog {
-    /// From how long on something is slow; `None` if nothing is named.
+    /// `None` disables the log.
     limit: Option<Duration>,
     /// The last slow write of the log: when it was durable, and how long the disk took.
     last_write: Mutex<Option<(Instant, Duration)>>,
 }
 
-/// The moments of a batch: a thread began to execute it, had executed it, and the operating system
-/// had the replies.
+/// When a batch began, when it was applied, and when its replies were sent.
 pub(crate) type Moments = (Instant, Instant, Instant);
 
 impl SlowLog {
@@ -87,7 +81,7 @@ impl SlowLog {
         );
     }
 
-    /// What the node's own disk has to do with a request that came at this moment.
+    /// Mentions a slow local write that ended after the request arrived.
     fn of_disk(&self, since: Instant) -> String {
         match *self.last_write.lock() {
             Some((ended, took)) if ended > since => {

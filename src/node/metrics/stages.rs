@@ -1,23 +1,17 @@
-//! Where the time goes: how long each stage of the way of commands through this node has taken in
-//! the last 10 to 20 seconds ([`recent`]). `docs/performance.md` says how they add up.
+//! The latency of each stage of the request path over the last 10 to 20 seconds, per batch.
 //!
 //! | stage | from | to |
 //! | --- | --- | --- |
-//! | `queue` | the oldest input of a batch is put in | the replicator begins to write the batch |
-//! | `write` | the replicator begins to write the batch | the record is with the operating system |
-//! | `sync` | the record is with the operating system | the record is on the disk |
-//! | `round` | a leader sends entries to a follower | the follower says that they are on its disk |
-//! | `heartbeat` | a leader sends a heartbeat, as a round of reads does | the follower's answer |
-//! | `apply` | a thread begins to execute a batch | its last reply is encoded |
-//! | `reply` | the last reply of a batch is encoded | all replies are with the operating system |
+//! | `queue` | the oldest input arrives | the write begins |
+//! | `write` | the write begins | the OS has the record |
+//! | `sync` | the OS has the record | the record is durable |
+//! | `round` | the leader sends entries | the follower acknowledges them |
+//! | `heartbeat` | the leader sends a heartbeat | the follower answers |
+//! | `apply` | the batch begins | its last reply is encoded |
+//! | `reply` | the last reply is encoded | the OS has all replies |
 //!
-//! A time is taken once for each write, message or run of execution, however many commands share
-//! it: so these are times of batches.
-//!
-//! Three locks protect the times: one for the replicator's stages, one for the rounds, one for the
-//! stages of execution. Each is held for some ten nanoseconds to note a time. Only a status takes
-//! them from another thread, for as long as it takes to copy 24 KiB. No other lock is taken under
-//! them.
+//! Writes, round trips and applying each have a leaf lock. Recording holds it for tens of
+//! nanoseconds, and a status for a copy of 24 KiB.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -32,14 +26,12 @@ use crate::wire::client::Stage;
 
 pub(crate) use super::round_trips::Acknowledged;
 
-/// How long each stage of the node has taken lately.
 pub(crate) struct Stages {
     started: Instant,
-    /// When the oldest input came that awaits the disk and that the replicator has not taken yet,
-    /// in nanoseconds since the start; [`NONE`] without one. Written under the replica's lock.
+    /// The arrival of the oldest input that the log writer has not taken, in nanoseconds since the
+    /// start, or [`NONE`]. Written under the replica lock.
     waits_since: AtomicU64,
-    /// When the oldest of the inputs came that the replicator took last, in nanoseconds since the
-    /// start; [`NONE`] without one.
+    /// The same for the write in flight.
     taken_since: AtomicU64,
     writing: Mutex<Writing>,
     rounds: Mutex<Rounds>,
@@ -48,7 +40,7 @@ pub(crate) struct Stages {
 
 const NONE: u64 = u64::MAX;
 
-/// The stages that the replicator measures.
+/// The stages that the log writer measures.
 struct Writing {
     queue: Recent,
     write: Recent,
@@ -57,7 +49,7 @@ struct Writing {
     batches: Sizes,
 }
 
-/// The stages that the thread measures which holds the state machine's lock.
+/// The stages that are measured under the machine lock.
 struct Execution {
     apply: Recent,
     reply: Recent,
@@ -65,11 +57,11 @@ struct Execution {
     requests: [Times; KINDS.len()],
 }
 
-/// The moments of one write of the log.
+/// The timestamps of one log write.
 pub(crate) struct Written {
     /// The oldest input of the write was put into the replica.
     pub put_in: Option<Instant>,
-    /// The replicator began to write the record.
+    /// The log writer began to write the record.
     pub began: Instant,
     /// The operating system had the whole record.
     pub written: Instant,
@@ -100,9 +92,8 @@ impl Stages {
         }
     }
 
-    /// An input that has to be written came at the moment `at`. Called under the replica's lock, as
-    /// [`taken`](Self::taken) is. Without the lock, the moment of an input could be noted after the
-    /// input was taken, and would count for the next write, which may come much later.
+    /// Records an input's arrival. Call under the replica lock, or the time could be attributed to
+    /// a much later write.
     pub fn put_in(&self, at: Instant) {
         if self.waits_since.load(Ordering::Relaxed) == NONE {
             let ns = at.saturating_duration_since(self.started).as_nanos();
@@ -110,13 +101,13 @@ impl Stages {
         }
     }
 
-    /// The replicator takes all inputs that have to be written. Called under the replica's lock.
+    /// The log writer takes all inputs that have to be written. Called under the replica's lock.
     pub fn taken(&self) {
         let since = self.waits_since.swap(NONE, Ordering::Relaxed);
         self.taken_since.store(since, Ordering::Relaxed);
     }
 
-    /// The moment at which the oldest input of the write under way came.
+    /// The arrival of the oldest input of the write in flight.
     pub fn oldest_input(&self) -> Option<Instant> {
         match self.taken_since.load(Ordering::Relaxed) {
             NONE => None,
@@ -135,7 +126,7 @@ impl Stages {
         writing.batches.note(write.entries as u64);
     }
 
-    /// Notes when these messages leave, if they are to be timed: they are about to be sent.
+    /// Starts timing messages that are about to be sent.
     pub fn sending(&self, messages: &[Envelope]) {
         if super::round_trips::has_timed(messages) {
             let now = sync::now();
@@ -143,7 +134,6 @@ impl Stages {
         }
     }
 
-    /// Notes that these acknowledgements have arrived at the moment `at`.
     pub fn acknowledged(&self, all: &[Acknowledged], at: Instant) {
         if all.is_empty() {
             return;
@@ -154,9 +144,7 @@ impl Stages {
         }
     }
 
-    /// Notes the times of a batch that was executed, by three moments: it began, it was executed,
-    /// and, if there were replies to send, the operating system had them. `asked`: the requests
-    /// that were answered.
+    /// Records a batch and its requests. `replied` is `None` if there were no replies to send.
     pub fn executed(
         &self,
         (began, executed, replied): (Instant, Instant, Option<Instant>),
@@ -199,11 +187,10 @@ impl Stages {
         ];
     }
 
-    /// The times of all stages lately, in the order in which a command passes the stages.
+    /// The recent latencies, in request path order.
     pub fn recent(&self) -> Vec<Stage> {
         let now = sync::now();
-        // Each lock is taken for one copy only, and the copies are summed up without a lock, so
-        // that the busy threads wait for no more than a copy.
+        // Lock for one copy at a time, and summarize without a lock.
         let queue = self.writing.lock().queue.copy(now);
         let write = self.writing.lock().write.copy(now);
         let sync = self.writing.lock().sync.copy(now);

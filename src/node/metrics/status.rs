@@ -1,4 +1,4 @@
-//! The status of a node, as clients get it.
+//! Builds the node's reports about itself.
 
 use crate::machine::StateMachine;
 use crate::net::Overview;
@@ -9,8 +9,8 @@ use crate::raft::Raft;
 use crate::wire::client::{AccessStatus, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
 
-/// The address of the leader that this node follows and still hears. A removed node, or a
-/// learner that is cut off, remembers its last leader for ever, and that leader may be gone.
+/// The address of another node that leads and is still heard. A removed node or a partitioned
+/// learner remembers its last leader indefinitely.
 pub(crate) fn leader_elsewhere<S: StateMachine>(shared: &Shared<S>) -> Option<String> {
     let replica = shared.replica();
     let raft = replica.raft();
@@ -28,8 +28,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
     let (history, verification) = (&shared.history, shared.verification.gauges());
     let replica = shared.replica();
     let raft = replica.raft();
-    // Read under the replica's lock: when the replica says that no snapshot is pending, the one
-    // that was taken must be seen here.
+    // Under the replica lock, so that a snapshot that is no longer pending is visible here.
     let newest = shared.files.snapshots.newest();
     let sending = raft.snapshots_sending().into_iter();
     let sending = sending.map(|(to, received, snapshot)| (to, received, snapshot.bytes));
@@ -80,7 +79,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
     }
 }
 
-/// All that the node shows of itself, with so many clients.
+/// The data for metrics and the web page.
 pub(crate) fn overview<S: StateMachine>(shared: &Shared<S>, clients: usize) -> Overview {
     let mut totals = shared.counters.totals();
     shared.stages.add_totals(&mut totals);

@@ -1,5 +1,4 @@
-//! The greetings of a node that runs: what [`greeting`](super::handshake_rules) judges, with what the node
-//! keeps of it on disk and tells others.
+//! Applies the [`handshake_rules`](super::handshake_rules), and records and logs their results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,24 +13,21 @@ use crate::node::runtime::sync::Mutex;
 use crate::raft::{FolderId, NodeId, Raft};
 use crate::wire::handshake::{Hello, PeerWelcome, Standing, Welcome};
 
-/// The greetings of a node that runs.
+/// Handles a running node's incoming hellos and the welcomes from its peers.
 pub struct HandshakeHandler {
     given: HandshakeConfig,
-    /// The founders that this node knows, by their folder numbers. The thread `peers` writes them
-    /// to the disk.
     registry: Arc<PeerRegistry>,
     announced: Arc<Announced>,
-    /// Called when another node says that this one is a stranger. It must not block.
     on_excluded: Box<dyn Fn(&Exclusion) + Send>,
-    /// What was logged already about what others say of this node's folder.
+    /// The verdicts that were logged already.
     logged: Mutex<Vec<WelcomeVerdict>>,
     /// The data directories of the founders that have answered as witnesses of this node's.
     witnesses: Mutex<BTreeMap<NodeId, FolderId>>,
 }
 
 impl HandshakeHandler {
-    /// Greets for a node with these settings and this register. `on_estranged` is called on the
-    /// thread of the event loop, each time that another node says that this one is a stranger.
+    /// `on_excluded` runs on the event loop whenever a peer reports that this node is not a member.
+    /// It must not block.
     pub fn new(
         given: HandshakeConfig,
         registry: Arc<PeerRegistry>,
@@ -56,7 +52,7 @@ impl HandshakeHandler {
         }
     }
 
-    /// Judges a greeting by what the core knows.
+    /// Checks a hello against the core's state.
     pub fn judge(&self, hello: &Hello, raft: &Raft) -> HelloVerdict {
         self.notice(raft);
         self.announce_admission();
@@ -76,8 +72,7 @@ impl HandshakeHandler {
         }
     }
 
-    /// The answer to a greeting that was judged so; `None` if it cannot be given yet. The event
-    /// loop is woken when it may be.
+    /// The welcome for a verdict; `None` until the caller is on disk, which wakes the event loop.
     pub fn answer(&self, judged: HelloVerdict) -> Option<Welcome> {
         match judged {
             HelloVerdict::Answered(welcome) => Some(welcome),
@@ -97,7 +92,7 @@ impl HandshakeHandler {
         }
     }
 
-    /// What this node learns from a welcome. Called while the core is locked, so it only looks.
+    /// Evaluates a welcome. Has no side effects, because it runs under the replica lock.
     pub fn learn(&self, welcome: &PeerWelcome, raft: &Raft) -> WelcomeVerdict {
         let own = OwnMembership {
             me: raft.member(),
@@ -109,7 +104,7 @@ impl HandshakeHandler {
         learn(welcome, &own)
     }
 
-    /// Draws the conclusions from what was learned from a welcome that came from `address`.
+    /// Acts on the verdict for a welcome from `address`.
     pub fn conclude(&self, learned: WelcomeVerdict, welcome: &PeerWelcome, address: &str) {
         match learned {
             WelcomeVerdict::Nothing => return,
@@ -141,7 +136,6 @@ impl HandshakeHandler {
         });
     }
 
-    /// Another node says that this one is outside of the cluster.
     fn estranged(&self, estranged: &Exclusion) {
         if !estranged.was_member {
             self.registry.stranger_at(estranged.configuration);
@@ -150,7 +144,6 @@ impl HandshakeHandler {
         (self.on_excluded)(estranged);
     }
 
-    /// Logs what was learned of this node's folder, once.
     fn log_once(&self, learned: WelcomeVerdict, welcome: &PeerWelcome, address: &str) {
         let mut logged = self.logged.lock();
         if logged.contains(&learned) {
@@ -162,24 +155,23 @@ impl HandshakeHandler {
             Standing::Stranger {
                 known: Some((Some(folder), at)),
                 ..
-            } => format!("with another data folder, {} at {at}", short(*folder)),
-            _ => "as no member".to_string(),
+            } => format!("with another data directory, {} at {at}", short(*folder)),
+            _ => "as a non-member".to_string(),
         };
         match learned {
             WelcomeVerdict::Nothing | WelcomeVerdict::Witness => {}
             WelcomeVerdict::OtherFolder => log::warn!(
                 "node {by} at {address} knows this node, at {own}, {how}. A node that lost its \
-                 folder has forgotten its votes and what it acknowledged: it takes part again only \
-                 if a majority of the others is there to let it in. Start them, or bring the old \
-                 folder back"
+                 directory has lost its votes and acknowledged entries, so it can rejoin only \
+                 through a majority of the others. Start them, or bring the old directory back"
             ),
             WelcomeVerdict::Outside => log::warn!(
                 "node {by} at {address} knows this node, at {own}, {how}: the cluster exists, and \
-                 this node has to be let in"
+                 this node must join it"
             ),
             WelcomeVerdict::Removed => log::warn!(
-                "node {by} at {address} knows this node, at {own}, {how} since a later change of \
-                 members: this folder was removed or replaced, and counts no more. Stop this node"
+                "node {by} at {address} knows this node, at {own}, {how} since a later membership \
+                 change: this data directory was removed or replaced. Stop this node"
             ),
         }
     }

@@ -1,16 +1,15 @@
-//! What nodes make of each other's greetings: who is let in, what it is told, and what a node
-//! learns from what it is told.
+//! The pure rules of the handshake: which callers are accepted, and what a welcome implies.
 //!
 //! | the caller | gets |
 //! | --- | --- |
-//! | means another cluster, node or folder, or runs another machine | a refusal |
-//! | founds the same cluster as this node, which has its folder written down and no other of its id | [`Standing::Witness`] |
-//! | is a member with this folder, of the newest or of the committed configuration | [`Standing::Member`] |
-//! | is anybody else | [`Standing::Stranger`], with the index of the committed configuration; 0 if none of the log is known to be |
+//! | expects another cluster, node, data directory or state machine | a refusal |
+//! | founds the same cluster, and its directory is the one recorded for its id | [`Standing::Witness`] |
+//! | is in the newest or the committed configuration with its directory | [`Standing::Member`] |
+//! | any other | [`Standing::Stranger`], with the committed configuration's index, or 0 |
 //!
-//! A stranger is let in, because it may be a leader of whose configuration this node has not heard.
-//! Its messages do no harm: the core decides which of them count. It draws a conclusion that it
-//! cannot take back only from an index above 0: then what is committed lacks its folder.
+//! A non-member is accepted because it may lead a configuration that this node has not seen; the
+//! core decides which messages count. The caller acts irreversibly only on an index above 0, which
+//! proves that a committed configuration lacks its directory.
 
 use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
 use crate::raft::{EntryId, FolderId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
@@ -18,51 +17,48 @@ use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, We
 use crate::wire::replica::Founding;
 use crate::wire::spoken::Version;
 
-/// What a node that is greeted knows.
+/// The state of the node that receives a hello.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// The name of its cluster.
     pub cluster: &'a str,
     /// The identity of its state machine.
     pub machine: &'a str,
-    /// The newest level whose commands it can execute.
+    /// The highest cluster version that it supports.
     pub level: u32,
-    /// Its id and its folder.
+    /// Its id and its directory.
     pub own: MemberId,
     /// Its newest configuration, committed or not.
     pub newest: &'a LoggedConfiguration,
     /// Its newest committed configuration.
     pub committed: &'a LoggedConfiguration,
-    /// The [digest](founding_digest) of the ids with which it founds its cluster; 0 if it founds
-    /// none.
+    /// Its [`founding_digest`]; 0 if it is not founding a cluster.
     pub founding: u64,
-    /// Whether its folder holds nothing that counts: no log, no snapshot, no admission.
+    /// Whether its data directory has no log, no snapshot and no admission.
     pub is_blank: bool,
-    /// Whether nodes of version 0.1.0 may be its peers: its log has nothing yet that they cannot
-    /// read.
+    /// Whether peers may run 0.1.0: its log has nothing yet that they cannot read.
     pub has_older_peers: bool,
 }
 
-/// How a greeting is judged, before it is known whether the caller's folder is written down.
+/// The verdict on a hello, before the peer registry is consulted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloVerdict {
     /// The caller gets this answer.
     Answered(Welcome),
-    /// The caller is another node, and is let in: the register is asked about it, and [`let_in`]
-    /// makes the answer.
+    /// The caller is an accepted peer. [`let_in`] completes the answer from the registry.
     Peer {
-        /// The caller with its folder.
+        /// The caller with its directory.
         who: MemberId,
         /// The address that the newest configuration has for the caller's id, if it has any.
         address: Option<String>,
-        /// What the register needs to know.
+        /// The input for the registry.
         greeted: HelloFacts,
-        /// What the caller is told, but for what the register knows.
+        /// The welcome, unless the registry changes its standing.
         welcome: PeerWelcome,
     },
 }
 
-/// Judges a greeting.
+/// Checks a hello.
 pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
     if let Some(reason) = objection(hello, view) {
         return HelloVerdict::Answered(Welcome::Refused(reason));
@@ -99,9 +95,8 @@ pub fn judge(hello: &Hello, view: &View<'_>) -> HelloVerdict {
     }
 }
 
-/// The answer to a node that is let in, with what the register knows of its folder; `None` as long
-/// as that is not on disk. `known` is the folder that is written down for the node's id, and the
-/// address of that.
+/// The welcome for an accepted peer; `None` until its data directory is recorded on disk. `known`
+/// is the directory recorded for its id, with its address.
 pub fn let_in(
     status: WitnessStatus,
     mut welcome: PeerWelcome,
@@ -139,9 +134,8 @@ fn objection(hello: &Hello, view: &View<'_>) -> Option<String> {
         }
         Caller::Peer(peer) if hello.speaks() == Version::V3 && !view.has_older_peers => {
             Some(format!(
-                "node {} runs version 0.1.0, and node {id} has in its log or its folder what that \
-                 version cannot read: start node {} with the version that the others run. It goes \
-                 on from its data folder",
+                "node {} runs version 0.1.0, and node {id} has data that this version cannot read: \
+                 start node {} with the version that the others run. It keeps its data directory",
                 peer.from, peer.from
             ))
         }
@@ -175,8 +169,8 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
     {
         let (meant, own) = (short(folder), short(view.own.folder));
         return Some(format!(
-            "node {from} means node {id} with the data folder {meant}, and this one has the folder \
-             {own}: node {id} lost its folder, or runs twice"
+            "node {from} expects node {id} with the data directory {meant}, and this one has the \
+             directory {own}: node {id} lost its directory, or runs twice"
         ));
     }
     let lineage = view.committed.configuration.lineage();
@@ -185,8 +179,8 @@ fn peer_objection(peer: &PeerHello, view: &View<'_>) -> Option<String> {
     }
     if view.committed.configuration.is_made_anew() && peer.lineage == 0 && peer.admitted {
         return Some(format!(
-            "node {from} belongs to the cluster of which this one was made anew, with `kvnode \
-             recover`: stop node {from}, or start it with --join on an empty data folder"
+            "node {from} belongs to the old cluster that `kvnode recover` replaced with this one: \
+             stop node {from}, or start it with --join on an empty data directory"
         ));
     }
     if view.founding != 0 && founders(peer) != 0 && view.founding != founders(peer) {
@@ -208,19 +202,19 @@ pub(crate) fn other_lineage(peer: &PeerHello, id: NodeId, lineage: u64) -> Optio
     (lineage != 0 && theirs != 0 && lineage != theirs).then(|| {
         format!(
             "node {from} belongs to another cluster of the same name: its lineage is \
-             {theirs:016x}, that of node {id} {lineage:016x}. Give one of the clusters another \
-             name, or start node {from} with an empty data folder"
+             {theirs:016x}, that of node {id} {lineage:016x}. Rename one of the clusters, or start \
+             node {from} with an empty data directory"
         )
     })
 }
 
-/// The begin of a folder's number, as people read it.
+/// A data directory's id, abbreviated for messages.
 pub(crate) fn short(folder: FolderId) -> String {
     format!("{:08x}", (folder >> 96) as u32)
 }
 
 impl<'a> View<'a> {
-    /// What a node knows whose core is `raft`, with what it was `given` at its start.
+    /// The current view of a node.
     pub fn of(raft: &'a Raft, given: &'a HandshakeConfig, registry: &PeerRegistry) -> Self {
         let newest = raft.configuration();
         let founds = newest.index == 0 && registry.is_founding();
@@ -250,11 +244,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// What a caller is here, as far as configurations tell.
-    ///
-    /// The newest configuration decides, and who is leaving is a member as long as that is not
-    /// committed. The founding configuration stands for any folder, so it says nothing any more
-    /// once there is another one.
+    /// A caller's standing by the configurations. A leaving member counts until its removal is
+    /// committed. The founding configuration matches any directory, so a later one overrides it.
     fn standing(&self, caller: Option<MemberId>) -> Standing {
         let is_kept = |who| self.committed.index > 0 && is_member(self.committed, who);
         if caller.is_some_and(|who| is_member(self.newest, who) || is_kept(who)) {
@@ -268,8 +259,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Whether a configuration has a node with its folder, in either half. While the cluster is being
-/// founded it has each folder of its nodes.
+/// Whether either half of a configuration has this node with its data directory.
 fn is_member(logged: &LoggedConfiguration, who: MemberId) -> bool {
     let configuration = &logged.configuration;
     let both = configuration.members().iter();
@@ -277,8 +267,7 @@ fn is_member(logged: &LoggedConfiguration, who: MemberId) -> bool {
     both.any(|member| configuration.seats(member, who))
 }
 
-/// A number by which nodes notice that they were given different members to found a cluster with;
-/// 0 without members.
+/// A checksum by which founders notice different member lists; 0 without members.
 pub fn founding_digest(ids: impl IntoIterator<Item = NodeId>) -> u64 {
     let mut ids: Vec<NodeId> = ids.into_iter().collect();
     ids.sort_unstable();
@@ -286,43 +275,37 @@ pub fn founding_digest(ids: impl IntoIterator<Item = NodeId>) -> u64 {
     u64::from(crc32c::crc32c(&bytes))
 }
 
-/// What a node was given at its start, as far as greetings need it.
+/// The startup settings that handshakes need.
 #[derive(Clone, Debug)]
 pub struct HandshakeConfig {
     /// The name of its cluster.
     pub cluster: String,
     /// The identity of its state machine.
     pub machine: String,
-    /// The [digest](founding_digest) of the ids with which it founds its cluster; 0 if it founds
-    /// none.
+    /// Its [`founding_digest`]; 0 if it is not founding a cluster.
     pub founding: u64,
-    /// Where other nodes reach it.
+    /// Its advertised address.
     pub address: String,
-    /// The index of a configuration that was known to be committed before, and that has its folder;
-    /// 0 if none was.
+    /// The index of a committed configuration with its directory, as known at startup; else 0.
     pub seated: Index,
-    /// Whether nodes of version 0.1.0 may be its peers while it founds its cluster: that version
-    /// has made its folder, and can open it still.
+    /// Whether co-founders may run 0.1.0: that version created its directory and can still open it.
     pub has_older_peers: bool,
-    /// Whether its folder has to ask to be let in: it takes the place of a damaged one, or asked
-    /// before and was not let in.
+    /// Whether it must ask to join: its directory replaces a damaged one, or a join is unfinished.
     pub begins_anew: bool,
 }
 
-/// What a node that was welcomed knows of itself.
+/// The state of the node that receives a welcome.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnMembership<'a> {
-    /// Its id and its folder.
+    /// Its id and its directory.
     pub me: MemberId,
     /// Its newest configuration, committed or not.
     pub newest: &'a LoggedConfiguration,
     /// Its newest configuration that it knows to be committed.
     pub committed: &'a LoggedConfiguration,
-    /// The index of a configuration with its folder that was known to be committed when it started;
-    /// 0 if none was.
+    /// See [`HandshakeConfig::seated`].
     pub seated: Index,
-    /// Whether its folder is admitted: enough founders have it written down. A folder that has to
-    /// ask to be let in is not.
+    /// Whether enough founders have recorded its directory. False if it must ask to join.
     pub is_admitted: bool,
 }
 
@@ -331,18 +314,18 @@ pub struct OwnMembership<'a> {
 pub enum WelcomeVerdict {
     /// Nothing that it has to act on.
     Nothing,
-    /// The other node is a witness of its folder.
+    /// The other node is a witness of its directory.
     Witness,
-    /// The other node knows it with another folder, and does not know whether that is committed.
+    /// The other node knows it with another directory, and does not know whether that is committed.
     OtherFolder,
-    /// The cluster exists, and its folder never was a member: it can only join.
+    /// The cluster exists, and its directory never was a member: it can only join.
     Outside,
-    /// Its folder was a member, and a later committed configuration does not have it. It never is
-    /// concluded from an entry that may have been lost.
+    /// Its directory was a member, and a later committed configuration lacks it. Never concluded
+    /// from an entry that may have been lost.
     Removed,
 }
 
-/// What a node learns from being welcomed.
+/// Evaluates a welcome.
 pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     let Standing::Stranger {
         configuration,
@@ -356,7 +339,7 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     };
     let (committed, newest) = (own.committed, own.newest);
     if *configuration == 0 {
-        // Nothing follows from that: the other node may not have heard what this one has.
+        // This proves nothing: the peer may lag behind this node.
         let is_another = matches!(known, Some((Some(_), _)));
         let is_news = committed.index == 0 && !own.is_admitted && is_another;
         return if is_news && !(newest.index > 0 && is_member(newest, own.me)) {
@@ -366,8 +349,8 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
         };
     }
     if *configuration <= committed.index {
-        // A leader that knows this node's id alone sends it the log. So a founder that lost its
-        // folder may have read itself that it has no place, before anybody could tell it.
+        // A leader that knows only this node's id sends it the log. So a founder that lost its
+        // directory may already have the configuration that excludes it.
         let is_member = is_member(committed, own.me) || is_member(newest, own.me);
         return if is_member || own.seated > 0 || own.is_admitted {
             WelcomeVerdict::Nothing
@@ -375,20 +358,19 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
             WelcomeVerdict::Outside
         };
     }
-    // Only what was committed proves that this folder was a member: the entry that let it in may
-    // have been lost with the leader that made it, and stand in this log all the same.
+    // Only a committed entry proves former membership: the entry that added this directory may have
+    // been lost with its leader, and still be in this log.
     let was_member = committed.index > 0 && is_member(committed, own.me);
     if was_member || own.seated > 0 && own.seated < *configuration {
         return WelcomeVerdict::Removed;
     }
-    // What the other node has is older than what this one has read, which may be committed as well.
+    // The peer's configuration is older than this node's, which may be committed too.
     let is_in_log = newest.index >= *configuration && is_member(newest, own.me);
     if own.seated > 0 || is_in_log {
         return WelcomeVerdict::Nothing;
     }
-    // The seat of an admitted founder may be empty in the log: the leader fills it with this
-    // folder. Only if another folder has the seat it is lost. A node that catches up as it joins
-    // has configurations that lack it.
+    // An admitted founder may have no directory in the log yet; it is out only if another directory
+    // has its id. A joining node replays configurations that lack it.
     match (own.is_admitted, known) {
         (true, Some((Some(_), _))) => WelcomeVerdict::Removed,
         (true, Some((None, _)) | None) if committed.index == 0 => WelcomeVerdict::Nothing,
@@ -396,16 +378,16 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     }
 }
 
-/// That another node knows this one with another folder, or not at all.
+/// A peer's report that it knows this node with another data directory, or not at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exclusion {
     /// The node that says so, and where it was dialled.
     pub by: (NodeId, String),
-    /// The index of its committed configuration, one of the log.
+    /// The log index of the peer's committed configuration.
     pub configuration: Index,
-    /// The folder and the address that this node's id has there, if it has any.
+    /// The directory and the address that this node's id has there, if it has any.
     pub known: Option<(Option<FolderId>, String)>,
-    /// Whether this node's folder was a member before. If not, it can join.
+    /// Whether this node's directory was a member before. If not, it can join.
     pub was_member: bool,
 }
 

@@ -1,11 +1,7 @@
-//! The other founders that the event loop has met, and what it has learned of them that is not on
-//! disk yet. The rules and the reasons for them are in `storage/voter/peers.rs`.
+//! Records the founders that this node has met, and whether its own data directory is admitted.
 //!
-//! | a greeting says | call | and then |
-//! | --- | --- | --- |
-//! | a caller's folder | [`Register::meet`] | only [`Acquainted::Known`] makes this node a witness; with [`Acquainted::NotYet`] the caller waits, and with the others it is told where it stands in the configuration |
-//! | who was called is a witness of this node's folder | [`Register::welcomed_by`] | it may be admitted |
-//! | this node's folder does not stand in the configuration of who was called | [`Register::stranger_at`] | it may have to join |
+//! The event loop updates the [`PeerRegistry`], and the `peers` thread makes each update durable
+//! before it takes effect. The rules and their proof are with [`Peers`] in `storage`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,54 +14,51 @@ use crate::node::shared::Shared;
 use crate::raft::{Index, NodeId};
 use crate::storage::{Grounds, Peers, StorageError, may_witness, welcomes_needed};
 
-/// What the event loop and the thread `peers` share: which folders are on disk, and which are to be
-/// written.
+/// The founders' data directories: those on disk, and those still to write.
 pub struct PeerRegistry {
     state: Mutex<State>,
     /// Wakes the thread `peers`.
     nudge: Box<dyn Fn() + Send + Sync>,
-    /// The other founders of the cluster, and how many of them have to know this node's folder.
+    /// The other founders; `needed` of them must witness this node's directory.
     others: BTreeSet<NodeId>,
     needed: usize,
 }
 
 struct State {
-    /// For each node of which a folder number is on disk, that number.
+    /// The directory ids on disk.
     known: BTreeMap<NodeId, u128>,
-    /// Folder numbers that are to be written, at most one for each node that is not known.
+    /// The directory ids to write.
     wanted: BTreeMap<NodeId, u128>,
     /// The nodes that have welcomed this node since it started.
     welcomed_by: BTreeSet<NodeId>,
     admitted: bool,
     /// Whether the disk lets this node help to found its cluster.
     founding: bool,
-    /// This node, which is not admitted, was told that the cluster exists without its folder.
+    /// This node, which is not admitted, was told that the cluster exists without its directory.
     is_stranger: bool,
     /// A configuration of the log is committed here.
     is_settled: bool,
 }
 
-/// What a greeting is judged by, besides the caller's folder.
+/// What the registry needs to know about a hello, besides the caller's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HelloFacts {
-    /// The newest configuration of the node that is greeted is one of the log, committed or not:
-    /// its index is not 0.
+    /// The receiving node has a configuration in its log, committed or not.
     pub logged_here: bool,
-    /// The caller was given the same founders: it sent the same digest of their ids.
+    /// The caller sent the same founding digest.
     pub same_founders: bool,
 }
 
-/// What is known of a node that calls with a folder number.
+/// Whether this node witnesses a caller's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WitnessStatus {
-    /// The number of this folder is on disk: this node is a witness of it.
+    /// Yes: the directory's id is on disk.
     Known,
-    /// The number of another folder of the same node is on disk. This node is no witness.
+    /// No: another directory of that node is on disk.
     OtherFolder,
-    /// No folder number of the node is on disk yet. The event loop is woken when one is.
+    /// The id is being written. The event loop is woken afterwards.
     NotYet,
-    /// This node is nobody's witness, or not this caller's: it is not founding, or the caller is no
-    /// founder of the same cluster. Nothing was written down.
+    /// No: the two nodes are not founding the same cluster. Nothing was recorded.
     NoWitness,
 }
 
@@ -77,24 +70,22 @@ enum Entry {
 }
 
 impl PeerRegistry {
-    /// A register of what is on disk. `founders` are the ids of all nodes that the cluster is
-    /// founded with, as this node was told: with its own id, or none at a node that is to join a
-    /// cluster. `nudge` wakes the [`Registrar`].
+    /// Loads the registry. `founders` includes this node, or is empty for a joining node. `nudge`
+    /// wakes the [`RegistryWriter`].
     pub fn new(
         peers: &Peers,
         founders: impl IntoIterator<Item = NodeId>,
         nudge: Box<dyn Fn() + Send + Sync>,
     ) -> Arc<Self> {
         let mut others: BTreeSet<NodeId> = founders.into_iter().collect();
-        // A node that is no founder never witnesses, and is never admitted.
+        // Only founders witness, or are admitted.
         let founding = others.remove(&peers.own_id()) && peers.is_founding();
         let needed = welcomes_needed(others.len() + 1);
         let state = State {
             known: peers.known().clone(),
             wanted: BTreeMap::new(),
             welcomed_by: BTreeSet::new(),
-            // A founder that needs no welcome is the only one: if it loses its folder, it misleads
-            // no other.
+            // A sole founder that loses its directory misleads no other node.
             admitted: peers.admitted() || founding && needed == 0,
             founding,
             is_stranger: false,
@@ -108,31 +99,30 @@ impl PeerRegistry {
         })
     }
 
-    /// Whether this node's folder is durably admitted. Only then the core may be told so
+    /// Whether this node's directory is durably admitted. Only then the core may be told so
     /// ([`Config::admitted`](crate::raft::Config::admitted)).
     pub fn is_admitted(&self) -> bool {
         self.state.lock().admitted
     }
 
-    /// How many other nodes have to know this node's folder before it is admitted.
+    /// The number of witnesses that admission needs.
     pub(crate) fn needed(&self) -> usize {
         self.needed
     }
 
-    /// Whether this node may help to found its cluster, as far as the disk tells. If it may not and
-    /// is not [admitted](Self::is_admitted), it can become a member only by a change of members.
+    /// Whether this node may still found its cluster. If not, and it is not
+    /// [admitted](Self::is_admitted), it needs a membership change.
     pub fn is_founding(&self) -> bool {
         self.state.lock().founding
     }
 
-    /// The number of the folder that is on disk for a node, if one is.
+    /// The directory id on disk for a node.
     pub fn folder_of(&self, peer: NodeId) -> Option<u128> {
         self.state.lock().known.get(&peer).copied()
     }
 
-    /// Looks up a node that calls with this folder number. If this node may be a witness and knows
-    /// no folder of the caller, this number will be written, unless another folder of the caller
-    /// waits to be written already: the first folder that a node calls with is the one that counts.
+    /// Looks up a caller, and queues its directory id if this node can witness it. The first
+    /// directory that a node calls with wins.
     pub fn meet(&self, peer: NodeId, folder: u128, greeted: HelloFacts) -> WitnessStatus {
         let mut state = self.state.lock();
         let is_witness = may_witness(Grounds {
@@ -154,7 +144,7 @@ impl PeerRegistry {
         }
     }
 
-    /// Another founder has said that it is a witness: it has this node's folder number on its disk.
+    /// Records that a founder has witnessed this node's directory.
     pub fn welcomed_by(&self, peer: NodeId) {
         let mut state = self.state.lock();
         if !state.admitted && self.others.contains(&peer) {
@@ -163,9 +153,8 @@ impl PeerRegistry {
         }
     }
 
-    /// Another node of this cluster has said that this node's folder does not stand in its newest
-    /// configuration, which has this index. If that is a configuration of the log, the cluster
-    /// exists: unless it is admitted, this node is nobody's witness any more and is never admitted.
+    /// Records that a peer's configuration at this index lacks this directory. Above 0 the cluster
+    /// exists, so a node that is not admitted stops founding permanently.
     pub fn stranger_at(&self, configuration: Index) {
         let mut state = self.state.lock();
         if configuration > 0 && state.founding && !state.admitted {
@@ -174,8 +163,8 @@ impl PeerRegistry {
         }
     }
 
-    /// A configuration of the log is committed at this node, so it is nobody's witness any more.
-    /// The thread `peers` ends, unless the node has yet to learn whether it is admitted.
+    /// Records that a logged configuration is committed, which ends witnessing. The `peers` thread
+    /// exits unless admission is still open.
     pub fn settled(&self) {
         self.state.lock().is_settled = true;
         (self.nudge)();
@@ -201,7 +190,7 @@ impl PeerRegistry {
         is_due.then_some(Entry::Admission)
     }
 
-    /// Whether nothing will ever be written any more.
+    /// Whether nothing more will be written.
     fn is_complete(&self) -> bool {
         let state = self.state.lock();
         let knows_all = self.others.iter().all(|id| state.known.contains_key(id));
@@ -221,29 +210,27 @@ impl PeerRegistry {
     }
 }
 
-/// Writes to the peers file what the event loop asks for.
+/// Makes the registry's updates durable in the peers file.
 pub struct RegistryWriter {
     registry: Arc<PeerRegistry>,
     peers: Peers,
 }
 
-/// What a [`Registrar`] has written.
+/// What a [`RegistryWriter`] has written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// Nothing, because nothing was to be written.
+    /// There was nothing to write.
     Nothing,
-    /// The folder number of a node. The event loop can answer the callers for which
-    /// [`meet`](Register::meet) has returned [`Acquainted::NotYet`].
+    /// A peer's directory id. Callers that got [`WitnessStatus::NotYet`] can now be answered.
     Folder,
-    /// That this node's folder is admitted. The core has been told.
+    /// That this node's directory is admitted. The core has been told.
     Admission,
-    /// That this node, which is not admitted, takes no part in the founding of its cluster: it has
-    /// to join. Nothing more will be written.
+    /// That this node has stopped founding and must join. Nothing more will be written.
     FoundsNoMore,
 }
 
 impl RegistryWriter {
-    /// Writes to the peers file from which the register was made.
+    /// `peers` is the file that the registry was loaded from.
     pub fn new(registry: Arc<PeerRegistry>, peers: Peers) -> Self {
         Self { registry, peers }
     }
@@ -263,15 +250,16 @@ impl RegistryWriter {
             Written::Nothing | Written::Folder => {}
             Written::Admission => {
                 log::info!(
-                    "{} others know this node with this data folder: it may vote and acknowledge",
+                    "{} others know this node with this data directory: it may vote and \
+                     acknowledge",
                     self.registry.needed
                 );
                 shared.update(Replica::admit);
             }
             Written::FoundsNoMore => {
                 log::info!(
-                    "the cluster exists, and this data folder is no member's: the node may vote \
-                     and acknowledge once a change of members has let it in"
+                    "the cluster exists without this data directory: the node may vote and \
+                     acknowledge once a membership change has added it"
                 );
                 shared.stop_founding();
             }
@@ -293,8 +281,7 @@ impl RegistryWriter {
     }
 }
 
-/// Takes the steps of a registrar until nothing will be written any more, or the node stops. `wake`
-/// makes the event loop look again: for callers that wait, and for what this node is itself.
+/// Runs until the registry is complete or the node stops. `wake` wakes the event loop.
 pub(crate) fn write<S: StateMachine>(
     shared: &Shared<S>,
     mut writer: RegistryWriter,

@@ -1,8 +1,7 @@
-//! Questions to an address: who is there, and a request to whoever is.
+//! The TCP transport.
 //!
-//! The connections of the event loop lead to the members. These ones lead to an address that a
-//! person or a node has named, are opened for one question, and close after the answer; only a
-//! [`Link`] stays open. They block, so each is asked on a thread that has nothing else to do.
+//! Raft messages use the event loop's connections. Probes and requests open a blocking connection
+//! for one exchange, so they run on background threads. Only a [`Link`] stays open.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
@@ -30,21 +29,20 @@ use crate::wire::{codec, frame};
 /// How long a probed address may take to answer.
 const PROBE: Duration = Duration::from_secs(2);
 
-/// The largest answer that is read. Nothing that is asked here has a longer one.
+/// No request made here has a larger answer.
 const MAX_ANSWER: usize = 64 << 10;
 
-/// The way to other nodes over TCP.
 pub(crate) struct Tcp {
     pub peers: Peers,
     pub announced: Arc<Announced>,
-    /// How many lists of members have come.
+    /// The number of membership updates so far.
     pub lists: AtomicU64,
     pub registry: Arc<PeerRegistry>,
     pub cluster: String,
     pub tls: Option<Arc<Credentials>>,
-    /// Where this node is reached, as its certificate says.
+    /// The advertised address, which the node's certificate names.
     pub address: String,
-    /// The nodes that this one reaches at other addresses than everybody else.
+    /// Overridden dial addresses.
     pub reach: BTreeMap<NodeId, String>,
 }
 
@@ -82,7 +80,7 @@ impl Transport for Tcp {
             then(answer);
         });
         if let Err(error) = started {
-            // The request ends with its connection: `then` is gone with the thread.
+            // `then` is dropped, so the request ends with its connection.
             log::error!("cannot start a thread to probe an address: {error}");
         }
     }
@@ -164,7 +162,7 @@ fn request(ask: &Ask, timeout: Duration) -> Request {
     }
 }
 
-/// Asks whoever is at an address, as a client of the cluster.
+/// Sends one request on a new connection.
 pub(crate) fn call(
     cluster: &str,
     tls: Option<&Arc<Credentials>>,
@@ -192,24 +190,23 @@ fn probe(
         Welcome::Peer(welcome) => Ok(welcome),
         Welcome::Refused(why) | Welcome::Denied(why) => Err(format!("at {address}: {why}")),
         Welcome::Accepted { cluster, id } => Err(format!(
-            "at {address} is node {id} of cluster \"{cluster}\", which does not say which folder \
-             it has"
+            "node {id} of cluster \"{cluster}\" at {address} does not report its data directory"
         )),
     }
 }
 
-/// A connection for one question.
+/// A blocking connection with a deadline.
 struct Connection {
     stream: Stream,
     address: String,
     timeout: Duration,
     deadline: Instant,
-    /// What has been read and not been looked at.
+    /// Bytes read and not decoded yet.
     read: Vec<u8>,
 }
 
 impl Connection {
-    /// Connects to the first of the addresses that the name stands for and that takes the call.
+    /// Connects to the first resolved address that accepts.
     fn open(
         address: &str,
         tls: Option<&Arc<Credentials>>,
@@ -242,7 +239,7 @@ impl Connection {
         Err(silent(&why))
     }
 
-    /// Sends a hello, and right behind it a request, if there is one.
+    /// Sends a hello, and pipelines the request if there is one.
     fn say(
         &mut self,
         cluster: &str,
@@ -307,14 +304,17 @@ impl Connection {
         match error.kind() {
             ErrorKind::WouldBlock | ErrorKind::TimedOut => self.late(),
             ErrorKind::UnexpectedEof => {
-                format!("who answers at {} hangs up", self.address)
+                format!("the server at {} closed the connection", self.address)
             }
             _ => format!("nobody answers at {}: {error}", self.address),
         }
     }
 
     fn foreign(&self, error: &dyn std::fmt::Display) -> String {
-        format!("at {} is no node of this version: {error}", self.address)
+        format!(
+            "the server at {} is not a node of this version: {error}",
+            self.address
+        )
     }
 }
 
@@ -372,7 +372,7 @@ mod tests {
         let cases = [
             (refusal, LONG, ": not here"),
             (Vec::new(), SHORT, "within 200ms"),
-            (b"HTTP/1.1 400 Bad Request\r\n".to_vec(), LONG, "no node of"),
+            (b"HTTP/1.1 400 Bad Request\r\n".to_vec(), LONG, "not a node"),
         ];
         for (sent, timeout, says) in cases {
             let why = probe_one_that_sends(sent, timeout).expect_err(says);

@@ -1,4 +1,4 @@
-//! The work that a replica hands to the state machine, and how much of it a thread takes at a time.
+//! The batches that a replica hands to the state machine, and their size limits.
 
 use std::collections::VecDeque;
 
@@ -7,27 +7,24 @@ use bytes::Bytes;
 use crate::machine::StateMachine;
 use crate::raft::{Entry, Index, ReadId, SnapshotMeta};
 
-/// A read whose answer weighs more than this, in bytes, is left to the apply thread. A thread finds
-/// that out by gathering that many bytes and giving up, which costs about as much as to answer ten
-/// small reads.
+/// Larger answers are left to the `apply` thread. Finding that out costs about ten small reads.
 const LARGE_FROM: usize = 16 << 10;
 
-/// How much work a thread takes on at a time.
+/// The limits on one apply batch.
 #[derive(Clone, Copy, Debug)]
 pub struct ApplyBudget {
-    /// How many bytes of log entries, about.
+    /// Approximate bytes of log entries.
     pub log_bytes: usize,
-    /// How many bytes of answers to reads, about, as the state machine weighs them. The number of
-    /// reads is no bound: half a page of a scan costs more than a thousand small reads.
+    /// Approximate bytes of read answers. A count would not do: a scan outweighs thousands of gets.
     pub reply_bytes: usize,
-    /// An answer that weighs more than this is large.
+    /// An answer of more bytes counts as large.
     pub large_from: usize,
-    /// Which kinds of work the thread takes on.
+    /// The kinds of work allowed.
     pub takes: ApplyScope,
 }
 
 impl ApplyBudget {
-    /// A share without bounds.
+    /// No limits.
     pub const EVERYTHING: Self = Self {
         log_bytes: usize::MAX,
         reply_bytes: usize::MAX,
@@ -36,14 +33,13 @@ impl ApplyBudget {
     };
 }
 
-/// How much the threads of a node execute at a time.
+/// The budgets of a node's threads.
 #[derive(Clone, Copy, Debug)]
 pub struct ApplyBudgets {
-    /// The share of the apply thread. Large enough that the cost of the locks is spread over many
-    /// entries; small enough that the first client of a batch does not wait long, for replies leave
-    /// when the batch is done.
+    /// For the `apply` thread: large enough to amortize locking, and small enough that replies,
+    /// which are sent after the batch, are not delayed much.
     pub own: ApplyBudget,
-    /// The share of a thread that has other tasks: `rpc` and `replicator`.
+    /// For applying inline on the RPC loop or the log writer.
     pub here: ApplyBudget,
 }
 
@@ -69,22 +65,20 @@ impl Default for ApplyBudgets {
 /// Which kinds of work a thread takes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyScope {
-    /// No snapshot to install and no read with a large answer. For a thread that has other tasks:
-    /// while it restored a state or gathered a page of ten thousand keys, it would answer no
-    /// heartbeat.
+    /// No snapshot installs or large reads, which would delay heartbeats.
     Short,
-    /// Everything. For the apply thread: only clients wait for it, and no other task of the node.
+    /// Everything. For the `apply` thread, which no other task waits for.
     All,
 }
 
 /// What the state machine does next: installs, executes and answers, in this order.
 #[derive(Debug)]
 pub struct ApplyBatch<W> {
-    /// A snapshot, already on disk, whose state takes the place of the present one.
+    /// A snapshot on disk that replaces the state.
     pub install: Option<SnapshotMeta>,
     /// Committed entries in log order, each with the waiter for its reply, if there is one.
     pub entries: Vec<(Entry, Option<W>)>,
-    /// The present cluster time: never lower than that of any of the entries.
+    /// The current cluster time: never lower than that of any of the entries.
     pub now_ms: u64,
     /// Reads to answer after these entries.
     pub reads: ReadyReads<W>,
@@ -111,12 +105,11 @@ impl<W> Default for ApplyBatch<W> {
 /// Reads that may be answered now. Those that a thread does not answer go back to the replica.
 #[derive(Debug)]
 pub struct ReadyReads<W> {
-    /// Reads that no thread has tried to answer yet, so it is not known how large the answers are.
+    /// Reads of unknown size.
     pub(crate) untried: VecDeque<Read<W>>,
     /// Reads whose answers proved to be large in an earlier batch.
     pub(crate) large: VecDeque<Read<W>>,
-    /// Reads whose answers proved to be large in this batch. They go to the end of the queue of
-    /// large ones.
+    /// Reads that proved large in this batch. They queue behind the other large ones.
     pub(crate) found_large: VecDeque<Read<W>>,
 }
 
@@ -136,13 +129,10 @@ impl<W> ReadyReads<W> {
         self.untried.is_empty() && self.large.is_empty() && self.found_large.is_empty()
     }
 
-    /// Answers as many of the reads as the share allows, each by `reply`, which gets the waiter and
-    /// the query. `now_ms` is the present cluster time.
+    /// Answers reads within the budget, at cluster time `now_ms`.
     ///
-    /// A read with a large answer does not delay reads with small ones: the machine gives it up as
-    /// soon as the answer proves to be large, and it is set aside for the apply thread. In a batch
-    /// of the apply thread, small and large reads have a bound each, so that neither kind can keep
-    /// the other waiting for ever.
+    /// A read that proves large is set aside for the `apply` thread. Small and large reads each get
+    /// the full budget, so neither kind starves the other.
     pub(crate) fn answer<S: StateMachine>(
         &mut self,
         machine: &S,
@@ -173,7 +163,6 @@ impl<W> ReadyReads<W> {
         }
     }
 
-    /// The waiters of all reads.
     pub(crate) fn into_waiters(self) -> impl Iterator<Item = W> {
         let large = self.large.into_iter().chain(self.found_large);
         self.untried
@@ -183,15 +172,14 @@ impl<W> ReadyReads<W> {
     }
 }
 
-/// A read that waits.
+/// A pending read.
 #[derive(Debug)]
 pub struct Read<W> {
     pub(super) id: ReadId,
-    /// All entries up to this index must be applied before the read is answered; 0 until the index
-    /// is known.
+    /// The read index; 0 until it is confirmed.
     pub(super) index: Index,
     pub(super) deadline: u64,
-    /// The question that the client asks.
+    /// The client's query.
     pub query: Bytes,
     /// The waiter for the answer.
     pub waiter: W,

@@ -1,26 +1,17 @@
-//! Which commands may enter the log: the levels of the state machine.
+//! The cluster version (`level` in the API), which gates new commands during a rolling upgrade.
 //!
-//! While a cluster is upgraded, its nodes run two versions, and the older one cannot execute the
-//! commands that the newer one brings. What a command does must not depend on the version that
-//! executes it, or one log would give two states. So the log itself says which commands may follow:
-//! a level is part of the machine's state, and the command that
-//! [raises](crate::machine::StateMachine::raise) it is an entry like any other.
+//! A command's effect must not depend on the binary that applies it. So the cluster version is
+//! replicated state, [raised](crate::machine::StateMachine::raise) by a log entry.
 //!
-//! - A leader takes no command above the level in force from a client ([`Replica::may_enter`]).
-//! - The leader raises the level when each member has told it, within an election timeout, that it
-//!   can execute the commands of the higher one. Learners count too: they execute what voters do.
-//!   A founder that has never turned up does not.
-//! - A node that cannot execute the commands of the level in force, or of one that is being raised,
-//!   does not become a member ([`Replica::may_come_in`]).
+//! - The leader refuses client commands above it ([`Replica::check_version`]).
+//! - The leader raises it once every member has reported support within an election timeout.
+//!   Learners count; a founder that never appeared does not.
+//! - A node that does not support the current or a proposed version cannot join
+//!   ([`Replica::check_new_member`]).
 //!
-//! A leader knows the level in force once it has executed its own first entry, and with that all
-//! that its predecessors may have committed: from then on nobody raises the level but itself. A
-//! follower takes any command that a leader sends, for the one that raises the level stands before
-//! it in the log.
-//!
-//! What a node has said may be wrong a moment later, if it is stopped and an older version is
-//! started in its place. That one refuses the first command that it cannot execute, and stops
-//! before anything is written: the newer version goes on from its folder.
+//! A leader knows the version once it has applied its own first entry. Followers need no check,
+//! because the raise precedes the new commands in the log. A node that is downgraded after its
+//! report stops at the first unknown command without writing it, and can be upgraded again.
 
 use bytes::Bytes;
 
@@ -29,22 +20,22 @@ use super::output::End;
 use crate::machine::StateMachine;
 use crate::raft::{EntryId, MemberProgress, NodeId, RoleName};
 
-/// The levels of the state machine, as a replica needs them.
+/// A replica's view of the cluster version.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterVersion {
-    /// The newest level whose commands this node can execute.
+    /// The highest version that this node supports.
     newest: u32,
     level_of: fn(&[u8]) -> u32,
     raise: fn(u32) -> Option<Bytes>,
-    /// The level that the machine had after the last entry that the replica knows to be executed.
+    /// The version at the applied index.
     in_force: u32,
-    /// The last command of this node that was to raise the level, and that level.
+    /// This node's last proposal to raise the version, and its target.
     raising: Option<(EntryId, u32)>,
     /// Whether founders may run 0.1.0.
     has_older_founders: bool,
 }
 
-/// The levels of a machine that never changes.
+/// For a state machine with a single version.
 impl Default for ClusterVersion {
     fn default() -> Self {
         Self {
@@ -59,7 +50,7 @@ impl Default for ClusterVersion {
 }
 
 impl ClusterVersion {
-    /// The levels of a machine that has executed all that the replica knows to be executed.
+    /// For a machine that is at the replica's applied index.
     pub fn of<S: StateMachine>(machine: &S) -> Self {
         Self {
             newest: machine.newest_level(),
@@ -77,14 +68,14 @@ impl ClusterVersion {
     }
 }
 
-/// The members that keep a command out of the log.
+/// The members that hold the cluster version back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VersionBlockers {
-    /// Those that run a version that cannot execute it.
+    /// Members that run an older release.
     pub older: Vec<NodeId>,
-    /// Those that have not answered for an election timeout: they may run such a version.
+    /// Members that have been silent for an election timeout.
     pub silent: Vec<NodeId>,
-    /// Whether one has yet to say which version it runs.
+    /// Whether a member has yet to report its version.
     is_awaited: bool,
 }
 
@@ -97,7 +88,7 @@ impl VersionBlockers {
         !self.is_known() && !self.is_awaited
     }
 
-    /// Why the command is refused; `None` if that passes by itself.
+    /// Why a command is refused; `None` if the cause is transient.
     pub fn sentence(&self) -> Option<String> {
         let some = |ids: &[NodeId], one: &str, many: &str| match ids {
             [] => None,
@@ -120,17 +111,17 @@ impl VersionBlockers {
 }
 
 impl<W> Replica<W> {
-    /// The level in force, as far as this node has executed the log.
+    /// The cluster version at the applied index.
     pub fn level(&self) -> u32 {
         self.levels.in_force
     }
 
-    /// The machine has this level, after all that the replica is told to be executed.
+    /// Records the cluster version at the applied index.
     pub fn has_level(&mut self, level: u32) {
         self.levels.in_force = level;
     }
 
-    /// Whether this node leads, and knows the level in force.
+    /// Whether this node leads and knows the current cluster version.
     fn knows_level(&self) -> bool {
         let first = self.raft().leads_since();
         first.is_some_and(|first| self.raft().applied_index() >= first)
@@ -141,8 +132,7 @@ impl<W> Replica<W> {
         let ClusterVersion {
             newest, in_force, ..
         } = self.levels;
-        // The gate admits no command above the newest level. So in a cluster whose nodes all run
-        // the same version no command is looked at here.
+        // The gate refuses commands above `newest`, so a fully upgraded cluster skips this check.
         if in_force >= newest || self.raft().role() != RoleName::Leader {
             return Ok(());
         }
@@ -153,13 +143,12 @@ impl<W> Replica<W> {
         if self.knows_level() && self.lacking(level).is_known() {
             Err(End::NotYet { level })
         } else {
-            // It is to be found out which level is in force, or the command that raises it is on
-            // its way.
+            // The version is not known yet, or is being raised.
             Err(End::Busy)
         }
     }
 
-    /// The members that are not known to execute the commands of this level.
+    /// The members that are not known to support this cluster version.
     pub fn lacking(&self, level: u32) -> VersionBlockers {
         let mut lacking = VersionBlockers::default();
         for member in self.others() {
@@ -178,9 +167,9 @@ impl<W> Replica<W> {
         all.filter(|member| !member.is_departing && !self.is_absent_founder(member))
     }
 
-    /// Whether this is a founder that has not turned up. The cluster works without it, so it must
-    /// not hold the level down. Nor must a founder that fails before a restored cluster has
-    /// forked: nobody is served until then, and the handshake has refused versions that cannot.
+    /// The cluster works without a founder that never appeared, so that must not hold the version
+    /// back. Nor must one that fails before a restored cluster has forked: no client is served
+    /// until then, and the handshake has refused releases that cannot fork.
     fn is_absent_founder(&self, member: &MemberProgress) -> bool {
         let is_unknown = member.folder.is_none() && member.level.is_none();
         (is_unknown || self.is_forking())
@@ -188,8 +177,8 @@ impl<W> Replica<W> {
             && !self.levels.has_older_founders
     }
 
-    /// Whether a node that can execute the commands up to this level may become a member. To be
-    /// asked under the same lock under which the change is made.
+    /// Whether a node that supports versions up to `newest` may join. Call under the same lock as
+    /// the change.
     pub(crate) fn check_new_member(&self, newest: u32) -> Result<(), TooOld> {
         let term = self.raft().term();
         let raising = self.levels.raising.filter(|(id, _)| id.term == term);
@@ -205,8 +194,7 @@ impl<W> Replica<W> {
         Ok(())
     }
 
-    /// Raises the level, if this node leads and all members can execute the commands of a higher
-    /// one.
+    /// Proposes a higher cluster version, if this node leads and all members support it.
     pub(crate) fn maybe_raise_version(&mut self) {
         let ClusterVersion {
             newest, in_force, ..
@@ -218,9 +206,8 @@ impl<W> Replica<W> {
         if in_force >= newest || is_pending || !self.knows_level() {
             return;
         }
-        // A change that is not committed may be taken back, and an older node be a member again.
-        // And members come into the log first: then version 0.1.0 does not open the data folder any
-        // more, so it never finds a command there that it does not know.
+        // An uncommitted change may be rolled back and restore an older member. The configuration
+        // is also logged first: 0.1.0 then refuses the directory, and never sees a new command.
         let newest_members = raft.configuration();
         let configuration = &newest_members.configuration;
         let may_be_older = configuration.is_founding() && self.levels.has_older_founders;
@@ -238,12 +225,12 @@ impl<W> Replica<W> {
     }
 }
 
-/// Why a node does not become a member.
+/// Why a node's version keeps it from joining.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TooOld {
-    /// It could not execute the commands of this level.
+    /// It does not support this cluster version.
     Older { needed: u32 },
-    /// This leader has yet to find out which level is in force.
+    /// The leader does not know the cluster version yet.
     NotKnownYet,
 }
 

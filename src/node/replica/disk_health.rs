@@ -1,34 +1,29 @@
-//! What a node does about its own disk while the disk is full or does not return: pure, and counted
-//! in ticks.
+//! Reacts to a full or stalled local disk. Pure, and counted in ticks.
 //!
-//! - *The disk is full.* The node takes no commands, and leadership goes to another voter, if there
-//!   is one with the whole log. Reads go on. What is on its way still fits: a full disk shows when
-//!   the log's next segment is made ready, while the present one has room.
-//! - *A write does not return.* The leader hands over, if the others have meanwhile committed what
-//!   this disk has not written.
+//! - *Full:* the node refuses commands, serves reads, and transfers leadership to a voter with the
+//!   whole log. Writes in flight still fit, because preallocation fails a segment early.
+//! - *Stalled:* the leader transfers leadership if the others have committed what it cannot write.
 //!
-//! Which voter can take over is for the core to say ([`Raft::successor_by_disk`]). The transfer
-//! writes nothing here. A node hands over once in [`REST_MS`] at most: leadership must not go round
-//! in circles where all disks are bad. For the same reason a node with a bad disk does not follow a
-//! leader's order to campaign.
+//! The core picks the successor ([`Raft::successor_by_disk`]), and the transfer writes nothing
+//! locally. So that leadership does not circle among bad disks, a node transfers at most once in
+//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad.
 
 use std::fmt;
 
 use crate::raft::{Message, NodeId, Raft, RoleName, WriteId};
 
-/// For how many election timeouts a write may be under way before the disk counts as hanging: by
-/// default one second, which no disk in order takes for one write.
+/// A write is stalled after this many election timeouts: one second by default.
 const STALL_TIMEOUTS: u64 = 4;
 
-/// How long a node does not hand over again because of its disk, in milliseconds.
+/// The minimum time between two transfers because of the disk.
 const COOLDOWN_MS: u64 = 60_000;
 
-/// What the threads of a node know of its disk.
+/// The disk's state, as the node's threads see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskState {
     /// Whether there is no space for the log's next segment.
     pub is_full: bool,
-    /// The write of the log that is under way, if one is: handed out, and not durable yet.
+    /// The log write in flight: handed out, and not durable yet.
     pub write: Option<WriteId>,
 }
 
@@ -37,12 +32,12 @@ pub struct DiskState {
 pub enum DiskNotice {
     /// The disk is full, or has space again.
     Full(bool),
-    /// The present write has been under way for too long.
+    /// The current write has stalled.
     Hangs {
-        /// How long it has been under way, in milliseconds.
+        /// The write's age in milliseconds.
         ms: u64,
     },
-    /// This leader hands over because of its disk.
+    /// This leader transfers leadership because of its disk.
     HandsOver {
         /// The voter that is to lead.
         to: NodeId,
@@ -56,9 +51,9 @@ pub enum DiskNotice {
 pub enum DiskProblem {
     /// It is full.
     Full,
-    /// A write has not returned for so many milliseconds.
+    /// A write has stalled.
     Hangs {
-        /// How long the write has been under way.
+        /// The write's age in milliseconds.
         ms: u64,
     },
 }
@@ -100,11 +95,11 @@ impl fmt::Display for DiskNotice {
 #[derive(Debug, Default)]
 pub(crate) struct DiskHealth {
     state: DiskState,
-    /// For how many ticks the write in `state` has been under way.
+    /// The age of the write in flight.
     write_ticks: u64,
-    /// How many ticks have to pass before this node may hand over again because of its disk.
+    /// Ticks until the next transfer is allowed.
     cooldown: u64,
-    /// The voter that leadership was handed to last.
+    /// The target of the last transfer.
     handed_to: Option<NodeId>,
     notices: Vec<DiskNotice>,
 }
@@ -126,7 +121,6 @@ impl DiskHealth {
         self.state.is_full
     }
 
-    /// For how many ticks the present write has been under way.
     pub fn write_ticks(&self) -> u64 {
         self.write_ticks
     }
@@ -135,14 +129,13 @@ impl DiskHealth {
         std::mem::take(&mut self.notices)
     }
 
-    /// Whether the node does what a message asks for, as far as the disk goes. A node whose disk is
-    /// bad does not campaign when the leader asks it to: it would hand over again at once. To drop
-    /// the message is to lose it, which every sender has to expect.
+    /// Drops `TimeoutNow` while the disk is bad, because this node would transfer again at once.
+    /// Dropping is safe: senders tolerate lost messages.
     pub fn admits(&self, message: &Message, raft: &Raft) -> bool {
         !(matches!(message, Message::TimeoutNow) && self.trouble(raft).is_some())
     }
 
-    /// One tick has passed. Returns the voter that leadership is to be handed to, if it is.
+    /// Advances one tick. Returns the voter to transfer leadership to, if any.
     pub fn tick(&mut self, raft: &Raft) -> Option<NodeId> {
         self.cooldown = self.cooldown.saturating_sub(1);
         if self.state.write.is_some() {

@@ -1,15 +1,14 @@
-//! What a node reports of the members: how far each is, and what a change waits for.
+//! Reports each member's progress, and what a membership change waits for.
 
 use super::Replica;
 use crate::raft::{Configuration, Index, MemberProgress, MemberRole, NodeId, Raft, RoleName};
 use crate::wire::members::{MemberReport, MembersReport};
 
-/// A member that has not answered for this long is said not to answer, in milliseconds. Only people
-/// are told; the core has its own limits.
+/// A member is reported as silent after this long. The core has its own limits.
 const SILENT_MS: u64 = 1000;
 
 impl<W> Replica<W> {
-    /// What this node knows of the members. How far each is only a leader knows.
+    /// The membership as this node sees it. Only a leader reports progress.
     pub fn members_report(&self) -> MembersReport {
         let raft = self.raft();
         let sending = raft.snapshots_sending();
@@ -39,7 +38,7 @@ impl<W> Replica<W> {
     }
 }
 
-/// What the change that is under way waits for, as this leader sees it.
+/// What the pending change waits for, if this node leads.
 fn blocker(raft: &Raft) -> Option<String> {
     if raft.role() != RoleName::Leader {
         return None;
@@ -64,9 +63,7 @@ fn blocker(raft: &Raft) -> Option<String> {
     (!sentences.is_empty()).then(|| sentences.join("; "))
 }
 
-/// The voters that this leader still waits for: those that have not acknowledged the entry at
-/// `index`. During a change of voters, the voters before and after the change are looked at, for
-/// both majorities have to acknowledge it.
+/// The incoming and outgoing voters that have not acknowledged `index`.
 fn behind(
     configuration: &Configuration,
     index: Index,
@@ -94,12 +91,12 @@ fn names(ids: &[NodeId]) -> String {
     }
 }
 
-/// Why a member does not vote yet that is to.
+/// Why a joining member is not a voter yet.
 fn catches_up(its: &MemberProgress, last: Index) -> String {
     let (id, entries) = (its.id, last.saturating_sub(its.matched));
     match its.round {
         _ if its.silent_ms >= SILENT_MS => {
-            format!("node {id} is to vote and does not answer: is it running, at its address?")
+            format!("node {id} is joining and does not answer: is it running at its address?")
         }
         Some(round) => format!(
             "node {id} has to catch up before it votes: round {round}, {entries} entries to come"

@@ -1,9 +1,8 @@
-//! The consensus core and the requests that wait for it, as one pure unit.
+//! The Raft core and the requests that wait for it, as one pure unit.
 //!
-//! The threads of a node share a [`Replica`] under one lock. They put inputs in and carry outputs
-//! out, and decide nothing. A replica owns no clock, thread, socket or file, and a simulator drives
-//! the same code. `W` is the waiter of a request: what the caller needs to answer the request. The
-//! replica hands each waiter back exactly once, however the request ends.
+//! A [`Replica`] has no clock, thread, socket or file. Threads share it under one lock, feed it
+//! inputs and carry out its [`output`]. `W` is what the caller needs to answer a request; each of
+//! these [`waiters`] is handed back exactly once. The other files hold one policy or report each.
 
 pub(crate) mod apply_batch;
 pub(crate) mod cluster_version;
@@ -32,7 +31,7 @@ use snapshot_policy::SnapshotPolicy;
 use timed_proposal::TimedProposal;
 use waiters::{Reads, Writes};
 
-/// A node's part of the cluster: its consensus, and the requests that wait for it.
+/// The Raft core and the requests that wait for it.
 #[derive(Debug)]
 pub struct Replica<W> {
     raft: Raft,
@@ -46,7 +45,7 @@ pub struct Replica<W> {
     /// The term that this node led after the last input; `None` if it did not lead.
     led: Option<Term>,
     due: SnapshotPolicy,
-    /// How many news of the members were handed out.
+    /// The number of membership updates handed out.
     news: u64,
     disk_health: DiskHealth,
     levels: ClusterVersion,
@@ -59,12 +58,7 @@ pub struct Replica<W> {
 }
 
 impl<W> Replica<W> {
-    /// A replica around a core. At most `max_waiting` requests wait at a time; further ones end as
-    /// [`End::Busy`].
-    ///
-    /// A snapshot is due when `snapshot_log_bytes` of entries have been applied since the last one,
-    /// or as many bytes as the last one has, if that is more. With `None` a snapshot is due only
-    /// when somebody asks for one.
+    /// Wraps a core. For the limits, see the fields of the same names in [`Config`](super::Config).
     pub fn new(raft: Raft, max_waiting: usize, snapshot_log_bytes: Option<u64>) -> Self {
         Self {
             due: SnapshotPolicy::new(snapshot_log_bytes),
@@ -85,8 +79,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// The same replica for a state machine with these levels. Without them it is for one that
-    /// never changes.
+    /// Sets the cluster version. The default is for a state machine with a single version.
     pub fn with_levels(self, levels: ClusterVersion) -> Self {
         Self { levels, ..self }
     }
@@ -96,24 +89,22 @@ impl<W> Replica<W> {
         &self.raft
     }
 
-    /// This node's folder is admitted; see [`Raft::admit`].
+    /// This node's directory is admitted; see [`Raft::admit`].
     pub fn admit(&mut self) {
         self.raft.admit();
     }
 
-    /// How the disk of this node is. To be called before each tick, for what does not return is
-    /// measured in ticks.
+    /// Records the disk's state. Call before each tick, because stalls are measured in ticks.
     pub fn note_disk(&mut self, state: DiskState) {
         self.disk_health.note(state);
     }
 
-    /// For how many ticks the present write of the log has been under way.
+    /// The age of the log write in flight, in ticks.
     pub fn write_ticks(&self) -> u64 {
         self.disk_health.write_ticks()
     }
 
-    /// The node's clock shows `now`; to be called before every other input. See
-    /// [`Raft::clock_shows`].
+    /// Sets the clock. Call before every other input; see [`Raft::clock_shows`].
     pub fn clock_shows(&mut self, now: Duration) {
         self.raft.clock_shows(now);
     }
@@ -123,7 +114,7 @@ impl<W> Replica<W> {
         self.ticks
     }
 
-    /// One tick of time has passed.
+    /// Advances one tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.raft.tick();
@@ -140,7 +131,7 @@ impl<W> Replica<W> {
         self.propose_timed();
     }
 
-    /// A message of a peer has arrived.
+    /// Handles a peer's message.
     pub fn step(&mut self, envelope: Envelope) {
         if !self.disk_health.admits(&envelope.message, &self.raft) {
             return;
@@ -149,14 +140,13 @@ impl<W> Replica<W> {
         self.settle();
     }
 
-    /// Nobody listens at a peer's address; see [`Raft::absent`].
+    /// A peer's port is closed; see [`Raft::absent`].
     pub fn absent(&mut self, peer: NodeId) {
         self.raft.absent(peer);
     }
 
-    /// Proposes a command, for whose reply `waiter` waits up to `timeout` ticks. Returns the entry
-    /// that the command became; `None` if it was refused, and then `waiter` is among
-    /// [`Consequences::ended`].
+    /// Proposes a command with a timeout in ticks. Returns its entry; `None` if it was refused, and
+    /// then `waiter` is in [`Ready::ended`].
     pub fn submit(&mut self, command: Bytes, timeout: u64, waiter: W) -> Option<EntryId> {
         if self.stopped {
             return self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
@@ -184,13 +174,13 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Proposes a command of this node's own, for whose reply nobody waits.
+    /// Proposes an internal command, which has no waiter.
     pub(super) fn enter(&mut self, command: Bytes) -> Option<EntryId> {
         let has_space = !self.stopped && !self.disk_health.is_full();
         has_space.then(|| self.raft.propose(command).ok()).flatten()
     }
 
-    /// Asks for a linearizable read, for whose answer `waiter` waits up to `timeout` ticks.
+    /// Starts a linearizable read with a timeout in ticks.
     pub fn query(&mut self, query: Bytes, timeout: u64, waiter: W) {
         if self.stopped {
             self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
@@ -238,13 +228,12 @@ impl<W> Replica<W> {
         self.stopped
     }
 
-    /// How many writes and how many reads wait for their end.
+    /// The numbers of pending writes and reads.
     pub fn waiting(&self) -> (usize, usize) {
         (self.writes.len(), self.reads.len())
     }
 
-    /// Only a leader is ever busy. A client that hears "busy" tries the same node again, so a node
-    /// that does not lead must answer that it does not.
+    /// Only a leader is ever busy: a client retries a busy node instead of looking for the leader.
     fn is_overloaded(&self) -> bool {
         let (writes, reads) = self.waiting();
         self.raft.role() == RoleName::Leader && writes + reads >= self.max_waiting
@@ -265,7 +254,7 @@ impl<W> Replica<W> {
         None
     }
 
-    /// The end of a request at a node that does not lead: names the role, the term and the leader.
+    /// The refusal of a node that does not lead.
     pub fn not_leader(&self) -> End {
         End::NotLeader {
             role: self.raft.role(),
@@ -274,7 +263,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Hands leadership over; see [`Raft::transfer`].
+    /// Transfers leadership; see [`Raft::transfer`].
     pub fn transfer(&mut self, to: Option<NodeId>) -> Option<NodeId> {
         self.raft.transfer(to)
     }
@@ -287,26 +276,25 @@ impl<W> Replica<W> {
         self.raft.change(change, force)
     }
 
-    /// The disk has done all writes up to this one.
+    /// All writes up to this one are durable.
     pub fn durable(&mut self, write: WriteId) {
         self.raft.durable(write);
         self.settle();
     }
 
-    /// The state machine has executed all entries up to `index`, and now has this wish; see
-    /// [`StateMachine::due`](crate::machine::StateMachine::due).
+    /// Records the applied index and the [next timed command](crate::machine::StateMachine::due).
     pub fn applied(&mut self, index: Index, next: Option<(u64, Bytes)>) {
         self.raft.applied(index);
         self.timed.next = next;
         self.propose_timed();
     }
 
-    /// A part of a snapshot has been stored; see [`Raft::part_stored`].
+    /// A snapshot chunk has been stored; see [`Raft::part_stored`].
     pub fn part_stored(&mut self, last: EntryId, received: u64) {
         self.raft.part_stored(last, received);
     }
 
-    /// A part that was to be sent cannot be read; see [`Raft::snapshot_gone`].
+    /// A chunk to send cannot be read; see [`Raft::snapshot_gone`].
     pub fn snapshot_gone(&mut self, to: NodeId, gone: &StoredSnapshot) {
         self.raft.snapshot_gone(to, gone);
     }
@@ -322,9 +310,7 @@ impl<W> Replica<W> {
         self.raft.install(snapshot)
     }
 
-    /// A client, or the core for a follower, wants a snapshot now, whether one is due or not.
-    /// Returns whether one is to come: none is, if the newest one covers everything up to
-    /// [`applying`](Self::applying).
+    /// Requests a snapshot. Returns false if the newest covers [`applying`](Self::applying).
     pub fn want_snapshot(&mut self) -> bool {
         let newest = self.raft.newest_snapshot();
         let newest = newest.map_or(0, |newest| newest.meta.last.index);
@@ -335,9 +321,8 @@ impl<W> Replica<W> {
         is_new
     }
 
-    /// The index up to which entries have been handed to the state machine: no request has a reply
-    /// from an entry past it. The core learns that entries were executed only after their replies
-    /// have left.
+    /// The last index handed to the state machine. No reply comes from a later entry, whereas the
+    /// core's applied index trails the replies.
     pub fn applying(&self) -> Index {
         self.applying
     }
@@ -347,14 +332,12 @@ impl<W> Replica<W> {
         self.due.is_pending()
     }
 
-    /// Whether the log has grown so much since the present snapshot was begun that its writing
-    /// should be hurried.
+    /// Whether the log has grown so much that the current snapshot should not be throttled.
     pub fn snapshot_is_late(&self) -> bool {
         self.due.is_late()
     }
 
-    /// Whether the state machine, which has executed everything up to `applied`, is to be copied
-    /// for a snapshot now. If so, what the snapshot stands for; no other one is due until
+    /// Returns the metadata for a snapshot at `applied`, if one is due. No other is due until
     /// [`snapshot_taken`](Self::snapshot_taken) or [`snapshot_failed`](Self::snapshot_failed).
     pub fn begin_snapshot(&mut self, applied: EntryId, time_ms: u64) -> Option<SnapshotMeta> {
         if !self.due.is_due() {
@@ -367,12 +350,12 @@ impl<W> Replica<W> {
             self.due.failed();
             return None;
         }
-        // As of that entry, and not the newest one: that may be taken back.
+        // Not the newest configuration, which may be rolled back.
         let known = self.raft.configuration_at(applied.index);
         let known = known.filter(|known| !known.configuration.is_empty());
         let Some(configuration) = known.cloned() else {
-            // A snapshot of the leader's is about to take the place of this state. Or this node was
-            // told of no member, and has not come in the log to where the first ones stand.
+            // The leader's snapshot is about to replace this state, or this joining node has not
+            // applied any configuration yet.
             self.due.failed();
             return None;
         };
@@ -389,14 +372,12 @@ impl<W> Replica<W> {
         self.raft.snapshot_taken(snapshot);
     }
 
-    /// The snapshot that was being written has failed. The next one is due as if it had been
-    /// written.
+    /// The current snapshot has failed. The next is due as if it had succeeded.
     pub fn snapshot_failed(&mut self) {
         self.due.failed();
     }
 
-    /// What the inputs since the last call lead to, as far as it is `wanted` by the thread that
-    /// asks. To be called after each input, before the lock that guards the replica is released.
+    /// Takes the `wanted` output. Call after each input, before releasing the replica lock.
     pub fn output(&mut self, wanted: ReadyFilter) -> Ready<W> {
         let output = self.raft.output(Room {
             messages: wanted.messages,
@@ -412,9 +393,8 @@ impl<W> Replica<W> {
             self.want_snapshot();
         }
         let (left, is_faulty) = (output.left, output.fault.is_some());
-        // A thread that does not install snapshots gets no work while one is to be installed. To
-        // look for a snapshot and to hand out work is one step, under one lock. In two steps, a
-        // snapshot that came in between would be installed by a thread that has no time for it.
+        // A thread that does not install snapshots gets no batch while one is pending. Checking and
+        // handing out are one step, so that no snapshot can arrive in between.
         let work = match wanted.work {
             Some(budget) if !left.install && !is_faulty => {
                 self.work(budget, output.install, output.entries)
@@ -447,8 +427,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// What the state machine does next: the entries, each with its waiter, and a share of the
-    /// reads that may be answered after them.
+    /// Pairs entries with their waiters, and adds the reads that are ready after them.
     fn work(
         &mut self,
         budget: ApplyBudget,
@@ -484,9 +463,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Takes back the reads that [`output`](Self::output) handed out and the state machine left
-    /// unanswered, because its share was used up. Each waits for a later batch, up to its deadline.
-    /// If the node has stopped there is no later batch, so they end as unknown.
+    /// Requeues reads that exceeded a batch's budget. After a stop they end as unknown.
     pub fn give_back(&mut self, reads: ReadyReads<W>) {
         if self.stopped {
             let unknown = End::Unknown(Doubt::ShuttingDown);
@@ -497,8 +474,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// The node stops: all waiting requests end, and each later request ends at once, because there
-    /// are no more ticks that would end it at its deadline.
+    /// Ends all pending requests, and later ones at once, because no tick would expire them.
     pub fn abandon(&mut self) {
         self.stopped = true;
         let all = self.writes.take_all().chain(self.reads.take_all());
@@ -506,8 +482,7 @@ impl<W> Replica<W> {
         self.ended.extend(ends);
     }
 
-    /// Ends the writes that a loss of leadership leaves in doubt: those whose entries are not
-    /// committed.
+    /// After a loss of leadership, ends the uncommitted writes as unknown.
     fn settle(&mut self) {
         let leads = (self.raft.role() == RoleName::Leader).then(|| self.raft.term());
         if self.led.is_some() && self.led != leads {

@@ -1,4 +1,4 @@
-//! What the inputs of a replica lead to, for the threads that carry it out.
+//! The replica's output: what the node's threads must do after an input.
 
 use std::collections::VecDeque;
 
@@ -10,23 +10,21 @@ use crate::raft::{
 };
 use crate::wire::client::Doubt;
 
-/// Which kinds of work a thread takes now. Each thread asks for its own kinds, when it has finished
-/// the work it took before; see [`Room`](crate::raft::Room).
+/// The kinds of work that a thread takes now; see [`Room`](crate::raft::Room).
 #[derive(Clone, Copy, Debug)]
 pub struct ReadyFilter {
-    /// The thread takes messages, and sends them to the other nodes.
+    /// Messages to send.
     pub messages: bool,
-    /// The thread takes the next write for the disk.
+    /// The next log write.
     pub write: bool,
-    /// The thread takes errands: work with the files of snapshots.
+    /// Snapshot chunks to send or store.
     pub errands: bool,
-    /// The thread takes work for the state machine, as much as this share allows.
+    /// An apply batch within this budget.
     pub work: Option<ApplyBudget>,
 }
 
 impl ReadyFilter {
-    /// Wants no work. What every thread carries out at once, such as the ends of requests, comes
-    /// all the same.
+    /// No work. Events and ended requests are handed out regardless.
     pub const NOTHING: Self = Self {
         messages: false,
         write: false,
@@ -34,25 +32,25 @@ impl ReadyFilter {
         work: None,
     };
 
-    /// Wants messages only.
+    /// Messages only.
     pub const MESSAGES: Self = Self {
         messages: true,
         ..Self::NOTHING
     };
 
-    /// Wants the next write, and the messages that have to leave before it begins.
+    /// The next write, and the messages to send before it begins.
     pub const WRITE: Self = Self {
         write: true,
         ..Self::MESSAGES
     };
 
-    /// Wants errands, and messages.
+    /// Snapshot jobs and messages.
     pub const ERRANDS: Self = Self {
         errands: true,
         ..Self::MESSAGES
     };
 
-    /// Wants work for the state machine, as much as this share allows, and nothing else.
+    /// An apply batch only.
     pub const fn work(budget: ApplyBudget) -> Self {
         Self {
             work: Some(budget),
@@ -61,60 +59,53 @@ impl ReadyFilter {
     }
 }
 
-/// What is to be done, in the order of the fields; see [`Output`](crate::raft::Output). `W` is the
-/// waiter of a request.
+/// What to do, in field order; see [`Output`](crate::raft::Output). `W` is a request's waiter.
 #[derive(Debug)]
 #[must_use = "each item is handed out once"]
 pub struct Ready<W> {
-    /// Why the node has to stop. If there is a fault, there is no work, now and later; only the
-    /// requests in `ended` are still answered.
+    /// Why the node must stop. After a fault there is no more work; only `ended` is answered.
     pub fault: Option<Fault>,
     /// Messages to send to the other nodes.
     pub messages: Vec<Envelope>,
     /// The next write for the disk: term and vote, entries, or both.
     pub write: Option<Write>,
-    /// Work with the files of snapshots: parts to store and to send.
+    /// Snapshot chunks to store and to send.
     pub errands: SnapshotJobs,
     /// Work for the state machine: a snapshot to install, entries to execute, reads to answer.
     pub work: ApplyBatch<W>,
     /// Requests that end without having been executed here.
     pub ended: Vec<(W, End)>,
-    /// Whom the node speaks to, or the committed configuration, is another one now. The numbers
-    /// ascend: a thread that comes late must not put old news in the place of newer ones.
+    /// A membership update, numbered so that a delayed thread cannot overwrite a newer one.
     pub news: Option<(u64, News)>,
     /// Changes of role, term or leader, for the operator's log.
     pub events: Vec<Event>,
-    /// What has changed about the members, for people.
+    /// Membership changes, for the operator's log.
     pub configuration_events: Vec<ConfigurationEvent>,
     /// What has changed about this node's disk, for the operator's log.
     pub disk_notices: Vec<DiskNotice>,
-    /// Entries that the log has dropped. They are freed last and without the replica's lock,
-    /// because to free many takes long.
+    /// Dropped log entries. Freeing many is slow, so it happens last, without the replica lock.
     pub removed: Removed,
-    /// Which kinds of work other threads have to do, or this one later.
+    /// The work that was not taken.
     pub left: Remaining,
 }
 
-/// The next work with the files of snapshots.
+/// The next snapshot I/O.
 #[derive(Debug, Default)]
 pub struct SnapshotJobs {
-    /// Received parts of a snapshot, to be stored.
+    /// Received chunks to store.
     pub to_store: VecDeque<Part>,
-    /// A part to read and send. Parts are handed out one at a time: meanwhile a follower may no
-    /// longer need the next.
+    /// A chunk to read and send. One at a time, because the follower may not need the next.
     pub to_send: Option<PartRequest>,
 }
 
-/// Which kinds of work wait because the thread has not [asked](Wanted) for them, or has asked for
-/// less.
+/// The kinds of work that the [`ReadyFilter`] left behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remaining {
     /// There is a term, a vote or entries to write.
     pub write: bool,
-    /// There are parts of snapshots to send or to store.
+    /// There are snapshot chunks to send or to store.
     pub errands: bool,
-    /// There is a snapshot to install or to take, or there are entries to execute or reads to
-    /// answer.
+    /// There is a snapshot to install or take, an entry to apply or a read to answer.
     pub work: bool,
 }
 
@@ -130,15 +121,15 @@ pub enum End {
         /// The leader that this node follows, if it knows one.
         leader: Option<NodeId>,
     },
-    /// Refused, not executed: too many requests wait already, too much of the leader's log is not
-    /// committed yet, or leadership is being transferred.
+    /// Refused, not executed: too many pending requests or uncommitted entries, or a leadership
+    /// transfer is in progress.
     Busy,
-    /// Refused, not executed: the disk of this node, which leads, is full.
+    /// Refused, not executed: the leader's disk is full.
     NoSpace,
-    /// Refused, not executed: a member cannot execute the commands of this
-    /// [level](crate::machine::StateMachine::newest_level) yet.
+    /// Refused, not executed: a member does not support the command's [cluster
+    /// version](crate::machine::StateMachine::newest_level).
     NotYet {
-        /// The command's level.
+        /// The cluster version that the command needs.
         level: u32,
     },
     /// Not known: a write may still be executed; a read has no answer.

@@ -1,19 +1,15 @@
-//! When a node takes a snapshot of its state.
+//! Decides when to take a snapshot.
 
-/// A snapshot that is being written is late when this fraction (one part in so many) of the log
-/// that makes the next one due has been applied. A late snapshot should be written without rests:
-/// until it is done, each part of the state that changes is in memory twice.
+/// A snapshot is late once 1/`LATE` of the next one's threshold is applied. It is then written at
+/// full speed, because state that changes meanwhile is in memory twice.
 const LATE: u64 = 16;
 
 /// Counts the bytes of entries that were applied since the last snapshot.
 #[derive(Debug)]
 pub(crate) struct SnapshotPolicy {
-    /// At least so many bytes of entries make a snapshot due; `None`: it is due only when asked
-    /// for.
+    /// The minimum threshold; with `None`, snapshots are taken only on request.
     log_bytes: Option<u64>,
-    /// How large the last snapshot was, in bytes. The next one is not due before as much log has
-    /// been applied: otherwise, as the store grows, snapshots would take a growing share of all
-    /// writes.
+    /// The last snapshot's size. It raises the threshold, to bound write amplification.
     last_bytes: u64,
     applied: u64,
     in_progress: bool,
@@ -32,7 +28,6 @@ impl SnapshotPolicy {
         }
     }
 
-    /// Entries of this weight, in bytes, are being applied.
     pub fn applied(&mut self, bytes: usize) {
         self.applied += bytes as u64;
     }
@@ -42,14 +37,12 @@ impl SnapshotPolicy {
         !self.in_progress && (self.wanted || enough.is_some_and(|bytes| self.applied >= bytes))
     }
 
-    /// Whether the snapshot that is being written should soon be done.
     pub fn is_late(&self) -> bool {
         let enough = self.enough();
         self.in_progress && enough.is_some_and(|bytes| self.applied >= bytes.div_ceil(LATE))
     }
 
-    /// How many bytes of applied entries make a snapshot due; `None` if it is due only when asked
-    /// for.
+    /// The threshold in bytes of applied entries.
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;
         // At least one byte: with a threshold of 0 and nothing applied, there is nothing to save.

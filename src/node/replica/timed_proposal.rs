@@ -1,10 +1,8 @@
-//! The command that the state machine itself asks for at some cluster time
-//! ([`due`](crate::machine::StateMachine::due)), and when the leader proposes it.
+//! Decides when the leader proposes the state machine's own [timed
+//! command](crate::machine::StateMachine::due).
 //!
-//! One such command is under way at a time, and none is proposed twice for the same wish: the
-//! leader waits until its machine has executed the last one. A new leader also waits until its
-//! machine has executed the first entry of the new term. By then the machine has executed what
-//! earlier leaders proposed, and its wish is up to date.
+//! To avoid duplicates, the leader waits until its last proposal is applied. A new leader waits for
+//! the first entry of its term, which follows the proposals of earlier leaders.
 
 use bytes::Bytes;
 
@@ -12,7 +10,7 @@ use crate::raft::{EntryId, Raft};
 
 #[derive(Debug, Default)]
 pub struct TimedProposal {
-    /// The cluster time from which on the machine wants the command, and the command.
+    /// The cluster time at which the next command is due, and the command.
     pub next: Option<(u64, Bytes)>,
     /// The entry that was proposed last.
     pub proposed: EntryId,

@@ -1,8 +1,6 @@
-//! The requests that wait: writes for their entry to be executed, reads for their index. Each has a
-//! deadline.
+//! Pending writes and reads, each with a deadline.
 //!
-//! A write waits for an index *and* a term. If another leader's entry takes the index, the write
-//! was not executed there, and must not get the reply of the other entry.
+//! A write waits for an index *and* a term, so it never gets the reply of another leader's entry.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,15 +9,14 @@ use bytes::Bytes;
 use super::apply_batch::{ApplyBudget, ApplyScope, Read, ReadyReads};
 use crate::raft::{EntryId, Index, ReadId, Term};
 
-/// How many reads are handed out at a time. The weight of their answers has a bound of its own;
-/// this one bounds the cost that a read has whatever its answer.
+/// Bounds a batch's fixed cost per read. The budget bounds the size of the answers.
 const READS_AT_ONCE: usize = 1024;
 
 /// Writes that wait for their entry to be applied.
 #[derive(Debug)]
 pub(crate) struct Writes<W> {
     waiting: BTreeMap<Index, Write<W>>,
-    /// The earliest tick at which a write may expire: no deadline is earlier.
+    /// A lower bound on all deadlines, in ticks.
     earliest: u64,
 }
 
@@ -42,8 +39,7 @@ impl<W> Writes<W> {
         self.waiting.len()
     }
 
-    /// Adds a write. Returns the waiter of an earlier write at the same index, whose entry was
-    /// replaced.
+    /// Adds a write. Returns the waiter of a replaced entry at the same index.
     pub fn add(&mut self, id: EntryId, deadline: u64, waiter: W) -> Option<W> {
         self.earliest = self.earliest.min(deadline);
         let write = Write {
@@ -65,16 +61,14 @@ impl<W> Writes<W> {
         })
     }
 
-    /// A snapshot takes the place of the entries up to `index`: they will not be executed here, and
-    /// their replies will not be known.
+    /// Takes the writes that an installed snapshot covers; their replies are unknown.
     pub fn take_up_to(&mut self, index: Index) -> impl Iterator<Item = W> + use<W> {
         let later = self.waiting.split_off(&(index + 1));
         let covered = std::mem::replace(&mut self.waiting, later);
         covered.into_values().map(|write| write.waiter)
     }
 
-    /// Leadership is lost. Returns the waiters of all entries beyond `commit`: another leader may
-    /// replace these. Those up to `commit` wait on, for these will be applied.
+    /// Takes the writes beyond `commit`, which another leader may replace.
     pub fn take_uncommitted(&mut self, commit: Index) -> impl Iterator<Item = W> + use<W> {
         let uncommitted = self.waiting.split_off(&(commit + 1));
         uncommitted.into_values().map(|write| write.waiter)
@@ -127,8 +121,7 @@ impl<W> Reads<W> {
         self.unconfirmed.len() + self.confirmed.len() + self.large.len()
     }
 
-    /// An id that was never used before: a confirmation of an earlier attempt cannot count for a
-    /// later one.
+    /// Ids are never reused, so an old confirmation cannot match a new read.
     pub fn fresh_id(&mut self) -> ReadId {
         self.next_id += 1;
         self.next_id - 1
@@ -148,7 +141,7 @@ impl<W> Reads<W> {
 
     /// The read may be answered once `index` is applied.
     pub fn confirm(&mut self, id: ReadId, index: Index) {
-        // A read that is not there has ended meanwhile, because its time was up.
+        // A missing read has timed out.
         if let Some(read) = self.unconfirmed.remove(&id) {
             let read = Read { index, ..read };
             self.confirmed.insert((index, id), read);
@@ -165,8 +158,7 @@ impl<W> Reads<W> {
         !self.large.is_empty() || first.is_some_and(|((needed, _), _)| *needed <= index)
     }
 
-    /// Reads that may be answered once `index` is applied, at most as many as the share allows.
-    /// Those that are left unanswered must be [given back](Self::give_back).
+    /// Takes reads that are ready at `index`. [Give back](Self::give_back) the unanswered ones.
     pub fn take_ready(&mut self, index: Index, budget: ApplyBudget) -> ReadyReads<W> {
         let mut ready = ReadyReads::default();
         while ready.untried.len() < READS_AT_ONCE
@@ -176,8 +168,7 @@ impl<W> Reads<W> {
             ready.untried.push_back(first.remove());
         }
         if budget.takes == ApplyScope::All {
-            // More of the large reads could not be answered: together they weigh more than the
-            // share.
+            // More large reads would exceed the budget.
             let most = budget.reply_bytes / budget.large_from.max(1);
             let most = most.saturating_add(1).min(self.large.len());
             ready.large = self.large.drain(..most).collect();
@@ -185,8 +176,7 @@ impl<W> Reads<W> {
         ready
     }
 
-    /// Takes back reads that were handed out and not answered. They wait on, each until its
-    /// deadline, in front of those that came after them.
+    /// Requeues unanswered reads, keeping their order and deadlines.
     pub fn give_back(&mut self, left: ReadyReads<W>) {
         for read in left.untried {
             self.earliest = self.earliest.min(read.deadline);

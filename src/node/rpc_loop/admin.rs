@@ -8,7 +8,7 @@ use crate::node::shared::Shared;
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Answer;
 
-/// Begins to hand leadership over. Returns whether that could be begun, or why not.
+/// Starts a leadership transfer, and answers without waiting for it.
 pub fn transfer<S: StateMachine>(shared: &Shared<S>, to: Option<NodeId>) -> Answer {
     let begun = shared.update_and_send(|replica| match replica.transfer(to) {
         Some(_) => Ok(()),
@@ -16,8 +16,7 @@ pub fn transfer<S: StateMachine>(shared: &Shared<S>, to: Option<NodeId>) -> Answ
     });
     match begun {
         Ok(()) => Answer::Transferring,
-        // The wanted node leads already. The request may be the repeat of one whose answer was
-        // lost.
+        // The target leads already; this may be a retry.
         Err((Some(leader), _)) if to == Some(leader) && leader == shared.config.id => {
             Answer::Transferring
         }
@@ -29,8 +28,7 @@ pub fn transfer<S: StateMachine>(shared: &Shared<S>, to: Option<NodeId>) -> Answ
     }
 }
 
-/// Begins to take a snapshot, and answers before it is written. The client watches the status for
-/// the end of it, because the event loop must not wait.
+/// Starts a snapshot. The event loop must not wait, so the client polls the status for its end.
 pub fn snapshot<S: StateMachine>(shared: &Shared<S>) -> Answer {
     shared.update(|replica| {
         let is_there = !replica.want_snapshot();

@@ -1,5 +1,4 @@
-//! What comes in from the network: requests of clients and messages of peers become inputs of the
-//! replica.
+//! Batches client requests and peer messages into replica inputs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,27 +17,25 @@ use crate::node::shared::Shared;
 use crate::raft::{Envelope, NodeId, Raft};
 use crate::wire::client::Answer;
 
-/// Gathers what one wake-up of the event loop brings in, and puts all of it into the replica under
-/// one lock.
+/// Collects the inputs of one event loop wake-up, and feeds them to the replica under one lock.
 pub struct Intake<S: StateMachine> {
     shared: Arc<Shared<S>>,
     inputs: Vec<Input<S::Reply>>,
-    /// The acknowledgements among the gathered messages, by which the stages `round` and
-    /// `heartbeat` are measured.
+    /// The acknowledgements among the messages, for round-trip metrics.
     acknowledged: Vec<Acknowledged>,
 }
 
 enum Input<R> {
     Absent(NodeId),
     Message(Envelope),
-    /// A command, how many ticks it may take, and the waiter for its reply.
+    /// A command and its timeout in ticks.
     Submit(Bytes, u64, Waiter<R>),
-    /// A query, how many ticks it may take, and the waiter for its answer.
+    /// A query and its timeout in ticks.
     Query(Bytes, u64, Waiter<R>),
 }
 
 impl<S: StateMachine> Intake<S> {
-    /// An intake for the node of this hub.
+    /// An empty intake.
     pub fn new(shared: Arc<Shared<S>>) -> Self {
         Self {
             shared,
@@ -52,8 +49,7 @@ impl<S: StateMachine> Intake<S> {
         self.inputs.push(Input::Absent(peer));
     }
 
-    /// A peer has sent a message. If it holds a command that this node cannot execute, the core
-    /// does not see the message and the node stops; see [`admissible`](crate::node::apply_loop::validation).
+    /// Queues a peer's message. If it holds an invalid command, the node stops instead.
     pub fn message(&mut self, envelope: Envelope) {
         if !accepts(&self.shared, &envelope) {
             return;
@@ -62,8 +58,7 @@ impl<S: StateMachine> Intake<S> {
         self.inputs.push(Input::Message(envelope));
     }
 
-    /// A client wants a command executed. A command that the state machine cannot execute is
-    /// refused here: once it is in the log, no replica can go on.
+    /// Queues a command, or refuses it if the state machine could not execute it.
     pub fn submit(&mut self, command: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
         match validation::in_request(self.shared.execution.gate(), &command) {
             Ok(()) => {
@@ -80,14 +75,13 @@ impl<S: StateMachine> Intake<S> {
         }
     }
 
-    /// A client sends a query, which reads the state and changes nothing.
+    /// Queues a linearizable read.
     pub fn query(&mut self, query: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
         let ticks = self.shared.deadline(timeout);
         self.inputs.push(Input::Query(query, ticks, waiter));
     }
 
-    /// Puts the gathered inputs into the replica, sends the messages that may leave, and executes
-    /// the entries that have become committed.
+    /// Feeds the inputs to the replica, sends messages and applies newly committed entries.
     pub fn flush(&mut self) {
         if self.inputs.is_empty() {
             return;
@@ -111,16 +105,14 @@ impl<S: StateMachine> Intake<S> {
     }
 }
 
-/// Whether a peer's message may be handed to the core. If it holds a command that this node
-/// could never execute, the node stops instead; see the module comment. Called without the
-/// replica's lock, for the gate reads every command.
+/// Whether a peer's message may reach the core. Stops the node if it holds an invalid command. Call
+/// without the replica lock, because the gate reads every command.
 pub(crate) fn accepts<S: StateMachine>(shared: &Shared<S>, envelope: &Envelope) -> bool {
     let Some(found) = in_message(shared.execution.gate(), envelope) else {
         return true;
     };
-    // The core drops a message of an earlier term without looking at its entries, so it does no
-    // harm there, and its sender may have been repaired since. The node's term never goes back:
-    // a message of an earlier term is still of an earlier term when the core gets it.
+    // The core ignores the entries of a stale message, and its sender may have been repaired since.
+    // Terms never decrease, so the message is still stale when the core gets it.
     if envelope.term < shared.with_raft(Raft::term) {
         return true;
     }

@@ -1,4 +1,7 @@
-//! What the event loop calls: requests of clients and messages of peers become inputs.
+//! The RPC loop: the node's side of the [`net`](crate::net) event loop, on the `rpc` thread.
+//!
+//! It answers handshakes and authorizes requests. [`intake`] batches commands, reads and peer
+//! messages for the replica, and [`admin`] serves operators' requests.
 
 pub(crate) mod admin;
 pub(crate) mod intake;
@@ -32,19 +35,13 @@ use intake::Intake;
 /// The node as the event loop sees it.
 pub(super) struct NodeService<S: StateMachine> {
     shared: Arc<Shared<S>>,
-    /// Decides who is let in, and what to make of what others say.
     handshake: HandshakeHandler,
-    /// Verifies passwords.
     logins: Logins,
-    /// Gathers the requests and messages of one wake-up of the event loop.
     intake: Intake<S>,
-    /// The clients that have asked for a status in this wake-up of the loop. All of them get the
-    /// same status, in [`flush`](Service::flush): to sum up what a status shows takes longer than
-    /// to take in any other request, and hundreds of clients may ask at once.
+    /// The status requests of this wake-up. They share one status, which is expensive to build.
     ask_for_status: Vec<ReplyTo>,
     /// When the first request of this wake-up of the loop came. The clock is read once for all.
     now: Option<Instant>,
-    /// The scheduling of the event loop's thread.
     worker: Worker,
 }
 
@@ -114,7 +111,7 @@ impl<S: StateMachine> Service for NodeService<S> {
         let handshake = &self.handshake;
         let learned = |raft: &Raft| handshake.learn(welcome, raft);
         let learned = self.shared.with_raft(learned);
-        // What follows is logged, which may take its time: the core is free again.
+        // Outside the replica lock, because logging may block.
         handshake.conclude(learned, welcome, address);
     }
 

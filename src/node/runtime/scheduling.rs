@@ -1,16 +1,11 @@
-//! The scheduling policy of a node's busy threads, `rpc` and `replicator`.
+//! The CPU scheduling policy of a node's busy threads.
 //!
-//! A thread that wakes another thread mostly has more to do: to send the message to the second
-//! follower, to write the reply to the next client. By default the system preempts the waking
-//! thread in favour of the woken one, and what would be one batch falls apart into many small ones.
-//! So the busy threads are batch threads (`SCHED_BATCH`, see sched(7)): a batch thread that is
-//! woken waits until a processor is free.
+//! By default a woken thread preempts its waker, which splits batches into many small ones. So the
+//! busy threads use `SCHED_BATCH` (see sched(7)), and wait for a free CPU instead.
 //!
-//! This helps where the busy threads share processors with each other. Where a processor is free it
-//! changes nothing: the woken thread runs there at once. It does harm beside another program that
-//! computes without end: a batch thread would wait for the end of that program's time slice at each
-//! step of each request. So each busy thread measures how long it waits for a processor. If the
-//! wait is too long, all busy threads of the node go back to the default policy for a while.
+//! That helps when they share CPUs with each other, and changes nothing when a CPU is idle. Beside
+//! a CPU-bound program it would add a time slice to every step. So each thread measures its run
+//! queue wait, and if that is too long, all return to the default policy for a while.
 
 use std::time::{Duration, Instant};
 
@@ -18,19 +13,17 @@ use super::sync::{self, Mutex};
 
 /// How often a thread measures its wait.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// A wait is judged only if the thread got a processor at least this many times in the interval.
+/// The fewest time slices in an interval that give a meaningful average.
 const FEWEST_TURNS: u64 = 8;
-/// The longest average wait for a processor that is accepted. As measured: nodes that share
-/// processors with each other wait a tenth of this; beside a program that computes without end, a
-/// thread waits twice as long as this each time.
+/// The highest acceptable average wait. Measured: a tenth of this when nodes share CPUs, and twice
+/// this beside a CPU-bound program.
 const MAX_WAIT: Duration = Duration::from_millis(1);
-/// For how long the threads keep the default policy after a wait that was too long: the first time,
-/// and at the most. Each pause is twice as long as the last one, unless the last one ended longer
-/// than [`LONGEST_PAUSE`] ago; then it is the first length again.
+/// How long the default policy is kept. The pause doubles each time, and resets after
+/// [`LONGEST_PAUSE`] without one.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 
-/// What the busy threads of a node share: the time for which they keep the default policy.
+/// When a node's busy threads use the default policy.
 #[derive(Default)]
 pub(crate) struct Scheduling(Mutex<Pauses>);
 
@@ -42,7 +35,7 @@ struct Pauses {
 }
 
 impl Pauses {
-    /// A thread has waited too long for a processor: begins a pause, unless one is under way.
+    /// Begins a pause, unless one is in progress.
     fn pause(&mut self, now: Instant) {
         if self.are_on(now) {
             return;
@@ -61,7 +54,7 @@ impl Pauses {
     }
 }
 
-/// How long a thread has waited for processors, and how many times it got one.
+/// A thread's total run queue wait and number of time slices.
 #[derive(Clone, Copy, Debug)]
 struct Turns {
     waited: Duration,
@@ -69,7 +62,7 @@ struct Turns {
 }
 
 impl Turns {
-    /// Whether the average wait for a processor was too long between `before` and now.
+    /// Whether the average wait for a CPU was too long between `before` and now.
     fn were_late(&self, before: &Self) -> bool {
         let count = self.count.saturating_sub(before.count);
         let waited = self.waited.saturating_sub(before.waited);
@@ -77,17 +70,17 @@ impl Turns {
     }
 }
 
-/// One busy thread: its policy, and what it had waited when it was last measured.
+/// One busy thread's policy and last measurement.
 pub(crate) struct Worker {
     looked: Option<Instant>,
     before: Option<Turns>,
     is_batch: bool,
-    /// Set if the policy cannot be changed, or must not be: nothing is tried any more.
+    /// The policy cannot or must not be changed.
     is_fixed: bool,
 }
 
 impl Worker {
-    /// A worker for the calling thread, with the policy that the thread has now.
+    /// For the calling thread.
     pub fn new() -> Self {
         Self {
             looked: None,
@@ -97,8 +90,7 @@ impl Worker {
         }
     }
 
-    /// Measures the calling thread's wait, if an interval has passed, and sets its policy. The
-    /// thread calls this each time before it works.
+    /// Measures the wait once an interval, and sets the policy. Call before each round of work.
     pub fn look(&mut self, scheduling: &Scheduling) {
         if self.is_fixed {
             return;
@@ -110,8 +102,7 @@ impl Worker {
         }
         self.looked = Some(now);
         let Some(turns) = system::turns() else {
-            // The wait cannot be measured, so harm would not be noticed: the thread gets the
-            // default policy.
+            // Without measurements harm would go unnoticed, so use the default policy.
             self.is_fixed = !self.become_batch(false);
             return;
         };
@@ -144,21 +135,17 @@ mod system {
 
     use super::Turns;
 
-    /// The niceness that a process has unless somebody has set another one.
     const USUAL_NICENESS: i32 = 0;
     /// The same niceness in the crate's scale, from 0 for 19 to 99 for -20. A test checks that the
     /// niceness stays as it was.
     const USUAL_PRIORITY: u8 = 47;
 
-    /// Whether the policy may be changed. It may not if somebody has set the niceness of the
-    /// process: the crate can only set policy and niceness together, and would undo the setting.
+    /// False if the process was reniced: the crate sets policy and niceness together.
     pub fn takes_part() -> bool {
         rustix::process::getpriority_process(None) == Ok(USUAL_NICENESS)
     }
 
-    /// What the kernel has counted for the calling thread: `/proc/PID/schedstat` in proc(5) holds
-    /// the time on a processor and the time of waiting for one, both in nanoseconds, and how many
-    /// times the thread got a processor.
+    /// `schedstat` (proc(5)) holds CPU time and wait time in nanoseconds, then time slices.
     pub fn turns() -> Option<Turns> {
         let text = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
         let mut numbers = text.split_whitespace().map(str::parse::<u64>);
@@ -168,7 +155,7 @@ mod system {
         Some(Turns { waited, count })
     }
 
-    /// Whether the system lets this process change the policy of its threads.
+    /// Returns false if the OS refuses.
     pub fn set_batch(batch: bool) -> bool {
         let policy = if batch {
             NormalThreadSchedulePolicy::Batch

@@ -1,5 +1,4 @@
-//! The threads of a node. No thread decides anything: each carries inputs to the replica and acts
-//! on their consequences.
+//! Spawns and joins a node's threads.
 
 use std::sync::Arc;
 
@@ -36,7 +35,6 @@ impl<S: StateMachine> Drop for StopOnPanic<'_, S> {
     }
 }
 
-/// The threads of a node, for whose end [`join`](Self::join) waits.
 #[derive(Default)]
 pub(crate) struct Threads {
     ids: Vec<ThreadId>,
@@ -44,7 +42,6 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
-    /// Starts one more thread; see [`spawn`].
     pub fn start<S: StateMachine>(
         &mut self,
         name: &'static str,
@@ -57,8 +54,7 @@ impl Threads {
         Ok(())
     }
 
-    /// Waits until all threads have ended, also if several callers wait at the same time. A thread
-    /// of the node itself does not wait: it would wait for its own end.
+    /// Joins all threads; safe to call concurrently. Returns at once on one of those threads.
     pub fn join(&self) {
         if self.ids.contains(&thread::current().id()) {
             return;

@@ -1,7 +1,4 @@
-//! Pieces of snapshots for clients that copy them, to keep them as backups.
-//!
-//! A client asks for one piece after the other. The courier reads them, after all that the cluster
-//! needs, so that nobody else waits for the disk.
+//! Serves snapshot chunks to clients that make a backup. This is the I/O worker's lowest priority.
 
 use std::collections::VecDeque;
 
@@ -11,26 +8,22 @@ use crate::raft::Index;
 use crate::storage::{Snapshots, StorageError};
 use crate::wire::client::Answer;
 
-/// How many bytes a piece has. Each one costs the client a round trip, and the node this much
-/// memory.
+/// Each chunk costs the client a round trip, and the node this much memory.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// How many pieces may wait to be read. A client asks for one at a time.
+/// A client requests one chunk at a time.
 const MAX_WAITING: usize = 16;
 
-/// The pieces that clients have asked for, in the order in which they asked.
+/// Requested chunks, in arrival order.
 #[derive(Default)]
 pub(crate) struct BackupQueue {
     waiting: Mutex<VecDeque<BackupRead>>,
 }
 
-/// A piece of a snapshot that a client has asked for.
 pub(crate) struct BackupRead {
     /// The last index that the snapshot covers.
     snapshot: Index,
-    /// Where in the snapshot's file the piece begins.
     offset: u64,
-    /// Gets the answer.
     respond: AnswerCallback,
 }
 
@@ -60,7 +53,7 @@ impl BackupQueue {
 }
 
 impl BackupRead {
-    /// Reads the piece and answers the client.
+    /// Reads the chunk and answers the client.
     pub fn serve(self, files: &Snapshots) {
         let piece = files.lend(self.snapshot, self.offset, CHUNK_BYTES);
         (self.respond)(match piece {

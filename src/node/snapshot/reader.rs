@@ -1,4 +1,4 @@
-//! Reading the parts of snapshots that are to be sent.
+//! Reads snapshot chunks for followers.
 
 use std::collections::BTreeSet;
 
@@ -7,37 +7,27 @@ use bytes::Bytes;
 use crate::raft::{EntryId, Envelope, NodeId, PartRequest, StoredSnapshot};
 use crate::storage::{Snapshots, StorageError};
 
-/// Reads parts of snapshots, and remembers which snapshots were verified.
 #[derive(Default)]
 pub(crate) struct ChunkReader {
-    /// The last entries of the snapshots whose files were found whole and whose last part has not
-    /// been sent since. At most as many as there are files: two.
+    /// The snapshots that were verified and not sent completely since; at most two.
     verified: BTreeSet<EntryId>,
 }
 
-/// A part cannot be read: the core has to send another snapshot.
+/// A chunk cannot be read, so the core must send another snapshot.
 #[derive(Debug)]
 pub(crate) struct Gone {
-    /// The follower that needs the part.
     pub to: NodeId,
-    /// The snapshot that the part belongs to.
     pub snapshot: StoredSnapshot,
-    /// Why the part cannot be read.
     pub error: StorageError,
 }
 
 impl ChunkReader {
-    /// Reads a part that is to be sent. Before the first part is read, the whole file is verified:
-    /// a follower refuses a damaged file, and the leader would send it again and again. A damaged
-    /// file is set aside instead.
+    /// Reads a chunk. Before the first one, the file is verified and set aside if damaged;
+    /// otherwise a follower would reject it forever.
     ///
-    /// The first part may be asked for many times, by several followers, or because it was lost on
-    /// its way. To read the whole file each time could keep the disk busy for good. So of a file
-    /// that was found whole only the header and the footer are looked at again before its last part
-    /// has been sent. That is enough: a follower refuses a file when it has the header, if that is
-    /// not valid, or when it has all of the file. If a follower refuses the file then, it may have
-    /// been damaged after it was verified, and the next first part finds that out. So the whole
-    /// file is read at most once for each time that it is sent as a whole.
+    /// The first chunk may be requested often, so until the last chunk is sent, only header and
+    /// footer are checked again. That suffices, because a follower rejects a file only at its
+    /// header or its end. So there is at most one full verification for each full transfer.
     pub fn fetch(
         &mut self,
         files: &Snapshots,
@@ -69,10 +59,8 @@ impl ChunkReader {
             self.verify(files, last)?;
         }
         let read = files.read_part(&request.snapshot, request.offset, request.length);
-        // The file has another size. It may have become shorter since it was verified: no follower
-        // would ever have all of it, so none would refuse it, and it has to be found bad here. Or
-        // another file that ends with the same entry, a good one, has taken the place of a bad one.
-        // Its parts are no parts of the snapshot that the follower is being sent.
+        // The size differs. Either the file was truncated, which no follower would ever notice, or
+        // a good file with the same last entry has replaced it, whose chunks must not be mixed in.
         if matches!(read, Err(StorageError::Damaged { .. })) {
             self.verified.remove(&last);
             self.verify(files, last)?;
@@ -80,9 +68,7 @@ impl ChunkReader {
         read
     }
 
-    /// Takes a file that the disk refuses to read out of use, so that the follower gets a new
-    /// snapshot. If nothing was executed meanwhile, the new snapshot ends with the same entry, and
-    /// would be refused if the unreadable one still counted.
+    /// Retires an unreadable file, so that a new snapshot of the same entry is not refused.
     fn pass_over_unreadable(&mut self, files: &Snapshots, last: EntryId, error: &StorageError) {
         if matches!(error, StorageError::Io { .. }) {
             self.verified.remove(&last);
@@ -98,7 +84,7 @@ impl ChunkReader {
         };
         match &verified {
             Ok(()) => {
-                // A file that is not there any more is forgotten, so that the set does not grow.
+                // Forget removed files, to bound the set.
                 let kept = files.list();
                 let is_kept = |of: &EntryId| kept.iter().any(|info| info.meta.last == *of);
                 self.verified.retain(is_kept);

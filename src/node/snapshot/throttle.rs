@@ -1,35 +1,32 @@
-//! Writing a file that no request waits for, without getting in the way of threads on which
-//! requests wait.
+//! A throttled writer for background work.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use crate::node::runtime::clock::Clock;
 
-/// The writer works for at least so long before it rests. A thread that is woken while a thread of
-/// low priority runs may have to wait until that one sleeps: a scheduler lets it run for its slice,
-/// which is ten times as long as this.
+/// The work between two sleeps. Low priority is not enough: a woken thread may have to wait for a
+/// whole time slice, which is ten times as long.
 const BURST: Duration = Duration::from_micros(50);
 
-/// How many times as long as a burst the rest after it is.
+/// The ratio of sleep to work.
 const REST: u32 = 4;
 
-/// The longest rest. If the disk hangs for seconds, a burst takes as long; to rest for a multiple
-/// of that would help nobody.
+/// Caps the sleep after a burst in which the disk stalled.
 const LONGEST_REST: Duration = Duration::from_millis(10);
 
-/// How the writer goes on after a burst.
+/// What to do after a burst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// The writer rests, so that other threads have most of the processor and of the disk.
+    /// Sleep, leaving most of the CPU and disk to other threads.
     Rest,
-    /// The writer goes on at once, because the file is wanted soon.
+    /// Continue at once.
     Hurry,
-    /// Writing fails, because the file is not wanted any more.
+    /// Fail the write.
     GiveUp,
 }
 
-/// A writer that writes in bursts, and asks `pace` after each burst how to go on.
+/// Writes in bursts, and consults `pace` after each.
 pub(crate) struct Throttled<W, P> {
     out: W,
     clock: Clock,
@@ -48,7 +45,6 @@ impl<W: Write, P: Fn() -> Pace> Throttled<W, P> {
         }
     }
 
-    /// Returns the writer to which the bytes went.
     pub fn into_inner(self) -> W {
         self.out
     }
@@ -62,7 +58,7 @@ impl<W: Write, P: Fn() -> Pace> Write for Throttled<W, P> {
             match (self.pace)() {
                 Pace::Rest => (self.clock.rest)((took * REST).min(LONGEST_REST)),
                 Pace::Hurry => {}
-                Pace::GiveUp => return Err(io::Error::other("it is not wanted any more")),
+                Pace::GiveUp => return Err(io::Error::other("the write was cancelled")),
             }
             self.since = (self.clock.now)();
         }

@@ -1,4 +1,4 @@
-//! Writing a snapshot of this node's own state.
+//! Writes snapshots of this node's state, on the `snapshot` thread.
 
 use std::error::Error;
 use std::ops::ControlFlow;
@@ -16,16 +16,14 @@ use crate::node::shared::Shared;
 use crate::raft::{EntryId, Index};
 use crate::storage::{Sealed, SnapshotInfo, SnapshotWriter, StorageError};
 
-/// Writes copies of the state to the disk, one at a time. If a snapshot fails, the node goes on and
-/// its log stays as long as it is: nothing that was acknowledged depends on a snapshot.
+/// Writes one snapshot at a time. A failure only delays compaction: no acknowledged write is lost.
 pub struct Snapshotter<S: StateMachine> {
     current: Option<Stage<S>>,
-    /// When the state was copied that is under way.
+    /// When the current snapshot began.
     since: Option<Instant>,
 }
 
-/// How far a snapshot is on its way to the disk. A step takes it from one stage to the next;
-/// between two steps anything else may happen to the node, a crash included.
+/// A snapshot's progress. Anything may happen between two stages, including a crash.
 enum Stage<S: StateMachine> {
     /// The state is copied, nothing is written.
     StateCopy(StateCopy<S>),
@@ -43,8 +41,7 @@ impl<S: StateMachine> Snapshotter<S> {
         }
     }
 
-    /// Takes the next step with the snapshot that is under way, or takes on the copy that waits.
-    /// Returns false if there is no snapshot to go on with.
+    /// Advances the current snapshot, or begins the next. Returns false if there is none.
     pub fn step(&mut self, shared: &Shared<S>) -> bool {
         if let Some(stage) = self.current.take() {
             let index = stage.last().index;
@@ -64,9 +61,8 @@ impl<S: StateMachine> Snapshotter<S> {
                 }
                 Err(error) => {
                     log_failure(index, &*error, shared.is_stopping());
-                    // The core may not know the snapshot that is there: a late report that a file
-                    // with the same contents is gone makes the core forget it. Without this word
-                    // the core would want another one, which would be refused, and so on.
+                    // A late `snapshot_gone` may have made the core forget the snapshot on disk.
+                    // Report it again, or the core would request superseded snapshots forever.
                     let there = shared
                         .files
                         .snapshots
@@ -86,7 +82,7 @@ impl<S: StateMachine> Snapshotter<S> {
         self.current.is_some()
     }
 
-    /// Whether there is a snapshot to go on with.
+    /// Whether a snapshot is in progress.
     pub fn is_busy(&self) -> bool {
         self.current.is_some()
     }
@@ -99,8 +95,7 @@ impl<S: StateMachine> Snapshotter<S> {
         }
     }
 
-    /// The body of the snapshot thread: writes snapshots until the node stops. It runs at a low
-    /// priority, for no request waits for a snapshot.
+    /// Runs until the node stops, at low priority because no request waits for a snapshot.
     pub(crate) fn run(mut self, shared: &Arc<Shared<S>>, nudged: &Nudged) -> Result<(), NodeError> {
         sync::lower_priority();
         while !shared.is_stopping() {
@@ -128,8 +123,7 @@ impl<S: StateMachine> Stage<S> {
         let stage = match self {
             Self::StateCopy(copied) => {
                 let last = copied.meta.last;
-                // A node that stops gives the snapshot up: to write the state of a large store
-                // takes minutes, and the caller of the shutdown waits for this thread.
+                // Abort on shutdown, which would otherwise wait minutes for a large store.
                 let pace = || {
                     if shared.is_stopping() {
                         Pace::GiveUp

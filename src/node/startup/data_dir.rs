@@ -1,6 +1,4 @@
-//! What a node finds in its data folder when it starts, and what follows from that together with
-//! its settings: whose folder it is, where the node listens, whom it dials, whether it has to ask
-//! to be let in.
+//! Opens the data directory, and derives where to listen, whom to dial and whether to join.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
@@ -12,42 +10,37 @@ use crate::node::peers::registry::PeerRegistry;
 use crate::raft::{Index, LoggedConfiguration, MemberId, NodeId, Payload};
 use crate::storage::{self, Disk, Identity, Recovered, Storage, StorageError};
 
-/// What a node found on its disk, and the seed of its election timeouts.
+/// An opened data directory.
 pub(crate) struct Opened {
     pub storage: Storage,
     pub recovered: Recovered,
-    /// The seed, drawn for each start: nodes that start together must not time out together (paper
-    /// 5.2).
+    /// Random for each start, so that nodes do not time out together (Raft paper, 5.2).
     pub seed: u64,
-    /// Whether this data folder is admitted, so that the node is known never to have voted or
-    /// acknowledged with another folder.
+    /// Whether the node is known never to have voted or acknowledged with another directory.
     pub admitted: bool,
-    /// The newest list of members in the log or in the snapshot, if there is one.
+    /// The newest configuration in the log or the snapshot.
     pub logged: Option<LoggedConfiguration>,
-    /// If this folder has taken the place of a damaged one or has asked to be let in, and was not
-    /// let in yet: the members that are known to have been committed, if there are any.
+    /// Set while a join or the replacement of a damaged directory is unfinished: the last known
+    /// committed members, if any.
     pub rejoin: Option<LoggedConfiguration>,
-    /// The index of a configuration that is known to have been committed, and that has this folder;
-    /// 0 if none is known.
+    /// The index of a committed configuration with this directory; 0 if none is known.
     pub seated: Index,
 }
 
 impl Opened {
-    /// Takes over whether the folder is admitted.
     pub fn admitted_by(&mut self, registry: &PeerRegistry) {
         self.admitted = registry.is_admitted();
         if registry.is_founding() && !self.admitted {
             log::info!(
-                "this data folder is new to the cluster: the node votes and acknowledges once it \
-                 has met {} others",
+                "this data directory is new to the cluster: the node votes and acknowledges once \
+                 it has met {} others",
                 registry.needed()
             );
         }
     }
 
-    /// Whether this folder may have read the log without a place in it: a leader that knows the
-    /// node's id alone sends it the log. If so, the node asks for its place as soon as another one
-    /// tells it that it has none.
+    /// Whether this directory may have received the log as a non-member, from a leader that knew
+    /// only the node's id. If so, it asks to join once a peer confirms that.
     fn may_be_outside(&self, config: &Config, logged: &LoggedConfiguration) -> bool {
         let configuration = &logged.configuration;
         let me = MemberId {
@@ -64,14 +57,14 @@ impl Opened {
         self.storage.origin().map_or(0, |origin| origin.checksum)
     }
 
-    /// Where this node is reached, by its log, or by that of the damaged folder before.
+    /// This node's address in its log, or in that of the damaged directory it replaces.
     pub fn own_address(&self, config: &Config) -> Option<String> {
         let logged = self.logged.as_ref().or(self.rejoin.as_ref())?;
         let member = logged.configuration.contact(config.id)?;
         Some(member.address.clone()).filter(|address| !address.is_empty())
     }
 
-    /// Whom to dial first, and where: the members that the log has, else the founders.
+    /// The first peers to dial: the logged members, else the founders.
     pub fn contacts(&self, config: &Config) -> Vec<(NodeId, String)> {
         let Some(logged) = &self.logged else {
             return config.dialled_members();
@@ -83,7 +76,7 @@ impl Opened {
     }
 }
 
-/// The newest list of members that was found, if there is one in the log or in the snapshot.
+/// The newest configuration in the log or the snapshot.
 fn logged(recovered: &Recovered) -> Option<LoggedConfiguration> {
     let in_log = recovered.entries.iter().rev().find_map(|entry| {
         let Payload::Configuration(configuration) = &entry.payload else {
@@ -129,18 +122,17 @@ pub(crate) fn open(
     })
 }
 
-/// Where a node listens, if its log has it at the address `logged`.
 pub(crate) fn listen_address(
     config: &Config,
     logged: Option<String>,
 ) -> Result<SocketAddr, StartError> {
     let text = config.listens_at(logged).ok_or_else(|| {
-        StartError::Config("nothing says where to listen: name it with --listen HOST:PORT".into())
+        StartError::Config("no listen address: name it with --listen HOST:PORT".into())
     })?;
     resolve(&text)
 }
 
-/// Where a node that listens at `listen` serves HTTP, if that is another address.
+/// The separate HTTP address, if one is configured.
 pub(crate) fn admin_address(
     config: &Config,
     listen: SocketAddr,
@@ -153,8 +145,8 @@ pub(crate) fn admin_address(
     let is_taken = admin.port() == listen.port() && (is_everywhere || admin.ip() == listen.ip());
     if is_taken && admin.port() != 0 {
         Err(StartError::Config(format!(
-            "the node itself listens at {listen}, so it cannot serve HTTP apart at {admin}: choose \
-             another port for --admin-listen, or leave it out, and HTTP is served with all else"
+            "the node itself listens at {listen}, so it cannot serve HTTP separately at {admin}: \
+             choose another port for --admin-listen, or omit it to serve HTTP on the main port"
         )))
     } else {
         Ok(Some(admin))
@@ -165,18 +157,17 @@ pub(crate) fn resolve(text: &str) -> Result<SocketAddr, StartError> {
     let resolved = text.to_socket_addrs().ok().and_then(|mut all| all.next());
     resolved.ok_or_else(|| {
         StartError::Config(format!(
-            "cannot listen on \"{text}\": this is no HOST:PORT of this machine"
+            "cannot listen on \"{text}\": not a HOST:PORT of this machine"
         ))
     })
 }
 
-/// Whoever asks for this node to be let in, if it has to ask. The members in the log, if there are
-/// any, make the settings of the first start idle; but a folder that has asked before and was in no
-/// committed configuration since asks again: what its log has of it may have been taken back.
+/// The joiner, if this node may have to join. A logged configuration overrides the bootstrap
+/// settings, but an unfinished join resumes, because its entry may have been rolled back.
 pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>, StartError> {
     if let Some(members) = &opened.rejoin {
         let folder = opened.storage.own_folder();
-        // Only what was committed counts: who asks to be added may stand in its log.
+        // Only committed members count: a joining node may be in its own uncommitted log.
         let had_place = members.configuration.contact(config.id).is_some();
         let newer = opened.logged.as_ref().filter(|it| it.index > members.index);
         let members = newer.unwrap_or(members);
@@ -195,8 +186,8 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
         let is_same = listed.eq(of_log.map(|member| (&member.id, &member.address)));
         if !config.join.is_empty() || !config.members.is_empty() && !is_same {
             log::info!(
-                "the members are those of entry {} in the log, {}; the list of the first start \
-                 does not count any more",
+                "the members are those of entry {} in the log, {}; --cluster and --join are \
+                 ignored",
                 logged.index,
                 logged.configuration
             );
@@ -214,8 +205,7 @@ pub(crate) fn joiner(config: &Config, opened: &Opened) -> Result<Option<Joiner>,
     Ok(Joiner::of(config, opened.storage.own_folder()))
 }
 
-/// Refuses settings that do not say what a node is to do whose log names no members. `is_blank`:
-/// its data folder is new.
+/// Requires bootstrap settings when the log names no members. `is_blank`: the directory is new.
 pub(crate) fn check_bootstrap(config: &Config, is_blank: bool) -> Result<(), StartError> {
     let is_told = !config.members.is_empty() || !config.join.is_empty() || !config.rejoins;
     if is_told {
@@ -223,14 +213,14 @@ pub(crate) fn check_bootstrap(config: &Config, is_blank: bool) -> Result<(), Sta
     }
     if is_blank {
         Err(StartError::Config(
-            "this data folder is new, and nothing says what to do with it: found a new cluster \
-             with --cluster, or name nodes of one that exists with --join"
+            "this data directory is new: found a new cluster with --cluster, or name nodes of an \
+             existing one with --join"
                 .into(),
         ))
     } else {
         Err(StartError::Config(
-            "the log in this data folder does not name the members yet, and nothing else does: \
-             start the node with the --cluster list with which its cluster was founded"
+            "the log in this data directory does not name the members yet: start the node with the \
+             --cluster list that its cluster was founded with"
                 .into(),
         ))
     }
@@ -247,7 +237,7 @@ mod tests {
             let refused = check_bootstrap(config, is_blank).expect_err("nothing is told");
             refused.to_string()
         };
-        assert!(reason(&config, true).contains("this data folder is new"));
+        assert!(reason(&config, true).contains("this data directory is new"));
         let begun = reason(&config, false);
         assert!(
             begun.contains("--cluster") && !begun.contains("new"),

@@ -43,20 +43,17 @@ use parts::assemble;
 pub struct Node;
 
 impl Node {
-    /// Starts a node that keeps its log in the folder `config.data` and talks to its peers and
-    /// clients over TCP.
+    /// Starts a node that stores its data in `config.data` and serves peers and clients over TCP.
     ///
     /// # Errors
-    /// [`StartError`]: nothing has been started, and nothing on disk was changed but for what a
-    /// crash had left unfinished.
+    /// [`StartError`]: nothing was started, and only crash recovery has changed the disk.
     pub fn start<S: StateMachine>(config: Config, machine: S) -> Result<Handle<S>, StartError> {
         Self::start_with(config, machine, |folder| {
             Ok(Arc::new(RealDisk::open(folder)?))
         })
     }
 
-    /// As [`start`](Self::start), on the disk that `open_disk` makes of the folder `config.data`:
-    /// for tests with a disk that misbehaves.
+    /// Like [`start`](Self::start), with a custom disk, for fault injection.
     ///
     /// # Errors
     /// As [`start`](Self::start).
@@ -65,7 +62,7 @@ impl Node {
         machine: S,
         open_disk: impl FnOnce(&Path) -> Result<Arc<dyn Disk>, StorageError>,
     ) -> Result<Handle<S>, StartError> {
-        // The settings are judged before any file is touched.
+        // Validate the settings before touching any file.
         config.raft(0)?;
         let admin = config.admin_listen.as_deref();
         admin.map(resolve).transpose()?;
@@ -74,7 +71,7 @@ impl Node {
             let listens = config.listens_at(None);
             listens.as_deref().map(resolve).transpose()?;
         } else {
-            // There is no log that could say it.
+            // There is no log to supply members or an address.
             check_bootstrap(&config, true)?;
             listen_address(&config, None)?;
         }
@@ -143,13 +140,12 @@ impl Node {
         Ok(handle)
     }
 
-    /// Starts a node on a disk and a transport that the caller brings: for clusters within one
-    /// process. The caller hands the node's incoming messages to [`Handle::deliver`]. A node that
-    /// has lost its disk may come back under the same id only without [`Config::members`]: then it
-    /// counts for nothing before it has its place again.
+    /// Starts a node on a custom disk and transport, for in-process clusters. Pass incoming
+    /// messages to [`Handle::deliver`]. A node that lost its disk may reuse its id only with empty
+    /// [`Config::members`], so that it cannot vote before it has rejoined.
     ///
     /// # Errors
-    /// [`StartError`]: nothing has been started.
+    /// [`StartError`]: nothing was started.
     pub fn start_on<S: StateMachine>(
         config: Config,
         machine: S,
@@ -161,8 +157,7 @@ impl Node {
     }
 }
 
-/// Refuses to listen where everybody would get in. Returns settings that name the danger only if
-/// there is one.
+/// Refuses insecure listen addresses, and clears `danger` if the node is not exposed.
 fn checked(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartError> {
     let mut danger = None;
     for address in listens {
@@ -173,7 +168,6 @@ fn checked(mut config: Config, listens: &[SocketAddr]) -> Result<Config, StartEr
     Ok(config)
 }
 
-/// Says who gets in at a node that listens here.
 fn log_exposure(config: &Config, listen: SocketAddr) {
     if let Some(Danger { what, .. }) = &config.danger {
         log::warn!("INSECURE: this node listens at {listen}, and {what}");
@@ -182,7 +176,6 @@ fn log_exposure(config: &Config, listen: SocketAddr) {
     }
 }
 
-/// The way to the other nodes.
 fn transport(
     config: &Config,
     given: &HandshakeConfig,
@@ -201,7 +194,7 @@ fn transport(
     }
 }
 
-/// The limits on connections, by how many files this process may have open.
+/// Connection limits that fit the process's open file limit.
 fn limits() -> net::Limits {
     let files = getrlimit(Resource::Nofile).current;
     let files = files.and_then(|files| usize::try_from(files).ok());
@@ -218,7 +211,6 @@ fn limits() -> net::Limits {
     limits
 }
 
-/// What the node tells others of itself.
 fn given(
     config: &Config,
     opened: &Opened,
@@ -238,7 +230,7 @@ fn given(
     }
 }
 
-/// Has clients that speak other protocols received by those whom the settings name.
+/// Registers the servers for other protocols, such as Redis and HTTP.
 fn add_protocols<S: StateMachine>(
     given: &HandshakeConfig,
     shared: &Arc<Shared<S>>,
@@ -270,7 +262,7 @@ fn add_protocols<S: StateMachine>(
     Ok(())
 }
 
-/// Puts the parts of a node together and starts its threads, but for the event loop.
+/// Assembles a node and starts the threads that need no sockets.
 pub(super) fn launch<S: StateMachine>(
     config: Config,
     machine: S,

@@ -24,31 +24,29 @@ use crate::raft::{self, Entry, EntryId, Payload, Raft, SnapshotMeta};
 use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
 use crate::users::Users;
 
-/// The parts of a node that does not run yet.
+/// An assembled node that is not running yet.
 pub struct Parts<S: StateMachine> {
-    /// The state that the tasks share, and the signals by which they wake each other.
+    /// The state that the tasks share.
     pub hub: Arc<Shared<S>>,
-    /// Carries out [`Task::Replicate`].
+    /// Carries out `Task::Replicate`.
     pub replicator: LogWriter,
-    /// Carries out [`Task::Carry`].
+    /// Carries out `Task::Carry`.
     pub courier: IoWorker,
-    /// Carries out [`Task::TakeSnapshot`].
+    /// Carries out `Task::TakeSnapshot`.
     pub taker: Snapshotter<S>,
-    /// Carries out [`Task::Watch`].
+    /// Carries out `Task::Watch`.
     pub watcher: Watcher<S>,
-    /// Carries out [`Task::Tick`].
+    /// Carries out `Task::Tick`.
     pub ticker: Ticker,
-    /// Carries out [`Task::Scrub`].
+    /// Carries out `Task::Scrub`.
     pub scrubber: Scrubber,
 }
 
-/// Puts a node together: the core with the settings `core` and the log that was found, and the
-/// machine with the state of the newest snapshot, if there is one. The core counts with the folder
-/// that `storage` has. `now` is the moment of the start.
+/// Builds a node from the recovered log and the newest snapshot. The data directory's id comes from
+/// `storage`, and `now` is the start time.
 ///
 /// # Errors
-/// [`StartError`] if the log holds a command that the machine cannot execute, or the machine cannot
-/// take over the snapshot. Nothing on disk was changed.
+/// [`StartError`] if the machine rejects a logged command or the snapshot. The disk is unchanged.
 pub fn assemble<S: StateMachine>(
     config: Config,
     core: raft::Config,
@@ -116,8 +114,7 @@ fn logged_users<S: StateMachine>(
     Some((unapplied.last()?.id, machine.users_after(&mut commands)))
 }
 
-/// Restores the machine from `snapshot`, and returns it with the snapshot's meta data; without a
-/// snapshot, returns the machine as it is.
+/// Restores the machine from `snapshot`, if there is one.
 fn restore_newest<'a, S: StateMachine>(
     machine: S,
     files: &Snapshots,

@@ -1,4 +1,4 @@
-//! A replicator that always has a write: whenever one is done, the next one is there.
+//! A log writer that is never idle.
 
 use std::sync::{OnceLock, Weak};
 
@@ -85,9 +85,9 @@ fn take_snapshot(node: &Handle<Machine>) {
     }
 }
 
-/// Proposes the next command, before the write that is under way is done.
+/// Proposes the next command, before the write that is in flight is done.
 fn go_on(node: &Handle<Machine>, written: usize) {
-    // The command for the next write, put in before the present write is done.
+    // The command for the next write, put in before the current write is done.
     drop(start(node, vec![0; COMMAND].into()));
     if written.is_multiple_of(WRITES_PER_SNAPSHOT) {
         take_snapshot(node);

@@ -1,4 +1,4 @@
-//! What a running node tells those who call it, and what it makes of what others tell it.
+//! Peer handshakes with a running node.
 
 use std::net::TcpListener;
 use std::sync::mpsc::sync_channel;
@@ -32,7 +32,7 @@ impl Other {
     fn welcomes(&self, standing: Standing) -> (Raw, PeerHello) {
         let (sender, accepted) = sync_channel(1);
         let listener = self.listener.try_clone().unwrap();
-        // Nobody waits for a thread to which nobody connects.
+        // Detached, because the node may never connect.
         std::thread::spawn(move || sender.send(listener.accept()));
         let accepted = accepted.recv_timeout(PATIENCE).expect("the node calls");
         let mut raw = Raw::on(accepted.unwrap().0);
@@ -74,7 +74,7 @@ fn a_caller_that_means_another_folder_or_machine_is_refused() {
         ..peer_hello(2, 7)
     };
     let why = refusal(Raw::open(&node, Caller::Peer(meant(folder ^ 1))));
-    assert!(why.contains("lost its folder, or runs twice"), "{why}");
+    assert!(why.contains("lost its directory, or runs twice"), "{why}");
     let other = PeerHello {
         machine: "another one".to_string(),
         ..meant(folder)
@@ -112,8 +112,7 @@ fn a_probe_is_told_which_folder_is_here_and_whether_it_is_blank() {
     assert!(why.contains("this is node 1, not node 2"), "{why}");
 }
 
-/// A node that is a member with its folder, or is none, has not been written down by whoever says
-/// so.
+/// Neither `Member` nor `Stranger` means that the peer has recorded this node's directory.
 #[test]
 fn a_node_is_admitted_only_by_those_who_say_that_they_are_witnesses() {
     let (second, third) = (Other::new(2), Other::new(3));
@@ -168,8 +167,8 @@ fn a_node_that_hears_that_the_cluster_exists_founds_it_no_more_after_a_restart_e
     assert_eq!(third.welcomes(Standing::Member).1.founding, 0);
 }
 
-/// It is started where it is to be, and moved afterwards. Whoever does not know it, such as a node
-/// that it lets in, has its answers sent to where it says that it is.
+/// A node starts at its new address and is moved afterwards. Peers that do not know it reply to the
+/// address that it advertises.
 #[test]
 fn a_node_that_was_moved_while_it_runs_tells_those_that_do_not_know_it() {
     let mut config = Config::new(1, [(1, "127.0.0.1:1".to_string())], "in memory");
@@ -188,7 +187,7 @@ fn a_node_that_was_moved_while_it_runs_tells_those_that_do_not_know_it() {
     let deadline = Instant::now() + PATIENCE;
     while node.shared.membership.address_of(1).as_ref() != Some(&moved) {
         let answer = node.ask(&ask, PATIENCE);
-        // At first the folder of the founder is being entered into the log.
+        // At first the directory of the founder is being entered into the log.
         assert!(Instant::now() < deadline, "{answer:?}");
     }
     let other = Other::new(5);

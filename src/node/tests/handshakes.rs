@@ -1,5 +1,4 @@
-//! What the event loop must not be held up by: a disk that hangs while the node writes down whom it
-//! has met, and many requests for a status.
+//! The event loop must not wait for a stalled peers file, or for many status requests.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -125,7 +124,7 @@ fn is_stranger(welcome: &Welcome) -> bool {
     matches!(standing(welcome), Standing::Stranger { .. })
 }
 
-/// A status must not wait for the disk, and a peer is welcomed only once its folder number is on
+/// A status must not wait for the disk, and a peer is welcomed only once its directory id is on
 /// disk.
 #[test]
 fn a_peer_is_welcomed_once_it_is_written_down_and_nobody_else_waits_for_that() {
@@ -168,8 +167,7 @@ fn a_peer_that_is_known_is_welcomed_while_the_disk_hangs() {
     drop(hang);
 }
 
-/// To sum up what a status shows takes longer than to take in any other request. A client can ask
-/// for hundreds at once, and heartbeats would wait for all of them.
+/// A status is expensive, and heartbeats would wait behind hundreds of them.
 #[test]
 fn statuses_that_are_asked_for_at_once_are_summed_up_once() {
     const ASKED: u64 = 400;

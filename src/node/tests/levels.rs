@@ -109,7 +109,7 @@ impl StateMachine for Sum {
     }
 }
 
-/// What the leader says to a command, once it does not ask for patience.
+/// Submits a command to the leader, retrying transient refusals.
 fn submit(cluster: &Cluster<Sum>, command: &'static str) -> Answer {
     cluster.wait_for("an answer of the leader", |cluster| {
         let ask = Ask::Submit(command.into());

@@ -1,4 +1,4 @@
-//! Members that change, on nodes with threads and a network in memory.
+//! Membership changes on an in-memory network.
 
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -19,13 +19,13 @@ use crate::testkit::{Cluster, address};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::{ChangeRequest, JoinRequest, MembersReport};
 
-/// What the leader answers, once it has time.
+/// Asks the leader, retrying transient refusals.
 fn ask_leader(cluster: &Cluster, ask: &Ask) -> Answer {
     cluster.wait_for("an answer of the leader", |cluster| {
         let answer = cluster.node(cluster.leader()?).ask(ask, PATIENCE);
         let is_for_now = match &answer {
             Answer::Busy | Answer::NotLeader(_) => true,
-            // The folders of the founders are being entered into the log.
+            // The directories of the founders are being entered into the log.
             Answer::Invalid(sentence) => sentence.contains("is under way since"),
             _ => false,
         };
@@ -38,7 +38,7 @@ fn asked(cluster: &Cluster, change: ChangeRequest) -> Answer {
     ask_leader(cluster, &Ask::Change { change, force })
 }
 
-/// The sentence with which the leader refuses a change.
+/// The message with which the leader refuses a change.
 fn refusal(cluster: &Cluster, change: ChangeRequest) -> String {
     match asked(cluster, change) {
         Answer::Invalid(sentence) => sentence,
@@ -128,7 +128,8 @@ fn a_node_that_lost_its_folder_gets_its_place_back_by_itself() {
     let leader = cluster.wait_for_leader();
     let lost = (1..=3).find(|id| *id != leader).unwrap();
     let before = cluster.node(lost).introduction().folder;
-    // The folders of the founders have to be in the log: else nobody knows who was there before.
+    // The directories of the founders have to be in the log: else nobody knows who was there
+    // before.
     cluster.wait_for("the folders to be settled", |cluster| {
         let report = leader_report(cluster)?;
         let configuration = &report.configuration.configuration;
@@ -233,7 +234,7 @@ fn an_address_at_which_the_wrong_node_answers_or_none_is_refused() {
         (moved(2, "node-3:17"), "at node-3:17 is node 3 of cluster"),
         (moved(7, "node-7:1"), "node 7 is no member"),
         (ChangeRequest::Promote(7), "node 7 is no member"),
-        (add(0, "node-4:1"), "0 is no node id"),
+        (add(0, "node-4:1"), "0 is not a node id"),
         (add(4, "node-4"), "\"node-4\" has no port"),
     ];
     for (change, says) in cases {
@@ -310,7 +311,7 @@ fn estranged(
     }
 }
 
-/// Waits until the log has the folders of the founders.
+/// Waits until the log has the directories of the founders.
 fn settled(cluster: &Cluster) -> MembersReport {
     cluster.wait_for("the folders to be settled", |cluster| {
         leader_report(cluster).filter(|report| report.committed > 0)
@@ -324,7 +325,7 @@ fn a_node_whose_place_another_folder_has_taken_stops_and_says_what_to_do() {
     let node = cluster.node((1..=3).find(|id| *id != report.id).unwrap());
     let own = node.introduction().folder;
     let elsewhere = |folder| Some((folder, "elsewhere:1".to_string()));
-    // It goes on if it was removed and nobody has its place, or only a seat without a folder is
+    // It goes on if it was removed and nobody has its place, or only a seat without a directory is
     // left.
     for known in [None, elsewhere(None)] {
         node.shared
@@ -436,7 +437,7 @@ fn a_node_that_asked_asks_again_after_a_restart_though_its_log_has_members() {
     drop(opened);
     let (_node, asked) = start(&[]);
     let (_, ask) = asked.recv_timeout(PATIENCE).expect("it asks again");
-    // Nobody tells it any more to join, so that an operator decides if it is no member.
+    // Without `--join`, an operator decides if the node turns out not to be a member.
     assert!(
         matches!(ask, Ask::Join(JoinRequest { id: 4, .. })),
         "{ask:?}"

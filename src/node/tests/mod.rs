@@ -1,4 +1,4 @@
-//! How a node ends, on real threads.
+//! Tests on real threads: shared fixtures, and how a node stops.
 
 mod always_writing;
 mod confirmations;

@@ -1,4 +1,4 @@
-//! Work that a node which stops does not wait for.
+//! Work that a shutdown does not wait for.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;

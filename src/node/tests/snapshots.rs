@@ -1,4 +1,4 @@
-//! Snapshots on their way: sent, received, written.
+//! Sending, receiving and writing snapshots.
 
 use std::error::Error;
 use std::io::Write;
@@ -196,7 +196,7 @@ fn a_file_that_became_shorter_after_it_was_verified_is_set_aside_at_the_next_par
     assert!(files.newest().is_none(), "it is set aside");
 }
 
-/// The core has the state copied anew for the follower. If nothing was executed meanwhile, the new
+/// The core has the state copied again for the follower. If nothing was executed meanwhile, the new
 /// snapshot is of the same entry as the one that cannot be read.
 #[test]
 fn a_snapshot_that_cannot_be_read_makes_way_for_another_one_of_the_same_entry() {

@@ -1,4 +1,4 @@
-//! Very many questions that wait at one node, on connections.
+//! Many watches on one node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,7 +16,7 @@ static ENCODED: AtomicU64 = AtomicU64::new(0);
 /// A machine that remembers when it executed its last command.
 struct Bell(Index);
 
-/// Its last command, for who asks whether there was one after an index.
+/// The index of the last command, as an event.
 struct Rung(Index);
 
 impl Events<Index> for Rung {
@@ -108,7 +108,7 @@ fn wait_for(node: &Handle<Bell>, watches: u64) {
             "{} questions wait, not {watches}",
             count()
         );
-        // A condition that never comes true: the time until the next look.
+        // Pauses between polls.
         node.wait_until(Duration::from_millis(5), |_| false);
     }
 }

@@ -10,28 +10,26 @@ use crate::node::outcome::Waiter;
 use crate::node::runtime::permit::Permit;
 use crate::node::runtime::sync::{AtomicU64, Mutex};
 
-/// How many questions may wait. A further one is refused as busy.
+/// Further watches are refused as busy.
 const MAX_WATCHES: u64 = 65_536;
 
-/// What the task that answers questions shares with the threads that bring questions and events.
+/// What the `watch` thread shares with the other threads.
 pub(crate) struct Inbox<R> {
-    /// The questions that have come since the task looked last; `None` when the node has stopped.
+    /// `None` once the node has stopped.
     arrived: Mutex<Option<Vec<Arrival<R>>>>,
-    /// How many questions there are, those included that the task has not seen yet.
+    /// All watches, queued or registered.
     count: Arc<AtomicU64>,
-    /// The task has something to do from this moment on, in milliseconds since the node's start,
-    /// even if nobody wakes it.
+    /// The uptime at which the next sweep is due.
     wake_at_ms: AtomicU64,
 }
 
 pub(super) struct Arrival<R> {
     pub question: Bytes,
-    /// When the question ends, as time since the node's start.
+    /// The deadline, as uptime.
     pub end: Duration,
     pub client: Client<R>,
 }
 
-/// A client that waits for an answer, and the place that it takes up among those who may wait.
 pub(super) struct Client<R> {
     pub waiter: Waiter<R>,
     pub _permit: Permit,
@@ -46,12 +44,11 @@ impl<R> Inbox<R> {
         }
     }
 
-    /// How many questions wait.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Adds a question. Returns it if the node has stopped.
+    /// Queues a watch. Gives it back if the node has stopped.
     pub(super) fn put(&self, arrival: Arrival<R>) -> Option<Arrival<R>> {
         match &mut *self.arrived.lock() {
             Some(arrived) => {

@@ -1,23 +1,17 @@
-//! Watches: questions about what has happened, which wait until there is something to tell.
+//! Watches: long polls for events. Requests pass through the [`inbox`] into the [`registry`].
 //!
-//! Any node answers them, follower or leader, from what its state machine has executed: that is
-//! committed, and every node executes it in the same order. Nothing is kept of a client between two
-//! of its questions, so the next one may go to another node.
+//! Any node answers from its applied state, which is committed and ordered alike everywhere. No
+//! client state is kept between polls, so the next may go to another node.
 //!
-//! **No event is missed between "there is nothing yet" and "wait".** A question is counted first,
-//! then put where the task finds it, and then the task is woken. So the task copies the events once
-//! more after the question was counted, and holds the question against that copy. What was executed
-//! before the copy is in it. A thread that executes something later finds the question counted, and
-//! wakes the task again.
+//! **No event is missed.** A watch is counted, then queued, and then the thread is woken and checks
+//! it against a fresh copy of the events. A batch applied after that copy sees the count and wakes
+//! the thread again.
 //!
-//! A node that hears no leader may be cut off from the majority. Its clients would then wait for
-//! events that the node cannot learn of. So the node refuses new questions at once, and waiting
-//! questions after an election timeout, and the clients ask another node.
+//! A node without a leader may be partitioned. It refuses new watches at once and waiting ones
+//! after an election timeout, so that clients move on.
 //!
-//! Watches must not take the processor from those who commit. A node without any looks at one
-//! number after each batch. The task's thread gives way to other threads
-//! ([`scheduling`](super::runtime::scheduling)), also between a few answers and the next. Who asks the same
-//! question gets the same bytes, which are encoded once.
+//! Watches must not slow commits. Without any, a batch costs one atomic load. The thread yields
+//! between answers, and identical waiting watches share one encoded answer.
 
 pub(crate) mod inbox;
 pub(crate) mod registry;
@@ -42,20 +36,19 @@ use crate::wire::client::Doubt;
 use inbox::{Arrival, Client};
 use registry::WatchRegistry;
 
-/// How often the task looks for clients that have left, and whether there is a leader, while
-/// nothing happens that would wake it.
+/// How often to check for disconnected clients and a lost leader.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A question ends by this part of its time, and by no more than [`LOOK_EVERY`], before its time is
-/// up: its answer has to reach the client while the client waits.
+/// A watch ends early by 1/`EARLY` of its timeout, at most [`SWEEP_INTERVAL`], so that the answer
+/// arrives in time.
 const EARLY: u32 = 8;
 
-/// After so many answers the thread lets others go on.
+/// The thread yields after this many answers.
 const ANSWERS_AT_ONCE: usize = 16;
 
 type Question<S> = <<S as StateMachine>::Events as Events<<S as StateMachine>::Reply>>::Question;
 
-/// Who waits for the same answer, and until when each of them does.
+/// Clients that wait for the same answer, with their deadlines.
 type Clients<R> = Vec<(Duration, Client<R>)>;
 
 /// Implements [`Shared::watch`].
@@ -86,7 +79,7 @@ pub fn watch<S: StateMachine>(
     }
 }
 
-/// How a question ends at a node that follows no leader; `None` if it follows one.
+/// The refusal for watches, if this node has no leader.
 fn refusal<S: StateMachine>(shared: &Shared<S>) -> Option<End> {
     Some(match shared.followed_leader().err()? {
         Stale::Stopping => End::Unknown(Doubt::ShuttingDown),
@@ -94,14 +87,13 @@ fn refusal<S: StateMachine>(shared: &Shared<S>) -> Option<End> {
     })
 }
 
-/// Answers the questions of clients that watch.
+/// Answers watches.
 pub struct Watcher<S: StateMachine> {
     waiting: WatchRegistry<Question<S>, Client<S::Reply>>,
-    /// Nothing up to this index answers any of the questions that wait.
+    /// No event up to this index matches a waiting watch.
     looked: Index,
-    /// Since when the node has known no leader, as far as the task has noticed.
+    /// When this thread first noticed that there is no leader.
     leaderless_since: Option<Duration>,
-    /// When the task has last looked for what nobody wakes it for.
     swept_at: Duration,
 }
 
@@ -115,7 +107,7 @@ impl<S: StateMachine> Watcher<S> {
         }
     }
 
-    /// Answers all questions for which there is something to tell.
+    /// Answers all watches that have events or have expired.
     pub fn step(&mut self, shared: &Shared<S>) {
         let arrived = shared.watches.take_arrived();
         if !(arrived.is_empty() && self.waiting.is_empty()) {
@@ -134,13 +126,13 @@ impl<S: StateMachine> Watcher<S> {
         shared.watches.wake_at(self.sweep_at());
     }
 
-    /// When the task has to look around even if nobody wakes it; `None` if nobody waits.
+    /// When the next sweep is due; `None` without watches.
     fn sweep_at(&self) -> Option<Duration> {
         let first_end = self.waiting.earliest()?;
         Some(first_end.min(self.swept_at + SWEEP_INTERVAL))
     }
 
-    /// Answers the questions that wait and are about what has happened since the last look.
+    /// Answers the waiting watches that match new events.
     fn respond(&mut self, events: &S::Events, answers: &mut Answers<'_, S>) {
         if self.waiting.is_empty() {
             return;
@@ -163,7 +155,7 @@ impl<S: StateMachine> Watcher<S> {
         }
     }
 
-    /// Answers new questions, or lets them wait.
+    /// Answers new watches, or registers them.
     fn register_new(
         &mut self,
         arrived: Vec<Arrival<S::Reply>>,
@@ -197,8 +189,7 @@ impl<S: StateMachine> Watcher<S> {
         }
     }
 
-    /// Ends the questions whose time is up, or that nobody waits for any more, or all if the node
-    /// seems to be cut off.
+    /// Ends expired and abandoned watches, or all of them if the node seems partitioned.
     fn sweep(
         &mut self,
         now: Duration,
@@ -221,7 +212,7 @@ impl<S: StateMachine> Watcher<S> {
         });
     }
 
-    /// The body of the thread: answers until the node stops.
+    /// Runs until the node stops.
     pub(super) fn run(mut self, shared: &Shared<S>, nudged: &Nudged) -> Result<(), NodeError> {
         let mut worker = Worker::new();
         while !shared.is_stopping() {
@@ -257,7 +248,7 @@ impl<'a, S: StateMachine> Answers<'a, S> {
         }
     }
 
-    /// Gives all these the same answer.
+    /// Encodes the outcome once and sends it to all these clients.
     fn send(
         &mut self,
         clients: impl IntoIterator<Item = Client<S::Reply>>,

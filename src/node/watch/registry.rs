@@ -1,8 +1,7 @@
-//! The questions that wait for events, as a pure structure: who waits for what, and until when.
+//! The waiting watches, indexed by name. Pure.
 //!
-//! Clients that ask the same question wait together, and are answered with the same bytes. For
-//! each name that something has happened to, the questions about that one name are found at once,
-//! however many questions wait. Questions about ranges are looked at one by one.
+//! Identical requests form a group and share one answer. Watches on a single name are found by
+//! lookup; range watches are scanned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
@@ -12,22 +11,22 @@ use bytes::Bytes;
 
 use crate::machine::Names;
 
-/// `Q` is a question as the state machine has read it, and `W` whoever waits for the answer.
+/// `Q` is a decoded watch request, and `W` its waiter.
 pub(crate) struct WatchRegistry<Q, W> {
-    /// The questions, each under the bytes in which it was asked.
+    /// Keyed by the encoded request.
     waiting: BTreeMap<Bytes, Group<Q, W>>,
-    /// The questions about each single name.
+    /// The watches on each single name.
     by_name: BTreeMap<Bytes, BTreeSet<Bytes>>,
-    /// The questions about ranges.
+    /// The watches on ranges.
     ranges: BTreeSet<Bytes>,
-    /// No wait ends earlier; `None` if nobody waits.
+    /// A lower bound on all deadlines.
     earliest: Option<Duration>,
 }
 
 struct Group<Q, W> {
     question: Q,
     names: Names,
-    /// Who waits, and when each wait ends.
+    /// Each waiter with its deadline.
     waiters: Vec<(Duration, W)>,
 }
 
@@ -45,12 +44,12 @@ impl<Q, W> WatchRegistry<Q, W> {
         self.waiting.is_empty()
     }
 
-    /// When the first wait ends, or earlier.
+    /// A lower bound on all deadlines; `None` without watches.
     pub fn earliest(&self) -> Option<Duration> {
         self.earliest.filter(|_| !self.is_empty())
     }
 
-    /// These wait for the answer to a question about these names, each until its end.
+    /// Adds waiters, each with its deadline, to the group for `asked`.
     pub fn add(
         &mut self,
         asked: Bytes,
@@ -75,7 +74,7 @@ impl<Q, W> WatchRegistry<Q, W> {
         group.waiters.extend(waiters);
     }
 
-    /// The questions that are about one of these names.
+    /// The watches that match any of these names.
     pub fn about(&self, names: &BTreeSet<Vec<u8>>) -> Vec<Bytes> {
         let of_one = names.iter().filter_map(|name| self.by_name.get(&name[..]));
         let ranges = self.ranges.iter().filter(|asked| {
@@ -88,7 +87,6 @@ impl<Q, W> WatchRegistry<Q, W> {
         of_one.flatten().chain(ranges).cloned().collect()
     }
 
-    /// All questions.
     pub fn all(&self) -> Vec<Bytes> {
         self.waiting.keys().cloned().collect()
     }
@@ -97,7 +95,7 @@ impl<Q, W> WatchRegistry<Q, W> {
         self.waiting.get(asked).map(|group| &group.question)
     }
 
-    /// The question is answered: nobody waits for it any more. Returns those who did.
+    /// Removes a group and returns its waiters.
     pub fn take(&mut self, asked: &Bytes) -> Vec<W> {
         let Some(group) = self.waiting.remove(asked) else {
             return Vec::new();
@@ -120,8 +118,7 @@ impl<Q, W> WatchRegistry<Q, W> {
             .collect()
     }
 
-    /// Ends the waits whose time is up at `now`, and those of waiters that have `left`. Calls
-    /// `expire` with each question of the former and those who waited for it.
+    /// Drops disconnected waiters, and calls `expire` for each group's timed-out ones.
     pub fn end(
         &mut self,
         now: Duration,

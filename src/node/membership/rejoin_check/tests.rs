@@ -1,10 +1,10 @@
-//! Tests of the decision whether a node with a damaged folder can begin anew.
+//! Tests of the decision whether a node with a damaged directory can begin again.
 
 use super::*;
 use crate::raft::{Configuration, Member, MemberRole, NodeId};
 use crate::wire::members::MemberReport;
 
-/// The lineage of the cluster, and the number of the damaged folder, which is that of node 3.
+/// The lineage of the cluster, and the number of the damaged directory, which is that of node 3.
 const LINEAGE: u64 = 7;
 const DAMAGED: FolderId = 33;
 
@@ -117,8 +117,8 @@ fn a_node_that_was_removed_or_replaced_or_whose_cluster_was_made_anew_never_begi
     let other = Configuration::of(LINEAGE, other, Vec::new());
     let rejoin = Configuration::of(8, voters(5).members().to_vec(), Vec::new());
     for (configuration, says) in [
-        (without, "no member any more"),
-        (other, "another data folder by now"),
+        (without, "no longer a member"),
+        (other, "now has another data directory"),
         (rejoin, "another cluster of the same name"),
     ] {
         let Verdict::Never(sentence) = decided(&[led(configuration, 4, &[2, 4, 5])]) else {
@@ -152,7 +152,7 @@ fn the_others_are_asked_wherever_the_folder_or_the_settings_name_them() {
     assert_eq!(all, ["host:2", "join:1", "proxy:1", "told:2"]);
 }
 
-/// The folder is from a time when nodes 4 and 5 were no members yet, and node 5 leads.
+/// The directory is from a time when nodes 4 and 5 were no members yet, and node 5 leads.
 #[test]
 fn who_became_a_member_while_the_node_was_down_is_asked_as_soon_as_another_one_names_it() {
     let mut asking = asking();

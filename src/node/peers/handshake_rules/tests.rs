@@ -13,7 +13,7 @@ fn founding() -> LoggedConfiguration {
     LoggedConfiguration::founding(Configuration::founding(members))
 }
 
-/// A configuration of the log with these members; a folder 0 stands for an empty seat.
+/// A configuration of the log with these members; a directory 0 stands for an empty seat.
 fn logged(index: Index, members: &[(NodeId, FolderId)]) -> LoggedConfiguration {
     let member = |&(id, folder): &(NodeId, FolderId)| Member {
         id,
@@ -45,7 +45,7 @@ fn view<'a>(newest: &'a LoggedConfiguration, committed: &'a LoggedConfiguration)
     }
 }
 
-/// The greeting of node 2 with its folder 20, while it founds the cluster.
+/// The hello of node 2 with its directory 20, while it founds the cluster.
 fn peer() -> PeerHello {
     PeerHello {
         from: 2,
@@ -73,7 +73,7 @@ fn judged(peer: PeerHello, view: &View<'_>) -> HelloVerdict {
     judge(&hello(Caller::Peer(peer)), view)
 }
 
-/// What a peer is told if the register says this of it, and knows the folder 20 of its id.
+/// What a peer is told if the register says this of it, and knows the directory 20 of its id.
 fn told(peer: PeerHello, view: &View<'_>, registry: WitnessStatus) -> Standing {
     let HelloVerdict::Peer {
         welcome, address, ..
@@ -120,7 +120,7 @@ fn whoever_means_another_cluster_node_folder_or_machine_is_told_so() {
         (
             changed(&|peer| peer.to_folder = Some(11)),
             &runs,
-            "lost its folder",
+            "lost its directory",
         ),
         (changed(&|peer| peer.lineage = 8), &runs, "another cluster"),
         (changed(&|peer| peer.founding = 9), &founds, "the same list"),
@@ -147,7 +147,7 @@ fn a_founder_of_the_cluster_of_which_this_one_was_made_anew_is_refused() {
     let why = refusal(judged(founder(true), &view(&rejoin, &rejoin)));
     assert!(why.contains("kvnode recover"), "{why}");
     // Where the cluster was founded, a founder may have missed how that ended. One that is not
-    // admitted may have lost its folder, and has to hear where it stands.
+    // admitted may have lost its directory, and has to hear where it stands.
     let mut founded = rejoin.clone();
     let members = rejoin.configuration.members().to_vec();
     let lineage = Configuration::lineage_founded(9);
@@ -310,7 +310,7 @@ fn a_probe_learns_who_answers_and_a_client_is_let_in_by_any_name() {
     assert!(refusal(judge(&probe, &view)).contains("not of \"\""));
 }
 
-/// What node 2 with folder 20 learns from this standing.
+/// What node 2 with directory 20 learns from this standing.
 fn learned(
     standing: Standing,
     committed: &LoggedConfiguration,
@@ -320,7 +320,7 @@ fn learned(
 }
 
 /// As above, with a newest configuration before a committed one, and the index of one that has the
-/// folder and was known to be committed before the start.
+/// directory and was known to be committed before the start.
 fn learned_with(
     standing: Standing,
     (newest, committed): (&LoggedConfiguration, &LoggedConfiguration),
@@ -361,7 +361,7 @@ fn a_node_draws_conclusions_only_from_what_is_committed_later_than_what_it_has()
         learned(Standing::Member, &founds, false),
         WelcomeVerdict::Nothing
     );
-    // It founds, and the other one knows another folder of it, or has the log already.
+    // It founds, and the other one knows another directory of it, or has the log already.
     assert_eq!(
         learned(stranger(0, None), &founds, false),
         WelcomeVerdict::Nothing
@@ -419,7 +419,7 @@ fn a_node_draws_conclusions_only_from_what_is_committed_later_than_what_it_has()
     assert_eq!(unsure(stranger(5, Some(21))), WelcomeVerdict::Nothing);
     assert_eq!(unsure(stranger(6, Some(21))), WelcomeVerdict::Outside);
     assert_eq!(unsure(stranger(6, None)), WelcomeVerdict::Outside);
-    // It joins, and has read of the time before it was let in.
+    // A joining node replays configurations that lack it.
     let before = logged(5, &[(1, 10)]);
     assert_eq!(
         learned(stranger(6, None), &before, false),

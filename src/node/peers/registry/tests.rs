@@ -1,15 +1,15 @@
-//! Who is whose witness, and who is admitted.
+//! Witnessing and admission.
 
 use super::*;
 use crate::storage::{Identity, Options, SimDisk, Storage};
 
-/// A greeting between two nodes that found the same cluster.
+/// A hello between two nodes that found the same cluster.
 const FOUNDING: HelloFacts = HelloFacts {
     logged_here: false,
     same_founders: true,
 };
 
-/// What node 1 finds in its folder.
+/// What node 1 finds in its directory.
 fn peers(disk: &SimDisk) -> Peers {
     let identity = Identity {
         cluster: "test".into(),

@@ -89,7 +89,7 @@ fn reads(weights: &[usize]) -> Reads<usize> {
     reads
 }
 
-/// The places of the reads that one share answers.
+/// The places of the reads that one batch answers.
 fn answered(reads: &mut Reads<usize>, budget: ApplyBudget) -> Vec<usize> {
     let mut answered = Vec::new();
     let mut ready = reads.take_ready(7, budget);

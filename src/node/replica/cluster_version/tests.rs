@@ -23,7 +23,8 @@ fn members() -> Configuration {
 
 const OTHERS: [NodeId; 3] = [2, 3, 4];
 
-/// The levels of a machine whose commands begin with their level, and which knows this one.
+/// The levels of a machine whose commands begin with their cluster version, and which knows this
+/// one.
 fn levels(newest: u32) -> ClusterVersion {
     ClusterVersion {
         has_older_founders: true,
@@ -102,7 +103,7 @@ impl Leader {
         }
     }
 
-    /// The indexes and levels of the commands that raise the level.
+    /// The indexes and levels of the commands that raise the cluster version.
     fn raises(&self) -> Vec<(Index, u8)> {
         let raft = self.0.raft();
         let entries = (1..=raft.last().index).filter_map(|index| raft.entry(index));
@@ -115,7 +116,7 @@ impl Leader {
         raises.collect()
     }
 
-    /// How a client's command of this level ends; `None` if it enters the log.
+    /// How a client's command of this cluster version ends; `None` if it enters the log.
     fn submit(&mut self, level: u8) -> Option<End> {
         let entered = self.0.submit(vec![level].into(), 1000, "client");
         let ended = self.0.output(ReadyFilter::NOTHING).ended.pop();

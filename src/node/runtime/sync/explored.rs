@@ -3,7 +3,7 @@
 //! the other.
 //!
 //! Time stands still here. No wait ends because its time is up, so a thread that waits for a signal
-//! which was lost waits for ever, and the explorer reports a deadlock. A test that wants time to
+//! which was lost waits forever, and the explorer reports a deadlock. A test that wants time to
 //! pass hands in ticks ([`Handle::tick`](crate::node::Handle::tick)).
 
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ pub use shuttle::thread;
 /// Does nothing: the explorer decides which thread goes on.
 pub fn lower_priority() {}
 
-/// The present moment, which is always the same.
+/// The current moment, which is always the same.
 pub fn now() -> Instant {
     static NOW: LazyLock<Instant> = LazyLock::new(Instant::now);
     *NOW

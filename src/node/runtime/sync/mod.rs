@@ -1,5 +1,4 @@
-//! The locks, signals, threads and the clock of a node, in one place, so that a test can replace
-//! them: with the feature `shuttle`, by ones whose schedule the test decides.
+//! Locks, channels, threads and the clock. The `shuttle` feature replaces them for schedule tests.
 
 #[cfg(feature = "shuttle")]
 pub mod explored;
@@ -20,9 +19,8 @@ mod real {
     use crossbeam::sync::{Parker, Unparker};
     pub use parking_lot::{Condvar, Mutex, MutexGuard};
 
-    /// The sending end of a channel with room for one token: a signal that can neither block nor
-    /// get lost. A parker is used and not a channel for values: a channel spins before it sleeps,
-    /// and would take the processor from the thread whose work it waits for.
+    /// Sends a wake-up that neither blocks nor gets lost. It uses a parker, because a channel spins
+    /// before it sleeps and would take the CPU from the thread that it waits for.
     pub struct Nudger(Unparker);
 
     /// The receiving end of a [`Nudger`].
@@ -35,7 +33,6 @@ mod real {
     }
 
     impl Nudger {
-        /// Puts the token in. If a token is there already, that one is enough.
         pub fn nudge(&self) {
             self.0.unpark();
         }
@@ -53,14 +50,12 @@ mod real {
         }
     }
 
-    /// Gives the calling thread a low priority: no request waits for what it does. If the system
-    /// has no priorities of threads, or refuses, the thread keeps the one that it has.
+    /// Lowers the calling thread's priority, where the OS allows it.
     pub fn lower_priority() {
         #[cfg(target_os = "linux")]
         let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), 10);
     }
 
-    /// The present moment.
     pub fn now() -> std::time::Instant {
         std::time::Instant::now()
     }
