@@ -34,7 +34,7 @@ use super::replica::Replica;
 /// A running node. Dropping it stops the node.
 pub struct Handle<S: StateMachine> {
     pub(super) shared: Arc<Shared<S>>,
-    pub(super) threads: Threads,
+    pub(super) threads: Threads<S>,
     pub(super) address: Option<SocketAddr>,
     pub(super) admin_address: Option<SocketAddr>,
 }
@@ -42,48 +42,24 @@ pub struct Handle<S: StateMachine> {
 impl<S: StateMachine> Handle<S> {
     /// Starts a thread for each task.
     pub(super) fn start_threads(parts: Parts<S>, receivers: Receivers) -> Result<Self, StartError> {
-        let Parts {
-            hub: shared,
-            replicator,
-            courier,
-            taker,
-            watcher,
-            ticker,
-            scrubber,
-        } = parts;
+        let (shared, writer, worker) = (parts.hub, parts.replicator, parts.courier);
         // If a spawn fails, dropping the handle stops the threads that already run.
         let mut handle = Self {
             shared: shared.clone(),
-            threads: Threads::default(),
+            threads: Threads::new(shared),
             address: None,
             admin_address: None,
         };
         let threads = &mut handle.threads;
-        let Receivers {
-            apply,
-            replicate,
-            carry,
-            take_snapshot,
-            watch,
-            tick,
-            scrub,
-        } = receivers;
-        threads.start("apply", &shared, move |shared| {
-            apply_loop::run(shared, &apply)
-        })?;
-        threads.start("replicator", &shared, move |shared| {
-            replicator.run(shared, &replicate)
-        })?;
-        threads.start("courier", &shared, move |shared| {
-            courier.run(shared, &carry)
-        })?;
-        threads.start("snapshot", &shared, move |shared| {
-            taker.run(shared, &take_snapshot)
-        })?;
-        threads.start("watch", &shared, move |shared| watcher.run(shared, &watch))?;
-        threads.start("scrub", &shared, move |shared| scrubber.run(shared, &scrub))?;
-        threads.start("verify", &shared, |shared| Verifier::default().run(shared))?;
-        threads.start("ticker", &shared, move |shared| ticker.run(shared, &tick))?;
+        let [apply, replicate, carry, snapshot, watch, tick, scrub] = receivers;
+        threads.start("apply", move |it| apply_loop::run(it, &apply))?;
+        threads.start("replicator", move |it| writer.run(it, &replicate))?;
+        threads.start("courier", move |it| worker.run(it, &carry))?;
+        threads.start("snapshot", move |it| parts.taker.run(it, &snapshot))?;
+        threads.start("watch", move |it| parts.watcher.run(it, &watch))?;
+        threads.start("scrub", move |it| parts.scrubber.run(it, &scrub))?;
+        threads.start("verify", |it| Verifier::default().run(it))?;
+        threads.start("ticker", move |it| parts.ticker.run(it, &tick))?;
         Ok(handle)
     }
 
@@ -265,7 +241,7 @@ impl<S: StateMachine> Handle<S> {
     /// requests end with an unknown outcome.
     pub fn shutdown(&self) {
         self.shared.stop(None);
-        self.join();
+        self.threads.join();
     }
 
     /// Waits until the node stops.
@@ -274,12 +250,8 @@ impl<S: StateMachine> Handle<S> {
     /// [`NodeError`] if it stopped for another reason than [`shutdown`](Self::shutdown).
     pub fn wait(&self) -> Result<(), NodeError> {
         self.shared.wait_for_end();
-        self.join();
-        self.shared.failure().map_or(Ok(()), Err)
-    }
-
-    fn join(&self) {
         self.threads.join();
+        self.shared.failure().map_or(Ok(()), Err)
     }
 }
 

@@ -24,7 +24,7 @@ use super::membership::state::{Membership, replaced};
 use super::metrics::counters::Counters;
 use super::metrics::slow_log::SlowLog;
 use super::metrics::stages::Stages;
-use super::nudge::{Task, Wake};
+use super::nudge::{TASKS, Task, Wake};
 use super::outcome::{Outcome, Waiter, answer, encode};
 use super::replica::Replica;
 use super::replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets};
@@ -353,16 +353,7 @@ impl<S: StateMachine> Shared<S> {
         self.ended.notify_all();
         // Answer before stopping the event loop, which still sends the answers.
         self.end_all(ready.ended);
-        let tasks = [
-            Task::Apply,
-            Task::Replicate,
-            Task::Carry,
-            Task::TakeSnapshot,
-            Task::Watch,
-            Task::Tick,
-            Task::Scrub,
-        ];
-        tasks.into_iter().for_each(|task| self.wake(task));
+        TASKS.into_iter().for_each(|task| self.wake(task));
         self.verification.wake();
         self.confirmations
             .expire(self.uptime(), self.followed_leader());

@@ -74,9 +74,8 @@ impl Ticker {
             shared.wake(Task::Watch);
         }
         if shared.confirmations.is_awaited() {
-            shared
-                .confirmations
-                .expire(shared.uptime(), shared.followed_leader());
+            let (uptime, leader) = (shared.uptime(), shared.followed_leader());
+            shared.confirmations.expire(uptime, leader);
             confirmer::release_confirmed(shared);
         }
         self.next

@@ -35,11 +35,8 @@ const SLOW_BATCH: Duration = Duration::from_millis(2);
 
 /// Implements [`Shared::begin_apply`].
 pub fn begin_apply<S: StateMachine>(shared: &Shared<S>) -> bool {
-    begin(
-        &mut shared.execution.machine.lock(),
-        shared,
-        shared.shares().own,
-    )
+    let mut machine = shared.execution.machine.lock();
+    begin(&mut machine, shared, shared.shares().own)
 }
 
 /// Implements [`Shared::finish_apply`].
@@ -120,10 +117,7 @@ fn begin<S: StateMachine>(
     shared: &Shared<S>,
     budget: ApplyBudget,
 ) -> bool {
-    assert!(
-        machine.taken.is_none(),
-        "the machine does one thing at a time"
-    );
+    assert!(machine.taken.is_none(), "one batch at a time");
     let Some(work) = shared.next_work(budget) else {
         return false;
     };
@@ -144,8 +138,8 @@ fn finish<S: StateMachine>(
     let (began, started) = (sync::now(), now());
     // A snapshot install would distort the `apply` stage's latency.
     let is_batch = work.install.is_none() && !work.is_empty();
+    let files = &shared.files.snapshots;
     if let Some(meta) = &work.install {
-        let files = &shared.files.snapshots;
         machine.applier.install(&mut machine.state, files, meta)?;
         files.unpin();
         shared.verification.note_installed(meta.last.index);
@@ -165,15 +159,9 @@ fn finish<S: StateMachine>(
     machine.asked.clear();
     publish(machine, shared);
     let moved = machine.applier.has_moved();
-    let fork = shared
-        .history
-        .pending_fork(&machine.state, &shared.files.snapshots);
+    let fork = shared.history.pending_fork(&machine.state, files);
     let awaits_fork = fork.is_some();
-    let next = if moved {
-        machine.next_command(fork)
-    } else {
-        None
-    };
+    let next = moved.then(|| machine.next_command(fork)).flatten();
     let (applier, state) = (&mut machine.applier, &machine.state);
     let (snapshot, before, version) = shared.update(|replica| {
         let before = replica.level();
@@ -198,14 +186,11 @@ fn finish<S: StateMachine>(
 
 /// Copies what other threads read without the machine's lock.
 fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
-    *shared.execution.gauges.lock() = machine.state.gauges();
-    shared
-        .known_users
-        .set_applied(machine.applier.last(), machine.state.users());
-    shared
-        .history
-        .note_index_offset(machine.state.index_offset());
-    if let Some(checkpoint) = machine.state.take_checkpoint() {
+    let (state, last) = (&mut machine.state, machine.applier.last());
+    *shared.execution.gauges.lock() = state.gauges();
+    shared.known_users.set_applied(last, state.users());
+    shared.history.note_index_offset(state.index_offset());
+    if let Some(checkpoint) = state.take_checkpoint() {
         shared.verification.put(checkpoint);
     }
 }

@@ -47,24 +47,17 @@ fn ask<S: StateMachine>(
     link: &mut Link,
     read: &LeaderRead,
 ) -> Result<Answer, String> {
-    let (query, timeout) = (
-        read.query.clone(),
-        shared.config.timing.election.max(MIN_TIMEOUT),
-    );
+    let query = read.query.clone();
+    let timeout = shared.config.timing.election.max(MIN_TIMEOUT);
     if read.leader == shared.config.id {
         let (waiter, outcome) = channel();
         shared.update_and_send(|replica| replica.query(query, shared.deadline(timeout), waiter));
         return Ok(shared.answer(receive(&outcome, timeout)));
     }
-    let address = shared
-        .membership
-        .address_of(read.leader)
-        .ok_or("its address is unknown")?;
-    link.ask(
-        &shared.config.dials(read.leader, &address),
-        &Ask::Query(query),
-        timeout,
-    )
+    let known = shared.membership.address_of(read.leader);
+    let address = known.ok_or("its address is unknown")?;
+    let address = shared.config.dials(read.leader, &address);
+    link.ask(&address, &Ask::Query(query), timeout)
 }
 
 /// Implements [`Shared::confirm`].

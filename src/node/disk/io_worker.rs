@@ -1,14 +1,13 @@
 //! Slow file I/O that neither heartbeats nor log writes may wait for. The thread is `courier`.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::node::snapshot::backup::BackupRead;
-use crate::node::snapshot::reader::{ChunkReader, Gone};
+use crate::node::snapshot::reader::ChunkReader;
 use crate::raft::{EntryId, LoggedConfiguration, Part, PartRequest, StoredSnapshot};
 use crate::storage::{Incoming, Sealed, SnapshotInfo, Snapshots, StorageError, Unneeded};
 
@@ -158,13 +157,9 @@ impl IoWorker {
         match self.reader.fetch(&shared.files.snapshots, request) {
             Ok(envelope) => shared.transmit(envelope),
             Err(gone) => {
-                let Gone {
-                    to,
-                    snapshot,
-                    error,
-                } = *gone;
+                let (to, error) = (gone.to, gone.error);
                 log::warn!("cannot send a snapshot to node {to}: {error}");
-                shared.update(|replica| replica.snapshot_gone(to, &snapshot));
+                shared.update(|replica| replica.snapshot_gone(to, &gone.snapshot));
             }
         }
     }
@@ -244,10 +239,7 @@ fn report_stored<S: StateMachine>(
         }
         Ok(Stored::Whole(info)) => {
             let (index, bytes) = (info.meta.last.index, info.bytes);
-            shared
-                .counters
-                .snapshots_received
-                .fetch_add(1, Ordering::Relaxed);
+            shared.counters.snapshot_received();
             log::info!("snapshot up to {index} received: {bytes} bytes");
             shared.compact_log();
             shared.update_and_send(|replica| replica.install(stored_as(info)));

@@ -207,7 +207,7 @@ fn probe<S: StateMachine>(
             return respond(Answer::Unknown(Doubt::ShuttingDown));
         };
         let vetted = answered.and_then(|welcome| {
-            let folder = vet(&shared, &target, &address, &welcome)?;
+            let folder = identity(&shared).vet(&target, &address, &welcome)?;
             Ok((folder, welcome.level))
         });
         respond(match vetted {
@@ -218,21 +218,13 @@ fn probe<S: StateMachine>(
     shared.transport().probe(id, &at, Box::new(then));
 }
 
-/// The probed node's data directory, if the node may join.
-fn vet<S: StateMachine>(
-    shared: &Shared<S>,
-    target: &Target,
-    address: &str,
-    welcome: &PeerWelcome,
-) -> Result<FolderId, String> {
-    let ours = shared.with_raft(|raft| raft.committed_configuration().configuration.lineage());
-    let (cluster, machine) = (&shared.config.cluster, &shared.identity);
-    let here = Identity {
-        cluster,
-        machine,
-        lineage: ours,
-    };
-    here.vet(target, address, welcome)
+fn identity<S: StateMachine>(shared: &Shared<S>) -> Identity<'_> {
+    let lineage = shared.with_raft(|raft| raft.committed_configuration().configuration.lineage());
+    Identity {
+        cluster: &shared.config.cluster,
+        machine: &shared.identity,
+        lineage,
+    }
 }
 
 /// Makes the change for a probed node that supports cluster versions up to `level`.

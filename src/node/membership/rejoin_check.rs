@@ -145,15 +145,8 @@ impl RejoinCheck {
             let room = MAX_ADDRESSES.saturating_sub(self.addresses.len());
             self.addresses.extend(named.into_iter().take(room));
         }
-        let mut leaders = reports
-            .iter()
-            .filter(|report| report.leader == Some(report.id));
-        let first = leaders.next();
-        let newest = leaders.fold(first, |newest, report| match newest {
-            Some(newest) if newest.term >= report.term => Some(newest),
-            _ => Some(report),
-        });
-        match newest {
+        let leaders = reports.iter().filter(|it| it.leader == Some(it.id));
+        match leaders.rev().max_by_key(|it| it.term) {
             // A voter counts only if it was heard after the check began. One that was heard just
             // before may be down by now, and damaged too.
             Some(report) => self.judge(report, asked_for.as_millis().min(SILENT_MS) as u64),

@@ -1,6 +1,7 @@
 //! Counts elections, snapshots and refused requests; [`stages`](super::stages) counts the rest.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -22,10 +23,10 @@ pub(crate) const KINDS: [(Kind, &str); 2] = [(Kind::Write, "write"), (Kind::Read
 pub(crate) struct Counters {
     ended: [[AtomicU64; OUTCOMES.len()]; KINDS.len()],
     seen: Mutex<Elections>,
-    pub snapshots_taken: AtomicU64,
+    snapshots_taken: AtomicU64,
     /// From the copy of the state to the final rename.
-    pub snapshot_times: Mutex<Spans>,
-    pub snapshots_received: AtomicU64,
+    snapshot_times: Mutex<Spans>,
+    snapshots_received: AtomicU64,
 }
 
 #[derive(Default)]
@@ -62,6 +63,15 @@ impl Counters {
     /// Counts a command that failed validation.
     pub fn invalid<R>(&self, waiter: &Waiter<R>) {
         self.count(waiter, INVALID);
+    }
+
+    pub fn snapshot_taken(&self, took: Duration) {
+        self.snapshot_times.lock().note(took.as_millis() as u64);
+        self.snapshots_taken.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn snapshot_received(&self) {
+        self.snapshots_received.fetch_add(1, Ordering::Relaxed);
     }
 
     fn count<R>(&self, waiter: &Waiter<R>, outcome: usize) {

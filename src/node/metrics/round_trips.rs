@@ -113,22 +113,17 @@ impl Rounds {
         }
     }
 
-    pub fn acknowledged(&mut self, acknowledged: &Acknowledged, now: Instant) {
-        let Acknowledged {
-            from,
-            term,
-            kind,
-            up_to,
-        } = acknowledged;
-        let Some(timed) = self.followers.get_mut(from).filter(|_| *term == self.term) else {
+    pub fn acknowledged(&mut self, ack: &Acknowledged, now: Instant) {
+        let timed = self.followers.get_mut(&ack.from);
+        let Some(timed) = timed.filter(|_| ack.term == self.term) else {
             return;
         };
-        let timed = &mut timed[*kind as usize];
-        let recent = match kind {
+        let timed = &mut timed[ack.kind as usize];
+        let recent = match ack.kind {
             Kind::Append => &mut self.appends,
             Kind::Heartbeat => &mut self.heartbeats,
         };
-        while let Some((_, sent)) = timed.pop_front_if(|(number, _)| *number <= *up_to) {
+        while let Some((_, sent)) = timed.pop_front_if(|(number, _)| *number <= ack.up_to) {
             recent.note(sent, now);
         }
     }

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::counters::KINDS;
-use super::histogram::Recent;
+use super::histogram::{self, Recent};
 use super::round_trips::Rounds;
 use crate::net::{Asked, Sizes, Times, Totals};
 use crate::node::runtime::sync::{self, AtomicU64, Mutex};
@@ -39,6 +39,15 @@ pub(crate) struct Stages {
 }
 
 const NONE: u64 = u64::MAX;
+const NAMES: [&str; 7] = [
+    "queue",
+    "write",
+    "sync",
+    "round",
+    "heartbeat",
+    "apply",
+    "reply",
+];
 
 /// The stages that the log writer measures.
 struct Writing {
@@ -176,15 +185,8 @@ impl Stages {
         let kinds = KINDS.iter().zip(execution.requests);
         totals.executed = kinds.map(|((_, name), times)| (*name, times)).collect();
         drop(execution);
-        totals.stages = vec![
-            ("queue", queue),
-            ("write", write),
-            ("sync", sync),
-            ("round", round),
-            ("heartbeat", heartbeat),
-            ("apply", apply),
-            ("reply", reply),
-        ];
+        let all = [queue, write, sync, round, heartbeat, apply, reply];
+        totals.stages = NAMES.into_iter().zip(all).collect();
     }
 
     /// The recent latencies, in request path order.
@@ -198,17 +200,9 @@ impl Stages {
         let heartbeat = self.rounds.lock().heartbeats.copy(now);
         let apply = self.execution.lock().apply.copy(now);
         let reply = self.execution.lock().reply.copy(now);
-        let all = [
-            ("queue", queue),
-            ("write", write),
-            ("sync", sync),
-            ("round", round),
-            ("heartbeat", heartbeat),
-            ("apply", apply),
-            ("reply", reply),
-        ];
-        let summed = all.map(|(name, times)| super::histogram::sum_up(name, times));
-        summed.into()
+        let all = [queue, write, sync, round, heartbeat, apply, reply];
+        let sum_up = |(name, times)| histogram::sum_up(name, times);
+        NAMES.into_iter().zip(all).map(sum_up).collect()
     }
 }
 

@@ -5,7 +5,7 @@
 const LATE: u64 = 16;
 
 /// Counts the bytes of entries that were applied since the last snapshot.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     /// The minimum threshold; with `None`, snapshots are taken only on request.
     log_bytes: Option<u64>,
@@ -21,10 +21,7 @@ impl SnapshotPolicy {
     pub fn new(log_bytes: Option<u64>) -> Self {
         Self {
             log_bytes,
-            last_bytes: 0,
-            applied: 0,
-            in_progress: false,
-            wanted: false,
+            ..Self::default()
         }
     }
 

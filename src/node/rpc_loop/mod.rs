@@ -49,15 +49,13 @@ impl<S: StateMachine> NodeService<S> {
     /// Starts the threads that the service needs.
     pub fn start(
         shared: &Arc<Shared<S>>,
-        threads: &mut Threads,
+        threads: &mut Threads<S>,
         handshake: HandshakeHandler,
         link: Link,
     ) -> Result<Self, StartError> {
         let (logins, authenticator) = Logins::new();
-        threads.start("login", shared, move |shared| authenticator.run(shared))?;
-        threads.start("confirm", shared, move |shared| {
-            confirmer::run(shared, link)
-        })?;
+        threads.start("login", move |shared| authenticator.run(shared))?;
+        threads.start("confirm", move |shared| confirmer::run(shared, link))?;
         shared.with_raft(|raft| handshake.notice(raft));
         Ok(Self {
             handshake,

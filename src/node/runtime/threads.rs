@@ -8,23 +8,6 @@ use crate::machine::StateMachine;
 use crate::node::shared::Shared;
 use crate::node::{NodeError, StartError};
 
-/// Starts a named thread, which stops the node if it ends by an error or a panic.
-fn spawn<S: StateMachine>(
-    name: &'static str,
-    shared: &Arc<Shared<S>>,
-    run: impl FnOnce(&Arc<Shared<S>>) -> Result<(), NodeError> + Send + 'static,
-) -> Result<JoinHandle<()>, StartError> {
-    let shared = shared.clone();
-    let body = move || {
-        let _guard = StopOnPanic(&shared, name);
-        if let Err(error) = run(&shared) {
-            shared.stop(Some(error));
-        }
-    };
-    let thread = thread::Builder::new().name(name.to_string());
-    thread.spawn(body).map_err(StartError::Thread)
-}
-
 struct StopOnPanic<'a, S: StateMachine>(&'a Arc<Shared<S>>, &'static str);
 
 impl<S: StateMachine> Drop for StopOnPanic<'_, S> {
@@ -35,20 +18,36 @@ impl<S: StateMachine> Drop for StopOnPanic<'_, S> {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct Threads {
+pub(crate) struct Threads<S: StateMachine> {
+    shared: Arc<Shared<S>>,
     ids: Vec<ThreadId>,
     running: Mutex<Vec<JoinHandle<()>>>,
 }
 
-impl Threads {
-    pub fn start<S: StateMachine>(
+impl<S: StateMachine> Threads<S> {
+    pub fn new(shared: Arc<Shared<S>>) -> Self {
+        Self {
+            shared,
+            ids: Vec::new(),
+            running: Mutex::default(),
+        }
+    }
+
+    /// Starts a named thread, which stops the node if it fails or panics.
+    pub fn start(
         &mut self,
         name: &'static str,
-        shared: &Arc<Shared<S>>,
         run: impl FnOnce(&Arc<Shared<S>>) -> Result<(), NodeError> + Send + 'static,
     ) -> Result<(), StartError> {
-        let thread = spawn(name, shared, run)?;
+        let shared = self.shared.clone();
+        let body = move || {
+            let _guard = StopOnPanic(&shared, name);
+            if let Err(error) = run(&shared) {
+                shared.stop(Some(error));
+            }
+        };
+        let builder = thread::Builder::new().name(name.to_string());
+        let thread = builder.spawn(body).map_err(StartError::Thread)?;
         self.ids.push(thread.thread().id());
         self.running.lock().push(thread);
         Ok(())

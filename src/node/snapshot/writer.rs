@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::throttle::{Pace, Throttled};
@@ -50,11 +49,7 @@ impl<S: StateMachine> Snapshotter<S> {
                 Ok(ControlFlow::Break(info)) => {
                     let now = (shared.clock().now)();
                     let took = now.saturating_duration_since(self.since.unwrap_or(now));
-                    (shared.counters.snapshot_times.lock()).note(took.as_millis() as u64);
-                    shared
-                        .counters
-                        .snapshots_taken
-                        .fetch_add(1, Ordering::Relaxed);
+                    shared.counters.snapshot_taken(took);
                     log::info!("snapshot up to {index}: {} bytes in {took:.1?}", info.bytes);
                     shared.compact_log();
                     shared.update(|replica| replica.snapshot_taken(stored_as(info)));
@@ -63,11 +58,8 @@ impl<S: StateMachine> Snapshotter<S> {
                     log_failure(index, &*error, shared.is_stopping());
                     // A late `snapshot_gone` may have made the core forget the snapshot on disk.
                     // Report it again, or the core would request superseded snapshots forever.
-                    let there = shared
-                        .files
-                        .snapshots
-                        .newest()
-                        .filter(|_| is_superseded(&*error));
+                    let newest = shared.files.snapshots.newest();
+                    let there = newest.filter(|_| is_superseded(&*error));
                     shared.update(|replica| match there {
                         Some(info) => replica.snapshot_taken(stored_as(info)),
                         None => replica.snapshot_failed(),

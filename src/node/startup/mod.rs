@@ -125,17 +125,14 @@ impl Node {
             handle.shared.stop_founding();
         }
         let (writer, wake) = (RegistryWriter::new(registry.clone(), known), net.waker());
-        handle
-            .threads
-            .start("peers", &handle.shared, move |shared| {
-                registry::write(shared, writer, &nudged, wake)
-            })?;
+        handle.threads.start("peers", move |shared| {
+            registry::write(shared, writer, &nudged, wake)
+        })?;
         let on_excluded = join::on_excluded(&handle.shared);
         let handshake = HandshakeHandler::new(given, registry, net.announced(), on_excluded);
         let service = NodeService::start(&handle.shared, &mut handle.threads, handshake, link)?;
-        handle.threads.start("rpc", &handle.shared, move |_| {
-            net.run(service).map_err(NodeError::Net)
-        })?;
+        let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
+        handle.threads.start("rpc", rpc_loop)?;
         log_exposure(&handle.shared.config, listen);
         Ok(handle)
     }
@@ -285,10 +282,7 @@ pub(super) fn launch<S: StateMachine>(
     let parts = assemble(config, core, machine, opened, env, sync::now())?;
     let mut handle = Handle::start_threads(parts, receivers)?;
     if let Some(joiner) = joiner {
-        let shared = handle.shared.clone();
-        handle
-            .threads
-            .start("join", &shared, |shared| joiner.run(shared))?;
+        handle.threads.start("join", |shared| joiner.run(shared))?;
     }
     Ok(handle)
 }

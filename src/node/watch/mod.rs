@@ -164,13 +164,9 @@ impl<S: StateMachine> Watcher<S> {
         answers: &mut Answers<'_, S>,
     ) {
         let mut questions: BTreeMap<Bytes, Clients<S::Reply>> = BTreeMap::new();
-        for Arrival {
-            question,
-            end,
-            client,
-        } in arrived
-        {
-            questions.entry(question).or_default().push((end, client));
+        for arrival in arrived {
+            let group = questions.entry(arrival.question).or_default();
+            group.push((arrival.end, arrival.client));
         }
         for (asked, clients) in questions {
             let outcome = match (refusal, S::Events::read(&asked)) {
