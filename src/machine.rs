@@ -1,5 +1,4 @@
-//! The interface between the replicated log and a state machine: a program that implements it can
-//! replicate any deterministic machine.
+//! The [`StateMachine`] trait: implement it to replicate any deterministic state.
 
 mod events;
 
@@ -13,10 +12,8 @@ use crate::users::Users;
 
 pub use events::{Events, Names};
 
-/// Tells whether a command may enter the log. Many threads call it, and it has no access to the
-/// state, so it judges only the form of the command and not what the command would do.
-///
-/// The error is a sentence for the person who sent the command.
+/// Validates a command before it enters the log. It runs on many threads without access to the
+/// state. The error is a message for the client.
 pub type Gate = Arc<dyn Fn(&[u8]) -> Result<(), String> + Send + Sync>;
 
 /// A deterministic state machine that the cluster replicates.
@@ -28,9 +25,8 @@ pub trait StateMachine: Send + 'static {
     /// The machine's answer to a command or a query, which is sent to the client. Cheap to clone.
     type Reply: Clone + Send + 'static;
 
-    /// A copy of the state at one moment. A snapshot is written from it while the machine goes on.
-    /// A copy must be made in O(1), however large the state is: no command is executed while it is
-    /// made.
+    /// A point-in-time copy from which a snapshot is written in the background. Taking it must be
+    /// O(1), because it blocks the apply loop.
     type Snapshot: Send + 'static;
 
     /// The latest events, for clients that watch the machine. `()` for a machine without events.
@@ -42,51 +38,44 @@ pub trait StateMachine: Send + 'static {
     /// both, and may cost the leader its leadership.
     const QUICK: bool = false;
 
-    /// The newest level whose commands this machine can execute.
+    /// The highest cluster version (*level*) that this machine supports.
     ///
-    /// A version that brings new commands, or executes old ones in another way, has a higher level
-    /// than the version before it. While nodes of both versions are members, the cluster stays at
-    /// the lower level. Once all members have said that they can, the leader enters the command of
-    /// [`raise`](Self::raise) into the log. So it is the log that decides what each command does,
-    /// and all replicas execute it in the same way, whatever version each of them runs.
+    /// A release that adds or changes commands must increase it. A mixed cluster stays at the lower
+    /// version until all members support the higher one; the leader then proposes
+    /// [`raise`](Self::raise). So the log decides what a command does, whichever release applies
+    /// it.
     fn newest_level(&self) -> u32 {
         1
     }
 
-    /// The level in force in this state: 1 at first, and then what the last command of
-    /// [`raise`](Self::raise) has brought. It is part of the state, so it stands in snapshots.
+    /// The cluster version: 1 until it is [raised](Self::raise). Snapshots must include it.
     fn level(&self) -> u32 {
         1
     }
 
-    /// The lowest level at which all replicas can execute a command that the gate has admitted.
-    /// Above the level in force, a leader takes it from no client. It depends on the form of the
-    /// command alone. That of [`raise`](Self::raise) has the level that it brings, so that only
-    /// leaders can enter it early.
+    /// The cluster version that a valid command needs, by its form alone. Until then the leader
+    /// refuses it from clients. A [`raise`](Self::raise) needs its target version, so that only
+    /// leaders can propose it early.
     fn level_of(command: &[u8]) -> u32 {
         let _ = command;
         1
     }
 
-    /// The command that puts a level in force. Where the level is in force already, or a higher
-    /// one, it changes nothing. The gate refuses one above the [newest](Self::newest_level) that
-    /// it can execute. `None` for a machine that never changes.
+    /// The command that raises the cluster version to `level`, and never lowers it. The gate must
+    /// refuse [unsupported](Self::newest_level) versions. `None` for an unversioned machine.
     fn raise(level: u32) -> Option<Bytes> {
         let _ = level;
         None
     }
 
-    /// The name of the kind of machine, and each setting that its results depend on. Replicas that
-    /// differ in these would diverge. So two nodes with different identities refuse to talk to each
-    /// other, and a node does not start with a machine whose identity differs from the one that its
-    /// data folder was made with.
+    /// Names the machine and every setting that affects its results. To prevent divergence, a node
+    /// refuses peers and data directories with another identity.
     fn identity(&self) -> String;
 
     /// Returns the check that every command must pass before it enters the log.
     fn gate(&self) -> Gate;
 
-    /// What a command does, in a few words for the log of operators. It must not tell what only
-    /// clients may know.
+    /// Describes a command briefly for the operator's log. It must not reveal client data.
     fn describe(command: &[u8]) -> String {
         format!("a command of {} bytes", command.len())
     }
@@ -103,16 +92,12 @@ pub trait StateMachine: Send + 'static {
     /// their neighbours, too.
     fn apply(&mut self, at: At, command: &Bytes) -> Self::Reply;
 
-    /// The cluster time from which on the machine has something to do by itself, such as to remove
-    /// what has expired, and the command that does it. The leader proposes the command when that
-    /// time has come. Each command of clients may come before it, so this command does only what
-    /// is still to be done by then.
+    /// The next timed command, such as an expiry, and the cluster time at which the leader proposes
+    /// it. Client commands may come first, so it must recheck what is left to do.
     ///
-    /// The node asks after each batch of commands, so the answer must not take long. If the time is
-    /// past already, the next command follows as soon as the last one was executed: a machine that
-    /// has much to do divides it into many commands, so that those of clients need not wait. The
-    /// command must pass the [`gate`](Self::gate), and need no higher [level](Self::level) than the
-    /// one in force.
+    /// Called after each batch, so it must be fast. If the time has passed, the command follows as
+    /// soon as the previous one is applied: split large jobs so that clients need not wait. The
+    /// command must pass the [`gate`](Self::gate) and fit the [cluster version](Self::level).
     fn due(&self) -> Option<(u64, Bytes)> {
         None
     }
@@ -145,11 +130,11 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Answers a query from the present state without changing it. The node calls this only when
+    /// Answers a query from the current state without changing it. The node calls this only when
     /// the state is known to hold every write that was acknowledged before the query came. The
     /// bytes come from a client unchecked.
     ///
-    /// `now_ms` is the present cluster time: never lower than that of a command that was executed.
+    /// `now_ms` is the current cluster time: never lower than that of a command that was executed.
     fn query(&self, now_ms: u64, query: &Bytes) -> Self::Reply;
 
     /// Like [`query`](Self::query), but returns `None` if the answer would [weigh](Self::weight)
@@ -161,9 +146,8 @@ pub trait StateMachine: Send + 'static {
         Some(self.query(now_ms, query))
     }
 
-    /// About how much work it is to gather, to encode and to send a reply, in bytes. The node
-    /// answers waiting queries one after the other, and lets other work come in between when the
-    /// sum of their weights has reached a limit.
+    /// The approximate cost of building and sending a reply, in bytes. The node yields to other
+    /// work when the weights of a run of queries reach a limit.
     fn weight(reply: &Self::Reply) -> usize {
         let _ = reply;
         0
@@ -172,12 +156,11 @@ pub trait StateMachine: Send + 'static {
     /// Appends a reply to `out`, in the form in which it is sent to the client.
     fn encode_reply(reply: &Self::Reply, out: &mut Vec<u8>);
 
-    /// Returns a copy of the present state, made in O(1).
+    /// Returns a copy of the current state, made in O(1).
     fn snapshot(&self) -> Self::Snapshot;
 
-    /// The users of the cluster, if the machine has any in its state. Then its commands, its
-    /// queries and the questions to its [events](Self::events) may begin with a
-    /// [signature](crate::users::By), by which it judges them. A node asks after each batch.
+    /// The user table, read after each batch. If it is not empty, commands, queries and watches may
+    /// start with a [principal header](crate::users::By), which the machine must authorize.
     fn users(&self) -> Users {
         Users::default()
     }
@@ -189,10 +172,10 @@ pub trait StateMachine: Send + 'static {
         self.users()
     }
 
-    /// A query that needs no rights, and from whose reply [`revision_in`](Self::revision_in) reads
-    /// how far the state is. With it a node confirms that its users are current before it grants
-    /// access. A machine that can have [users](Self::users) should provide it: with `None`, a node
-    /// trusts the users that it has.
+    /// A query that needs no permissions, and from whose reply [`revision_in`](Self::revision_in)
+    /// reads how far the state is. With it a node confirms that its users are current before it
+    /// grants access. A machine that can have [users](Self::users) should provide it: with `None`,
+    /// a node trusts the users that it has.
     fn revision_query() -> Option<Bytes> {
         None
     }
@@ -210,8 +193,8 @@ pub trait StateMachine: Send + 'static {
     /// Writes the whole state. Equal states give equal bytes. The state is streamed, so writing it
     /// does not take the memory for a second copy.
     ///
-    /// A version that can execute no more than the [level](Self::level) of this state must be able
-    /// to restore it: a follower that runs that version may be sent these bytes.
+    /// Any release that supports this state's [cluster version](Self::level) must be able to
+    /// restore it: an older follower may receive these bytes.
     ///
     /// # Errors
     /// Only an error that `out` returns.
@@ -222,8 +205,8 @@ pub trait StateMachine: Send + 'static {
     /// new machine has the same digest as the one from which the snapshot was taken.
     ///
     /// # Errors
-    /// An error that `input` returns, or [`io::ErrorKind::InvalidData`] with a sentence if the
-    /// bytes are no state of this machine.
+    /// An error that `input` returns, or [`io::ErrorKind::InvalidData`] with a message if the bytes
+    /// are not a state of this machine.
     fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self>
     where
         Self: Sized;
@@ -243,8 +226,7 @@ pub struct At {
     /// The cluster time that the leader wrote into the entry, in milliseconds. Never lower than
     /// that of an earlier entry.
     ///
-    /// Between two commands passes less than one millisecond more of cluster time than of real
-    /// time. So what has to last for `n` milliseconds is not over before `time_ms` is more than `n`
-    /// higher.
+    /// Cluster time gains less than 1 ms on real time between two commands. So a TTL of `n` ms has
+    /// passed only when `time_ms` is more than `n` higher.
     pub time_ms: u64,
 }

@@ -1,17 +1,12 @@
-//! One call of a client, from its first attempt to its end. Decides which server to ask next, when
-//! to ask it, and what the answer means. The code is pure: the time is an argument, and randomness
-//! comes from [`Routes`].
+//! The retry policy of one call: which server to try next, when, and what its answer means. Pure:
+//! time is an argument, and randomness comes from [`Routes`].
 //!
-//! Attempts come in rounds. Within a round the call asks each server at most once, without delay:
-//! first the server that the last refusal named as the leader, then the server that led last, then
-//! the others in the order of the list. Servers that are members no longer are asked only in a
-//! round in which no majority of the members has answered: each of them may cost the time of an
-//! attempt, and while a majority elects a leader it is enough to ask the members again. Where no
-//! majority answers, the list may be an old one, and only the others know the leader.
+//! A round tries each server at most once, without delay: the leader hint of the last refusal, then
+//! the last known leader, then the rest of the list. Former members can each cost a timeout, so
+//! they are tried only if no majority answered in the round: the member list may then be stale.
 //!
-//! Between two rounds the call pauses; the pause doubles from 5 ms to 100 ms and is jittered. So a
-//! call that asks an old leader finds the new one with one more request. Two servers that name each
-//! other as the leader, or a cluster without a leader, do not get a flood of requests.
+//! Between rounds the call backs off, with jitter, doubling from 5 ms to 100 ms. A redirect
+//! therefore costs one request, while a redirect loop or a leaderless cluster is not flooded.
 //!
 //! At its end, a call must tell whether its request may have been executed. Each attempt sends one
 //! *copy* of the request. If after an attempt it is not known whether its copy was executed, the
@@ -44,23 +39,21 @@ use crate::raft::Index;
 use crate::wire::client::{Answer, NotLeader};
 use crate::wire::codec;
 
-/// The full length of the pause after the first round of attempts. It doubles with each round.
+/// The backoff after the first round, before jitter. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 /// The longest pause between two rounds of attempts.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
-/// What happens if a request is executed twice. This decides whether a call that is in doubt sends
-/// another copy.
+/// What executing a request twice would do. Decides whether a call in doubt may retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Nature {
     /// A second execution does no harm, as for a read. The call is never in doubt.
     Harmless,
-    /// A write in a session: the session recognises a second copy by its number and answers with
-    /// the first reply. Or a change of members: the leader finds that it is made already. So the
-    /// call may send the same bytes again while it is in doubt.
+    /// The server detects duplicates (a write in a session, or a membership change), so the call
+    /// may resend the same bytes.
     Once,
-    /// A second execution would act again, as for a transfer of leadership. So the call ends as
-    /// soon as it is in doubt.
+    /// A second execution would act again, as for a leadership transfer. So the call ends as soon
+    /// as it is in doubt.
     Single,
 }
 
@@ -84,7 +77,7 @@ pub enum Next {
 /// What the result of an attempt means for the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// The call is not over: [`Call::next`] says how it goes on.
+    /// The call continues with [`Call::next`].
     GoOn,
     /// The request was executed, with this reply. The reply is never
     /// [`NoSession`](Reply::NoSession), [`Refused`](Reply::Refused),
@@ -96,7 +89,7 @@ pub enum Heard {
     Reopen,
     /// The leader has begun to transfer its leadership.
     Transferring,
-    /// The change of members is in the leader's log.
+    /// The membership change is in the leader's log.
     Changed {
         /// The index of the configuration that has the change.
         index: Index,
@@ -107,8 +100,7 @@ pub enum Heard {
     Failed(Error),
 }
 
-/// The state of one call. All times are counted from the same moment, which the user of this type
-/// chooses.
+/// The retry state of one call. All times count from an origin that the caller chooses.
 #[derive(Debug)]
 pub struct Call {
     nature: Nature,
@@ -130,26 +122,21 @@ pub struct Call {
     asked: u64,
     /// How many members have answered in this round, even with a refusal.
     answered: usize,
-    /// The server to ask first in the next attempt: the one that the latest refusal named as the
-    /// leader, or one that leads and refused for lack of room.
+    /// The server to try next: the latest leader hint, or a leader that was overloaded.
     hint: Option<usize>,
-    /// The index of the server after the one that was asked last; the call goes on there, modulo
-    /// the number of servers, if it knows no leader. `None` before the first attempt, for which
-    /// [`Routes`] has the index.
+    /// The round-robin position, modulo the number of servers. `None`: start at [`Routes::turn`].
     rotation: Option<usize>,
-    /// The end of the present pause: no attempt begins before this time.
+    /// The end of the current pause: no attempt begins before this time.
     not_before: Duration,
-    /// Whether the last attempt was refused by a leader that had too much under way. If so, the
-    /// error at the deadline says "too busy", else it says "no leader".
+    /// Whether an overloaded leader refused the last attempt. Selects the error at the deadline.
     no_room: bool,
-    /// For the error message: the result of the last attempt at each server that was asked, by the
-    /// server's index.
+    /// The last failure at each server, for the error message.
     words: BTreeMap<usize, Word>,
 }
 
 impl Call {
-    /// Makes a call that starts at `now` and ends `within` later at the latest. Its first attempts
-    /// wait for `attempt_timeout` each.
+    /// Creates a call that starts at `now` and ends `within` later at the latest. Its first
+    /// attempts wait for `attempt_timeout` each.
     pub fn new(nature: Nature, now: Duration, within: Duration, attempt_timeout: Duration) -> Self {
         Call {
             nature,
@@ -195,8 +182,6 @@ impl Call {
             if let Some(server) = self.choose(routes) {
                 self.attempts += 1;
                 self.asked_at = now;
-                // Do not ask this server again in this round. If no leader is known, the server
-                // after it is the next one to ask.
                 self.asked |= 1 << server;
                 self.rotation = Some(server + 1);
                 let timeout = self.attempt_timeout.min(self.deadline - now);
@@ -211,8 +196,7 @@ impl Call {
         Next::Pause(self.not_before.min(self.deadline) - now)
     }
 
-    /// Handles the result of the attempt at `server`: an [`Answer`] or, with the news of the
-    /// members, an [`Answered`]. The table at the top of this file says what each result means.
+    /// Handles the result of the attempt at `server`, and any member list that came with it.
     pub fn heard(
         &mut self,
         now: Duration,
@@ -266,7 +250,7 @@ impl Call {
                 Err(error) => self.doubtful(now, server, Word::Garbled(error.to_string()), routes),
             },
             Ok(Answer::Transferring) => Heard::Transferring,
-            // Only a leader answers so.
+            // Only a leader sends this answer.
             Ok(Answer::Changed { index, is_new }) => {
                 routes.leads(server);
                 Heard::Changed { index, is_new }
@@ -285,10 +269,7 @@ impl Call {
         }
     }
 
-    /// Chooses the server to ask next among those that this round has not asked: the server that
-    /// the last refusal named as the leader, else the server that led last, else the next member in
-    /// the order of the list, else, if no majority of the members has answered, the next one of the
-    /// others. `None` if the round has asked all of these.
+    /// Chooses a server that this round has not tried, in the order given in the module comment.
     fn choose(&self, routes: &Routes) -> Option<usize> {
         let count = routes.servers().len();
         let first = self.rotation.unwrap_or_else(|| routes.turn());
@@ -304,9 +285,7 @@ impl Call {
             .find(|server| self.asked & (1 << server) == 0)
     }
 
-    /// Ends the round. The next round begins after a pause of a random length between half and all
-    /// of the full pause: clients that a server has turned away together must not come back
-    /// together.
+    /// Ends the round. The jitter keeps clients that were refused together from returning together.
     fn pause(&mut self, now: Duration, routes: &mut Routes) {
         let full = FIRST_PAUSE
             .saturating_mul(1 << self.rounds.min(16))
@@ -323,9 +302,8 @@ impl Call {
         Heard::GoOn
     }
 
-    /// Notes that the server did not act as the leader, and that it names `hint` as the leader, if
-    /// anyone. A new hint replaces the old one. Without a new hint, the old one is dropped only if
-    /// it named this server, because the attempt says nothing about other servers.
+    /// Records that `server` is not the leader. Without a new hint, the old one is dropped only if
+    /// it named this server: the attempt says nothing about the others.
     fn not_the_leader(&mut self, server: usize, hint: Option<usize>, routes: &mut Routes) {
         routes.does_not_lead(server, hint);
         if hint.is_some() || self.hint == Some(server) {
@@ -333,9 +311,7 @@ impl Call {
         }
     }
 
-    /// The server does not lead, so it has not appended the command. If it names a leader, the call
-    /// asks that server next, even if its address is new to the client. A server that refuses and
-    /// names itself as the leader is not asked again because of this.
+    /// Follows a leader hint, even to a new address. A server's hint at itself is ignored.
     fn redirected(&mut self, server: usize, refusal: NotLeader, routes: &mut Routes) -> Heard {
         let hint = refusal
             .leader
@@ -346,9 +322,7 @@ impl Call {
         self.go_on(server, Word::NotLeader(refusal))
     }
 
-    /// The server refused because it, or the session, has too many requests under way. Only a
-    /// leader refuses for lack of room, so the other servers could not help: ask the same server
-    /// again after a pause.
+    /// Backs off and retries the same server: only a leader refuses for lack of capacity.
     fn no_room(&mut self, now: Duration, server: usize, word: Word, routes: &mut Routes) -> Heard {
         routes.leads(server);
         self.no_room = true;
@@ -357,13 +331,10 @@ impl Call {
         self.go_on(server, word)
     }
 
-    /// Handles an attempt that ended without a sign whether its copy was executed. The call is now
-    /// in doubt, unless the request is harmless. The call goes on unless a second execution would
-    /// act again.
+    /// Handles an attempt with an unknown outcome.
     ///
-    /// A server that did not answer within the time of the attempt may be slow and still alive. So
-    /// the later attempts of this call wait twice as long: otherwise a slow cluster would get ever
-    /// more copies and never have the time to answer one.
+    /// A server that timed out may only be slow, so later attempts wait twice as long. Otherwise a
+    /// slow cluster would receive ever more copies and answer none in time.
     fn doubtful(&mut self, now: Duration, server: usize, word: Word, routes: &mut Routes) -> Heard {
         self.not_the_leader(server, None, routes);
         // 80 % of the timeout, because a slow server answers `Unknown` when 90 % of it has passed.
@@ -426,7 +397,7 @@ impl Call {
                 })
             }
             Reply::TooManyInFlight => self.no_room(now, server, Word::TooManyInFlight, routes),
-            // In a new cluster it is in force as soon as all nodes have met.
+            // A new cluster raises its cluster version as soon as all nodes are connected.
             Reply::NotYet => self.no_room(now, server, Word::NotYet, routes),
             // The session keeps a refusal like any other reply. So the first copy that arrived was
             // refused, and every other copy got that reply again: none was executed.

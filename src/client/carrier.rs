@@ -1,18 +1,12 @@
 //! Sends many requests at once from one thread: the event-driven counterpart of
 //! [`Tcp`](super::Tcp).
 //!
-//! It is for programs that keep hundreds of requests under way, where a thread for each request
-//! would cost more than the request itself. All requests that are handed in between two calls of
-//! [`Carrier::wait`] leave in one write for each connection, and one wake-up reads everything that
-//! has arrived.
+//! For hundreds of requests in flight, where a thread would cost more than its request. Requests
+//! queued between two calls of [`Carrier::wait`] leave in one write per connection.
 //!
-//! A Carrier has a number of *lanes*. Each lane has one connection to each server, opened when it
-//! is first needed, and opened again after an error. So several lanes are several connections to
-//! the same server.
+//! Each *lane* has its own connection to each server, opened on demand and after errors.
 //!
-//! A Carrier decides nothing: [`Call`](super::Call) says which server to ask, when to repeat a
-//! request, and what an answer means. For each request that is handed in, the Carrier hands out
-//! exactly one [`Told`]: the answer, or why there is none.
+//! Every request yields exactly one [`Told`]. Retrying is up to the caller.
 
 mod link;
 mod timer;
@@ -32,50 +26,45 @@ use crate::tls::Credentials;
 use crate::wire::client::Ask;
 use crate::wire::handshake::Caller;
 
-/// The time between two searches of the Carrier for requests whose time is up. So a request may end
-/// this much later than its timeout.
+/// How often timeouts are checked. A request may end this much after its timeout.
 const TICK: Duration = Duration::from_millis(20);
 
 /// How many bytes one read from a socket takes at most.
 const READ: usize = 256 << 10;
 
-/// The token of the timer's events. A link's token is its place in `links`, which is never as high
-/// as this.
+/// A link's token is its index in `links`, which never gets this high.
 const TIMER: Token = Token(usize::MAX);
 /// The token of the events by which other threads end a wait.
 const WAKER: Token = Token(usize::MAX - 1);
 
 /// Sends requests and receives their answers over non-blocking sockets.
 pub struct Carrier {
-    /// When the Carrier was made. The Carrier's clock counts from then.
+    /// The origin of the clock.
     start: Instant,
-    /// The name of the cluster that all servers must belong to. Empty until it is known: then the
-    /// greeting of the first server decides it.
+    /// The required cluster name. If empty, the first handshake sets it.
     cluster: String,
-    /// With what the servers are called in TLS; `None`: without TLS.
+    /// The TLS credentials; `None` for plaintext.
     tls: Option<Arc<Credentials>>,
-    /// What the servers are told that this client is.
+    /// The identity sent in the handshake.
     caller: Caller,
     lanes: usize,
     poll: Poll,
     events: Events,
     timer: Timer,
-    /// The open connections. The link of a server and a lane is at the place `server * lanes +
-    /// lane`, which is also its token.
+    /// The connections, at the index `server * lanes + lane`, which is also their token.
     links: Vec<Option<Box<Link>>>,
-    /// For each server, by its index, what its name was found to mean.
+    /// The resolved address of each server.
     addresses: Vec<Option<Resolved>>,
-    /// The places in `links` of the connections that may have bytes to write.
+    /// The indexes of the links that may have bytes to write.
     dirty: Vec<usize>,
-    /// The requests that have ended, which the next [`wait`](Self::wait) hands out.
+    /// What the next [`wait`](Self::wait) returns.
     told: Vec<Told>,
     /// The buffer into which all links read, one link after the other.
     scratch: Vec<u8>,
-    /// When [`expire`](Self::expire) last looked for requests whose time is up.
+    /// When timeouts were last checked.
     looked: Duration,
 }
 
-/// A server's address, as the client names it and as the operating system needs it.
 struct Resolved {
     name: String,
     address: SocketAddr,
@@ -84,8 +73,7 @@ struct Resolved {
 /// The end of one request: its answer, or why there is none.
 #[derive(Debug)]
 pub struct Told {
-    /// The tag that was passed with the request to [`Carrier::ask`], by which the request is
-    /// recognised.
+    /// The tag that was passed to [`Carrier::ask`].
     pub tag: usize,
     /// The index of the server that was asked.
     pub server: usize,
@@ -96,9 +84,8 @@ pub struct Told {
 }
 
 impl Carrier {
-    /// Makes a Carrier with this many lanes. A lane connects to a server with its first request to
-    /// that server. `cluster` is the name of the cluster that must answer. Empty means any cluster,
-    /// but all servers must belong to the cluster of the first server that answers.
+    /// Creates a multiplexer that connects on demand. All servers must belong to `cluster` or, if
+    /// it is empty, to the cluster of the first one that answers.
     ///
     /// # Errors
     /// If the operating system has no file descriptors left.
@@ -123,8 +110,7 @@ impl Carrier {
         })
     }
 
-    /// The Carrier of a node, which asks the others of its cluster. `address` is where the node is
-    /// reached.
+    /// Creates the multiplexer with which the node at `address` forwards requests to its peers.
     ///
     /// # Errors
     /// As [`new`](Self::new).
@@ -138,19 +124,19 @@ impl Carrier {
         Ok(carrier.calling_as(Caller::Node { address }))
     }
 
-    /// Has it call the servers in TLS, if there are credentials.
+    /// Uses TLS if there are credentials.
     pub fn speaking(mut self, tls: Option<Arc<Credentials>>) -> Self {
         self.tls = tls;
         self
     }
 
-    /// Has it tell the servers that it is this caller.
+    /// Sets the identity sent in the handshake.
     pub fn calling_as(mut self, caller: Caller) -> Self {
         self.caller = caller;
         self
     }
 
-    /// What ends a [`wait`](Self::wait) from any other thread. There is one for each Carrier.
+    /// Creates the one handle with which other threads interrupt a [`wait`](Self::wait).
     ///
     /// # Errors
     /// If the operating system has no file descriptors left, or there is one already.
@@ -158,21 +144,19 @@ impl Carrier {
         Waker::new(self.poll.registry(), WAKER)
     }
 
-    /// When the Carrier was made, from which its clock counts.
+    /// The origin of the clock.
     pub fn start(&self) -> Instant {
         self.start
     }
 
-    /// The time since the Carrier was made.
+    /// The time since the multiplexer was created.
     pub fn now(&self) -> Duration {
         self.start.elapsed()
     }
 
-    /// Hands in a request for the server with this index and address (host:port). The request is
-    /// sent over this lane by the next [`wait`](Self::wait). A host name is looked up when it is
-    /// first used, which blocks this thread. If the index meant another address so far, the
-    /// connections to that one are closed: a client that has to forget a server gives its index to
-    /// another one. `known` is the index of the newest list of members that the client has.
+    /// Queues a request for the next [`wait`](Self::wait). `known` is the index of the client's
+    /// member list. The first use of a host name blocks for DNS. If the server index had another
+    /// address before, the connections to that one are closed.
     pub fn ask(
         &mut self,
         lane: usize,
@@ -200,9 +184,8 @@ impl Carrier {
         }
     }
 
-    /// Sends what has been handed in, and waits until a request ends, or until `until` on the clock
-    /// of [`now`](Self::now), or, if there are requests, for a few dozen milliseconds. Replaces the
-    /// contents of `told` with the requests that have ended.
+    /// Sends the queued requests, then waits for a completion or until `until`; with requests in
+    /// flight, 20 ms at most. Replaces the contents of `completions`.
     ///
     /// # Errors
     /// If the operating system cannot wait for sockets. Trying again does not help.
@@ -210,7 +193,7 @@ impl Carrier {
         self.flush();
         let now = self.now();
         let is_busy = self.links.iter().flatten().any(|link| link.is_busy());
-        // Without a request under way there is none whose time could be up.
+        // Nothing can time out while idle.
         let longest = if is_busy { TICK } else { Duration::MAX };
         let patience = match self.told.is_empty() {
             true => until.saturating_sub(now).min(longest),
@@ -237,7 +220,7 @@ impl Carrier {
         Ok(())
     }
 
-    /// Returns the link at this place of `links`, and opens a new one if there is none.
+    /// Returns the link at this index, connecting if needed.
     fn open(
         &mut self,
         place: usize,
@@ -267,8 +250,7 @@ impl Carrier {
         link.ok_or_else(|| "the connection is closed".into())
     }
 
-    /// Closes the connections to the server that had this index, if that is not the one with this
-    /// address.
+    /// Closes the connections of a server index that has been reused for another address.
     fn forget_another(&mut self, server: usize, address: &str) {
         let slot = self.addresses.get_mut(server);
         if slot.is_none_or(|slot| slot.take_if(|known| known.name != address).is_none()) {
@@ -340,7 +322,7 @@ impl Carrier {
         self.events = events;
     }
 
-    /// Ends the requests whose time is up, and closes the connections whose servers do not respond.
+    /// Fails the requests that timed out, and closes unresponsive connections.
     fn expire(&mut self, now: Duration) {
         for place in 0..self.links.len() {
             let link = self.links[place].as_deref_mut();

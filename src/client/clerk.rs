@@ -18,12 +18,11 @@ use crate::wire::client::Status;
 use crate::wire::codec;
 use crate::wire::members::{ChangeRequest, MembersReport};
 
-/// A client of the cluster.
+/// The blocking client, also exported as [`Client`](crate::client::Client).
 ///
-/// It finds the leader, sends a request again when the answer got lost, and has each write executed
-/// exactly once, however often it had to send it. Every call blocks its thread and ends by its
-/// deadline ([`Options::deadline`]). Many threads may use one Clerk at once: they share its session
-/// and one connection to each server, and do not wait for each other.
+/// It finds the leader, retries lost requests, and executes each write exactly once. Every call
+/// ends by its [deadline](Options::deadline). Threads may share a Clerk: they use one session and
+/// one connection per server, and do not wait for each other.
 ///
 /// ```
 /// use raftkv::testkit::Cluster;
@@ -46,12 +45,12 @@ use crate::wire::members::{ChangeRequest, MembersReport};
 /// ends as [`Error::SessionExpired`]. After a call has ended as [`Error::Unknown`] or
 /// [`Error::Cancelled`], its write may still be executed, at most once.
 ///
-/// # Members that change
-/// With its answers the cluster tells the Clerk who its members are. So a Clerk that makes a
-/// request now and then goes on when none of the servers is left that it began with. If the servers
-/// belong to another cluster of the same name all of a sudden, calls end as [`Error::MadeAnew`].
+/// # Membership changes
+/// Responses carry the member list, so an active Clerk outlives all the servers it started with. If
+/// they turn out to belong to another cluster of the same name, calls fail with
+/// [`Error::MadeAnew`].
 ///
-/// Dropping the Clerk closes the session, and waits for that at most a tenth of a second.
+/// Dropping the Clerk closes the session, and waits for that at most 100 ms.
 pub struct Clerk {
     pub(super) shared: Arc<SharedClerk>,
 }
@@ -59,7 +58,7 @@ pub struct Clerk {
 /// The outcome of a compare-and-swap that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CasOutcome {
-    /// The present value was the expected one, and has been replaced by the new value.
+    /// The current value was the expected one, and has been replaced by the new value.
     Swapped,
     /// The value was not the expected one, and remains. It is returned here; `None`: the key is
     /// missing.
@@ -73,16 +72,15 @@ pub struct Canceller {
 }
 
 impl Canceller {
-    /// Ends all calls that are under way as [`Error::Cancelled`]. A call that pauses ends at once,
-    /// one that waits for an answer within a twentieth of a second, and one that connects to a
-    /// server within half a second. Later calls are not affected.
+    /// Fails all calls in flight with [`Error::Cancelled`]: at once during a backoff, within 50 ms
+    /// while waiting for an answer, within 500 ms while connecting. Later calls are unaffected.
     pub fn cancel(&self) {
         self.shared.cancel();
     }
 }
 
 impl Clerk {
-    /// Makes a Clerk for the cluster of these servers, host:port each. One server is enough: the
+    /// Creates a Clerk for the cluster of these servers, host:port each. One server is enough: the
     /// Clerk learns the others from its answers. Nothing is sent before the first call.
     ///
     /// # Errors
@@ -111,7 +109,7 @@ impl Clerk {
         Clerk::over(transport, servers, options)
     }
 
-    /// Makes a Clerk whose requests go over the given transport instead of TCP.
+    /// Creates a Clerk whose requests go over the given transport instead of TCP.
     ///
     /// # Errors
     /// [`Error::Servers`] if the list cannot be used.
@@ -153,8 +151,7 @@ impl Clerk {
         }
     }
 
-    /// Adds to the end of a value, and returns its new length in bytes. A missing key counts as
-    /// empty.
+    /// Appends to a value and returns its new length in bytes. A missing key counts as empty.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the append may have been executed.
@@ -166,7 +163,7 @@ impl Clerk {
         }
     }
 
-    /// Removes a key, and tells whether it was there.
+    /// Deletes a key. Returns whether it existed.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the key may have been removed.
@@ -177,7 +174,7 @@ impl Clerk {
         }
     }
 
-    /// Sets a value if the present one is `expected`; `None`: if the key is missing.
+    /// Sets a value if the current one is `expected`; `None`: if the key is missing.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the value may have been set.
@@ -256,9 +253,8 @@ impl Clerk {
         status::take_snapshot(&self.shared, server)
     }
 
-    /// Asks one server for a piece of the file of its snapshot up to the index `snapshot`, from
-    /// `offset` on; `None` at the end of the file. The pieces one after the other are a backup, as
-    /// `kvcli backup` makes it.
+    /// Fetches the chunk at `offset` of a server's snapshot with the last index `snapshot`; `None`
+    /// at the end of the file. The concatenated chunks are what `kvcli backup` writes.
     ///
     /// # Errors
     /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], denies it, or has no
@@ -272,10 +268,9 @@ impl Clerk {
         status::fetch(&self.shared, server, snapshot, offset)
     }
 
-    /// Asks what the members are, how far each of them is, and what a change of them waits for. The
-    /// report is that of the leader; without a leader it is that of the node that knows most, and
-    /// [`MembersReport::members`] is empty. Makes one attempt at each server that the Clerk knows,
-    /// at the most.
+    /// Reports the members, their progress, and what a membership change waits for. Without a
+    /// leader, the most up-to-date node reports, and [`MembersReport::members`] is empty. Tries
+    /// each known server at most once.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no server answers, [`Error::Denied`], [`Error::Cancelled`].
@@ -283,7 +278,7 @@ impl Clerk {
         members::report(&self.shared)
     }
 
-    /// Asks one server what it knows of the members.
+    /// Requests one server's membership report.
     ///
     /// # Errors
     /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], or denies it.
@@ -291,12 +286,12 @@ impl Clerk {
         members::of_one(&self.shared, server)
     }
 
-    /// Asks the leader to change the members. Returns when the change is in its log, not when it is
-    /// done: that takes as long as a new member needs to catch up, and
-    /// [`members`](Self::members) shows it. The cluster goes on with it by itself, whoever leads.
+    /// Starts a membership change, and returns when it is in the leader's log. The cluster
+    /// completes it under any leader, once a new member has caught up; [`members`](Self::members)
+    /// shows the progress.
     ///
-    /// The same request may be repeated at any time: what is made already is not made again. With
-    /// `force` the change is made even if too few of the voters answer that there would be.
+    /// The request is idempotent. `force` skips the check that enough of the resulting voters are
+    /// reachable.
     ///
     /// ```
     /// use std::{thread, time::Duration};
@@ -368,7 +363,7 @@ impl Clerk {
         }
     }
 
-    /// The counters of this Clerk since it was made.
+    /// The counters of this Clerk since it was created.
     pub fn stats(&self) -> Stats {
         let state = self.shared.state.lock();
         Stats {
@@ -383,7 +378,7 @@ impl Clerk {
         self.shared.state.lock().routes.servers().to_vec()
     }
 
-    /// The address of the server that led last, as far as the Clerk knows.
+    /// The address of the last known leader.
     pub fn leader(&self) -> Option<String> {
         let state = self.shared.state.lock();
         let leader = state.routes.leader()?;

@@ -29,12 +29,10 @@ use crate::wire::client::{Ask, Request, Response};
 use crate::wire::spoken::Version;
 use crate::wire::{codec, frame, v3};
 
-/// How long a thread waits for its answer before it checks whether its call is cancelled, and waits
-/// again.
+/// How often a waiting thread checks for cancellation.
 pub(super) const SLICE: Duration = Duration::from_millis(50);
 
-/// How many requests of one connection may wait for their answers at a time: a server accepts no
-/// more.
+/// The server's limit on requests in flight per connection.
 const MAX_WAITING: usize = 4096;
 
 /// A connection that was not used for this long is checked before the next request. Otherwise the
@@ -42,11 +40,9 @@ const MAX_WAITING: usize = 4096;
 /// call is in doubt.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// A server answers every request within the request's time. So the connection is closed if a
-/// request's time is up, at least this long has passed since it was sent, and the server has not
-/// sent a byte since then: the server or the network to it has failed. Keeping the connection would
-/// delay the recovery, because TCP retransmits ever more rarely, while a new connection works as
-/// soon as the server is back.
+/// A connection is closed if a request times out after at least this long without a byte from the
+/// server, which always answers in time. TCP retransmits ever more rarely, whereas a new connection
+/// works as soon as the server is back.
 const SILENCE: Duration = Duration::from_millis(300);
 
 /// A connection to one server, with the handshake done. Many threads use it at once.
@@ -54,8 +50,7 @@ pub(super) struct Connection {
     stream: Stream,
     /// The version that the server speaks.
     speaks: Version,
-    /// The lock for writing: a thread has it while it writes a frame, so that frames do not mix.
-    /// The value is the time at which the last frame was written.
+    /// Held while a frame is written. The value is the time of the last write.
     writer: Mutex<Instant>,
     /// No thread holds this lock during a read from the stream or a write to it.
     inbox: Mutex<Inbox>,
@@ -64,13 +59,11 @@ pub(super) struct Connection {
 struct Inbox {
     /// The id of the last request; 0 if there was none. Ids count from 1.
     last_id: u64,
-    /// The slots of the requests whose threads have not taken their answers yet, by the ids of the
-    /// requests.
+    /// The requests whose threads have not taken their answers yet, by id.
     waiting: BTreeMap<u64, Slot>,
     /// When bytes last arrived. Before any have arrived: when the connection was opened.
     heard: Instant,
-    /// The buffer of received bytes that the reader uses. It is here while no thread is the reader,
-    /// and `None` while a thread has taken it and with it the role of the reader.
+    /// The read buffer; `None` while a thread holds it and is the reader.
     reader: Option<Frames>,
     /// Why the connection was closed; `None` as long as it can be used.
     broken: Option<String>,
@@ -87,7 +80,7 @@ struct Slot {
 }
 
 impl Connection {
-    /// Makes a connection of a stream whose handshake is done. `frames` holds the bytes that were
+    /// Creates a connection of a stream whose handshake is done. `frames` holds the bytes that were
     /// read after the handshake. The stream's write timeout must be [`SLICE`].
     pub(super) fn new(stream: Stream, frames: Frames, speaks: Version) -> Self {
         Connection {
@@ -104,8 +97,8 @@ impl Connection {
         }
     }
 
-    /// Sends a request and waits for its answer, until `until` or until `stop` is set.
-    /// `known` is the index of the newest list of members that this client has.
+    /// Sends a request and waits for its answer, until `until` or until `stop` is set. `known` is
+    /// the index of the newest member list that this client has.
     pub(super) fn call(
         &self,
         ask: &Ask,
@@ -146,12 +139,11 @@ impl Connection {
         self.inbox.lock().broken.is_none()
     }
 
-    /// Reads what has come, without waiting, and so notices whether the server has closed the
-    /// stream. The look makes the stream non-blocking for a moment, for all threads. So the calling
-    /// thread must have the lock for writing and the role of the reader.
+    /// Reads without blocking, to detect a closed stream. This briefly makes the socket
+    /// non-blocking for all threads, so the caller must hold the write lock and be the reader.
     fn look<'a>(&'a self, inbox: MutexGuard<'a, Inbox>, frames: Frames) -> MutexGuard<'a, Inbox> {
         let socket = self.stream.socket();
-        // If that fails, the look waits for a moment.
+        // If this fails, the read blocks for a millisecond.
         let _ = socket.set_nonblocking(true);
         let mut inbox = self.read(inbox, frames, Duration::ZERO);
         if let Err(error) = socket.set_nonblocking(false) {
@@ -160,7 +152,7 @@ impl Connection {
         inbox
     }
 
-    /// Makes a slot for a request of this thread. Returns the request's id.
+    /// Creates a slot for a request of this thread. Returns the request's id.
     fn register(&self) -> Result<u64, String> {
         let mut inbox = self.inbox.lock();
         if let Some(why) = &inbox.broken {
@@ -250,7 +242,7 @@ impl Connection {
     }
 
     /// Reads from the socket once, in the role of the reader, without holding the lock of the
-    /// inbox. Then gives the role back and hands out the answers that have come.
+    /// inbox. Then gives the role back and delivers the answers that have come.
     fn read<'a>(
         &'a self,
         inbox: MutexGuard<'a, Inbox>,
@@ -386,7 +378,7 @@ mod tests {
     /// A timeout that only a failing test reaches.
     const LONG: Duration = Duration::from_secs(20);
 
-    /// Makes a connection on which this thread waits for the answers to so many requests.
+    /// Creates a connection on which this thread waits for the answers to so many requests.
     fn waiting(requests: usize) -> Connection {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -24,8 +24,8 @@ use crate::raft::Index;
 use crate::users::By;
 use crate::wire::client::Ask;
 
-/// How many sessions there are at the most. So many windows are full only if something is wrong
-/// with the cluster; then errands wait.
+/// How many sessions there are at most. So many windows are full only if something is wrong with
+/// the cluster; then errands wait.
 const MAX_SESSIONS: usize = 64;
 
 /// What an errand is to do.
@@ -60,13 +60,13 @@ pub struct Attempt {
     pub address: String,
     /// What to ask.
     pub ask: Ask,
-    /// The index of the newest list of members that is known.
+    /// The index of the newest member list that is known.
     pub known: Index,
     /// How long to wait for the answer at most.
     pub timeout: Duration,
 }
 
-/// The requests that are under way. `T` is what the caller needs to hand an answer over.
+/// The requests that are in flight. `T` is what the caller needs to hand an answer over.
 ///
 /// All times are counted from the same moment, which the caller chooses.
 pub struct Errands<T> {
@@ -74,14 +74,14 @@ pub struct Errands<T> {
     /// How long an errand may take, and how long a server may take to answer.
     patience: (Duration, Duration),
     sessions: Vec<Session>,
-    /// The errands under way, by their numbers. No number is used twice.
+    /// The errands in flight, by their numbers. No number is used twice.
     under_way: BTreeMap<usize, Errand<T>>,
     last: usize,
     /// Writes that wait for a number in a session, the oldest first.
     unnumbered: VecDeque<usize>,
     /// The errand that is opening a session.
     opens: Option<usize>,
-    /// When errands go on that pause, and when those end that wait for a number in vain.
+    /// When errands go on that pause, and when those end that wait for a number without success.
     pauses: BinaryHeap<Reverse<(Duration, usize)>>,
     steps: VecDeque<Step<T>>,
 }
@@ -144,7 +144,7 @@ impl<T> Errands<T> {
         self.sessions.iter().filter_map(Session::id)
     }
 
-    /// Whether nothing is under way.
+    /// Whether nothing is in flight.
     pub fn is_idle(&self) -> bool {
         self.under_way.is_empty()
     }
@@ -161,7 +161,7 @@ impl<T> Errands<T> {
         self.begin_for(By::Nobody, now, wish, then);
     }
 
-    /// As [`begin`](Self::begin), with the rights of somebody. Only nodes may do that.
+    /// As [`begin`](Self::begin), with the permissions of somebody. Only nodes may do that.
     pub fn begin_for(&mut self, by: By, now: Duration, wish: Wish, then: T) {
         let (nature, work) = match wish {
             Wish::Write(op @ Op::Get { .. }) => (Nature::Harmless, Work::Write(op, None)),
@@ -229,7 +229,8 @@ impl<T> Errands<T> {
         self.pauses.peek().map(|Reverse((until, _))| *until)
     }
 
-    /// Goes on with the errands whose pause is over, and ends those that have waited in vain.
+    /// Goes on with the errands whose pause is over, and ends those that have waited without
+    /// success.
     pub fn wake(&mut self, now: Duration) {
         while let Some(&Reverse((until, number))) = self.pauses.peek()
             && until <= now

@@ -1,4 +1,4 @@
-//! The errors of a client's call, in sentences for people.
+//! Client errors and their messages.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,8 +6,7 @@ use std::time::Duration;
 use crate::kv::{Revision, SessionId};
 use crate::wire::client::{Doubt, NotLeader};
 
-/// Why a call has no result. [`Error::kind`] tells whether a write may have been executed
-/// nevertheless.
+/// Why a call failed. [`Error::kind`] tells whether a write may have been executed anyway.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The cluster refuses the request, and would refuse it again, because the request breaks a
@@ -17,19 +16,18 @@ pub enum Error {
         /// The address of the server that refused; "this client" if the client did not send the
         /// request.
         server: String,
-        /// Why the request was refused, in a sentence.
+        /// Why the request was refused.
         reason: String,
     },
-    /// The user may not do this, or has not proved who he is. Not executed.
+    /// Authentication failed, or the user lacks a permission. Not executed.
     #[error("{server} denies it: {reason}")]
     Denied {
         /// The address of the server.
         server: String,
-        /// What is missing, in a sentence.
+        /// What is missing.
         reason: String,
     },
-    /// There is a leader, but until the call's deadline it had too many requests under way to
-    /// accept this one. Not executed.
+    /// The leader was overloaded until the deadline. Not executed.
     #[error(
         "not executed: the cluster was too busy for {} s{}. Try again later, or with fewer \
          requests at a time",
@@ -39,7 +37,7 @@ pub enum Error {
     Refused {
         /// The servers that were asked, each with the result of the last attempt.
         asked: Vec<LastWord>,
-        /// How long the call went on before it gave up.
+        /// How long the call was retried.
         waited: Duration,
     },
     /// There is a leader, but its disk was full until the call's deadline, and no other node could
@@ -52,10 +50,10 @@ pub enum Error {
     NoSpace {
         /// The servers that were asked, each with the result of the last attempt.
         asked: Vec<LastWord>,
-        /// How long the call went on before it gave up.
+        /// How long the call was retried.
         waited: Duration,
     },
-    /// No server that leads could be reached until the call's deadline. Not executed.
+    /// No leader was reachable until the deadline. Not executed.
     #[error(
         "not executed: no leader answered within {} s{}. {}",
         seconds(waited),
@@ -65,7 +63,7 @@ pub enum Error {
     Unavailable {
         /// The servers that were asked, each with the result of the last attempt.
         asked: Vec<LastWord>,
-        /// How long the call went on before it gave up.
+        /// How long the call was retried.
         waited: Duration,
     },
     /// The write was sent, and until the deadline no answer said whether it was executed. It may
@@ -80,7 +78,7 @@ pub enum Error {
     Unknown {
         /// The servers that were asked, each with the result of the last attempt.
         asked: Vec<LastWord>,
-        /// How long the call went on before it gave up.
+        /// How long the call was retried.
         waited: Duration,
     },
     /// The session ended while the outcome of the write was not known. An earlier copy may have
@@ -107,8 +105,8 @@ pub enum Error {
         /// Whether a write may have been executed before the call was cancelled, or may still be.
         maybe_executed: bool,
     },
-    /// A server of another cluster answers, which has the same name: the cluster was made anew, by
-    /// a restore or a recovery, while this client was running.
+    /// Another cluster of the same name answered: the cluster was restored or recovered while this
+    /// client was running.
     #[error(
         "{server} belongs to another cluster of the same name: the cluster was made anew while \
          this client was running, and this client does not go on with it, because it may lack \
@@ -122,16 +120,15 @@ pub enum Error {
         /// Whether a write may have been executed, in one of the two clusters.
         maybe_executed: bool,
     },
-    /// The cluster does not know all changes any more that a [`Watcher`](super::Watcher) asks for:
-    /// too much has changed since.
+    /// The history that a [`Watcher`](super::Watcher) needs has been compacted.
     #[error(
         "the changes from revision {wanted} on are not all known any more, only those from {first} \
          on: read the keys, and watch from the revision after the one that you have read"
     )]
     Forgotten {
-        /// The revision from which on changes were asked for.
+        /// The requested start revision.
         wanted: Revision,
-        /// The first revision from which on all changes are known.
+        /// The oldest revision that is still available.
         first: Revision,
     },
     /// The answer does not fit the request: the server has another version or is faulty. The
@@ -200,20 +197,20 @@ pub struct LastWord {
     pub word: Word,
 }
 
-/// The result of one attempt, as error messages tell it.
+/// Why one attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
     /// The request did not reach the server. The text says why.
     NotSent(String),
     /// The request was sent, and no answer came. The text says why.
     Lost(String),
-    /// The server does not lead, so it has not appended the command. It may name the leader.
+    /// The server is not the leader, so it has not appended the command. It may name the leader.
     NotLeader(NotLeader),
-    /// The server refused the request, because too many requests were under way there.
+    /// The server refused the request, because too many requests were in flight there.
     Busy,
     /// The server leads, and its disk is full. The text says what to do.
     NoSpace(String),
-    /// What was asked for is not in force yet, because some node may run an older version.
+    /// The request needs a higher cluster version: some node may run an older release.
     NotYet,
     /// The session refused the operation, because too many of its operations were unanswered, or
     /// their replies were too large.
@@ -232,8 +229,8 @@ pub enum Word {
     Garbled(String),
 }
 
-/// The error of a call if every server that has answered denies it. One server alone may not have
-/// heard of a new user yet.
+/// The error if all servers that answered denied the request. One denial is not enough: that server
+/// may not have applied a new user yet.
 pub(super) fn denied(words: &[LastWord]) -> Option<Error> {
     let mut denials = (words.iter())
         .filter(|last| last.word.is_answer())
@@ -326,7 +323,7 @@ impl fmt::Display for Asked<'_> {
     }
 }
 
-/// A sentence that tells the user what to do when no leader was found.
+/// Advice for when no leader was found.
 struct Advice<'a>(&'a [LastWord]);
 
 impl fmt::Display for Advice<'_> {

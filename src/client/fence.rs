@@ -16,13 +16,13 @@ use crate::wire::members::MembersReport;
 pub(crate) struct Fence {
     /// This node's lineage; 0 until it is known.
     lineage: u64,
-    /// The servers whose last list of members had another lineage.
+    /// The servers whose last member list had another lineage.
     foreign: BTreeSet<usize>,
 }
 
 impl Fence {
-    /// The list of members that requests claim to have. With none, the first answer on each
-    /// connection brings the server's list, and so its lineage.
+    /// The member list that requests claim to have. With none, the first answer on each connection
+    /// brings the server's list, and so its lineage.
     pub const KNOWN: Index = 0;
 
     pub fn has_lineage(&self) -> bool {

@@ -34,7 +34,7 @@ impl Frames {
     }
 
     /// Reads from the stream once, and waits for bytes for at most `patience`. Returns how many
-    /// bytes came; 0 if none came in that time, which is no error.
+    /// bytes came; 0 if none came in that time, which is not an error.
     pub(super) fn read(&mut self, stream: &Stream, patience: Duration) -> Result<usize, String> {
         self.make_room();
         // The operating system does not accept a timeout of zero.
@@ -80,8 +80,8 @@ impl Frames {
 
     /// Moves the bytes that are left to the front of the buffer. Doubles the buffer if they fill
     /// it, and makes it small again when nothing is left. As complete frames are taken out before
-    /// the next read, the buffer holds the beginning of one frame at the most, so it is never
-    /// larger than twice the largest frame.
+    /// the next read, the buffer holds the beginning of one frame at most, so it is never larger
+    /// than twice the largest frame.
     fn make_room(&mut self) {
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -95,7 +95,7 @@ impl Frames {
     }
 }
 
-/// An error in words, without the number that the operating system gives it.
+/// The error's text without its OS error number.
 pub(super) fn said(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(_) => error.kind().to_string(),

@@ -1,5 +1,4 @@
-//! Leases that are kept alive by a thread, and that their holder knows to be over before the
-//! cluster lets anybody else in.
+//! Leases: grant, renew and revoke by id, and [`Lease`], which a thread keeps alive.
 
 use std::sync::Arc;
 use std::thread;
@@ -13,36 +12,30 @@ use super::error::{Error, Kind};
 use super::shared::SharedClerk;
 use crate::kv::{LeaseId, Op, Reply, Step, Transacted, Transaction};
 
-/// A lease is renewed when this part of its time has passed, and an attempt takes no longer than
-/// the same part: so one may fail.
+/// Renewals per TTL. Each may take as long as their interval, so one of them can fail.
 const RENEWALS: u32 = 3;
 
 /// The shortest time between two renewals, however short the lease is.
 const SHORTEST: Duration = Duration::from_millis(10);
 
-/// How long a thread sleeps at the most before it looks at the clock again. Sleep is not measured
-/// by that clock: the time for which the machine is suspended does not count for it.
+/// The longest sleep between checks of the clock. Sleeps do not count time spent suspended.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// By how much the clock of this machine may be slower than that of the servers: one part in so
-/// many. Two quartz clocks differ by less than one part in a thousand.
+/// Allows the local clock to be 1% slower than the servers'. Quartz clocks differ by under 0.1%.
 const DRIFT: u32 = 100;
 
 /// How long dropping a lease waits for the cluster to end it.
 const GOODBYE: Duration = Duration::from_secs(1);
 
-/// A lease of the cluster, renewed by a thread of its own until it is dropped; see
-/// [`Clerk::lease`]. Keys that have it vanish when it ends: when it is dropped, or when its time is
-/// over because this process has ended or cannot reach the cluster.
+/// A lease that a background thread renews; see [`Clerk::lease`]. Its keys are deleted when it is
+/// dropped, or when it expires because this process died or cannot reach the cluster.
 ///
-/// # When it is lost
-/// The lease lasts for its whole time from the moment at which the cluster executes a renewal, and
-/// this process counts the time from the moment at which it has asked for it. So when
-/// [`is_held`](Self::is_held) turns false because the cluster cannot be reached, the keys of the
-/// lease are still there, and nobody else has been let in. A process that was paused finds out when
-/// it goes on: check `is_held`, or better, send along what only one holder may have, such as
-/// [`Lock::token`](super::Lock::token), with each write to another system. Only the token helps in
-/// a virtual machine whose host has paused it without telling it the time.
+/// # Losing the lease
+/// The cluster counts the TTL from executing a renewal, this process from requesting it. So
+/// [`is_held`](Self::is_held) turns false before the lease expires. A paused process notices only
+/// when it resumes: check `is_held` or, better, send a fencing token
+/// ([`Lock::token`](super::Lock::token)) with each write to another system. Only the token helps in
+/// a virtual machine whose clock stops while it is paused.
 pub struct Lease {
     shared: Arc<SharedClerk>,
     state: Arc<Shared>,
@@ -56,15 +49,15 @@ struct Shared {
 }
 
 struct Held {
-    /// Until when the cluster certainly has the lease, if nobody revokes it; see [`now`].
+    /// The earliest time at which the lease can expire; see [`now`].
     until: Duration,
-    /// Whether the holder has given it up, or the cluster says that it does not exist any more.
+    /// Whether the lease was released, or the cluster reported it gone.
     is_over: bool,
 }
 
 impl Clerk {
-    /// Makes a lease for `ttl`, and keeps it alive until it is dropped. To renew a lease in another
-    /// way, make it with [`grant`](Self::grant).
+    /// Creates a lease for `ttl`, and keeps it alive until it is dropped. To renew a lease in
+    /// another way, make it with [`grant`](Self::grant).
     ///
     /// ```
     /// use std::time::Duration;
@@ -109,7 +102,7 @@ impl Clerk {
     /// ```
     ///
     /// # Errors
-    /// Any [`Error`]. [`Error::No`] if there is no such lease any more.
+    /// Any [`Error`]. [`Error::No`] if the lease does not exist.
     pub fn keep_alive(&self, id: LeaseId) -> Result<Lease, Error> {
         let asked = now();
         let ttl = self.renew(id)?;
@@ -118,7 +111,7 @@ impl Clerk {
 }
 
 impl Lease {
-    /// Keeps a lease alive that was asked for at `asked`; see [`now`].
+    /// Starts renewing a lease that was requested at `asked`; see [`now`].
     pub(super) fn keep(
         shared: &Arc<SharedClerk>,
         id: LeaseId,
@@ -139,7 +132,7 @@ impl Lease {
             ttl,
         };
         let thread = thread::Builder::new().name(format!("lease {id}"));
-        // Nobody waits for the thread: it ends when the lease is over.
+        // The thread is detached, and ends with the lease.
         if let Err(error) = thread.spawn(move || keeper.run(asked)) {
             log::error!("lease {id} is not renewed, because no thread can be started: {error}");
         }
@@ -147,22 +140,19 @@ impl Lease {
         Lease { shared, state, id }
     }
 
-    /// The id of the lease, to give it to keys.
+    /// The id with which keys are attached to the lease.
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
-    /// Whether the cluster certainly still has the lease, unless somebody has revoked it since the
-    /// last renewal.
+    /// Whether the lease cannot have expired. A revocation shows only at the next renewal.
     pub fn is_held(&self) -> bool {
         self.state.held.lock().is_held()
     }
 
-    /// How long the cluster certainly has the lease if no renewal succeeds any more, by the clock
-    /// of this machine. Zero if the lease is lost.
+    /// How long the lease is guaranteed without another renewal, by the local clock; zero if lost.
     ///
-    /// It falls below two thirds of the whole time only if a renewal takes long. So one who needs
-    /// time to stop what the lease protects can begin with that before the lease is over.
+    /// It falls below two thirds of the TTL only if a renewal is late. Use it to stop work in time.
     pub fn left(&self) -> Duration {
         let held = self.state.held.lock();
         match held.is_over {
@@ -182,18 +172,16 @@ impl Lease {
         !held.is_held()
     }
 
-    /// Ends the lease now, and removes its keys. Dropping the lease does the same, but waits for a
-    /// second at the most, and does not say whether it could be done.
+    /// Revokes the lease and deletes its keys. Dropping it does the same, but waits at most a
+    /// second and returns no error.
     ///
     /// # Errors
-    /// Any [`Error`]. The lease is not renewed any more, so it ends by itself at the latest when
-    /// its time is over.
+    /// Any [`Error`]. Renewals stop in any case, so the lease expires.
     pub fn revoke(self) -> Result<(), Error> {
         self.give_up(self.shared.options.deadline)
     }
 
-    /// Stops renewing the lease, but does not end it. Its keys stay until its time is over, or
-    /// somebody else renews it.
+    /// Stops renewing the lease without revoking it. It expires unless another client renews it.
     pub fn leave(self) {
         self.state.held.lock().is_over = true;
         self.state.changed.notify_all();
@@ -224,8 +212,7 @@ impl Held {
     }
 }
 
-/// The time since this machine was started, that for which it was suspended included: in that time
-/// the cluster went on, and may have given a lock to somebody else.
+/// The time since boot, including suspension, during which the cluster may reassign a lock.
 pub(super) fn now() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
@@ -244,7 +231,7 @@ fn one(step: Step) -> Op {
     })
 }
 
-/// What the thread of a lease has.
+/// The renewal thread.
 struct Keeper {
     shared: Arc<SharedClerk>,
     state: Arc<Shared>,
@@ -253,7 +240,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    /// Renews the lease, which was asked for at `asked`, until it is over.
+    /// Renews the lease until it is released or gone.
     fn run(&self, mut asked: Duration) {
         let pause = (self.ttl / RENEWALS).max(SHORTEST);
         let mut held = self.state.held.lock();
@@ -274,14 +261,13 @@ impl Keeper {
                     held.is_over = true;
                     self.state.changed.notify_all();
                 }
-                // It may still succeed before the time is over.
+                // The next renewal may still be in time.
                 Err(error) => log::warn!("lease {} could not be renewed: {error}", self.id),
             }
         }
     }
 
-    /// Asks for a renewal, for a third of the lease's time at most, so that one more attempt fits
-    /// in.
+    /// Renews once, within a third of the TTL, so that there is time for another try.
     fn renew(&self) -> Result<(), Error> {
         let renew = one(Step::Renew { lease: self.id });
         let within = (self.ttl / RENEWALS).min(self.shared.options.deadline);

@@ -10,7 +10,7 @@ use super::txn::{milliseconds, only};
 use crate::kv::{Lease, LeaseId, Outcome, Query, Reply, Step};
 
 impl Clerk {
-    /// Makes a lease that ends after `ttl`, unless somebody [renews](Self::renew) it before.
+    /// Grants a lease that expires after `ttl` unless it is [renewed](Self::renew).
     ///
     /// ```
     /// use std::time::Duration;
@@ -40,10 +40,10 @@ impl Clerk {
         }
     }
 
-    /// Has a lease last for its whole time again, and returns this time.
+    /// Restarts the TTL of a lease, and returns that TTL.
     ///
     /// # Errors
-    /// Any [`Error`]. [`Error::No`] if there is no such lease any more.
+    /// Any [`Error`]. [`Error::No`] if the lease does not exist.
     pub fn renew(&self, lease: LeaseId) -> Result<Duration, Error> {
         match only(self.txn().step(Step::Renew { lease }).commit()?)? {
             Outcome::Renewed(ttl_ms) => Ok(Duration::from_millis(ttl_ms)),
@@ -51,10 +51,10 @@ impl Clerk {
         }
     }
 
-    /// Ends a lease and removes its keys, at one moment. Returns how many keys these were.
+    /// Ends a lease and deletes its keys atomically. Returns the number of keys.
     ///
     /// # Errors
-    /// Any [`Error`]. [`Error::No`] if there is no such lease any more.
+    /// Any [`Error`]. [`Error::No`] if the lease does not exist.
     pub fn revoke(&self, lease: LeaseId) -> Result<u64, Error> {
         match only(self.txn().step(Step::Revoke { lease }).commit()?)? {
             Outcome::Revoked(keys) => Ok(keys),
@@ -62,8 +62,7 @@ impl Clerk {
         }
     }
 
-    /// All leases, in ascending order of their ids. If there are many, the list is read in several
-    /// parts, each of another moment.
+    /// Lists all leases by ascending id. A long list is read in pages, which are not one snapshot.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -79,7 +78,7 @@ impl Clerk {
         }
     }
 
-    /// What is known of one lease; `None` if there is no such lease any more.
+    /// Looks up a lease; `None` if it does not exist.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -95,10 +94,10 @@ impl Clerk {
         }
     }
 
-    /// The keys that vanish with a lease, in order.
+    /// Lists the keys attached to a lease, in order.
     ///
     /// # Errors
-    /// As for [`get`](Self::get). [`Error::No`] if there is no such lease any more.
+    /// As for [`get`](Self::get). [`Error::No`] if the lease does not exist.
     pub fn lease_keys(&self, lease: LeaseId) -> Result<Vec<Bytes>, Error> {
         let (mut all, mut rest) = (Vec::new(), Some(Bytes::new()));
         while let Some(start) = rest.take() {

@@ -1,9 +1,8 @@
-//! Locks: one holder at a time, in the order in which they came, for as long as it is alive.
+//! Fair distributed locks, built on leases.
 //!
-//! Each one who wants the lock puts a key of its own below the name of the lock, with a lease that
-//! it makes in the same transaction. The lock belongs to the key that was made first; the others
-//! wait until the key right before theirs is gone. So one who leaves wakes one other, and the
-//! revisions at which the keys were made are the order of the holders.
+//! Each contender puts a unique key under the lock's prefix, with a lease granted in the same
+//! transaction. The key with the lowest create revision holds the lock. Each waiter watches only
+//! its predecessor, so a release wakes one waiter.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -20,15 +19,13 @@ use crate::kv::{
     Changed, Comparison, Condition, Life, Outcome, Revision, Scan, Step, Test, Versioned, Watch,
 };
 
-/// How long one who waits for a lock watches the key before its own without a look at its own
-/// lease.
+/// How often a waiter checks its own lease.
 const GLANCE: Duration = Duration::from_secs(1);
 
-/// How long one who waits pauses if it is not certain that its own lease lasts. It may be renewed
-/// soon, or turn out to be gone.
+/// How long a waiter pauses while its own lease is in doubt.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How many bytes the name of a holder's key has behind that of the lock.
+/// The length of the random suffix of a contender's key.
 const UNIQUE: usize = 32;
 
 /// A lock that is held until it is dropped; see [`Clerk::lock`].
@@ -39,10 +36,8 @@ pub struct Lock {
 }
 
 impl Clerk {
-    /// Waits until the lock is free, and takes it. A holder that dies or cannot reach the cluster
-    /// loses it after `ttl`. The locks of one name are served in the order in which they were asked
-    /// for. Returns `None` if the lock was not free within `patience`; with [`Duration::MAX`] it
-    /// waits for as long as it takes.
+    /// Acquires a lock, first come, first served. A holder that dies or cannot reach the cluster
+    /// loses it after `ttl`. Returns `None` after `timeout`; [`Duration::MAX`] waits indefinitely.
     ///
     /// ```
     /// use std::time::Duration;
@@ -62,8 +57,7 @@ impl Clerk {
     /// # Ok::<(), raftkv::client::Error>(())
     /// ```
     ///
-    /// `who` is the value of the key that stands for the holder, for others to read:
-    /// [`lock_holder`](Self::lock_holder). So a lock is an election, too.
+    /// [`lock_holder`](Self::lock_holder) returns `who`, so a lock also serves for leader election.
     ///
     /// # Errors
     /// Any [`Error`]. If it may have been executed, the lock may be taken until `ttl` is over.
@@ -78,7 +72,7 @@ impl Clerk {
         let end = Instant::now().checked_add(patience);
         let cancelled = self.shared.stop();
         loop {
-            // If it is given up, dropping the lock takes its key out of the queue.
+            // On an early return, dropping the lock removes its key from the queue.
             let lock = self.queue_up(&place, &who, ttl)?;
             match self.wait_for_turn(&place, &lock, end, &cancelled)? {
                 Turn::Come => return Ok(Some(lock)),
@@ -117,8 +111,7 @@ impl Clerk {
     ) -> Result<Turn, Error> {
         loop {
             let (queue, seen_at) = self.queue(Scan::prefix(place.clone()).keys_only())?;
-            // Without its own key it would be the first as soon as the others are gone, and so
-            // would the next one.
+            // Without its key in the queue, this waiter and its successor would both get the lock.
             if !queue.iter().any(|(key, _)| *key == lock.key) {
                 return Ok(Turn::Lost);
             }
@@ -142,8 +135,7 @@ impl Clerk {
         }
     }
 
-    /// The value that the holder of the lock has given for itself, and its token; `None` if the
-    /// lock is free.
+    /// The holder's value and fencing token; `None` if the lock is free.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -153,8 +145,8 @@ impl Clerk {
         Ok(first.map(|(_, found)| (found.value, found.created)))
     }
 
-    /// Reads all keys of those who want a lock, in several transactions if need be. Returns them
-    /// with the revision of the first one: who watches from the next revision on misses nothing.
+    /// Reads the contenders' keys in pages. Also returns the revision of the first page: a watch
+    /// that starts after it misses nothing.
     fn queue(&self, scan: Scan) -> Result<(Vec<(Bytes, Versioned)>, Revision), Error> {
         let key_len = scan.start.len() + UNIQUE;
         let (mut all, mut seen_at) = (Vec::new(), None);
@@ -175,8 +167,7 @@ impl Clerk {
         Ok((all, seen_at.unwrap_or(0)))
     }
 
-    /// Waits until the watched key is gone, or until there may be something else to see in the
-    /// queue. Returns false if neither is so at the time `end`.
+    /// Waits until the watched key is deleted or the queue must be read again. False on timeout.
     fn vanishes(
         &self,
         watch: Watch,
@@ -185,7 +176,7 @@ impl Clerk {
         cancelled: &Stop,
     ) -> Result<bool, Error> {
         let mut watcher = self.watch(watch);
-        // The own lease may be lost meanwhile, and the place in the queue with it.
+        // Losing the lease loses the place in the queue.
         while lock.is_held() {
             if cancelled.is_set() {
                 let maybe_executed = false;
@@ -201,9 +192,9 @@ impl Clerk {
                 }
                 Err(Ended::Quiet) if left.is_zero() => return Ok(false),
                 Err(Ended::Quiet) => {}
-                // The own lease tells for how long it can wait for the cluster.
+                // Keep waiting for as long as the lease lasts.
                 Err(Ended::Failed(Error::Unavailable { .. })) => {}
-                // So much has happened that it has to look again.
+                // The history was compacted: read the queue again.
                 Err(Ended::Failed(Error::Forgotten { .. })) => return Ok(true),
                 Err(Ended::Failed(error)) => return Err(error),
                 Err(Ended::Stopped) => return Ok(false),
@@ -214,19 +205,17 @@ impl Clerk {
 }
 
 impl Lock {
-    /// The fencing token: each holder of the lock has a higher one than all before. Send it with
-    /// each request to a system that the lock protects, and have that system refuse a lower token
-    /// than the highest that it has seen. Then a holder that was paused, and does not know yet that
-    /// the lock has another one, can do no harm.
+    /// The fencing token, which rises with each holder. Send it with each request to the protected
+    /// system, which must refuse tokens below the highest it has seen. A paused former holder can
+    /// then do no harm.
     ///
     /// Tokens also rise across a restore or a recovery, if the nodes' wall clocks are right.
     pub fn token(&self) -> Revision {
         self.token
     }
 
-    /// Holds as long as the lock is held: a transaction with this condition does nothing if
-    /// somebody else may have the lock. So what the lock protects in the store itself needs no
-    /// token.
+    /// A transaction condition that is true while the lock is held. It replaces the fencing token
+    /// for data in the store itself.
     ///
     /// ```
     /// use std::time::Duration;
@@ -249,7 +238,7 @@ impl Lock {
         }
     }
 
-    /// The key that stands for this holder.
+    /// This holder's key.
     pub fn key(&self) -> &Bytes {
         &self.key
     }
@@ -269,7 +258,7 @@ impl Lock {
         self.lease.wait_until_lost(timeout)
     }
 
-    /// Gives the lock to the next one. Dropping it does the same.
+    /// Releases the lock, as dropping it does.
     ///
     /// # Errors
     /// As for [`Lease::revoke`].
@@ -278,22 +267,20 @@ impl Lock {
     }
 }
 
-/// What has become of a place in the queue for a lock.
+/// The result of waiting in a lock's queue.
 enum Turn {
-    /// It is the first one.
     Come,
-    /// Others were still before it when the time was over.
     Late,
-    /// It is gone: its lease has ended, or somebody has deleted its key.
+    /// The waiter's lease ended, or its key was deleted.
     Lost,
 }
 
-/// Where the keys of a lock are.
+/// The prefix of a lock's keys.
 fn place_of(name: &[u8]) -> Bytes {
     [b"lock/", name, b"/"].concat().into()
 }
 
-/// A name that nobody else has.
+/// A random key suffix.
 fn unique() -> String {
     let random = || RandomState::new().hash_one(std::process::id());
     format!("{:016x}{:016x}", random(), random())

@@ -1,4 +1,4 @@
-//! Requests about the members of the cluster: who they are, and changes of them.
+//! Membership reports and changes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,23 +12,21 @@ use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::{ChangeRequest, MembersReport};
 
-/// How long the leader may take to answer a request for a change, at least. Before it accepts a new
-/// address it asks the node there who it is, for up to two seconds.
+/// The minimum attempt timeout for a change: the leader probes a new address for up to 2 s.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A change of members that is in the leader's log.
+/// A membership change that is in the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MembersChanged {
     /// The index of the configuration that has the change. The change is done when a configuration
     /// of this index or a later one is committed, is not joint, and has the member in the role
     /// that it is to have.
     pub index: Index,
-    /// Whether this request made the change. If false, the members were so already, or were
-    /// becoming so.
+    /// False if the change was already made or in progress.
     pub is_new: bool,
 }
 
-/// Asks one server what it knows of the members.
+/// Requests one server's membership report.
 pub(super) fn of_one(shared: &SharedClerk, address: &str) -> Result<MembersReport, Unserved> {
     match status::call(shared, address, &Ask::Members)? {
         Answer::Members(report) => Ok(*report),
@@ -36,9 +34,7 @@ pub(super) fn of_one(shared: &SharedClerk, address: &str) -> Result<MembersRepor
     }
 }
 
-/// Asks one server after the other, until the leader answers: at first the one that led last, then
-/// always the one that an answer names as the leader. Without a leader, returns the report of the
-/// node that knows most.
+/// Follows leader hints until the leader reports. Without one, returns the most up-to-date report.
 pub(super) fn report(shared: &SharedClerk) -> Result<MembersReport, Error> {
     let (started, stop) = (shared.now(), shared.stop());
     let mut to_ask = in_order(shared);
@@ -93,7 +89,7 @@ pub(super) fn report(shared: &SharedClerk) -> Result<MembersReport, Error> {
     })
 }
 
-/// The servers that the Clerk knows: the one that led last, the members, the others.
+/// The known servers: the last leader, the members, then former members.
 fn in_order(shared: &SharedClerk) -> VecDeque<String> {
     let routes = &shared.state.lock().routes;
     let all = 0..routes.servers().len();
@@ -103,7 +99,7 @@ fn in_order(shared: &SharedClerk) -> VecDeque<String> {
     servers.map(|at| routes.address(at).to_string()).collect()
 }
 
-/// How much a node knows that does not lead.
+/// How up to date a report is.
 fn knows(report: &MembersReport) -> (Index, Index, u64) {
     (report.committed, report.commit, report.term)
 }
@@ -114,7 +110,7 @@ pub(super) fn change(
     change: ChangeRequest,
     force: bool,
 ) -> Result<MembersChanged, Error> {
-    // A change is repeated while it is in doubt: the leader recognises what is made already.
+    // Retrying is safe: the leader recognises a change that it has already made.
     let timeout = shared.options.attempt_timeout.max(CHANGE_TIMEOUT);
     let mut call = shared.begin_with(Nature::Once, shared.options.deadline, timeout);
     let ask = Ask::Change { change, force };

@@ -1,19 +1,11 @@
-//! The client: a [`Clerk`] finds the leader, sends a request again when the answer got lost, and
-//! has each write executed exactly once, however often it had to be sent.
+//! The client library. A [`Clerk`] (or [`Client`]) finds the leader, retries lost requests, and
+//! executes each write exactly once.
 //!
-//! The parts that decide are pure. They know no clock, socket, thread or global randomness, so that
-//! a simulator can drive them:
-//! - [`Call`] is one call from its first attempt to its end.
-//! - [`Routes`] is what the client knows of the servers.
-//! - [`Session`] gives out the numbers that make a repeated write recognisable.
-//! - [`Errands`] keeps many calls for others under way at a time.
+//! - `api/`: transactions, leases, locks, watches and administration, as methods of the Clerk.
+//! - `retry/`: routing, backoff and sessions. Pure, so that the simulator can drive it.
+//! - `transport/`: the [`Transport`] trait, blocking [`Tcp`], and a non-blocking multiplexer.
 //!
-//! The parts that act decide nothing. A [`Clerk`] blocks the caller's thread and hands requests to
-//! a [`Transport`]; [`Tcp`] is the one for real servers. A [`Carrier`] lets one thread keep many
-//! requests under way.
-//!
-//! There is no background thread but for a [`Lease`], which has to be renewed: the thread that
-//! makes a call does all of its work.
+//! A call runs entirely on the calling thread. Only a [`Lease`] has a background thread.
 
 mod call;
 mod carrier;

@@ -19,10 +19,10 @@ pub struct Options {
     /// The name of the cluster that must answer. Empty means any cluster, but all servers must
     /// belong to the cluster of the first one that answers.
     pub cluster: String,
-    /// With what the servers are called in TLS; `None`: without TLS.
+    /// The TLS credentials; `None` for plaintext.
     pub tls: Option<Arc<Credentials>>,
-    /// As which user the client logs in; `None` in a cluster without users. If the servers deny
-    /// it, calls end as [`Error::Denied`](super::Error::Denied).
+    /// The login; `None` in a cluster without users. If it is refused, calls fail with
+    /// [`Error::Denied`](super::Error::Denied).
     ///
     /// ```no_run
     /// use raftkv::client::{Clerk, Login, Options};
@@ -57,7 +57,7 @@ impl Default for Options {
     }
 }
 
-/// Counters of a [`Clerk`](super::Clerk), from when it was made.
+/// Counters of a [`Clerk`](super::Clerk), from when it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// How many calls have begun. Opening a session counts as a call.
@@ -69,8 +69,7 @@ pub struct Stats {
     /// How many attempts sent a write again although an earlier copy might have been executed. The
     /// session keeps these from executing the write twice.
     pub repeats_in_doubt: u64,
-    /// How many changes of leader this client has noticed: how often the server that answered as
-    /// the leader was another one than the time before.
+    /// How often a different server answered as the leader.
     pub leader_changes: u64,
     /// How many sessions this Clerk has opened.
     pub sessions: u64,

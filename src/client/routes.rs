@@ -1,19 +1,16 @@
-//! What a client knows of the servers: their addresses, which of them are members, and which server
-//! led last. The code is pure.
+//! The client's routing table: server addresses, membership, and the last known leader. Pure.
 //!
 //! The leader is a guess that saves requests. A wrong guess costs an attempt and never correctness,
-//! because a server that does not lead refuses.
+//! because a server that is not the leader refuses.
 //!
-//! The members of a cluster change. With an answer, a server sends its list of members if it is
-//! newer than the client's. An address that the newest list does not have is *gone*: the client
-//! keeps it, because its user may have named the server in another way than the cluster does, but
-//! asks it only if no majority of the members answers. So a client that began with servers none of
-//! which is left goes on, as long as it makes a request now and then.
+//! Responses carry the member list if it is newer than the client's. An address missing from it is
+//! *gone*. The client keeps it, because it may be another name of a member, but tries it only if no
+//! majority answers.
 //!
 //! Invariants: there are at least one and at most [`MAX_SERVERS`] addresses, and none twice. Calls
-//! under way name servers by index. An index keeps its address until there is no room for another
-//! member; then the address that has been gone longest gives its index up. A call that was under
-//! way at that address credits its answer to the other server: a wrong guess, which costs an
+//! in flight name servers by index. An index keeps its address until there is no room for another
+//! member; then the address that has been gone longest gives its index up. A call that was in
+//! flight at that address credits its answer to the other server: a wrong guess, which costs an
 //! attempt.
 
 use rand_chacha::ChaCha8Rng;
@@ -30,22 +27,20 @@ pub const MAX_SERVERS: usize = 64;
 /// The servers that a client knows. Shared by all its calls.
 #[derive(Debug)]
 pub struct Routes {
-    /// The servers' addresses, host:port. The place of an address is the server's index.
+    /// The addresses, as host:port, by server index.
     servers: Vec<String>,
-    /// For each server, by its index: the index of the list of members that was the first not to
-    /// have its address, or 0 if the newest list has it or there was no list since it was learned.
+    /// Per server, the index of the first member list that lacked it; 0 if it is not gone.
     gone: Vec<Index>,
-    /// The index of the newest list of members and the lineage of its cluster; 0 without a list.
+    /// The index of the newest member list and the lineage of its cluster; 0 without a list.
     newest: (Index, u64),
     /// The server to ask first: the one that acted as the leader last, or that another server has
     /// named as the leader since. `None` after that server turned out not to lead.
     leader: Option<usize>,
     /// The server that acted as the leader last. Unlike `leader`, it stays when the server stops
-    /// leading, so that changes of leader can be counted.
+    /// leading, so that leader changes can be counted.
     answered_last: Option<usize>,
-    /// The index of the server that a new call asks first while no leader is known: the index after
-    /// that of the last server that did not lead. If the index were fixed, every new call would
-    /// first wait for the same silent server.
+    /// Where a new call starts while no leader is known: after the last server that failed. With a
+    /// fixed start, every call would first wait for the same silent server.
     turn: usize,
     leader_changes: u64,
     /// The source of the jitter in pauses.
@@ -53,7 +48,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Makes the routes of a client to these servers, host:port each; an address that is listed
+    /// Creates the routes of a client to these servers, host:port each; an address that is listed
     /// twice counts once. `seed` is for the jitter of pauses.
     ///
     /// # Errors
@@ -109,8 +104,7 @@ impl Routes {
         self.leader
     }
 
-    /// How many changes of leader this client has noticed: how often the server that answered as
-    /// the leader was another one than the time before.
+    /// How often a different server answered as the leader.
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes
     }
@@ -139,12 +133,10 @@ impl Routes {
         Some(place)
     }
 
-    /// Takes in a list of members that a server has sent. A list that is not newer than the one
-    /// that the client has changes nothing: answers may overtake each other.
+    /// Adopts a member list, unless it is stale: responses can be reordered.
     ///
     /// # Errors
-    /// [`MadeAnew`] if the list is of another cluster than the one before: the cluster
-    /// was made anew, and has nothing of what this client wrote since. Nothing is changed then.
+    /// [`MadeAnew`] if the list belongs to another cluster. Nothing is changed then.
     pub fn learned(&mut self, list: &MemberList) -> Result<(), MadeAnew> {
         let (index, lineage) = self.newest;
         if index > 0 && list.lineage != lineage {
@@ -170,19 +162,17 @@ impl Routes {
         Ok(())
     }
 
-    /// The index of the newest list of members that the client has; 0 without one. Each request
-    /// tells it, so that the answer brings a newer one.
+    /// The index of the client's member list, which each request carries; 0 without one.
     pub fn known(&self) -> Index {
         self.newest.0
     }
 
-    /// Whether the newest list of members does not have this server's address.
+    /// Whether the newest member list does not have this server's address.
     pub fn is_gone(&self, server: usize) -> bool {
         self.gone[server] > 0
     }
 
-    /// The first member at this place of the list or behind it, in a circle; the server at this
-    /// place if all are gone.
+    /// The first member at or after this index, wrapping around; that server if all are gone.
     pub(super) fn member_from(&self, place: usize) -> usize {
         let count = self.servers.len();
         let in_turn = (0..count).map(|step| (place + step) % count);
@@ -198,8 +188,7 @@ impl Routes {
             .map(|(server, _)| server)
     }
 
-    /// Notes that this server has just acted as the leader: its answer is one that only a leader
-    /// gives.
+    /// Records that this server answered as the leader.
     pub(super) fn leads(&mut self, server: usize) {
         if self
             .answered_last
@@ -211,8 +200,8 @@ impl Routes {
         self.leader = Some(server);
     }
 
-    /// Notes that this server did not act as the leader. `hint` is the server that it names as the
-    /// leader, if any.
+    /// Records that this server did not act as the leader. `hint` is the server that it names as
+    /// the leader, if any.
     ///
     /// The hint is used only if this server or none was believed to lead. If another server than
     /// this one is believed to lead, another call has found that server, perhaps after this answer
@@ -224,8 +213,7 @@ impl Routes {
         }
     }
 
-    /// The index of the server to ask first while no leader is known. It is to be taken modulo the
-    /// number of servers.
+    /// Where to start while no leader is known, modulo the number of servers.
     pub(super) fn turn(&self) -> usize {
         self.turn
     }
@@ -237,7 +225,7 @@ impl Routes {
     }
 }
 
-/// A list of members is of another cluster than the one before, although it has the same name.
+/// A member list belongs to another cluster of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MadeAnew;
 

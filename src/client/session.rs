@@ -1,5 +1,4 @@
-//! The client's side of a session: the numbers that make a repeated write recognisable
-//! (thesis 6.3). Pure.
+//! Client sessions: the sequence numbers by which servers detect a retried write (thesis 6.3).
 //!
 //! The operations of a session are numbered from 1. Each carries `lowest_unanswered`, the lowest
 //! number whose answer the client still waits for. The servers drop their replies to the numbers
@@ -20,20 +19,20 @@ use bytes::Bytes;
 use crate::kv::{Command, Op, SessionId};
 use crate::wire::codec;
 
-/// The range of numbers that may be in use at a time: every number given out is less than the
-/// lowest unanswered number plus this. It is half of the servers' default limit
+/// The range of numbers that may be in use at a time: every number issued is less than the lowest
+/// unanswered number plus this. It is half of the servers' default limit
 /// ([`Limits::max_in_flight`](crate::kv::Limits::max_in_flight)), so the servers do not refuse a
 /// Clerk's operations for their number ([`TooManyInFlight`](crate::kv::Reply::TooManyInFlight)).
 pub const WINDOW: u64 = 512;
 
-/// The client's side of a session: the numbers that it has given out. It has no id while no session
-/// is open.
+/// The client's side of a session: the numbers that it has issued. It has no id while no session is
+/// open.
 #[derive(Debug, Default)]
 pub struct Session {
     id: Option<SessionId>,
-    /// The last sequence number given out; 0 if none was given out.
+    /// The last sequence number issued; 0 if none was issued.
     last: u64,
-    /// The numbers that were given out and are not settled, all in `last - WINDOW + 1..=last`.
+    /// The numbers that were issued and are not settled, all in `last - WINDOW + 1..=last`.
     unanswered: BTreeSet<u64>,
 }
 
@@ -44,7 +43,7 @@ pub struct Ticket {
     pub session: SessionId,
     /// The sequence number of the operation in the session.
     pub seq: u64,
-    /// The lowest sequence number that was unanswered when the ticket was given out.
+    /// The lowest sequence number that was unanswered when the ticket was issued.
     pub lowest_unanswered: u64,
 }
 
@@ -73,7 +72,7 @@ pub enum Issue {
 }
 
 impl Session {
-    /// Makes the state of a client that has not opened a session yet.
+    /// Creates the state of a client that has not opened a session yet.
     pub fn new() -> Self {
         Session::default()
     }
@@ -83,7 +82,7 @@ impl Session {
         self.id
     }
 
-    /// Begins to use a session that the cluster has opened, in place of the present one. Operations
+    /// Begins to use a session that the cluster has opened, in place of the current one. Operations
     /// of the old session do not affect the numbers of the new one: [`settle`](Self::settle)
     /// ignores their tickets.
     pub fn opened(&mut self, id: SessionId) {
@@ -93,7 +92,7 @@ impl Session {
         };
     }
 
-    /// Notes that the cluster no longer has this session. Does nothing if the client has opened
+    /// Records that the cluster no longer has this session. Does nothing if the client has opened
     /// another session since, because several operations may be told of the loss of the same
     /// session.
     pub fn gone(&mut self, id: SessionId) {
@@ -112,7 +111,7 @@ impl Session {
         self.id.is_some() && self.last + 1 - self.lowest_unanswered() < WINDOW
     }
 
-    /// Gives out the next number of the open session.
+    /// Issues the next number of the open session.
     pub fn issue(&mut self) -> Issue {
         let Some(session) = self.id else {
             return Issue::NoSession;
@@ -130,8 +129,8 @@ impl Session {
         })
     }
 
-    /// Notes that nobody waits for this operation any longer: its answer has come, or its call has
-    /// ended without one. From now on the servers may drop its reply.
+    /// Records that nobody waits for this operation any longer: its answer has come, or its call
+    /// has ended without one. From now on the servers may drop its reply.
     pub fn settle(&mut self, ticket: &Ticket) {
         if self.id == Some(ticket.session) {
             self.unanswered.remove(&ticket.seq);

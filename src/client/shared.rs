@@ -1,8 +1,7 @@
-//! The state that all threads of a Clerk share, and the steps in which a thread carries out a call.
+//! The blocking driver behind a Clerk.
 //!
-//! Each call runs in the thread of the program that makes it. One lock guards the routes and the
-//! session, by which all calls decide. A thread releases the lock while its request is under way,
-//! so calls do not wait for each other.
+//! Each call runs on its caller's thread. One lock guards the routes and the session. It is
+//! released while a request is in flight, so calls do not wait for each other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,15 +30,13 @@ pub(super) struct SharedClerk {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) options: Options,
     pub(super) state: Mutex<State>,
-    /// When the Clerk was made. The clock that its calls use counts from then.
+    /// The origin of the clock.
     start: Instant,
     /// How often calls have been cancelled: see [`Stop`].
     epoch: Arc<AtomicU64>,
-    /// Notified when a thread has opened a session or failed to, and when an operation is settled.
-    /// Threads that wait for a sequence number wait for this.
+    /// Notified when opening a session has ended, and when an operation is settled.
     session_moved: Condvar,
-    /// Notified when calls are cancelled. A thread that pauses between two rounds of attempts waits
-    /// on this, so that the pause ends at once.
+    /// Notified on cancellation, to end backoffs early.
     cancelled: Condvar,
 }
 
@@ -50,8 +47,7 @@ pub(super) struct State {
     /// Whether a thread is opening a session. Other threads that need a session wait for that
     /// thread: otherwise each of them would open a session.
     opening: bool,
-    /// The results, at each server, of the latest attempts to open a session. A thread that waited
-    /// in vain for that session reports these results in its error.
+    /// The failures of the last try to open a session, for the errors of threads that waited on it.
     not_opened: Vec<LastWord>,
 }
 
@@ -74,8 +70,7 @@ impl SharedClerk {
         }
     }
 
-    /// Makes the [`Stop`] of a call that begins now: the next [`cancel`](Self::cancel) sets it,
-    /// which ends the call.
+    /// The cancellation signal for a call that starts now.
     pub(super) fn stop(&self) -> Stop {
         Stop::after(&self.epoch)
     }
@@ -197,8 +192,7 @@ impl SharedClerk {
         Call::new(nature, self.now(), within, attempt)
     }
 
-    /// Sends the request `ask` again and again until [`Call::heard`] returns something else than
-    /// [`Heard::GoOn`], or until the call fails.
+    /// Retries `ask` until the call has an outcome or fails.
     pub(super) fn run(&self, call: &mut Call, ask: &Ask, stop: &Stop) -> Result<Heard, Error> {
         let mut state = self.state.lock();
         loop {
@@ -219,8 +213,6 @@ impl SharedClerk {
             state.stats.repeats_in_doubt += u64::from(call.in_doubt());
             let address = state.routes.address(server).to_string();
             let known = state.routes.known();
-            // Release the lock while the request is under way, so that other threads can send
-            // theirs.
             drop(state);
             let result = self.transport.call(&address, ask, known, timeout, stop);
             state = self.state.lock();
@@ -278,8 +270,8 @@ impl SharedClerk {
     }
 
     /// The error of a call that got no sequence number by its deadline. If a session is open, its
-    /// window was full of other operations. If no session is open, another thread tried in vain to
-    /// open one.
+    /// window was full of other operations. If no session is open, another thread tried without
+    /// success to open one.
     fn not_admitted(&self, state: &State) -> Error {
         let waited = self.options.deadline;
         match state.session.id() {

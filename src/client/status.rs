@@ -1,5 +1,4 @@
-//! Requests to one particular server, whether it leads or not: for its status, and to take a
-//! snapshot.
+//! Requests to one server, leader or not: status, taking a snapshot, and fetching one.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -21,13 +20,13 @@ pub struct ServerStatus {
     pub result: Result<Status, Unserved>,
 }
 
-/// Why one server has not done what it was asked for.
+/// Why a request to one particular server failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unserved {
-    /// There is no answer, or none that fits.
+    /// The answer is missing or unexpected.
     #[error(transparent)]
     NoAnswer(#[from] CallError),
-    /// The user may not ask for this, or has not proved who he is. The text says what is missing.
+    /// Authentication failed, or the user lacks a permission.
     #[error("denied: {0}")]
     Denied(String),
 }
@@ -54,10 +53,10 @@ pub struct SnapshotBegun {
     pub is_there: bool,
 }
 
-/// A piece of a snapshot's file.
+/// A chunk of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The bytes of the piece; at least one.
+    /// The bytes of the chunk; at least one.
     pub bytes: Bytes,
     /// The length of the whole file in bytes.
     pub length: u64,
@@ -82,7 +81,7 @@ pub(super) fn take_snapshot(
     }
 }
 
-/// Asks one server for a piece of a snapshot's file; `None` at the end of the file.
+/// Asks one server for a chunk of a snapshot file; `None` at the end of the file.
 pub(super) fn fetch(
     shared: &SharedClerk,
     address: &str,
@@ -97,7 +96,7 @@ pub(super) fn fetch(
     }
 }
 
-/// Asks one server once. If its answer brings a newer list of members, the Clerk takes it in.
+/// Sends one request without retries, and adopts a newer member list from the response.
 pub(super) fn call(shared: &SharedClerk, address: &str, ask: &Ask) -> Result<Answer, Unserved> {
     let timeout = shared.options.attempt_timeout.min(shared.options.deadline);
     let stop = shared.stop();
@@ -118,9 +117,8 @@ pub(super) fn call(shared: &SharedClerk, address: &str, ask: &Ask) -> Result<Ans
     }
 }
 
-/// Asks all known members for their status, and then the members that their answers name and that
-/// have not answered. If nobody answers, asks the known servers that are members no longer. The
-/// Clerk adds the members to the servers that it knows.
+/// Requests the status of all known members, then of members learned from their answers. Former
+/// members are asked only if no member answers.
 pub(super) fn of_all(shared: &SharedClerk) -> Vec<ServerStatus> {
     let known = |is_gone: bool| {
         let routes = &shared.state.lock().routes;

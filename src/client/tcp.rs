@@ -23,8 +23,8 @@ use crate::wire::v3;
 /// connecting cannot be interrupted.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// An attempt to connect that has less time than this, at the end of a call, may fail for that
-/// reason alone. Then the failure before it is the one to tell.
+/// A connect with less time than this may fail for that reason alone, so the previous error is
+/// reported instead.
 const BRIEF: Duration = Duration::from_millis(100);
 
 /// The [`Transport`] over TCP.
@@ -32,12 +32,11 @@ const BRIEF: Duration = Duration::from_millis(100);
 /// A host name is looked up each time that a connection is opened. The operating system sets no
 /// bound on how long a look-up takes, so name servers by IP address if deadlines matter.
 pub struct Tcp {
-    /// The name of the cluster that all servers must belong to. Empty until it is known: then the
-    /// greeting of the first server decides it.
+    /// The required cluster name. If empty, the first handshake sets it.
     cluster: Mutex<String>,
-    /// With what the servers are called in TLS; `None`: without TLS.
+    /// The TLS credentials; `None` for plaintext.
     tls: Option<Arc<Credentials>>,
-    /// What the servers are told that this client is.
+    /// The identity sent in the handshake.
     caller: Caller,
     /// The connection to each server, by the server's address, host:port.
     links: Mutex<Links>,
@@ -76,7 +75,7 @@ struct ServerLinkState {
 #[derive(Clone, Debug, Default)]
 struct Failure {
     why: String,
-    /// Whether the server denies that this client is the user that it says it is.
+    /// Whether authentication failed.
     is_denied: bool,
 }
 
@@ -96,9 +95,9 @@ impl From<String> for Failure {
 }
 
 impl Tcp {
-    /// Makes a transport, which connects to a server when the first request to that server is sent.
-    /// `cluster` is the name of the cluster that must answer. Empty means any cluster, but all
-    /// servers must belong to the cluster of the first server that answers.
+    /// Creates a transport, which connects to a server when the first request to that server is
+    /// sent. `cluster` is the name of the cluster that must answer. Empty means any cluster, but
+    /// all servers must belong to the cluster of the first server that answers.
     pub fn new(cluster: impl Into<String>) -> Self {
         Tcp {
             cluster: Mutex::new(cluster.into()),
@@ -108,22 +107,20 @@ impl Tcp {
         }
     }
 
-    /// Has it call the servers in TLS, if there are credentials.
+    /// Uses TLS if there are credentials.
     pub fn speaking(mut self, tls: Option<Arc<Credentials>>) -> Self {
         self.tls = tls;
         self
     }
 
-    /// Has it log in as a user, if there is one.
+    /// Logs in as this user, if any.
     pub fn as_user(mut self, login: Option<Login>) -> Self {
         self.caller = login.into();
         self
     }
 
-    /// The link to a server. If there are as many as the client may know servers, the one that was
-    /// used longest ago makes room: of the members that a cluster had in the course of time, a
-    /// client asks the present ones. A call that is under way on it ends as if nothing had
-    /// happened, because it holds the link.
+    /// Returns the link to a server, evicting the least recently used one if the table is full.
+    /// Calls in flight on an evicted link keep it alive.
     fn link(&self, server: &str) -> Arc<ServerLink> {
         let links = &mut *self.links.lock();
         links.uses += 1;
@@ -189,8 +186,7 @@ impl Tcp {
         }
     }
 
-    /// Connects to the server and exchanges greetings with it: in the version of this client or, if
-    /// the server knows only the one before, in that one. After an error, no request has been sent.
+    /// Connects, falling back to the previous protocol version. On error, no request was sent.
     fn dial(&self, server: &str, until: Instant, stop: &Stop) -> Result<Connection, Failure> {
         let mut result = self.greet(server, Version::Present, until, stop)?;
         if matches!(&result, Err(HandshakeError::Refused(why)) if v3::is_refusal(why)) {
@@ -202,8 +198,7 @@ impl Tcp {
         })
     }
 
-    /// Connects to the server and greets it in this version. The inner error is why the server
-    /// refuses this client.
+    /// Connects and shakes hands in one version. The inner error comes from the server's welcome.
     fn greet(
         &self,
         server: &str,

@@ -1,4 +1,5 @@
-//! The interface between the [`Clerk`](super::Clerk) and the network.
+//! Client transports: the [`Transport`] trait, its blocking implementation (`tcp`, over shared
+//! `connection`s), and the non-blocking `multiplexer`. None of them retries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,9 +11,9 @@ use crate::wire::members::MemberList;
 
 /// Carries a request to a server, and the answer back. Many threads use it at once.
 pub trait Transport: Send + Sync {
-    /// Asks the server at `server` (host:port), and waits for the answer until `timeout` has
-    /// passed or `stop` is set. `known` is the index of the newest list of members that the client
-    /// has, 0 without one: if the server has a newer list, its answer brings it.
+    /// Asks the server at `server` (host:port), and waits for the answer until `timeout` has passed
+    /// or `stop` is set. `known` is the index of the newest member list that the client has, 0
+    /// without one: if the server has a newer list, its answer brings it.
     ///
     /// # Errors
     /// [`CallError`]. A call counts a request that was [not sent](CallError::NotSent) as not
@@ -34,16 +35,16 @@ pub trait Transport: Send + Sync {
     }
 }
 
-/// The answer of a server, with the list of members if the server has a newer one than the client.
+/// The answer of a server, with the member list if the server has a newer one than the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answered {
     /// How the request ended.
     pub answer: Answer,
-    /// The committed list of members; `None` if the client has the newest that the server knows.
+    /// The committed member list; `None` if the client has the newest that the server knows.
     pub members: Option<Box<MemberList>>,
 }
 
-/// An answer without news of the members.
+/// An answer without a member list.
 impl From<Answer> for Answered {
     fn from(answer: Answer) -> Self {
         let members = None;
@@ -62,12 +63,10 @@ pub enum CallError {
     Lost(String),
 }
 
-/// The signal by which a call that is under way is told to end early. A transport checks it every
-/// few dozen milliseconds.
+/// A call's cancellation signal. A transport checks it every few dozen milliseconds.
 ///
-/// A stop is set when the counter `epoch` no longer has the value that it had when the call began.
-/// So one increment of the counter ends all calls that are under way, and no call that begins
-/// later.
+/// It is set when a shared counter changes, so one increment cancels all calls in flight and no
+/// later ones.
 #[derive(Clone, Debug)]
 pub struct Stop {
     epoch: Arc<AtomicU64>,
@@ -77,13 +76,12 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Makes a stop that is never set, for a call that nobody cancels.
+    /// Creates a stop that is never set, for a call that nobody cancels.
     pub fn never() -> Self {
         Stop::after(&Arc::new(AtomicU64::new(0)))
     }
 
-    /// Makes a stop for a call that begins now: it is set as soon as `epoch` changes from its
-    /// present value.
+    /// Creates a signal that is set when `epoch` next changes.
     pub(super) fn after(epoch: &Arc<AtomicU64>) -> Self {
         Stop {
             epoch: Arc::clone(epoch),
@@ -92,7 +90,7 @@ impl Stop {
         }
     }
 
-    /// Makes a stop that is set as soon as this one or the other one is.
+    /// Creates a stop that is set as soon as this one or the other one is.
     pub(super) fn or(&self, other: &Stop) -> Self {
         Stop {
             other: Some(Box::new(other.clone())),
@@ -100,7 +98,7 @@ impl Stop {
         }
     }
 
-    /// Whether the call is to end now.
+    /// Whether the call is cancelled.
     pub fn is_set(&self) -> bool {
         self.epoch.load(Ordering::SeqCst) != self.since
             || self.other.as_ref().is_some_and(|other| other.is_set())

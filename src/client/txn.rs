@@ -1,4 +1,4 @@
-//! Transactions, written as one sentence.
+//! The transaction builder.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use crate::kv::{
     Condition, LeaseId, Life, Op, Query, Reply, Scan, Step, StepOf, Transacted, Transaction,
 };
 
-/// A transaction that is being put together; see [`Clerk::txn`].
+/// A transaction builder; see [`Clerk::txn`].
 #[must_use = "nothing is done before `commit`"]
 pub struct Txn<'a> {
     clerk: &'a Clerk,
     transaction: Transaction,
-    /// Whether the next step is for the case that a condition does not hold.
+    /// Whether steps go to the else branch.
     otherwise: bool,
 }
 
@@ -35,7 +35,7 @@ impl<'a> Txn<'a> {
         self
     }
 
-    /// The steps from here on are taken if a condition does not hold, in place of those before.
+    /// Starts the else branch: the following steps run if a condition is false.
     pub fn otherwise(mut self) -> Self {
         self.otherwise = true;
         self
@@ -60,7 +60,7 @@ impl<'a> Txn<'a> {
         self.put_with(key, value, Life::UntilDeleted)
     }
 
-    /// Sets a value, and how long the key stays.
+    /// Sets a value with a TTL or a lease.
     pub fn put_with(
         self,
         key: impl AsRef<[u8]>,
@@ -74,7 +74,7 @@ impl<'a> Txn<'a> {
         })
     }
 
-    /// Adds to the end of a value; a missing key counts as empty.
+    /// Appends to a value; a missing key counts as empty.
     pub fn append(self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         let (key, value) = (own(key), own(value));
         self.step(Step::Append { key, value })
@@ -91,7 +91,7 @@ impl<'a> Txn<'a> {
         self.step(Step::Delete { key: own(key) })
     }
 
-    /// Writes over a part of a value, which begins so many bytes behind its start.
+    /// Overwrites part of a value, starting at a byte offset.
     ///
     /// ```
     /// # use raftkv::{kv::Outcome, testkit::Cluster};
@@ -123,7 +123,7 @@ impl<'a> Txn<'a> {
         self.step(Step::AddDecimal { key, amount })
     }
 
-    /// Copies a value to another key, which stays as long as the first one.
+    /// Copies a value to another key, with its TTL or lease.
     ///
     /// ```
     /// # use raftkv::{kv::{Condition, Outcome}, testkit::Cluster};
@@ -144,7 +144,7 @@ impl<'a> Txn<'a> {
         self.step(Step::Copy { from, to })
     }
 
-    /// Renames a key. One that has the new name already is replaced.
+    /// Renames a key, replacing the destination.
     pub fn rename(self, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) -> Self {
         let (from, to) = (own(from), own(to));
         self.step(Step::Rename { from, to })
@@ -160,8 +160,7 @@ impl<'a> Txn<'a> {
         })
     }
 
-    /// Has the transaction executed: once, as a whole, at one moment. One that only reads takes no
-    /// entry of the log.
+    /// Executes the transaction atomically and exactly once. A read-only one needs no log entry.
     ///
     /// # Errors
     /// Any [`Error`]. [`Error::No`] if a step could not be done: then nothing was changed.
@@ -177,7 +176,7 @@ impl From<LeaseId> for Life {
     }
 }
 
-/// A time to live, in whole milliseconds, rounded up.
+/// A TTL, in whole milliseconds, rounded up.
 impl From<Duration> for Life {
     fn from(ttl: Duration) -> Self {
         Life::For(milliseconds(ttl))
@@ -190,8 +189,7 @@ pub(super) fn milliseconds(time: Duration) -> u64 {
 }
 
 impl Clerk {
-    /// Begins a transaction: conditions on any keys, and steps that are done at one moment if all
-    /// of them hold, or else other ones.
+    /// Starts an atomic if/then/else transaction over any keys.
     ///
     /// ```
     /// use raftkv::kv::{Condition, Outcome};
@@ -219,7 +217,7 @@ impl Clerk {
         Txn::new(self)
     }
 
-    /// Executes a transaction that was put together otherwise; see [`Txn::commit`].
+    /// Executes a prebuilt transaction; see [`Txn::commit`].
     ///
     /// # Errors
     /// As for [`Txn::commit`].
@@ -243,8 +241,7 @@ impl Clerk {
     }
 }
 
-/// What went wrong, without the number of the step: it says nothing if there is only one, and
-/// a caller that adds to a counter knows of no steps.
+/// Removes the step number from the error of a single-step transaction.
 fn unnumbered(mut error: Error) -> Error {
     if let Error::No { reason, .. } = &mut error
         && let Some(rest) = reason.strip_prefix("step 1: ")

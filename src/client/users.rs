@@ -1,4 +1,4 @@
-//! Users and their rights.
+//! User administration.
 
 use super::clerk::Clerk;
 use super::error::Error;
@@ -6,9 +6,8 @@ use crate::kv::{Op, Query, Reply};
 use crate::users::{Change, User};
 
 impl Clerk {
-    /// The users of the cluster, in the order in which they were added: all of them for an
-    /// administrator, and only himself for anybody else. In place of the hash of a password stands
-    /// `set`.
+    /// Lists users in order of creation: all for an administrator, otherwise only the caller.
+    /// Password hashes are replaced by `set`.
     ///
     /// # Errors
     /// As for [`get`](Self::get), and [`Error::Denied`].
@@ -19,11 +18,10 @@ impl Clerk {
         }
     }
 
-    /// Adds, changes or removes a user. The change is in force when this returns, also for those
-    /// who are connected.
+    /// Adds, changes or removes a user. On return the change applies to open connections, too.
     ///
-    /// The first user must be an administrator. As soon as there is one, everybody has to
-    /// [log in](super::Options::login), this Clerk as well.
+    /// The first user must be an administrator. From then on every client, including this one, must
+    /// [log in](super::Options::login).
     ///
     /// ```
     /// use raftkv::client::{Clerk, Error, Login, Options};
@@ -58,9 +56,9 @@ impl Clerk {
     /// ```
     ///
     /// # Errors
-    /// Any [`Error`]. [`Error::Denied`] to those who are no administrators, except for their own
-    /// password; [`Error::No`] if the change cannot be made. [`Error::kind`] tells whether it may
-    /// have been made.
+    /// Any [`Error`]. [`Error::Denied`] unless an administrator calls or users change their own
+    /// password; [`Error::No`] for an invalid change. [`Error::kind`] tells whether it may have
+    /// been made.
     pub fn change_user(&self, change: Change) -> Result<(), Error> {
         match self.execute(Op::ChangeUsers(change))? {
             Reply::Done => Ok(()),

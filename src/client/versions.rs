@@ -1,4 +1,4 @@
-//! Operations on one key that are transactions with one step.
+//! Key operations built on transactions: versions, TTLs, counters and range deletes.
 
 use bytes::Bytes;
 
@@ -7,19 +7,17 @@ use super::error::Error;
 use super::txn::{end_of, only};
 use crate::kv::{Condition, Expiry, Life, Outcome, Scan, Step, Versioned};
 
-/// What became of a put on a condition.
+/// The outcome of a conditional put.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PutOutcome {
     /// The value is set. The key has this version now.
     Put(u64),
-    /// The key did not have the expected version, and was not changed. This is what it has; `None`:
-    /// it is missing.
+    /// The version did not match. Holds the unchanged value; `None` if the key is missing.
     OtherVersion(Option<Versioned>),
 }
 
 impl Clerk {
-    /// Reads a value with its version, its revisions and how long it stays; `None` if the key is
-    /// missing. Linearizable.
+    /// Reads a value with its version, revisions and expiry; `None` if missing. Linearizable.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -30,8 +28,8 @@ impl Clerk {
         }
     }
 
-    /// Sets a value that stays for a time ([`Duration`](std::time::Duration)), or as long as a
-    /// lease ([`Lease::id`](super::Lease::id)). Returns the key's new version.
+    /// Sets a value with a TTL ([`Duration`](std::time::Duration)) or a lease
+    /// ([`Lease::id`](super::Lease::id)). Returns the key's new version.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the value may have been set.
@@ -74,8 +72,7 @@ impl Clerk {
         self.put_if_with(key, value, version, Life::UntilDeleted)
     }
 
-    /// Sets a value if the key has this version, as [`put_if`](Self::put_if), and how long the key
-    /// stays.
+    /// Like [`put_if`](Self::put_if), with a TTL or a lease.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the value may have been set.
@@ -99,8 +96,7 @@ impl Clerk {
     /// Adds to a value that is a decimal integer, and returns the sum. A missing key counts as 0.
     ///
     /// # Errors
-    /// Any [`Error`]. [`Error::No`] if the value is no integer of 64 bits, or the sum is none: then
-    /// nothing was changed.
+    /// Any [`Error`]. [`Error::No`], with nothing changed, if the value or the sum is not an `i64`.
     pub fn add(&self, key: impl AsRef<[u8]>, amount: i64) -> Result<i64, Error> {
         match only(self.txn().add(key, amount).commit()?)? {
             Outcome::Sum(sum) => Ok(sum),
@@ -108,8 +104,7 @@ impl Clerk {
         }
     }
 
-    /// Changes how long a key stays from now on: for a time, as long as a lease, or
-    /// ([`Life::UntilDeleted`]) until somebody deletes it. Returns whether the key is there.
+    /// Sets a key's TTL or lease; [`Life::UntilDeleted`] clears it. Returns whether the key exists.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether it may have been changed.
@@ -121,7 +116,7 @@ impl Clerk {
         }
     }
 
-    /// How long a key stays; `None` if the key is missing. Linearizable.
+    /// Reads a key's expiry; `None` if the key is missing. Linearizable.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -138,7 +133,7 @@ impl Clerk {
         }
     }
 
-    /// Removes all keys that begin with the prefix, and returns how many these were.
+    /// Removes all keys that begin with the prefix, and returns their number.
     ///
     /// # Errors
     /// As for [`delete_range`](Self::delete_range).
@@ -148,8 +143,8 @@ impl Clerk {
         self.delete_range(start, end)
     }
 
-    /// Removes the keys from `start` (inclusive) to `end` (exclusive), and returns how many these
-    /// were. They are removed at one moment if they are not more than
+    /// Removes the keys from `start` (inclusive) to `end` (exclusive), and returns their number.
+    /// They are removed atomically if they are not more than
     /// [`MAX_DELETED`](crate::kv::MAX_DELETED); more are removed in several transactions.
     ///
     /// # Errors
@@ -165,9 +160,8 @@ impl Clerk {
         }
     }
 
-    /// Removes the first keys from `start` (inclusive) to `end` (exclusive), at one moment and at
-    /// most [`MAX_DELETED`](crate::kv::MAX_DELETED). Returns how many these were, and whether there
-    /// are more.
+    /// Removes the first keys from `start` (inclusive) to `end` (exclusive), atomically and at most
+    /// [`MAX_DELETED`](crate::kv::MAX_DELETED). Returns their number, and whether there are more.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the keys may have been removed.

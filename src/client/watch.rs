@@ -1,8 +1,7 @@
-//! Watching: an iterator over what changes.
+//! Watches, as an iterator over changes.
 //!
-//! The watcher asks one question after the other, each with the place where the last answer ended.
-//! A server answers when there is something to tell, or when the time of the question is up. So
-//! nothing is lost with a server: the next one goes on from the same place.
+//! The watcher long-polls from the position at which the last response ended. Servers keep no state
+//! between polls, so any server can take over without losing a change.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,15 +16,13 @@ use crate::kv::{Change, Changes, Position, Reply, Revision, Transaction, Watch};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 
-/// How long one question may wait for its answer. If nothing has changed by then, the next question
-/// goes to the next server: this one may be cut off from the others, and never hear of a change.
+/// The timeout of a poll. After an empty one the watcher moves on: the server may be partitioned.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a question waits at least. In less time than a round trip takes, no answer would ever
-/// arrive.
+/// The minimum timeout of a poll, which must allow for a round trip.
 const SHORTEST: Duration = Duration::from_millis(50);
 
-/// How long the watcher waits after it has asked all servers in vain.
+/// The backoff after all servers have failed.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// All changes of one revision: those of one transaction.
@@ -37,51 +34,47 @@ pub struct Changeset {
     pub changes: Vec<Change>,
 }
 
-/// What changes in a range of keys, one revision after the other: each change once, in order, from
-/// whichever server is there. Made by [`Clerk::watch`].
+/// Yields each change in a key range once, in revision order; see [`Clerk::watch`].
 ///
 /// The iterator blocks until something changes, and ends when it is [stopped](WatchStop).
 pub struct Watcher {
     shared: Arc<SharedClerk>,
     watch: Watch,
-    /// Whether the watcher still has to find out which revision "now" is.
+    /// Whether the start revision still has to be read.
     from_now: bool,
-    /// Why that failed when the watcher was made.
+    /// Why that failed when the watcher was created.
     not_begun: Option<Error>,
-    /// Whole revisions that have not been handed out.
+    /// Complete revisions that have not been returned yet.
     ready: VecDeque<Changeset>,
     /// The changes of a revision of which more are to come.
     incomplete: Vec<Change>,
-    /// The server to ask, by its place among the known ones.
+    /// The index of the server to poll.
     server: usize,
     silence: Silence,
     epoch: Arc<AtomicU64>,
     stop: Stop,
 }
 
-/// What a watcher knows of the servers since one has answered it. It may be asked for changes a
-/// little at a time, and in each of these times hear nothing.
+/// The failures since the last successful poll. They add up across short calls.
 #[derive(Default)]
 struct Silence {
-    /// The last word of each server.
+    /// The last failure at each server.
     asked: Vec<LastWord>,
     attempts: usize,
     /// How long the attempts have taken together.
     waited: Duration,
 }
 
-/// Why a watcher has no change to hand out.
+/// Why a watcher returned no change.
 #[derive(Debug)]
 pub enum Ended {
-    /// No change was heard of within the given time. The watcher can go on.
+    /// The timeout passed without a change. The watcher remains usable.
     Quiet,
     /// The watcher was [stopped](WatchStop).
     Stopped,
-    /// [`Error::Forgotten`] if changes that were asked for are not known any more,
-    /// [`Error::Denied`] if the user may not read the keys; other errors if no server has answered
-    /// for [`Options::deadline`](super::Options::deadline), or if the calls
-    /// of the Clerk are [cancelled](super::Canceller::cancel). After the latter ones the watcher
-    /// can go on, and has missed nothing.
+    /// [`Error::Forgotten`] if the history was compacted, [`Error::Denied`] without read
+    /// permission. After a [deadline](super::Options::deadline) without an answer, or a
+    /// [cancellation](super::Canceller::cancel), the watcher remains usable and misses nothing.
     Failed(Error),
 }
 
@@ -92,18 +85,17 @@ pub struct WatchStop {
 }
 
 impl WatchStop {
-    /// Ends the watcher, within a twentieth of a second.
+    /// Ends the watcher, within 50 ms.
     pub fn stop(&self) {
         self.epoch.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 impl Clerk {
-    /// Watches keys. With the revision 0 the watcher begins with the first change after this call;
-    /// with another one, with the changes of that revision.
+    /// Watches keys from a revision. Revision 0 starts with the first change after this call.
     ///
-    /// To find out which revision the present one is, the call asks the cluster. If that fails, the
-    /// watcher first returns the error, and then begins with the first change after that.
+    /// For that, the call reads the current revision. If the read fails, the watcher first returns
+    /// the error, then starts with the first change after that.
     ///
     /// ```
     /// use raftkv::kv::{Changed, Watch};
@@ -164,7 +156,7 @@ impl Watcher {
         WatchStop { epoch }
     }
 
-    /// Where another watcher has to begin to see what this one has not handed out yet.
+    /// The revision from which another watcher can resume.
     pub fn position(&self) -> Revision {
         let ready = self.ready.front().map(|first| first.revision);
         let incomplete = self.incomplete.first().map(|first| first.revision);
@@ -229,7 +221,7 @@ impl Watcher {
         }
     }
 
-    /// Finds out what "now" is. The cluster has executed all that anybody was told of before.
+    /// Starts after the current revision, which covers every acknowledged write.
     fn begin_now(&mut self) -> Result<(), Error> {
         let query = crate::kv::Query::Transact(Transaction::default());
         match self.shared.query(query.to_bytes()) {
@@ -243,7 +235,7 @@ impl Watcher {
         }
     }
 
-    /// Asks one server what has changed.
+    /// Polls one server.
     fn ask(&mut self, timeout: Duration, stop: &Stop) -> Result<(), Refusal> {
         let (address, known) = {
             let state = self.shared.state.lock();
@@ -332,8 +324,7 @@ impl Watcher {
         }
     }
 
-    /// After this word of a server, asks another one from now on; if all have refused, after a
-    /// pause. Returns whether all have.
+    /// Records a failure and moves to the next server. Backs off and returns true if all failed.
     fn go_to_next(&mut self, word: LastWord) -> bool {
         self.server += 1;
         let Silence {
@@ -351,7 +342,7 @@ impl Watcher {
     }
 }
 
-/// Why a question has no answer.
+/// Why a poll failed.
 enum Refusal {
     /// No server would answer it.
     Final(Error),

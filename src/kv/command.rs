@@ -56,17 +56,16 @@ pub enum CommandOf<B> {
         /// The operation to execute.
         op: OpOf<B>,
     },
-    /// Puts a level in force: from now on commands of this level may enter the log. The leader
-    /// proposes it when every member can execute them. A lower level than the present one changes
-    /// nothing.
+    /// Raises the cluster version; never lowers it. The leader proposes it when all members support
+    /// the new one.
     Raise {
-        /// The level.
+        /// The new cluster version.
         level: u32,
     },
-    /// Removes keys and leases whose time is over. The leader proposes it when there are any.
+    /// Deletes expired keys and leases. The leader proposes it when there are any.
     Expire,
-    /// Adds the first user, an administrator, if there are no users; else it changes nothing. A
-    /// node proposes it that was started with the administrator's password.
+    /// Adds the first administrator, unless a user exists. Proposed by a node that was started with
+    /// the administrator's password.
     Begin {
         /// The user's name.
         name: String,
@@ -91,7 +90,7 @@ pub enum OpOf<B> {
         /// The value to set.
         value: B,
     },
-    /// Adds to the end of a value; a missing key counts as empty.
+    /// Appends to a value; a missing key counts as empty.
     Append {
         /// The key whose value grows.
         key: B,
@@ -103,22 +102,22 @@ pub enum OpOf<B> {
         /// The key to remove.
         key: B,
     },
-    /// Sets the value of a key if the present value is the expected one (compare-and-swap).
+    /// Sets the value of a key if the current value is the expected one (compare-and-swap).
     Cas {
         /// The key to set.
         key: B,
         /// The value that must be present; `None`: the key must be missing.
         expected: Option<B>,
-        /// The value to set if the present value is the expected one.
+        /// The value to set if the current value is the expected one.
         value: B,
     },
-    /// Checks conditions and takes steps, on any keys, at one moment. From level 2 on.
+    /// An atomic transaction over any keys. Needs cluster version 2.
     Transact(TransactionOf<B>),
-    /// Changes the users. From level 2 on.
+    /// Changes the user table. Needs cluster version 2.
     ChangeUsers(users::Change),
 }
 
-/// A question about the state. It changes nothing, and is answered without an entry in the log.
+/// A read-only request, answered without a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// Reads the value of a key, linearizably.
@@ -134,7 +133,7 @@ pub enum Query {
     Leases {
         /// The lowest id to list.
         from: LeaseId,
-        /// How many to list at the most; 0: as many as the server allows.
+        /// How many to list at most; 0: as many as the server allows.
         limit: u32,
     },
     /// Lists the keys of a lease, in order.
@@ -146,19 +145,18 @@ pub enum Query {
     },
     /// Asks how much the store holds.
     Size,
-    /// Lists the users and their rights: all for administrators, and only himself for any other
-    /// user.
+    /// Lists users with their permissions: all for an administrator, otherwise only the caller.
     Users,
 }
 
-/// What is known of a lease.
+/// The state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     /// Its id.
     pub id: LeaseId,
-    /// How long it lasts without being renewed, in milliseconds.
+    /// The granted TTL, in milliseconds.
     pub ttl_ms: u64,
-    /// How long it lasts from now on, if nobody renews it, in milliseconds.
+    /// The remaining TTL, in milliseconds.
     pub left_ms: u64,
     /// How many keys it has.
     pub keys: u64,
@@ -192,15 +190,14 @@ pub enum Reply {
     /// too large. The client may send the command again when it has the answer to a lower sequence
     /// number.
     TooManyInFlight,
-    /// Not executed, because the command breaks a limit or is malformed. The sentence says what is
+    /// Not executed, because the command breaks a limit or is malformed. The message says what is
     /// wrong, such as which limit was exceeded and by how much.
     Refused(String),
     /// The reply to a transaction.
     Transacted(Transacted),
-    /// The reply to a transaction that was given up, so that it has changed nothing: which step
-    /// failed, from 1 on, and why.
+    /// The transaction was rolled back.
     Failed {
-        /// The step.
+        /// The step that failed, counted from 1.
         step: u32,
         /// Why it failed.
         failure: Failure,
@@ -209,11 +206,10 @@ pub enum Reply {
     Leases(Vec<Lease>),
     /// The reply to a [`Watch`](super::Watch): what has changed.
     Changes(Changes),
-    /// The reply to a [`Watch`](super::Watch) that asks for changes which are forgotten: what is
-    /// still known begins with this revision.
+    /// The history that a [`Watch`](super::Watch) needs was compacted. Holds the oldest revision
+    /// left.
     Forgotten(Revision),
-    /// Not answered, because what was asked for is known from level 2 on, and that is not in force
-    /// yet: some node may run an older version. The client may ask again later.
+    /// Not executed: the request needs a higher cluster version. The client may retry later.
     NotYet,
     /// The reply to [`Query::Size`].
     Size {
@@ -222,7 +218,7 @@ pub enum Reply {
         /// How many bytes all keys and values have together.
         bytes: u64,
     },
-    /// Not done, because who asks has no right to it. The sentence says which right is missing.
+    /// Not executed: the principal lacks the permission that the text names.
     Denied(String),
     /// The reply to [`Query::Users`]. The word `set` replaces each password hash, because a client
     /// that had the hash could try out passwords without asking a node.
@@ -247,7 +243,7 @@ impl<'a> CommandOf<&'a [u8]> {
 }
 
 impl Query {
-    /// Whether the query asks for what is known from level 2 on.
+    /// Whether the query needs cluster version 2.
     pub(super) fn needs_level_2(&self) -> bool {
         !matches!(self, Self::Get { .. } | Self::Scan(_))
     }

@@ -1,13 +1,10 @@
-//! What ends by itself: keys with a time to live, and leases with their keys.
+//! Key TTLs and leases, ordered by expiry.
 //!
-//! Times are cluster time. A lease of *n* milliseconds is over when cluster time is more than *n*
-//! past its grant. At exactly *n*, almost a millisecond may be missing, because times are cut to
-//! milliseconds.
+//! Times are cluster time, truncated to milliseconds. So a TTL of *n* ms expires only when more
+//! than *n* have passed.
 //!
-//! Nothing is removed at the moment when its time is over. The next command that removes what is
-//! over does it, so all replicas remove it at the same revision, and until then everybody sees it.
-//! The order of the times is kept, so to find what is over costs as much as there is to remove,
-//! however much there is that goes on.
+//! An expired key stays visible until a logged command deletes it, so that all replicas delete it
+//! at the same revision. Finding expired entries costs time in proportion to their number.
 
 use std::sync::Arc;
 
@@ -22,16 +19,16 @@ use crate::users::UserId;
 /// A lease, and the keys that end with it.
 #[derive(Clone, Debug)]
 pub(super) struct Lease {
-    /// How long the lease lasts without being renewed.
+    /// The granted TTL, in milliseconds.
     pub ttl_ms: u64,
-    /// When it is over.
+    /// When it expires.
     pub ends_ms: u64,
     pub keys: OrdSet<Key>,
-    /// The user who made it; 0: nobody in particular.
+    /// The user who granted it; 0 if it has no owner.
     pub owner: UserId,
 }
 
-/// Something that is over.
+/// An expired key or lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Key(Key),
@@ -51,7 +48,7 @@ pub(super) struct Deadlines {
 }
 
 impl Deadlines {
-    /// The first moment at which something is over, if anything will be.
+    /// The earliest time at which something has expired.
     pub fn first(&self) -> Option<u64> {
         let key = self.keys_by_end.get_min().map(|(end, _)| *end);
         let lease = self.leases_by_end.get_min().map(|(end, _)| *end);
@@ -59,7 +56,7 @@ impl Deadlines {
         end.checked_add(1)
     }
 
-    /// Something that is over at `now_ms`: the keys first.
+    /// A key or else a lease that has expired at `now_ms`.
     pub fn due(&self, now_ms: u64) -> Option<Due> {
         let key = self.keys_by_end.get_min();
         let key = key.filter(|(end, _)| *end < now_ms);
@@ -69,7 +66,7 @@ impl Deadlines {
             .or(lease.map(|(_, id)| Due::Lease(*id)))
     }
 
-    /// Notes until when a key stays, in place of what was noted of it before.
+    /// Updates the indexes for a key whose expiry changes.
     pub fn moved(&mut self, key: &[u8], from: Until, to: Until) {
         if from == to {
             return;
@@ -124,7 +121,7 @@ impl Deadlines {
         }
     }
 
-    /// Has the lease last for its whole time from `now_ms` on, and returns that time.
+    /// Restarts the TTL of a lease, and returns that TTL.
     pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> Result<u64, Failure> {
         let lease = self.leases.get_mut(&id).ok_or(Failure::NoLease(id))?;
         let lease = Arc::make_mut(lease);
@@ -164,13 +161,13 @@ impl Deadlines {
         self.leases.len()
     }
 
-    /// How many keys have a time of their own.
+    /// How many keys have a TTL.
     pub fn keys(&self) -> usize {
         self.keys_by_end.len()
     }
 
-    /// Adds id, time to live and end of each lease. Its keys are left out: their stamps name the
-    /// lease, and are in the digest already.
+    /// Adds id, TTL and end of each lease. Its keys are left out: their stamps name the lease, and
+    /// are in the digest already.
     pub fn digest(&self, digest: &mut Digest) {
         digest.number(self.leases.len() as u64);
         for (id, lease) in self.leases_from(0) {

@@ -6,21 +6,20 @@
 //! without rounding more than once.
 //!
 //! Redis, whose `INCRBYFLOAT` this serves, adds floats of 80 bits, which Rust does not have, and
-//! shows up to 17 digits behind the point, too.
+//! shows up to 17 digits after the point, too.
 
 use super::transaction::Failure;
 
-/// How many digits a number has behind the point.
+/// How many digits a number has after the point.
 const DIGITS: i64 = 17;
 
-/// How many bytes the text of a number has at the most, as in Redis. The longest sum has about 330.
+/// How many bytes the text of a number has at most, as in Redis. The longest sum has about 330.
 pub const LONGEST: usize = (5 << 10) - 1;
 
 /// The sum of two numbers.
 ///
 /// # Errors
-/// [`Failure::NotADecimal`] if one of them is no number, and [`Failure::Infinite`] if the sum is
-/// none.
+/// [`Failure::NotADecimal`] for an invalid operand, [`Failure::Infinite`] for an infinite sum.
 pub fn add(left: &[u8], right: &[u8]) -> Result<String, Failure> {
     let (left, left_float) = read(left).ok_or(Failure::NotADecimal)?;
     let (right, right_float) = read(right).ok_or(Failure::NotADecimal)?;
@@ -36,7 +35,7 @@ pub fn add(left: &[u8], right: &[u8]) -> Result<String, Failure> {
     }
 }
 
-/// The number that a text is: in units of 10^-17, if it has a place there, and as a float.
+/// Parses a number, in units of 10^-17 if it fits, and as a float.
 fn read(text: &[u8]) -> Option<(Option<i128>, f64)> {
     if text.len() > LONGEST {
         return None;
@@ -88,7 +87,7 @@ fn show(number: i128) -> String {
     trimmed(format!("{sign}{whole}.{fraction:017}"))
 }
 
-/// Without zeros at the end, and without a point that nothing follows.
+/// Strips trailing zeros and a trailing point.
 fn trimmed(text: String) -> String {
     let text = text.trim_end_matches('0').trim_end_matches('.');
     if text == "-0" {

@@ -1,5 +1,5 @@
-//! Commands and queries in a few words, for the log of operators. Of a key only the beginning is
-//! told, and of a value nothing: logs are read by more people than the store.
+//! Short descriptions of requests for the slow log. They truncate keys and omit values, because
+//! more people can read logs than the store.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use super::command::{CommandOf, OpOf, Query};
 use super::transaction::{StepOf, TransactionOf};
 use crate::users::By;
 
-/// How many bytes of a key are told.
+/// How many bytes of a key are shown.
 const SHOWN: usize = 40;
 
 /// What a command does: `put "user:17"`.
@@ -31,7 +31,7 @@ pub(super) fn query(bytes: &[u8]) -> String {
     }
 }
 
-/// What is asked, without who asks.
+/// Strips the principal header.
 fn unsigned(bytes: &[u8]) -> &[u8] {
     By::read(bytes).map_or(bytes, |(_, asked)| asked)
 }

@@ -1,8 +1,8 @@
 //! A hash that is the same on every machine and in every build: FNV-1a with 64 bits.
 //!
 //! It works byte by byte, so the result cannot depend on how a value is cut into pieces. Replicas
-//! compare digests to notice that their states differ by accident. It is no protection against
-//! somebody who constructs a collision.
+//! compare digests to notice that their states differ by accident. It is no protection against an
+//! attacker who constructs a collision.
 
 #[derive(Clone, Debug)]
 pub struct Digest(u64);

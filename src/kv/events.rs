@@ -1,8 +1,7 @@
-//! Watches: questions about what has changed, and their answers.
+//! Answers watches from the [history](super::history).
 //!
-//! A watch is a question that waits for its answer. The answer says where to go on, and the next
-//! question may go to another node: every node has the same [history](super::history), so nothing
-//! is missed and nothing comes twice.
+//! A response says where to resume. All replicas have the same history, so the next request may go
+//! to any node without missing or repeating a change.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,23 +17,22 @@ use crate::users::prefix_end;
 use crate::users::{By, Users};
 use crate::wire::codec::{self, DecodeError};
 
-/// How many bytes an answer has at the most, if the question does not ask for less. An answer
-/// always has its first change, however large that is.
+/// The size limit of a response, in bytes. The first change is included whatever its size.
 const MAX_BYTES: usize = 1 << 20;
 
 /// What a change counts for in an answer besides its key and values, in bytes.
 const CHANGE_OVERHEAD: usize = 64;
 
-/// A question about what has changed in a range of keys.
+/// A request for the changes in a key range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
     /// The first key of the range, inclusive. Empty: from the first key of all.
     pub start: Bytes,
     /// The end of the range, exclusive. `None`: to the last key of all.
     pub end: Option<Bytes>,
-    /// From where on.
+    /// Where to start.
     pub from: Position,
-    /// Which values to tell.
+    /// Which values to return.
     pub values: Values,
     /// How many bytes of keys and values the answer may have; 0: as many as the server allows. An
     /// answer always has its first change.
@@ -52,24 +50,22 @@ pub enum Values {
     NewAndPrevious,
 }
 
-/// A place in the history of the store: before the changes of a revision, or between them.
+/// A position in the history: before a revision, or between two of its changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// The revision.
     pub revision: Revision,
-    /// How many changes of that revision lie before this place, those of other keys included. It is
-    /// 0 but for transactions that are too large for one answer.
+    /// How many changes of the revision to skip, counting all keys. Nonzero only within a
+    /// transaction that is too large for one response.
     pub skip: u64,
 }
 
 /// The answer to a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
-    /// The changes, in the order in which they were made. None if the time of the question was over
-    /// before there was any.
+    /// The changes in order; empty if the request timed out.
     pub changes: Vec<Change>,
-    /// Where to go on. If [`skip`](Position::skip) is not 0, more changes of the last revision are
-    /// to come.
+    /// Where to resume. A nonzero [`skip`](Position::skip) means the last revision is incomplete.
     pub next: Position,
 }
 
@@ -82,25 +78,25 @@ pub struct Change {
     pub revision: Revision,
     /// The key.
     pub key: Bytes,
-    /// What has become of it.
+    /// The key's state after the change.
     pub now: Changed,
-    /// The value before the change, if the question asks for it; `None` if there was none.
+    /// The previous value, if it was requested and the key existed.
     pub previous: Option<Bytes>,
 }
 
-/// What has become of a key.
+/// The key's state after the change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changed {
     /// It has a new value.
     Put {
         /// The value.
         value: Bytes,
-        /// The key's [version](super::Versioned::version): 1 if it was made by this change.
+        /// The key's [version](super::Versioned::version): 1 if it was created by this change.
         version: u64,
     },
     /// It was deleted.
     Deleted,
-    /// It was removed because its time, or that of its lease, was over.
+    /// Its TTL or its lease expired.
     Expired,
 }
 
@@ -115,7 +111,7 @@ impl Watch {
     /// Watches one key, from `revision` on.
     pub fn key(key: impl Into<Bytes>, revision: Revision) -> Self {
         let key = key.into();
-        // No key lies between this one and the same with a zero behind it.
+        // A key's immediate successor is the key plus a zero byte.
         let end = [&key[..], b"\0"].concat();
         Self::range(key, Some(end.into()), revision)
     }
@@ -138,15 +134,15 @@ impl Watch {
         }
     }
 
-    /// Encodes the question, to be sent to a server.
+    /// Encodes the request, to be sent to a server.
     pub fn to_bytes(&self) -> Bytes {
         codec::to_bytes(self)
     }
 
-    /// Decodes a question.
+    /// Decodes a request.
     ///
     /// # Errors
-    /// [`DecodeError`] if the bytes are not exactly one question.
+    /// [`DecodeError`] if the bytes are not exactly one request.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes)
     }
@@ -163,9 +159,9 @@ pub struct Events {
     last: Revision,
     /// Revision minus log index: the node passes in log indexes.
     offset: u64,
-    /// Who may be told of them.
+    /// For authorization.
     users: Users,
-    /// `None` at level 1.
+    /// `None` at cluster version 1.
     history: Option<History>,
 }
 
@@ -184,7 +180,7 @@ impl Events {
         }
     }
 
-    /// Nothing that the question is about has happened.
+    /// An empty response that advances the position.
     fn nothing_for(&self, watch: &Watch) -> Changes {
         Changes {
             changes: Vec::new(),
@@ -192,8 +188,7 @@ impl Events {
         }
     }
 
-    /// The answer to a question; `None` if nothing that it is about has happened. If the question
-    /// has waited, nothing has happened up to the log index `looked`.
+    /// Answers a watch; `None` if no change matches. None matched up to the log index `looked`.
     fn answer_watch(&self, watch: &Watch, looked: Option<Revision>) -> Option<Reply> {
         let Some(history) = &self.history else {
             return Some(Reply::NotYet);
@@ -241,7 +236,7 @@ impl machine::Events<Reply> for Events {
 
     fn names((_, watch): &(By, Watch)) -> Names {
         let (start, end) = (watch.start.clone(), watch.end.clone());
-        // No key lies between this one and the same with a zero behind it.
+        // A key's immediate successor is the key plus a zero byte.
         let is_one = |end: &Bytes| end.strip_suffix(b"\0") == Some(&*start);
         match end.as_ref().is_some_and(is_one) {
             true => Names::One(start),
@@ -259,7 +254,7 @@ impl machine::Events<Reply> for Events {
         history.forgotten() <= revision
     }
 
-    /// Who may not be told is told that, also if he might when he began to wait.
+    /// Authorizes each time: the permission may have been revoked while the request waited.
     fn answer(&self, (by, watch): &(By, Watch), looked: Option<Revision>) -> Option<Reply> {
         match rights::watch(&self.users, *by, watch) {
             Ok(()) => self.answer_watch(watch, looked),

@@ -1,9 +1,7 @@
-//! The latest changes of the store, for those who watch it.
+//! The recent changes, kept for watches.
 //!
-//! The history is a part of the replicated state: every replica has the same changes, also after a
-//! snapshot or a restart. So a client that watches may ask any node, one after the other. It misses
-//! nothing and sees nothing twice. The history is bounded in bytes: the changes of the lowest
-//! revision are forgotten first, always all of them.
+//! The history is replicated state and survives snapshots and restarts, so a watcher can switch
+//! nodes freely. It is bounded in bytes: the oldest revisions are compacted first, each as a whole.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -20,12 +18,10 @@ use block::Block;
 
 mod block;
 
-/// The weight of a change without its key and values, in bytes. It is about what a change takes in
-/// memory. A part of level 2: another value needs another level.
+/// The approximate memory overhead of a change, in bytes. Changing it needs a new cluster version.
 const EVENT_OVERHEAD: usize = 128;
 
-/// If the changes of one transaction weigh more, only one of each key is kept. A part of level
-/// 2, too.
+/// A heavier transaction keeps one change per key. Changing this needs a new cluster version.
 const HEAVY: usize = 4 << 20;
 
 /// A change of less weight is small. Small changes fill a block, so the next block gets memory for
@@ -43,13 +39,13 @@ pub(super) struct Event<'a> {
     pub previous: Option<ValueRef<'a>>,
 }
 
-/// What a key has after a change.
+/// The key's state after the change.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Now<'a> {
     Value(ValueRef<'a>),
     /// It was removed by a command.
     Deleted,
-    /// It was removed because its time, or that of its lease, was over.
+    /// Its TTL or its lease expired.
     Expired,
 }
 
@@ -59,7 +55,7 @@ pub(super) struct History {
     /// A change goes into the last block. If a clone of the history shares that block, the change
     /// goes into a new block, because the clone must not see later changes.
     blocks: Vector<Arc<Block>>,
-    /// How many changes of the first block are forgotten.
+    /// How many changes of the first block are compacted.
     start: usize,
     /// How many changes there are.
     len: usize,
@@ -81,7 +77,7 @@ impl History {
         }
     }
 
-    /// The last revision whose changes are not in the history any more.
+    /// The last compacted revision.
     pub fn forgotten(&self) -> Revision {
         self.forgotten
     }
@@ -120,11 +116,9 @@ impl History {
         self.blocks.push_back(Arc::new(block));
     }
 
-    /// Called when the transaction of this revision is done; `before` is the weight of all changes
-    /// before it. If its changes are heavy, leaves one of each key: from the value before the
-    /// transaction to the one behind it. Together they can be more than the whole store: snapshots
-    /// have each change with its whole value, and a transaction can append a byte to a large value
-    /// thousands of times.
+    /// Coalesces the changes of a heavy transaction to one per key. `before` is the history's
+    /// weight before it. Otherwise thousands of appends to a large value could outgrow the store,
+    /// because snapshots hold each change with its whole value.
     pub fn settle(&mut self, revision: Revision, before: usize) {
         if self.bytes - before <= HEAVY {
             return;
@@ -159,14 +153,12 @@ impl History {
         changed.for_each(|event| self.push(event));
     }
 
-    /// Forgets the earliest revisions until the rest takes up no more than `max_bytes`. Called
-    /// after each command, so a revision is complete when it is forgotten.
+    /// Compacts the oldest revisions until the rest fits `max_bytes`. Called between commands.
     ///
-    /// The last revision stays, however large it is. If it was forgotten as soon as it was made,
-    /// nobody who watches could have asked for it in time, and all of them would have to begin
-    /// anew, whichever keys they watch.
+    /// The last revision stays whatever its size. Otherwise no watcher could read it in time, and
+    /// all of them would have to restart, whichever keys they watch.
     pub fn trim(&mut self, max_bytes: usize) {
-        // All changes of a revision are forgotten together: a client that watches must not get one
+        // All changes of a revision are compacted together: a client that watches must not get one
         // half of a transaction.
         while let Some(block) = self.blocks.front()
             && let Some(first) = block.heads().get(self.start).copied()

@@ -1,4 +1,4 @@
-//! The levels of the store: what the log says that all replicas can execute.
+//! Cluster versions (*levels* in the API): which commands all replicas can execute.
 
 use super::maintenance;
 use crate::users::By;
@@ -13,12 +13,11 @@ pub(super) const DETAILED: u32 = 2;
 /// Also forks and checkpoints.
 pub(super) const MAINTENANCE: u32 = 3;
 
-/// The newest level that this version knows.
+/// The highest cluster version that this release supports.
 pub(super) const NEWEST: u32 = MAINTENANCE;
 
-/// The lowest level at which all replicas can execute this command. Every command is asked for it,
-/// so this reads no more of the command than it has to: the numbers of the variants
-/// ([`CommandOf`](super::CommandOf), [`OpOf`](super::OpOf)), which never change.
+/// The cluster version that a command needs. This is on the hot path, so it decodes only the
+/// variant numbers of [`CommandOf`](super::CommandOf) and [`OpOf`](super::OpOf), which are stable.
 pub(super) fn of(command: &[u8]) -> u32 {
     match By::read(command) {
         Ok((By::Nobody, command)) => of_anonymous(command),

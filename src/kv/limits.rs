@@ -49,9 +49,8 @@ pub struct Limits {
     /// How many bytes of keys and values one page of a scan may have. A page of one item may be
     /// larger.
     pub max_scan_bytes: usize,
-    /// How many bytes of the latest changes are kept for those who watch. A change counts with its
-    /// key, the value before and after it, and 128 bytes. The changes of the last revision are kept
-    /// however many they are.
+    /// The size of the watch history, in bytes. A change counts its key, both values and 128 bytes.
+    /// The last revision is kept whatever its size.
     pub history_bytes: usize,
 }
 
@@ -211,7 +210,7 @@ impl Limits {
     /// command that cannot be applied.
     ///
     /// # Errors
-    /// A sentence for the person who sent the command.
+    /// A message for the client.
     pub(super) fn admit<'a>(&self, bytes: &'a [u8]) -> Result<(By, CommandOf<&'a [u8]>), String> {
         let (by, bytes) = By::read(bytes)?;
         let command = CommandOf::decode(bytes)

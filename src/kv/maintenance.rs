@@ -1,4 +1,4 @@
-//! The commands of level 3, which concern the store as a whole: forks and checkpoints.
+//! The commands of cluster version 3, which concern the store as a whole: forks and checkpoints.
 //!
 //! # Forks
 //!
@@ -53,12 +53,12 @@ impl Maintenance {
     }
 }
 
-/// The state that level 3 adds.
+/// The state that cluster version 3 adds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MaintenanceState {
     /// Revision minus log index; 0 until the first fork.
     pub offset: u64,
-    /// The cluster time of the last checkpoint, or of the raise to level 3.
+    /// The cluster time of the last checkpoint, or of the raise to cluster version 3.
     pub checkpoint_ms: u64,
 }
 

@@ -1,18 +1,16 @@
 //! The key/value state machine.
 //!
-//! [`Kv`] is the state machine. It has three parts: [`Limits`] checks commands before they enter
-//! the log, `sessions` makes sure that a repeated command is executed once, and `store` holds the
-//! keys and values, and what is known of them.
+//! [`Kv`] has three parts: [`Limits`] validates commands before they enter the log, `sessions`
+//! deduplicates retries, and `store` holds the keys with their values and metadata.
 //!
-//! A command is one of five plain operations ([`Op`]) or a [`Transaction`] of many steps. Keys and
-//! leases end by themselves (`deadlines`), on cluster time: the leader proposes a command that
-//! removes what is over. Every change is kept for a while (`history`) for those who [`Watch`].
+//! A command is a plain operation ([`Op`]) or a [`Transaction`]. Keys and leases expire by cluster
+//! time (`expiry`), through a command that the leader proposes. Recent changes are kept (`history`)
+//! for [`Watch`]. Permissions are checked at execution time (`authorize`).
 //!
-//! # Levels
-//! All replicas must execute a command alike, also while some of them run an older version. So the
-//! log says what is allowed: at level 1 the store is that of 0.1.0, and [`Command::Raise`] puts
-//! level 2 in force, with transactions and all that is built on them. The leader proposes it when
-//! every member can execute commands of that level. Level 3 adds the [`Maintenance`] commands.
+//! # Cluster versions
+//! Replicas must agree even during a rolling upgrade, so the log decides which commands are
+//! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, and 3
+//! adds [`Maintenance`]. The leader proposes [`Command::Raise`] when all members support a version.
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every

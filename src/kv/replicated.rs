@@ -69,7 +69,7 @@ pub struct Kv {
     sessions: Sessions,
     /// The revision and the cluster time of the last command applied; zeros if there was none.
     last: At,
-    /// `None` below level 3.
+    /// `None` below cluster version 3.
     maintenance: Option<MaintenanceState>,
     /// A setting of this replica, which counts while it leads.
     verify_interval: Option<Duration>,
@@ -113,7 +113,7 @@ impl Kv {
     }
 
     /// An empty store with the limits that an [identity](StateMachine::identity) names, such as the
-    /// one that a data folder was made with. `None` if it is not the identity of this version's
+    /// one that a data directory was made with. `None` if it is not the identity of this version's
     /// store.
     pub fn of_identity(identity: &str) -> Option<Self> {
         let mut limits = Limits::default();
@@ -351,7 +351,7 @@ impl StateMachine for Kv {
     }
 
     /// A query that is malformed or breaks a limit is answered however little `room` there is,
-    /// because the answer is one sentence.
+    /// because the answer is one message.
     fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
         let room = room.saturating_sub(REPLY_OVERHEAD);
         // A query does not pass the gate, so it may be malformed. That is the client's fault:
@@ -452,7 +452,7 @@ impl StateMachine for Kv {
     fn revision_in(reply: &[u8]) -> Option<u64> {
         match codec::decode(reply).ok()? {
             Reply::Transacted(transacted) => Some(transacted.revision),
-            // Level 1 has neither revisions nor users.
+            // Cluster version 1 has neither revisions nor users.
             Reply::NotYet => Some(0),
             _ => None,
         }
@@ -537,7 +537,7 @@ impl StateMachine for Kv {
     }
 }
 
-/// Executes an operation, if the asker has the right to it.
+/// Authorizes and executes an operation.
 fn execute(
     store: &mut Store,
     users: &mut Users,

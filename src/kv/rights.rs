@@ -1,10 +1,9 @@
-//! What an operation or a question of the store needs of the rights of who asks.
+//! The permissions that each operation and query needs.
 //!
-//! It is judged when the operation is executed, with the users as they are then: so all replicas
-//! judge alike. To read a value, be it in a condition, takes the right to read its key; to change a
-//! key, the right to write it. A range must lie within one right as a whole. A lease belongs to the
-//! user who made it: others could end it, or hang keys on it that are in his way. To end a lease
-//! takes the right to write its keys, too.
+//! They are checked at execution time, so all replicas agree. Reading a key, even in a condition,
+//! needs read permission; changing it needs write permission. A range must lie within one grant.
+//! Only a lease's owner may use it, so that others cannot revoke it or attach keys. Revoking also
+//! needs write permission on its keys.
 
 use bytes::Bytes;
 
@@ -16,18 +15,18 @@ use super::store::Store;
 use super::transaction::{Life, StepOf, TransactionOf};
 use crate::users::{By, Range, Right, Users};
 
-/// Judges what one asker wants.
+/// Authorizes the requests of one principal.
 pub(super) struct Judge<'a> {
     pub users: &'a Users,
     pub by: By,
     pub store: &'a Store,
 }
 
-/// A sentence that says why not, for who asks.
+/// The error is the reason for the denial.
 type Judged = Result<(), String>;
 
 impl Judge<'_> {
-    /// Whether the asker may do everything, so that there is nothing more to look at.
+    /// Whether the principal has full access.
     fn is_free(&self) -> bool {
         self.users.allow_all(self.by).is_ok()
     }
@@ -40,7 +39,7 @@ impl Judge<'_> {
         self.users.allow(self.by, right, Range::new(start, end))
     }
 
-    /// Judges an operation. The users themselves judge a change of them.
+    /// Authorizes an operation. `Users::change` authorizes user changes further.
     pub fn op(&self, op: &OpOf<&[u8]>) -> Judged {
         if self.is_free() {
             return Ok(());
@@ -56,7 +55,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Judges a question.
+    /// Authorizes a query.
     pub fn query(&self, query: &Query) -> Judged {
         if self.is_free() {
             return Ok(());
@@ -123,8 +122,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Judges a copy of a key, which gets the lease of the key. It is the lease from before the
-    /// transaction; one that an earlier step gives to the key is judged with that step.
+    /// A copy inherits its source's lease, so that is checked as of before the transaction. A lease
+    /// attached by an earlier step is checked with that step.
     fn lease_of(&self, key: &[u8]) -> Judged {
         match self.store.until(key) {
             Some(Until::Lease(lease)) => self.lease(lease),
@@ -132,8 +131,7 @@ impl Judge<'_> {
         }
     }
 
-    /// A lease that is not there is for the store to tell of. One that was made before there were
-    /// users is anybody's who has logged in.
+    /// The store reports a missing lease. One that predates the first user is open to all users.
     fn lease(&self, id: LeaseId) -> Judged {
         self.users.allow_any(self.by)?;
         let details = self.store.details();
@@ -146,7 +144,7 @@ impl Judge<'_> {
     }
 }
 
-/// Judges a watch.
+/// Authorizes a watch.
 pub(super) fn watch(users: &Users, by: By, watch: &Watch) -> Judged {
     let end: Option<&Bytes> = watch.end.as_ref();
     let range = Range::new(&watch.start, end.map(|end| &end[..]));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::users::prefix_end;
 
-/// The request for one page of a range of keys: which keys to read, and how many at the most.
+/// The request for one page of a range of keys: which keys to read, and how many at most.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
     /// The first key of the range, inclusive. Empty: from the first key of all.

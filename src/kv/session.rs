@@ -43,7 +43,7 @@ const REPLY_OVERHEAD: u64 = 64;
 /// `listed` is `last_used` or an earlier use.
 #[derive(Clone, Debug)]
 pub(super) struct SessionState {
-    /// The user who may use the session; 0: nobody in particular, and nodes.
+    /// The user who owns the session; 0 for anonymous clients and nodes.
     pub owner: UserId,
     /// Index and cluster time of the last command that used the session. The time until the session
     /// expires counts from this command.
@@ -81,7 +81,7 @@ pub(super) enum Admission {
 }
 
 impl SessionState {
-    /// Makes the session that the command with the index and time `at` opens for this user.
+    /// Creates the session that the command with the index and time `at` opens for this user.
     pub fn new(at: At, owner: UserId) -> Self {
         Self {
             owner,
@@ -93,7 +93,8 @@ impl SessionState {
         }
     }
 
-    /// Makes a session from a snapshot, without its replies: [`restore`](Self::restore) adds them.
+    /// Creates a session from a snapshot, without its replies: [`restore`](Self::restore) adds
+    /// them.
     pub fn restored(owner: UserId, last_used: At, lowest_unanswered: u64) -> Result<Self, String> {
         if lowest_unanswered == 0 {
             return Err("its lowest unanswered number is 0; the first number is 1".into());
@@ -107,8 +108,8 @@ impl SessionState {
     /// Adds a reply from a snapshot. The replies must come in ascending order of their numbers.
     ///
     /// # Errors
-    /// A sentence, if the reply would break an invariant or is one that no operation returns: the
-    /// snapshot is damaged or forged.
+    /// If the reply would break an invariant or is one that no operation returns: the snapshot is
+    /// damaged or forged.
     pub fn restore(&mut self, seq: u64, reply: Reply, limits: &Limits) -> Result<(), String> {
         let follows = self.replies.back().is_none_or(|(last, _)| *last < seq);
         let ahead = seq.checked_sub(self.lowest_unanswered);
@@ -162,7 +163,7 @@ impl SessionState {
     ///
     /// The number that equals the bound is executed however full the session is. Room comes free
     /// only when the bound rises, and the client raises it only after this number is answered:
-    /// refusing it would block the session for ever.
+    /// refusing it would block the session forever.
     pub fn admit(&self, seq: u64, limits: &Limits) -> Admission {
         let Some(ahead) = seq.checked_sub(self.lowest_unanswered) else {
             return Admission::Refused(Reply::AnswerDropped);
@@ -196,7 +197,7 @@ impl SessionState {
 
     /// Raises the bound to `lowest_unanswered` and drops the replies to numbers below it: the
     /// client has received these replies, or has given up waiting for them. If `lowest_unanswered`
-    /// is below the present bound, it comes from an old command that the network delayed, and
+    /// is below the current bound, it comes from an old command that the network delayed, and
     /// nothing changes.
     pub fn forget_below(&mut self, lowest_unanswered: u64) {
         self.lowest_unanswered = self.lowest_unanswered.max(lowest_unanswered);

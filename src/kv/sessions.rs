@@ -11,7 +11,7 @@
 //!   everybody else.
 //!
 //! # An expired session is removed from memory later
-//! Whether a session has expired is decided by comparing its last use with the present cluster
+//! Whether a session has expired is decided by comparing its last use with the current cluster
 //! time. It is removed from memory later, because each command removes at most `CLEARED_AT_ONCE`
 //! expired sessions: to remove 65,536 sessions in one command would delay the thread that executes
 //! it, which may be the thread that answers heartbeats.
@@ -69,7 +69,7 @@ impl Sessions {
         self.by_id.len()
     }
 
-    /// Whether the asker has a session with this id that has not expired.
+    /// Whether the principal has a session with this id that has not expired.
     fn is_open(&self, now_ms: u64, (by, id): (By, SessionId), limits: &Limits) -> bool {
         let session = self.by_id.get(&id);
         session.is_some_and(|session| {
@@ -201,7 +201,7 @@ impl Sessions {
         all.filter(move |(_, session)| !is_over(session.last_used, now_ms, ttl_ms))
     }
 
-    /// Makes an empty set of sessions with the count of duplicates that a snapshot holds.
+    /// Creates an empty set of sessions with the count of duplicates that a snapshot holds.
     /// [`restore`](Self::restore) adds the sessions.
     pub fn with_duplicates(duplicates: u64) -> Self {
         Self {
@@ -214,8 +214,8 @@ impl Sessions {
     /// sessions must come in ascending order of their ids.
     ///
     /// # Errors
-    /// A sentence, if no sequence of commands leads to this session: a damaged or forged snapshot
-    /// must not break the invariants that the rest of this file relies on.
+    /// If no sequence of commands leads to this session: a damaged or forged snapshot must not
+    /// break the invariants that the rest of this file relies on.
     pub fn restore(
         &mut self,
         id: SessionId,

@@ -6,24 +6,24 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 8 | `rkvstate` |
-//! | 4 | version of this format: 1 at level 1, as 0.1.0 writes and reads it, 2 at level 2, 3 if there are users; 4 at level 3 |
+//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3 |
 //! | 8, 8, 4 | *in version 4:* revision minus log index; cluster time of the last checkpoint; 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
 //! | | *in version 3:* the users, ascending by their ids, in the form of [`codec`] |
-//! | 8 | *from version 2 on:* the revision of the last fork, or that put level 2 in force |
+//! | 8 | *from version 2 on:* the revision of the last fork, or of the raise to cluster version 2 |
 //! | 8 | *from version 2 on:* number of leases |
-//! | 8, 8, 8 | for each lease, ascending: id, time to live, end, in milliseconds of cluster time |
-//! | 8 | *in version 3:* and the id of the user who made it; 0: nobody in particular |
+//! | 8, 8, 8 | for each lease, ascending: id, TTL, end, in milliseconds of cluster time |
+//! | 8 | *in version 3:* and the id of the user who made it; 0: no owner |
 //! | 8 | number of keys |
 //! | | for each key, ascending: |
 //! | 4, 4 | length of the key, length of the value |
-//! | 1 | *from version 2 on:* length of the stamp; 0 if the key has not changed since level 2 |
+//! | 1 | *from version 2 on:* length of the stamp; 0 if the key has not changed since cluster version 2 |
 //! | | the stamp, the key, the value |
-//! | 8 | *from version 2 on:* the last revision whose changes are forgotten |
+//! | 8 | *from version 2 on:* the last revision whose changes are compacted |
 //! | 8 | *from version 2 on:* number of later changes |
 //! | | for each change, in order: |
-//! | 8, 4, 1 | revision, length of the key, what has become of it: 0 deleted, 1 expired, 2 a value |
+//! | 8, 4, 1 | revision, length of the key, its new state: 0 deleted, 1 expired, 2 a value |
 //! | | the key; the value, if it has one: its length (4), length of the stamp (1), stamp, value |
 //! | 1 | whether there was a value before; if so, its length (4) and the value |
 //! | 8 | number of repeated operations that sessions answered, ever |
@@ -63,13 +63,13 @@ mod details;
 
 const MAGIC: [u8; 8] = *b"rkvstate";
 
-/// The version of the format at level 1.
+/// The version of the format at cluster version 1.
 const PLAIN: usize = 1;
-/// The version of the format at level 2.
+/// The version of the format at cluster version 2.
 const DETAILED: usize = 2;
 /// The version of the format if there are users.
 const WITH_USERS: usize = 3;
-/// The version of the format at level 3.
+/// The version of the format at cluster version 3.
 const WITH_MAINTENANCE: usize = 4;
 
 /// How many bytes the users can take.
@@ -78,8 +78,8 @@ const MAX_USERS_BYTES: usize = 512 << 20;
 const TOO_SHORT: &str = "it ends before all of it is there";
 
 /// The size of the buffers between the state and the stream, in bytes. It is small because the
-/// snapshot thread pauses between two writes, to leave the processor to other threads: filling one
-/// buffer must not take long.
+/// snapshot thread pauses between two writes, to leave the CPU to other threads: filling one buffer
+/// must not take long.
 const BUFFER: usize = 16 << 10;
 
 /// How many items are read before they are added to the store together; see
@@ -87,7 +87,7 @@ const BUFFER: usize = 16 << 10;
 const BATCH: usize = 4096;
 
 /// How many bytes an encoded reply has besides its value at most: a reply without a value holds at
-/// most a sentence.
+/// most a message.
 const REPLY_BESIDES_VALUE: usize = 1024;
 
 /// The state of a [`Kv`](super::Kv) at one moment. To make or clone one takes O(1).
@@ -258,7 +258,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads what level 3 puts in front of the state, and the version of the rest.
+    /// Reads what cluster version 3 puts in front of the state, and the version of the rest.
     fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
         let version = self.u32()?;
         if version != WITH_MAINTENANCE {
@@ -315,8 +315,7 @@ impl Reader<'_> {
         })
     }
 
-    /// Reads keys and values. `stamp` reads the stamp of a value, if the format has one; `noted`
-    /// hears of each key with its stamp, and may refuse it.
+    /// Reads keys and values. `stamp` reads a stamp if the format has one; `noted` validates it.
     fn store(
         &mut self,
         mut stamp: impl FnMut(&mut Self) -> io::Result<Option<Stamp>>,
@@ -415,8 +414,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads the next `len` bytes, which may be many: the memory for them grows with what is there,
-    /// and not with what the length claims.
+    /// Reads `len` bytes, allocating as they arrive, because the length is untrusted.
     fn long(&mut self, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         let mut input = self.input.by_ref().take(len as u64);

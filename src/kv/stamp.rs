@@ -1,36 +1,33 @@
-//! What the store knows of a key besides its value: how often and when it was changed, and how long
-//! it stays.
+//! Per-key metadata (a *stamp*): version, revisions and expiry.
 
 use serde::{Deserialize, Serialize};
 
 use super::digest::Digest;
 use crate::wire::codec;
 
-/// The number of a moment in the store's history: the index of the log entry that changed
-/// something, plus an offset after a restore or a recovery. There is one sequence for the whole
-/// store, and no number is ever used again.
+/// A point in the store's history: the log index of a change, plus an offset after a restore or a
+/// recovery. Revisions are store-wide and never reused.
 pub type Revision = u64;
 
-/// The id of a lease. No two leases of a cluster have the same id, however long ago the other one
-/// ended.
+/// The id of a lease. Ids are never reused.
 pub type LeaseId = u64;
 
-/// What the store knows of a key besides its value.
+/// A key's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
-    /// How often the key was changed since it was made: 1 after that.
+    /// 1 when the key is created or recreated, plus 1 for each change.
     pub version: u64,
-    /// The revision at which the key was made.
+    /// The revision that created the key.
     pub created: Revision,
     /// The revision of the last change; `created <= modified`.
     pub modified: Revision,
     pub until: Until,
 }
 
-/// How long a key stays.
+/// When the key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Until {
-    /// Somebody deletes it.
+    /// The key does not expire.
     Deleted,
     /// Cluster time reaches this moment, in milliseconds.
     Time(u64),
@@ -39,8 +36,8 @@ pub(super) enum Until {
 }
 
 impl Stamp {
-    /// How many bytes [`encode`](Self::encode) writes at the most: four numbers of nine bytes, and
-    /// the variant of `until`.
+    /// How many bytes [`encode`](Self::encode) writes at most: four numbers of nine bytes, and the
+    /// variant of `until`.
     pub const MAX_BYTES: usize = 4 * 9 + 1;
 
     /// The stamp of a key that is changed at `revision`, and that had the stamp `former` if it was
@@ -75,7 +72,7 @@ impl Stamp {
         codec::encode_into(&(self.version, self.modified, since, self.until), out)
     }
 
-    /// Reads what [`encode`](Self::encode) has written. `None` if the bytes are no stamp.
+    /// Reads what [`encode`](Self::encode) has written. `None` if the bytes are not a stamp.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (version, modified, since, until) = codec::decode(bytes).ok()?;
         Some(Self {

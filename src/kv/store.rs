@@ -1,8 +1,7 @@
 //! The map of keys and values, in the order of the keys, and the operations on it.
 //!
-//! From level 2 on, the store also knows the version and the revisions of each key, what ends by
-//! itself, and the latest changes ([`Details`]). Everything that changes a key goes through
-//! [`Store::set`] or [`Store::remove`], which keep all of that in step with the map.
+//! From cluster version 2 it also keeps key metadata, expiry and history ([`Details`]). All writes
+//! go through [`Store::set`] or [`Store::remove`], which keep these consistent with the map.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -24,9 +23,8 @@ mod derived;
 mod reading;
 mod steps;
 
-/// How many keys one command removes at the most because their time is over, but for the keys of
-/// one lease, which go together. Removing a million at once would hold up everything else; so the
-/// next command goes on with what is left. A part of level 2: another value needs another level.
+/// How many keys one command expires, so that mass expiry cannot stall the node. The keys of a
+/// lease always go together. Changing this needs a new cluster version.
 const EXPIRED_AT_ONCE: usize = 1024;
 
 /// The keys and values of the store. The map is persistent: a clone takes O(1) and shares its nodes
@@ -36,16 +34,16 @@ pub(super) struct Store {
     map: OrdMap<Key, Value>,
     /// How many bytes all keys and values have together.
     bytes: u64,
-    /// Versions, expiry and history of the keys. `None` at level 1, at which the store has only
-    /// keys and values, as 0.1.0.
+    /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
+    /// has only keys and values, as 0.1.0.
     details: Option<Details>,
 }
 
-/// What the store knows from level 2 on.
+/// The state that cluster version 2 adds.
 #[derive(Clone)]
 pub(super) struct Details {
-    /// The revision of the last fork, or else the one that put level 2 in force. Keys that are
-    /// older count as created and modified by it, so neither command has to rewrite them.
+    /// The revision of the last fork, or else of the raise to cluster version 2. Older keys count
+    /// as created and modified by it, so neither command has to rewrite them.
     pub since: Revision,
     pub deadlines: Deadlines,
     pub history: History,
@@ -75,7 +73,7 @@ impl Details {
         Ok(())
     }
 
-    /// The stamp of a key that has not changed since level 2 is in force.
+    /// The stamp of a key that is unchanged since the raise to cluster version 2.
     pub fn first_stamp(&self) -> Stamp {
         Stamp::next(None, self.since, Until::Deleted)
     }
@@ -92,12 +90,12 @@ impl Store {
         self.bytes
     }
 
-    /// What the store knows besides keys and values; `None` at level 1.
+    /// `None` at cluster version 1.
     pub fn details(&self) -> Option<&Details> {
         self.details.as_ref()
     }
 
-    /// Puts level 2 in force, unless it is.
+    /// Enables cluster version 2. Idempotent.
     pub fn raise(&mut self, at: At) {
         self.details.get_or_insert_with(|| Details::new(at.index));
     }
@@ -144,7 +142,7 @@ impl Store {
         reply
     }
 
-    /// Removes keys and leases whose time is over; not all of them, if there are many.
+    /// Deletes a bounded number of expired keys and leases.
     pub fn expire(&mut self, at: At, limits: &Limits) {
         let mut left = EXPIRED_AT_ONCE;
         while left > 0
@@ -173,7 +171,7 @@ impl Store {
         self.map.get(key).map(Value::to_bytes)
     }
 
-    /// Until when a key stays; `None` if it is missing, and at level 1.
+    /// A key's expiry; `None` if it is missing, and at cluster version 1.
     pub fn until(&self, key: &[u8]) -> Option<Until> {
         let (value, details) = self.map.get(key).zip(self.details.as_ref())?;
         Some(details.stamp(value).until)
@@ -188,9 +186,8 @@ impl Store {
         }
     }
 
-    /// Gives a key a value: the one that `make` returns, which gets the present value, if there is
-    /// one, and the stamp that the new value is to have. `until` tells how long the key stays;
-    /// `None`: as long as before. Returns the key's new version, 0 at level 1.
+    /// Sets a key to what `make` builds from the old value and the new stamp. `until: None` keeps
+    /// the expiry. Returns the key's new version; 0 at cluster version 1.
     fn set(
         &mut self,
         at: At,
@@ -229,7 +226,7 @@ impl Store {
         stamps.map_or(0, |(stamp, _)| stamp.version)
     }
 
-    /// Removes a key. Returns whether it was there.
+    /// Deletes a key. Returns whether it existed.
     fn remove(&mut self, at: At, key: &[u8], now: Now) -> bool {
         let Some((key, previous)) = self.map.remove_with_key(key) else {
             return false;
@@ -309,7 +306,7 @@ impl Store {
         self.map.iter()
     }
 
-    /// Adds items with strictly ascending keys, all above the store's present keys. Leaves `items`
+    /// Adds items with strictly ascending keys, all above the store's current keys. Leaves `items`
     /// empty.
     ///
     /// The items at even places are inserted first, then those at odd places. Inserting in
@@ -328,14 +325,14 @@ impl Store {
         self.map.extend(later);
     }
 
-    /// Completes a store that was read from a snapshot of level 2.
+    /// Completes a store that was read from a snapshot of cluster version 2.
     pub fn with_details(self, details: Details) -> Self {
         let details = Some(details);
         Self { details, ..self }
     }
 
-    /// Adds all keys and values to a digest, and from level 2 on what is known besides. Stores with
-    /// equal content give the same digest, whichever commands they have executed.
+    /// Adds all keys and values to a digest, and from cluster version 2 what is known besides.
+    /// Stores with equal content give the same digest, whichever commands they have executed.
     pub fn digest(&self, digest: &mut Digest) {
         digest.number(self.map.len() as u64);
         for (key, value) in &self.map {

@@ -1,6 +1,5 @@
-//! Transactions: conditions on any keys, and the steps to take if all of them hold, or if one does
-//! not. A transaction is one command, so nothing happens between its steps, and nobody sees the
-//! state between two of them.
+//! Atomic if/then/else transactions over any keys. A transaction is one command, so its
+//! intermediate states are never visible.
 //!
 //! Everything that the store can do beyond the five operations of [`Op`](super::Op) is a step: a
 //! put on the condition that the key has a certain version is a transaction with one condition and
@@ -22,22 +21,20 @@ pub use outcome::{Expiry, Failure, Outcome, Transacted, Versioned};
 
 mod outcome;
 
-// These limits are a part of level 2, because the result of a command depends on them: another
-// value needs another level.
+// Command results depend on these limits, so changing one needs a new cluster version.
 
 /// How many conditions and steps a transaction may have, all together.
 pub const MAX_STEPS: usize = 10_000;
 
-/// The longest list of conditions or steps that is read at all. Those between the two limits are
-/// refused with a sentence that tells the limit.
+/// The longest list that is decoded. Shorter ones above [`MAX_STEPS`] get a clearer error.
 const MOST_READ: usize = 64 << 10;
 
-/// How many keys the steps [`DeleteRange`](StepOf::DeleteRange) of one transaction remove at the
-/// most. Removing more at once would hold up everything else.
+/// How many keys the steps [`DeleteRange`](StepOf::DeleteRange) of one transaction remove at most.
+/// Removing more at once would hold up everything else.
 pub const MAX_DELETED: usize = 10_000;
 
-/// How many keys a lease can have at the most: they are removed at one moment, and removing more at
-/// once would hold up everything else.
+/// How many keys a lease can have at most: they are removed atomically, and removing more at once
+/// would hold up everything else.
 pub const MAX_LEASE_KEYS: usize = 10_000;
 
 /// A transaction that owns its keys and values, as a client makes it.
@@ -57,7 +54,7 @@ pub type Step = StepOf<Bytes>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "B: Deserialize<'de>"))]
 pub struct TransactionOf<B> {
-    /// What must hold; with no condition, everything does.
+    /// The conditions. An empty list holds.
     #[serde(deserialize_with = "bounded")]
     pub conditions: Vec<ConditionOf<B>>,
     /// The steps to take if all conditions hold.
@@ -66,7 +63,7 @@ pub struct TransactionOf<B> {
     /// The steps to take if a condition does not hold.
     #[serde(deserialize_with = "bounded")]
     pub otherwise: Vec<StepOf<B>>,
-    /// What becomes of the other steps if a step fails.
+    /// What happens when a step [fails](Failure).
     pub on_failure: OnFailure,
 }
 
@@ -98,15 +95,14 @@ fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<V
     input.deserialize_seq(Items(PhantomData))
 }
 
-/// What becomes of the other steps of a transaction if a step [fails](Failure).
+/// What happens when a step [fails](Failure).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnFailure {
-    /// Nothing of the transaction is done, and the answer says which step failed, and why.
+    /// Roll back the transaction, and report which step failed and why.
     #[default]
     Undo,
-    /// The step changes nothing and has [`Outcome::Failed`]; the others are done all the same. But
-    /// if the transaction reaches a limit that [all steps share](Failure::concerns_all), nothing of
-    /// it is done.
+    /// Report [`Outcome::Failed`] for the step and continue. Exceeding a [shared
+    /// limit](Failure::concerns_all) still rolls back the transaction.
     GoOn,
 }
 
@@ -116,8 +112,7 @@ pub enum OnFailure {
 pub struct ConditionOf<B> {
     /// The key.
     pub key: B,
-    /// How what the key has must compare with what `test` has: "the key's version is `Less` than
-    /// 3".
+    /// The operator, with the key's property on the left and `test` on the right.
     pub is: Comparison,
     /// What is compared, and with what.
     pub test: TestOf<B>,
@@ -132,14 +127,14 @@ pub enum TestOf<B> {
     Version(u64),
     /// The revision of the [last change](Versioned::modified).
     Modified(Revision),
-    /// The revision at which the key [was made](Versioned::created).
+    /// The revision at which the key [was created](Versioned::created).
     Created(Revision),
-    /// How long the key stays from now on, in milliseconds of cluster time. A missing key has 0,
-    /// and one that stays for good or belongs to a lease has [`u64::MAX`].
+    /// The remaining TTL, in milliseconds of cluster time: 0 for a missing key, [`u64::MAX`] for a
+    /// permanent or leased one.
     TimeLeft(u64),
 }
 
-/// How two things compare.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Comparison {
@@ -163,7 +158,7 @@ pub enum StepOf<B> {
         start: B,
         /// The end of the range, exclusive. `None`: to the last key of all.
         end: Option<B>,
-        /// How many keys to read at the most; 0: as many as the server allows.
+        /// How many keys to read at most; 0: as many as the server allows.
         limit: u32,
         /// Whether to leave the values out.
         keys_only: bool,
@@ -174,10 +169,10 @@ pub enum StepOf<B> {
         key: B,
         /// The value to set.
         value: B,
-        /// How long the key stays.
+        /// The key's TTL or lease.
         life: Life,
     },
-    /// Adds to the end of a value; a missing key counts as empty. Outcome: [`Outcome::Length`].
+    /// Appends to a value; a missing key counts as empty. Outcome: [`Outcome::Length`].
     Append {
         /// The key whose value grows.
         key: B,
@@ -189,7 +184,7 @@ pub enum StepOf<B> {
     Add {
         /// The key whose value is a number.
         key: B,
-        /// What to add; below zero, to take away.
+        /// The increment, which may be negative.
         amount: i64,
     },
     /// Removes a key. Outcome: [`Outcome::Deleted`].
@@ -205,33 +200,33 @@ pub enum StepOf<B> {
         /// The end of the range, exclusive. `None`: to the last key of all.
         end: Option<B>,
     },
-    /// Changes how long a key stays. Its value, version and revisions remain, and those who watch
-    /// are not told. Outcome: [`Outcome::Expiry`].
+    /// Sets a key's TTL or lease, without changing its version or revisions or notifying watchers.
+    /// Outcome: [`Outcome::Expiry`].
     Expire {
         /// The key.
         key: B,
-        /// How long it stays from now on.
+        /// The key's TTL or lease.
         life: Life,
     },
-    /// Makes a lease; a transaction makes one at the most. Outcome: [`Outcome::Granted`].
+    /// Grants a lease, at most one per transaction. Outcome: [`Outcome::Granted`].
     Grant {
         /// How long the lease lasts without being renewed, in milliseconds of cluster time.
         ttl_ms: u64,
     },
-    /// Has a lease last for its whole time again. Outcome: [`Outcome::Renewed`].
+    /// Restarts a lease's TTL. Outcome: [`Outcome::Renewed`].
     Renew {
         /// The lease.
         lease: LeaseId,
     },
-    /// Ends a lease, and removes its keys; a transaction ends one at the most. Outcome:
+    /// Ends a lease, and removes its keys; a transaction ends one at most. Outcome:
     /// [`Outcome::Revoked`].
     Revoke {
         /// The lease.
         lease: LeaseId,
     },
-    /// Writes over a part of a value, which grows if the part reaches beyond its end. A gap is
-    /// filled with zeros, and a missing key counts as empty. An empty part changes nothing.
-    /// Outcome: [`Outcome::Length`].
+    /// Overwrites part of a value, which grows if the part reaches beyond its end. A gap is filled
+    /// with zeros, and a missing key counts as empty. An empty part changes nothing. Outcome:
+    /// [`Outcome::Length`].
     Overwrite {
         /// The key whose value changes.
         key: B,
@@ -248,8 +243,7 @@ pub enum StepOf<B> {
         /// What to add, a decimal number, too.
         amount: B,
     },
-    /// Gives a key the value of another one, and has it stay as long as that one: for the time that
-    /// is left, or as long as the same lease. Outcome: [`Outcome::Copied`].
+    /// Copies a value with its remaining TTL or its lease. Outcome: [`Outcome::Copied`].
     Copy {
         /// The key to copy. If it is missing, nothing changes.
         from: B,
@@ -266,19 +260,19 @@ pub enum StepOf<B> {
     },
 }
 
-/// How long a key stays.
+/// The key's TTL or lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Life {
-    /// Until somebody deletes it.
+    /// The key does not expire.
     #[default]
     UntilDeleted,
-    /// As long as before; a new key stays until somebody deletes it.
+    /// Keeps the key's expiry. A new key does not expire.
     AsBefore,
-    /// For so many milliseconds of cluster time. The key may stay a little longer, and never less.
+    /// A TTL in milliseconds of cluster time. The key may expire slightly late, never early.
     For(u64),
-    /// As long as the lease.
+    /// The key expires with this lease.
     Lease(LeaseId),
-    /// As long as the lease that an earlier step of the same transaction has made.
+    /// The key expires with the lease that an earlier step of the transaction granted.
     Granted,
 }
 

@@ -1,5 +1,4 @@
-//! A value: bytes that are cloned in O(1), take little more memory than their length, and are
-//! cheap to append to; and with them the [`Stamp`] of the key that has the value.
+//! Stored values with their key's [`Stamp`]: compact, cloned in O(1), and cheap to append to.
 //!
 //! There are three forms:
 //! - A small value is one allocation, which begins with the stamp. It is copied when it is read or
@@ -39,7 +38,7 @@ pub(super) enum Value {
     Large(Arc<Large>),
 }
 
-/// A value where it lies: in the map, or in the [history](super::history).
+/// A value borrowed from the map or the [history](super::history).
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ValueRef<'a> {
     /// The content of a [`Value::Small`].

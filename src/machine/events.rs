@@ -1,4 +1,4 @@
-//! What a state machine tells clients that watch it.
+//! The interface through which clients watch a state machine.
 
 use std::convert::Infallible;
 
@@ -6,60 +6,52 @@ use bytes::Bytes;
 
 use crate::raft::Index;
 
-/// The latest events of a state machine, as they are at one moment.
+/// A point-in-time copy of a state machine's recent events.
 ///
-/// A client watches by asking a question again and again: "what has happened to these names after
-/// this index?" A node answers when there is something to tell, or when the time of the question is
-/// up. Between two questions the node keeps nothing, so the next one may go to any other node. The
-/// node learns of events only after their entries were committed and executed, so what it tells is
-/// never taken back.
+/// Clients long-poll: a *question* asks for the events of some keys after an index, and the node
+/// answers when there is one or on timeout. It keeps no state between polls, so the next may go to
+/// any node. Events come from applied entries only, so none is ever retracted.
 ///
-/// The node asks one copy after the other, and calls none of these functions under a lock.
+/// The node calls these functions without holding a lock.
 pub trait Events<Reply>: Send + 'static {
-    /// A question that was read.
+    /// A decoded watch request.
     type Question: Send + 'static;
 
-    /// Reads a question. The bytes come from a client unchecked.
+    /// Decodes a watch request from untrusted bytes.
     ///
     /// # Errors
-    /// A sentence for the person who asked.
+    /// A message for the client.
     fn read(question: &Bytes) -> Result<Self::Question, String>;
 
-    /// The names whose events can answer the question.
+    /// The keys that a request watches.
     fn names(question: &Self::Question) -> Names;
 
-    /// Calls `tell` with each name to which something has happened after `index`, in any order, and
-    /// once or more often. Returns false if the events do not reach back to `index`, as after a
-    /// snapshot was installed or if very much has happened: then the node asks every question
-    /// anew, and it does not matter which names were told.
+    /// Calls `tell` at least once for each key with an event after `index`, in any order. Returns
+    /// false if the history does not reach back that far; the node then re-evaluates all requests.
     fn since(&self, index: Index, tell: &mut dyn FnMut(&[u8])) -> bool;
 
-    /// The answer to a question; `None` if there is nothing to tell yet. If the question has
-    /// waited, earlier copies have shown that nothing up to the index `looked` answers it.
+    /// Answers a request; `None` if it must wait. A request that has waited only needs the events
+    /// after `looked`, up to which earlier copies had no match.
     ///
-    /// A question that asks for events which are not kept any more is answered at once, with a
-    /// reply that says so. But a question that has waited only needs what came after `looked`.
-    ///
-    /// The node may be behind the one that the client asked before. Then the question asks for what
-    /// happens after an index that this copy does not reach, and there is nothing to tell yet.
+    /// If needed events were compacted, reply so at once. If the request starts beyond this copy,
+    /// because the client last asked a node that is ahead, it must wait.
     fn answer(&self, question: &Self::Question, looked: Option<Index>) -> Option<Reply>;
 
-    /// The answer to a question whose time is up, and for which this copy has nothing to tell: up
-    /// to which index that is so. The client goes on from there, so the index must not be lower
-    /// than the one in the question.
+    /// The reply on timeout: the index up to which there was no match. The client resumes there, so
+    /// it must not be below the request's.
     fn nothing(&self, question: &Self::Question) -> Reply;
 }
 
-/// The names that a question is about.
+/// The keys that a request watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Names {
-    /// One name. To look for such a question costs the same however many questions wait.
+    /// One key. Matching it takes the same time however many requests wait.
     One(Bytes),
-    /// All names from `start` on, and before `end` if there is one, in the order of their bytes.
+    /// The keys in `start..end`, in byte order.
     Range {
-        /// The first name.
+        /// The first key, inclusive.
         start: Bytes,
-        /// The first name after the range.
+        /// The exclusive end; `None` for no upper bound.
         end: Option<Bytes>,
     },
 }

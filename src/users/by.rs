@@ -1,31 +1,33 @@
-//! Who asks for something, as it stands in front of a command or a question.
+//! Principals, and the header that names one in front of a command or query.
+//!
+//! The header involves no cryptography. The node that authenticated the client adds it.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::UserId;
 
-/// Who asks for something.
+/// The identity on whose behalf a command or query runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum By {
-    /// Nobody has proved who he is.
+    /// An anonymous client.
     #[default]
     Nobody,
-    /// A node for itself.
+    /// A node, on its own behalf.
     Node,
     /// A user.
     User(UserId),
-    /// A node that asks for a user, such as a client of Redis. The store checks the user's rights,
-    /// but the session belongs to the node, which shares it among its clients.
+    /// A node that forwards for a user, such as a Redis client. The user's permissions apply, but
+    /// the session is the node's, shared among its clients.
     NodeFor(UserId),
 }
 
-/// Who is at the other end of a connection.
+/// The authenticated identity of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Who {
-    /// Nobody has logged in.
+    /// An anonymous client.
     #[default]
     Nobody,
-    /// A user who has proved who he is.
+    /// An authenticated user.
     User(UserId),
     /// Another node, or this one itself.
     Node,
@@ -40,18 +42,17 @@ impl Who {
     }
 
     /// Whether the login was verified by users that may be stale. It gets diagnostics only, until
-    /// the node confirms it. Its id belongs to no user, so it passes no check of rights.
+    /// the node confirms it. Its id belongs to no user, so it passes no check of permissions.
     pub fn is_provisional(self) -> bool {
         matches!(self, Self::User(id) if id & PROVISIONAL != 0)
     }
 }
 
-/// The first byte of what is signed. Commands and questions of the store begin with the number of a
-/// variant, and there will never be so many. It is the largest number that the codec writes as one
-/// byte.
+/// The first byte of a principal header: the largest one-byte number of the codec, which no command
+/// or query variant will reach.
 const SIGNED: u8 = 250;
 
-/// The length of a signature: the first byte, the kind, and the id.
+/// The header's length: marker, kind and user id.
 const LEN: usize = 10;
 
 impl By {
@@ -63,7 +64,7 @@ impl By {
         }
     }
 
-    /// Who owns the sessions that the asker opens and uses; 0 for nobody and for nodes.
+    /// The owner of this principal's sessions; 0 for anonymous clients and nodes.
     pub fn owner(self) -> UserId {
         match self {
             Self::Nobody | Self::Node | Self::NodeFor(_) => 0,
@@ -71,7 +72,7 @@ impl By {
         }
     }
 
-    /// Puts the signature in front of a command or a question. Nobody has none.
+    /// Prepends the principal header to a command or query. Anonymous requests have none.
     pub fn sign(self, asked: &Bytes) -> Bytes {
         let (kind, id) = match self {
             Self::Nobody => return asked.clone(),
@@ -87,15 +88,15 @@ impl By {
         signed.freeze()
     }
 
-    /// Whether this has a signature in front, be it a right one or not.
+    /// Whether the request starts with a principal header, valid or not.
     pub fn has_signed(asked: &[u8]) -> bool {
         asked.first() == Some(&SIGNED)
     }
 
-    /// Takes the signature off.
+    /// Splits a request into its principal and its body.
     ///
     /// # Errors
-    /// A sentence, if it is none.
+    /// If the header is malformed.
     pub fn read(asked: &[u8]) -> Result<(Self, &[u8]), String> {
         if !Self::has_signed(asked) {
             return Ok((Self::Nobody, asked));

@@ -1,4 +1,4 @@
-//! Changes of the users.
+//! Adding, changing and removing users.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 
 use super::{By, Grant, Right, User, UserId, Users};
 
-// These limits are a part of level 2 of the store, because the result of a change depends on them.
+// Command results depend on these limits, so changing one needs a new cluster version.
 
 /// How many users a cluster can have.
 pub const MAX_USERS: usize = 4096;
-/// How many rights one user can have.
+/// How many permissions one user can have.
 pub const MAX_GRANTS: usize = 64;
 /// How long a name can be, in bytes.
 pub const MAX_NAME: usize = 64;
-/// How long the prefix of a right can be, in bytes.
+/// How long the prefix of a permission can be, in bytes.
 pub const MAX_PREFIX: usize = 1024;
 /// How long the hash of a password can be, in bytes.
 const MAX_HASH: usize = 256;
 
-/// A change of the users. Passwords stand in it as hashes.
+/// A change to the user table. Passwords appear only as hashes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Adds a user. The first one must be an administrator.
     Add {
         /// The name.
         name: String,
-        /// The hash of the password; empty if the user has to show a certificate.
+        /// The hash of the password; empty if the user must present a certificate.
         password: String,
         /// What the user may do.
         grants: Vec<Grant>,
@@ -40,18 +40,18 @@ pub enum Change {
         /// The hash of the password; empty for none.
         password: String,
     },
-    /// Gives a user a right.
+    /// Gives a user a permission.
     Grant {
         /// The user's name.
         name: String,
-        /// The right.
+        /// The permission.
         grant: Grant,
     },
-    /// Takes a right away. It has to be one that was granted.
+    /// Revokes a permission, which must match a grant exactly.
     Revoke {
         /// The user's name.
         name: String,
-        /// The right.
+        /// The permission.
         grant: Grant,
     },
     /// Removes a user.
@@ -62,11 +62,10 @@ pub enum Change {
 }
 
 impl Change {
-    /// Checks what does not depend on the users: so nothing long gets into the log or into a
-    /// refusal.
+    /// Runs the stateless checks, which keep oversized fields out of the log and of error texts.
     ///
     /// # Errors
-    /// A sentence for the asker.
+    /// If a field is invalid.
     pub fn check(&self) -> Result<(), String> {
         let (password, grants) = match self {
             Self::Add {
@@ -108,7 +107,7 @@ impl Users {
     /// Makes a change with the log entry `index`.
     ///
     /// # Errors
-    /// Why it cannot be made, as a sentence. Then nothing has changed.
+    /// Why it cannot be made. Then nothing has changed.
     pub fn change(&mut self, index: UserId, by: By, change: &Change) -> Result<(), String> {
         let own = by.user().and_then(|id| self.get(id));
         let is_own = own.is_some_and(|user| user.name == change.name());
@@ -218,8 +217,7 @@ impl Users {
     }
 }
 
-/// Checks what must hold for all users together. Without an administrator nobody could change them
-/// any more.
+/// Checks the table's invariants. Without an administrator it could never change again.
 pub(super) fn check(users: &Users) -> Result<(), String> {
     if users.0.len() > MAX_USERS {
         return Err(format!("there are {MAX_USERS} users, which is the limit"));

@@ -1,18 +1,16 @@
-//! Who may do what: users, their rights, and who asks for something. Pure.
+//! Users and authorization. Pure.
 //!
-//! The users are a part of the replicated state, so a change of them is in force with its entry in
-//! the log, on every node alike. The same holds for what users ask for: the node at which a user
-//! has proved who he is [signs](By::sign) each of his commands and questions, and the state machine
-//! judges the signature when it executes the command or answers the question. So no node decides by
-//! rights that have changed meanwhile.
+//! The user table is replicated state. The node that authenticates a client prepends a [principal
+//! header](By::with_header) to each command and query. The state machine checks it at execution
+//! time, so no node decides by stale permissions.
 //!
-//! **What has no signature is nobody's.** Nobody may do everything while there are no users, and
-//! nothing as soon as there is one. This needs no setting that nodes could disagree on, and a node
-//! that has not read its log to the end yet cannot be mistaken: it answers by the state in which it
-//! answers.
+//! **A request without a header is anonymous.** Anonymous clients have full access until the first
+//! user exists, and none afterwards. There is no setting on which nodes could disagree.
 //!
-//! Rights are about names that begin with a *prefix*, such as `config/`. The right to write a name
-//! includes the right to read it. Administrators may do everything, also what concerns the nodes.
+//! Permissions apply to key prefixes, such as `config/`. Write includes read. Administrators have
+//! full access, including cluster administration.
+//!
+//! Error texts of logged commands are kept in sessions, so they are replicated state, too.
 
 mod by;
 mod change;
@@ -31,18 +29,18 @@ pub use password::{MAX_PASSWORD, hash, is_password};
 pub use range::Range;
 pub(crate) use range::prefix_end;
 
-/// The id of a user: the index of the log entry that made the user. So a user who is removed and
-/// added again is another one, and old connections do not count as his.
+/// The revision that created a user. A user who is removed and added again gets a new id, so old
+/// connections lose their access.
 pub type UserId = u64;
 
-/// What a user may do with names.
+/// An access level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Right {
-    /// To read them, and to be told of their changes.
+    /// Read and watch keys.
     Read,
-    /// Also to change and to delete them.
+    /// Also write and delete them.
     Write,
-    /// Everything: all names, the users, the nodes, backups.
+    /// Full access: all keys, users, nodes and backups.
     Admin,
 }
 
@@ -56,12 +54,12 @@ impl fmt::Display for Right {
     }
 }
 
-/// A right to all names that begin with a prefix.
+/// A permission on a key prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Grant {
-    /// The right.
+    /// The permission.
     pub right: Right,
-    /// How the names begin; empty for all names, as always for administrators.
+    /// The prefix; empty for all keys, and always for administrators.
     pub prefix: Bytes,
 }
 
@@ -72,8 +70,7 @@ pub struct User {
     pub id: UserId,
     /// The name, by which the user logs in.
     pub name: String,
-    /// The hash of the password, in the form of the PHC; empty if the user has none and has to show
-    /// a certificate.
+    /// The password hash as a PHC string; empty if the user must present a certificate.
     pub password: String,
     /// What the user may do, ascending.
     pub grants: Vec<Grant>,
@@ -84,10 +81,10 @@ pub struct User {
 pub struct Users(Arc<Vec<User>>);
 
 impl Users {
-    /// The users of a state that was written to a snapshot.
+    /// Restores the table from a snapshot.
     ///
     /// # Errors
-    /// A sentence, if no changes lead to these users.
+    /// If the users violate an invariant.
     pub fn restored(users: Vec<User>, last: UserId) -> Result<Self, String> {
         let ids = users.iter().map(|user| user.id);
         let in_order = ids.clone().zip(ids.skip(1)).all(|(one, next)| one < next);
@@ -107,7 +104,7 @@ impl Users {
         Ok(all)
     }
 
-    /// Whether there are none, so that everybody may do everything.
+    /// Whether there are no users, so that anonymous clients have full access.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -128,8 +125,8 @@ impl Users {
         self.iter().find(|user| user.name == name)
     }
 
-    /// What the asker may know of the users: administrators of all, others of themselves. In place
-    /// of the hash of a password stands `set`.
+    /// The users that a principal may list: all for administrators, otherwise only itself. Password
+    /// hashes are replaced by `set`.
     pub fn told(&self, by: By) -> Vec<User> {
         let is_free = self.allow_all(by).is_ok();
         let told = self
@@ -142,16 +139,15 @@ impl Users {
         told.map(without_hash).collect()
     }
 
-    /// Whether these are the same users as those, without a look at each of them: they may be the
-    /// same if the answer is no.
+    /// Compares by pointer, so false does not imply that the tables differ.
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Whether the asker may do this with all names of the range.
+    /// Requires a permission on every key of the range.
     ///
     /// # Errors
-    /// Why not, as a sentence for the asker.
+    /// The reason for the denial.
     pub fn allow(&self, by: By, right: Right, range: Range<'_>) -> Result<(), String> {
         self.judge(by, |user| {
             let held = user.grants.iter();
@@ -169,10 +165,10 @@ impl Users {
         })
     }
 
-    /// Whether the asker may do what only administrators may.
+    /// Requires administrator access.
     ///
     /// # Errors
-    /// Why not, as a sentence for the asker.
+    /// The reason for the denial.
     pub fn allow_all(&self, by: By) -> Result<(), String> {
         self.judge(by, |user| match user.is_admin() {
             true => Ok(()),
@@ -180,10 +176,10 @@ impl Users {
         })
     }
 
-    /// Whether the asker is anybody at all.
+    /// Requires a valid login, if there are users.
     ///
     /// # Errors
-    /// Why not, as a sentence for the asker.
+    /// The reason for the denial.
     pub fn allow_any(&self, by: By) -> Result<(), String> {
         self.judge(by, |_| Ok(()))
     }
@@ -202,17 +198,17 @@ impl Users {
     }
 }
 
-/// What somebody is told who asks without having logged in.
+/// The error for an unauthenticated client.
 pub const LOG_IN: &str = "log in first: only users are served here";
 
 impl User {
-    /// Whether the user may do everything.
+    /// Whether the user has full access.
     pub fn is_admin(&self) -> bool {
         self.grants.iter().any(|grant| grant.right == Right::Admin)
     }
 }
 
-/// The beginning of a name, for a sentence.
+/// Truncates and escapes a name for an error message.
 fn shortened(name: &[u8]) -> String {
     const SHOWN: usize = 64;
     let shown = name[..name.len().min(SHOWN)].escape_ascii();

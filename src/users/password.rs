@@ -1,6 +1,5 @@
-//! Hashes passwords, and compares passwords with hashes. The store keeps only hashes, so a stolen
-//! log or backup does not reveal the passwords. To try one password against an argon2id hash takes
-//! 19 MiB of memory and some 20 ms, so a thief cannot try many.
+//! Password hashing with argon2id, so that a stolen log or backup reveals no password. One guess
+//! costs 19 MiB of memory and about 20 ms.
 
 use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
@@ -13,7 +12,7 @@ pub const MAX_PASSWORD: usize = 1024;
 /// own choice is 19 MiB and 2.
 const MAX_COST: (u32, u32) = (64 << 10, 4);
 
-/// The hash of a password, with a new random salt, in the form of the PHC.
+/// Hashes a password with a random salt, as a PHC string.
 ///
 /// ```
 /// use raftkv::users::{hash, is_password};
@@ -25,7 +24,7 @@ const MAX_COST: (u32, u32) = (64 << 10, 4);
 /// ```
 ///
 /// # Errors
-/// A sentence, if the password is empty or too long.
+/// If the password is empty or too long.
 pub fn hash(password: &str) -> Result<String, String> {
     if password.is_empty() || password.len() > MAX_PASSWORD {
         return Err(format!("a password has 1 to {MAX_PASSWORD} bytes"));
@@ -35,7 +34,7 @@ pub fn hash(password: &str) -> Result<String, String> {
     Ok(hash.to_string())
 }
 
-/// Whether this is the password with that hash.
+/// Verifies a password against a hash.
 pub fn is_password(password: &str, hash: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else {
         return false;

@@ -2,30 +2,30 @@
 
 use bytes::Bytes;
 
-/// Names from `start` on, and before `end` if there is one.
+/// The keys in `start..end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range<'a> {
-    /// The first name.
+    /// The first key, inclusive.
     pub start: &'a [u8],
-    /// The first name after the range.
+    /// The exclusive end; `None` for no upper bound.
     pub end: Option<&'a [u8]>,
 }
 
 impl<'a> Range<'a> {
-    /// All names.
+    /// All keys.
     pub const ALL: Range<'static> = Range {
         start: b"",
         end: None,
     };
 
-    /// From `start` on, and before `end` if there is one.
+    /// Creates the range `start..end`.
     pub fn new(start: &'a [u8], end: Option<&'a [u8]>) -> Self {
         Self { start, end }
     }
 
-    /// One name.
+    /// A single key.
     pub fn one(name: &'a [u8]) -> Self {
-        // An end at the start stands for the name itself: the range of no names needs no right.
+        // `start == end` denotes the key itself: an empty range needs no permission.
         Self::new(name, Some(name))
     }
 
@@ -33,13 +33,13 @@ impl<'a> Range<'a> {
         self.end == Some(self.start)
     }
 
-    /// Whether all names of the range begin with the prefix.
+    /// Whether all keys of the range start with the prefix.
     pub(super) fn is_within(&self, prefix: &[u8]) -> bool {
         self.start.starts_with(prefix)
             && match self.end {
                 None => prefix.is_empty(),
-                // What lies between two names that begin with the prefix begins with it, too. The
-                // end itself is outside: it may be the first name after all that begin with it.
+                // A key between two keys with the prefix has it, too. The exclusive end may also be
+                // the prefix's upper bound.
                 Some(end) => end.starts_with(prefix) || prefix_end(prefix).as_deref() == Some(end),
             }
     }

@@ -7,7 +7,7 @@ fn grant(right: Right, prefix: &str) -> Grant {
     Grant { right, prefix }
 }
 
-/// An administrator, and "ann" with these rights, as user 8.
+/// An administrator, and "ann" with these permissions, as user 8.
 fn with(grants: &[Grant]) -> Users {
     let mut users = Users::default();
     users.begin(ADMIN, "admin", "hash").unwrap();

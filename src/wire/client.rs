@@ -16,7 +16,7 @@ pub struct Request {
     /// How long the server may take, in milliseconds. After that time the request ends as
     /// [`Answer::Unknown`]. If the server's own limit is shorter, that limit counts.
     pub timeout_ms: u32,
-    /// The index of the newest list of members that the client has; 0 if it has none. If the server
+    /// The index of the newest member list that the client has; 0 if it has none. If the server
     /// knows a newer one, its response brings it.
     pub known: Index,
     /// What the client asks the server to do.
@@ -51,7 +51,7 @@ pub enum Ask {
     Transfer(Option<NodeId>),
     /// Asks a node to take a snapshot of its state now. Any node does so, with or without a leader.
     Snapshot,
-    /// Asks a node what it knows of the members. Any node answers; the leader knows most.
+    /// Requests a membership report. Any node answers; the leader's is the most complete.
     Members,
     /// Asks the leader to change the members. It answers as soon as the change is in its log;
     /// [`Ask::Members`] shows when the change is done.
@@ -61,16 +61,15 @@ pub enum Ask {
         /// Whether to make the change although too few of the new voters answer.
         force: bool,
     },
-    /// Asks the leader, for a node itself, to let the node in or to give the node its place back.
+    /// A node's request to join or rejoin the cluster.
     Join(JoinRequest),
-    /// Asks a node what has changed. Any node answers, from what it has executed, as soon as there
-    /// is something to tell.
+    /// Long-polls for changes. Any node answers from its applied state.
     Watch(Bytes),
-    /// Asks a node for a piece of a snapshot's file, to copy it. Any node answers that has it.
+    /// Fetches a chunk of a snapshot file from any node that has it.
     Fetch {
         /// The last index that the snapshot covers, as [`Status::snapshot_index`] says.
         snapshot: Index,
-        /// Where in the file the piece begins.
+        /// Where in the file the chunk begins.
         offset: u64,
     },
 }
@@ -82,7 +81,7 @@ pub struct Response {
     pub id: u64,
     /// The answer: how the request ended.
     pub answer: Answer,
-    /// The committed list of members, if it is newer than the one that the client has.
+    /// The committed member list, if it is newer than the one that the client has.
     pub members: Option<Box<MemberList>>,
 }
 
@@ -91,10 +90,9 @@ pub struct Response {
 pub enum Answer {
     /// The request was executed; this is the state machine's reply.
     Reply(Bytes),
-    /// The request was refused and not executed, because this node does not lead.
+    /// The request was refused and not executed, because this node is not the leader.
     NotLeader(NotLeader),
-    /// The request was refused and not executed, because too much is under way. The client may try
-    /// again later.
+    /// Not executed: the node is overloaded. The client may retry later.
     Busy,
     /// The request was refused and not executed, and no other node will accept it either. The text
     /// says why.
@@ -119,16 +117,14 @@ pub enum Answer {
     Members(Box<MembersReport>),
     /// The answer to [`Ask::Change`] and [`Ask::Join`]: the change is in the leader's log.
     Changed {
-        /// The index of the configuration that has the change. The change is done when that is
-        /// committed and no change is under way any more.
+        /// The index of the configuration with the change. The change is complete when that is
+        /// committed and no change is in progress.
         index: Index,
-        /// Whether this request made the change. If false, it was so already: the request is the
-        /// repeat of one whose answer was lost.
+        /// False if the change was already made, as after a retry.
         is_new: bool,
     },
-    /// The request was refused and not executed, because the disk of the leader is full. The text
-    /// says on which node, and what to do. The client may try again: leadership goes to a node that
-    /// has space, and this one accepts commands again as soon as it has space.
+    /// Not executed: the leader's disk is full. The client may retry, because leadership moves to a
+    /// node with space, and this node recovers when space is freed.
     NoSpace(String),
     /// The answer to [`Ask::Fetch`].
     Piece {
@@ -137,12 +133,11 @@ pub enum Answer {
         /// The length of the whole file.
         length: u64,
     },
-    /// The node refused the request and did not execute it, because the client has not logged in,
-    /// or its user lacks a right. The text names what is missing.
+    /// Not executed: the client is unauthenticated or lacks the permission that the text names.
     Denied(String),
 }
 
-/// The reply of a node that refuses a request because it does not lead.
+/// The reply of a node that refuses a request because it is not the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotLeader {
     /// The id of the node that refused the request.
@@ -159,7 +154,7 @@ pub struct NotLeader {
 /// Why a node does not know the outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Doubt {
-    /// The node lost its leadership while the request was under way.
+    /// The node lost its leadership while the request was in flight.
     LeadershipLost,
     /// The time for the request ran out, because no quorum answered in time.
     Timeout,
@@ -209,10 +204,9 @@ pub struct Status {
     /// The snapshots that this node, if it leads, is sending to followers: to which node, how many
     /// bytes have arrived there, and how many bytes the snapshot has.
     pub sending: Vec<(NodeId, u64, u64)>,
-    /// The [level](crate::machine::StateMachine::level) of the state machine that is in force at
-    /// `applied`.
+    /// The [cluster version](crate::machine::StateMachine::level) at `applied`.
     pub level: u32,
-    /// The newest level whose commands this node can execute.
+    /// The highest cluster version that this node supports.
     pub newest_level: u32,
     /// How long the node has been running, in milliseconds.
     pub uptime_ms: u64,
@@ -225,30 +219,28 @@ pub struct Status {
     /// How many bytes of the snapshot that is being written are written so far; 0 if none is being
     /// written.
     pub snapshot_written: u64,
-    /// How long each stage of a command's way through the node has taken in the last 10 to 20
-    /// seconds. The stages are in the order in which a command passes them.
+    /// The latency of each stage of the write path over the last 10 to 20 seconds, in path order.
     pub stages: Vec<Stage>,
-    /// How the node's disk is.
+    /// The health of the node's disk.
     pub disk: DiskStatus,
-    /// Who gets at the node.
+    /// The node's security status.
     pub access: AccessStatus,
 }
 
-/// Who gets at a node.
+/// The node's security status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessStatus {
-    /// Whether whoever reaches the node from other machines may do everything, or could pretend to
-    /// be a node: it was told to allow that.
+    /// Whether the node was allowed to run insecurely: any remote client has full access, or could
+    /// impersonate a peer.
     pub is_open: bool,
-    /// For how long the node's certificate is still good, in seconds; `None` if it has none, or one
-    /// that lasts.
+    /// Seconds until the node's certificate expires; `None` without one that expires.
     pub certificate_left_s: Option<u64>,
 }
 
-/// How the disk of a node is.
+/// The health of the node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskStatus {
-    /// How long the present write of the log has been under way, in milliseconds, counted in ticks;
+    /// How long the current write of the log has been in flight, in milliseconds, counted in ticks;
     /// 0 if none is, or it has just begun.
     pub write_ms: u64,
     /// Why the log cannot grow; `None` while there is space.
@@ -264,8 +256,7 @@ pub struct DiskStatus {
     pub damage: Option<String>,
 }
 
-/// How long one stage of a command's way through the node has taken lately. The time is measured
-/// once for each batch: the commands that are written, sent or executed together.
+/// The recent latency of one stage of the write path, measured per batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stage {
     /// The name of the stage, such as "sync".

@@ -1,4 +1,4 @@
-//! How a connection is opened.
+//! The connection handshake.
 //!
 //! The caller, which is the side that opened the connection, sends [`MAGIC`] and then one frame
 //! with a [`Hello`]. The server answers with one frame that holds a [`Welcome`]; after a refusal it
@@ -16,7 +16,7 @@
 //! | a frame of at most [`MAX_HELLO`] bytes | [`Welcome`]: 0 accepted: cluster, id; 1 refused: a text; 2 to peers and probes: [`PeerWelcome`]; 3 denied: a text |
 //! | frames | to a client: [`Response`](super::client::Response)s; to a peer: nothing |
 //!
-//! Four things stay the same for ever: the magic, the framing, the version as the hello's first
+//! Four things stay the same forever: the magic, the framing, the version as the hello's first
 //! field, and the first two welcomes. So any version can tell any other what is wrong.
 
 use std::fmt;
@@ -32,15 +32,13 @@ use crate::raft::{FolderId, Index, NodeId};
 /// a zero byte.
 pub const MAGIC: [u8; 8] = *b"raftkv\0\n";
 
-/// The version of everything that follows the magic. A caller begins with this one, and speaks
-/// [version 3](v3) to whoever knows only that.
+/// The protocol version. A caller falls back to [version 3](crate::wire::v3) for older nodes.
 pub const VERSION: u16 = 4;
 
 /// The largest [`Hello`] or [`Welcome`] that is accepted, in bytes.
 pub const MAX_HELLO: usize = 4096;
 
-/// The first frame of a connection, sent by the side that opened it: what that side is, and which
-/// cluster and node it wants to reach.
+/// The first frame of a connection: who is calling, and which cluster it expects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The protocol [`VERSION`] of the side that opened the connection.
@@ -60,15 +58,15 @@ pub enum Caller {
     /// Another node. It sends [`Envelope`](crate::raft::Envelope)s, one frame each, and receives
     /// nothing here: the other node's messages take the connection which that node opened.
     Peer(PeerHello),
-    /// Somebody who only wants to know which node, with which folder, is reached here: the leader
-    /// before it lets a node in. The connection ends with the welcome.
+    /// A leader that checks the node and directory id at an address before adding it. The
+    /// connection closes after the welcome.
     Probe {
         /// The id of the node that is expected here.
         to: NodeId,
     },
     /// A client that logs in.
     User(Login),
-    /// Another node that asks as clients do: for clients of its own, or to be let in.
+    /// A node that sends client requests, to forward them or to join.
     Node {
         /// Where the calling node is reached, as `host:port`. With TLS, its certificate must name
         /// that host.
@@ -76,7 +74,7 @@ pub enum Caller {
     },
 }
 
-/// By what a user proves who he is.
+/// A user's credentials.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
     /// The user's name.
@@ -85,7 +83,7 @@ pub struct Login {
     pub password: String,
 }
 
-/// Without the password.
+/// Omits the password.
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Login")
@@ -111,7 +109,7 @@ impl Caller {
     }
 }
 
-/// What a node says of itself when it opens a connection to another one.
+/// The handshake data of a connecting peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHello {
     /// The id of the node that opened the connection.
@@ -121,10 +119,10 @@ pub struct PeerHello {
     /// The identity of the calling node's state machine
     /// ([`StateMachine::identity`](crate::machine::StateMachine::identity)).
     pub machine: String,
-    /// The random number of the calling node's data folder. A node that comes back with another
-    /// folder has forgotten its votes, and is refused.
+    /// The random id of the calling node's data directory. A node that comes back with another
+    /// directory has forgotten its votes, and is refused.
     pub folder: FolderId,
-    /// The folder of the other node, as the calling node knows it: the other node refuses if it
+    /// The directory of the other node, as the calling node knows it: the other node refuses if it
     /// has another one. `None` if the calling node knows none.
     pub to_folder: Option<FolderId>,
     /// Where the calling node is reached, as `host:port`: a node that does not know it yet
@@ -138,8 +136,8 @@ pub struct PeerHello {
     /// The digest of the ids with which the calling node founds its cluster; 0 if the cluster
     /// is founded already.
     pub founding: u64,
-    /// Whether the calling node's folder is admitted as that of a founder: the node may have voted
-    /// and acknowledged before its log had any members.
+    /// Whether the calling node's directory is admitted as that of a founder: the node may have
+    /// voted and acknowledged before its log had any members.
     pub admitted: bool,
 }
 
@@ -158,7 +156,7 @@ pub enum Welcome {
     Refused(String),
     /// The answer to a peer or a probe that is accepted.
     Peer(PeerWelcome),
-    /// The user's name or proof is wrong, and the connection will be closed. The text says so.
+    /// Authentication failed, and the connection will be closed.
     Denied(String),
 }
 
@@ -171,34 +169,33 @@ pub struct PeerWelcome {
     pub id: NodeId,
     /// The identity of its state machine.
     pub machine: String,
-    /// The [newest level](crate::machine::StateMachine::newest_level) whose commands it can
-    /// execute.
+    /// The [highest cluster version](crate::machine::StateMachine::newest_level) it supports.
     pub level: u32,
-    /// The random number of its data folder.
+    /// The random id of its data directory.
     pub folder: FolderId,
     /// The lineage of its newest committed configuration; 0 if it knows none.
     pub lineage: u64,
-    /// Whether its folder holds nothing yet: no log, no snapshot, no vote that could count.
+    /// Whether its directory holds nothing yet: no log, no snapshot, no vote that could count.
     pub is_blank: bool,
-    /// What the caller's folder is here.
+    /// The membership status of the caller's data directory, as the accepting node sees it.
     pub standing: Standing,
 }
 
-/// What a node knows of the folder of a node that calls it.
+/// The membership status of the caller's data directory, as the accepting node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
-    /// The cluster is being founded, and the caller's folder is written down here: no other folder
-    /// of the caller's id will be.
+    /// The cluster is bootstrapping, and this node has recorded the caller's directory. It will
+    /// record no other for that node id.
     Witness,
-    /// A configuration of this node has the caller with this folder.
+    /// A configuration of this node has the caller with this directory.
     Member,
-    /// It does not.
+    /// No configuration of this node has the caller with this directory.
     Stranger {
         /// The index of the newest configuration that this node knows to be committed, which lacks
-        /// the caller's folder. 0: it knows of none in the log; then what it says may change.
+        /// the caller's directory. 0: it knows of none in the log; then what it says may change.
         configuration: Index,
-        /// The folder and the address that the caller's id has here, if it is a member's. The
-        /// folder is missing if the log has none for the member yet.
+        /// The directory and the address that the caller's id has here, if it is a member's. The
+        /// directory is missing if the log has none for the member yet.
         known: Option<(Option<FolderId>, String)>,
     },
 }
@@ -212,7 +209,7 @@ pub enum HelloError {
         /// The version in the hello.
         theirs: u16,
     },
-    /// The bytes are no hello of any version.
+    /// The bytes are not a hello of any version.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
 }
@@ -230,7 +227,7 @@ impl Hello {
     ///
     /// # Errors
     /// [`HelloError::Version`] if this node does not speak the version, whatever bytes follow;
-    /// [`HelloError::Malformed`] if the bytes are no hello.
+    /// [`HelloError::Malformed`] if the bytes are not a hello.
     pub fn decode(payload: &[u8]) -> Result<Self, HelloError> {
         match codec::decode_prefix::<u16>(payload)? {
             VERSION => Ok(codec::decode(payload)?),

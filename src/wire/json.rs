@@ -1,10 +1,10 @@
-//! The status of a node as JSON, for programs: of `kvcli -o json` and of HTTP.
+//! A node's status as JSON, shared by `kvcli -o json` and the HTTP API.
 
 use serde_json::{Map, Value, json};
 
 use super::client::{Stage, Status};
 
-/// All that a node reports of itself, but for its id.
+/// All status fields except the id.
 pub fn fields(status: &Status) -> Map<String, Value> {
     let mut fields = Map::new();
     fields.insert("cluster".into(), json!(status.cluster));
@@ -59,7 +59,7 @@ pub fn numbers(status: &Status) -> impl Iterator<Item = (&'static str, u64)> + u
     .into_iter()
 }
 
-/// What is wrong with a node's disk, by the name that scripts and programs know it by.
+/// The node's disk problems, by JSON key.
 pub fn trouble(status: &Status) -> Vec<(&'static str, &str)> {
     let no_space = status.disk.no_space.iter().map(|why| ("no_space", why));
     let damage = status.disk.damage.iter().map(|what| ("damage", what));

@@ -1,10 +1,10 @@
-//! The messages about the members of a cluster: lists, changes, reports.
+//! Membership messages: lists, changes and reports.
 
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{FolderId, Index, LoggedConfiguration, MemberRole, NodeId, Term};
 
-/// The members of a cluster, as a server tells its clients: whom they can ask.
+/// The member list that servers send to clients for routing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberList {
     /// The index of the committed configuration that the list is made of. Of two lists of one
@@ -17,33 +17,33 @@ pub struct MemberList {
     pub members: Vec<(NodeId, String)>,
 }
 
-/// A change of members that an operator asks for.
+/// A membership change that an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeRequest {
-    /// A node comes in.
+    /// Adds a node.
     Add {
         /// The id of the new node.
         id: NodeId,
-        /// Where it is reached, as `host:port`.
+        /// Its address, as `host:port`.
         address: String,
         /// [`MemberRole::Voter`] or [`MemberRole::Joining`]: it votes as soon as it has caught up;
         /// [`MemberRole::Learner`]: it does not.
         role: MemberRole,
     },
-    /// A learner is to vote as soon as it has caught up.
+    /// Makes a learner a voter once it has caught up.
     Promote(NodeId),
-    /// A voter is to vote no longer.
+    /// Makes a voter a learner.
     Demote(NodeId),
-    /// A member goes.
+    /// Removes a member.
     Remove(NodeId),
-    /// A node with another data folder takes the place of a member.
+    /// A node with another data directory takes the place of a member.
     Replace {
         /// The member.
         id: NodeId,
         /// Where the new node is reached; `None`: where the old one was.
         address: Option<String>,
     },
-    /// A member is reached at another address from now on.
+    /// Changes a member's address.
     Move {
         /// The member.
         id: NodeId,
@@ -52,25 +52,22 @@ pub enum ChangeRequest {
     },
 }
 
-/// A node asks to be let in.
+/// A node's request to join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The id of the node.
     pub id: NodeId,
-    /// The random number of its data folder.
+    /// The random id of its data directory.
     pub folder: FolderId,
-    /// Where it is reached, as `host:port`.
+    /// Its address, as `host:port`.
     pub address: String,
-    /// What it is to become if its id is new. A node that takes its former place becomes what it
-    /// was.
+    /// The role for a new id. A rejoining node gets its former role.
     pub role: MemberRole,
-    /// Whether the node only wants back the place that its id has. If its id has none any more it
-    /// was removed, and does not come in again by itself: only a node that an operator told to join
-    /// is added.
+    /// Rejoin only: refuse if the id was removed. Adding it again takes an operator.
     pub only_back: bool,
 }
 
-/// What a node knows of the members.
+/// A node's view of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembersReport {
     /// The node that reports.
@@ -83,33 +80,31 @@ pub struct MembersReport {
     pub commit: Index,
     /// The last index of its log.
     pub last_index: Index,
-    /// The configuration in force, committed or not.
+    /// The active configuration, committed or not.
     pub configuration: LoggedConfiguration,
     /// The index of the newest committed configuration.
     pub committed: Index,
-    /// What a change that is under way waits for, as a sentence.
+    /// What the change in progress is waiting for.
     pub blocker: Option<String>,
-    /// How far each other member is. Empty at a node that does not lead.
+    /// The progress of the other members. Empty except at the leader.
     pub members: Vec<MemberReport>,
 }
 
-/// How far a member is, as its leader knows it.
+/// A member's replication progress, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
     /// The member.
     pub id: NodeId,
-    /// The folder that the leader follows.
+    /// The data directory that the leader replicates to.
     pub folder: Option<FolderId>,
     /// The member's log is on its disk up to here.
     pub matched: Index,
-    /// How long the member has not answered, in milliseconds, counted from the begin of the
-    /// leader's office at the earliest.
+    /// Milliseconds since the member last answered, or since this leader was elected.
     pub silent_ms: u64,
     /// The snapshot that it is being sent: how many bytes have arrived, of how many.
     pub snapshot: Option<(u64, u64)>,
-    /// The round in which it catches up, if it is to become a voter; `None` too if it is too slow
-    /// for that and the leader lets it rest.
+    /// The catch-up round of a future voter; also `None` while the leader pauses a slow one.
     pub round: Option<u32>,
-    /// Whether it has left, and is only told so.
+    /// Whether it was removed and is only being notified.
     pub is_departing: bool,
 }

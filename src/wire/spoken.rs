@@ -1,4 +1,4 @@
-//! In which version of the protocol something is said.
+//! Encodes messages in the protocol version of a connection.
 
 use serde::Serialize;
 
@@ -10,10 +10,10 @@ use crate::raft::Envelope;
 /// The version that the other side of a connection speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Version {
-    /// That of this program: [`handshake::VERSION`](super::handshake::VERSION).
+    /// The current version.
     #[default]
     Present,
-    /// That of version 0.1.0: [`v3`].
+    /// The version of release 0.1.0: [`v3`](crate::wire::v3).
     V3,
 }
 
@@ -27,7 +27,7 @@ impl Version {
     }
 }
 
-/// What is said on a connection after it was opened.
+/// A message whose encoding depends on the protocol version.
 pub trait Spoken: Serialize + Sized {
     /// Appends the value to `out`, as a frame in this version.
     fn put(&self, version: Version, out: &mut Vec<u8>) {

@@ -1,41 +1,40 @@
-//! Version 3 of the protocol, which version 0.1.0 speaks: what differs from the present one.
+//! Translation to and from protocol version 3, which release 0.1.0 speaks.
 //!
-//! A node speaks it to clients of 0.1.0, and to nodes of 0.1.0 while a cluster is upgraded. When no
-//! supported version speaks it any more, this file goes, and with it all that names it.
+//! It serves old clients, and old peers during an upgrade. Remove it with support for 0.1.0.
 //!
 //! | | in version 3 |
 //! | --- | --- |
-//! | hello of a peer | from, to, identity of the state machine, number of the data folder |
+//! | hello of a peer | from, to, identity of the state machine, number of the data directory |
 //! | welcome to a peer | as to a client |
 //! | message between nodes | from, to, term, message |
 //! | heartbeat | without the cluster time |
 //! | answer to a heartbeat | its round alone |
 //! | members in the message with a part of a snapshot | three sets of ids: voters, voters before a change, learners |
-//! | request | without the index of the list of members |
-//! | response | without a list of members; a status without learners, levels and disk |
+//! | request | without the index of the member list |
+//! | response | without a member list; a status without learners, levels and disk |
 //!
 //! All else has the same bytes. So this file encodes and decodes what differs, and leaves the rest
-//! to the present types: a struct and a tuple of its fields have the same encoding, and so have an
+//! to the current types: a struct and a tuple of its fields have the same encoding, and so have an
 //! enum and the number of its variant with the fields.
 //!
-//! # Why votes and acknowledgements count for the right folder
+//! # Why votes and acknowledgements count for the right directory
 //!
-//! In version 3 a message names no folder, and the connection names only that of its caller. That
-//! is enough, because it is spoken only while the cluster is being founded for the present version:
-//! no member's folder is in the log, and a node counts if its folder is *admitted*. Both versions
-//! admit a folder by the same rule: each node writes down the first folder that it meets of each
-//! other one, before it welcomes it, and a folder counts once [`welcomes_needed`] others have
-//! welcomed it. So the argument at the top of `storage/voter/peers.rs` holds for any mixture of the
-//! two, in clusters of 3, 4, 5 and 7 nodes as it stands there: no two folders of one node are ever
-//! both admitted. What follows for each message:
+//! In version 3 a message names no directory, and the connection names only that of its caller.
+//! That is enough, because it is spoken only while the cluster is bootstrapping for the current
+//! version: no member's directory is in the log, and a node counts if its directory is *admitted*.
+//! Both versions admit a directory by the same rule: each node records the first directory that it
+//! meets of each other one, before it welcomes it, and a directory counts once [`welcomes_needed`]
+//! others have welcomed it. So the argument at the top of `storage/voter/peers.rs` holds for any
+//! mixture of the two, in clusters of 3, 4, 5 and 7 nodes as it stands there: no two directories of
+//! one node are ever both admitted. What follows for each message:
 //!
-//! - A vote or an acknowledgement *from* a node of 0.1.0 is of the folder that the connection
-//!   names, and an unadmitted folder sends none.
-//! - A vote or an acknowledgement *to* a node of 0.1.0 may reach another folder than the one that
-//!   asked, if the node has lost that one. It counts for nothing there: the other folder is not
-//!   admitted, so it neither stands for election nor leads.
-//! - A request of a node of 0.1.0 names no folder of this node, and is answered only if this node's
-//!   folder is admitted ([`Common::may_answer`]).
+//! - A vote or an acknowledgement *from* a node of 0.1.0 is of the directory that the connection
+//!   names, and an unadmitted directory sends none.
+//! - A vote or an acknowledgement *to* a node of 0.1.0 may reach another directory than the one
+//!   that asked, if the node has lost that one. It counts for nothing there: the other directory is
+//!   not admitted, so it neither stands for election nor leads.
+//! - A request of a node of 0.1.0 names no directory of this node, and is answered only if this
+//!   node's directory is admitted ([`Common::may_answer`]).
 //!
 //! [`welcomes_needed`]: crate::storage::welcomes_needed
 //! [`Common::may_answer`]: crate::raft
@@ -57,13 +56,10 @@ use crate::raft::{
 /// The number of this version.
 pub const VERSION: u16 = 3;
 
-/// What a node can execute that speaks this version: less than any [level], for it does not know
-/// configurations in the log either.
-///
-/// [level]: crate::machine::StateMachine::newest_level
+/// Below every real cluster version: such a node cannot read configurations in the log.
 const LEVEL: u32 = 0;
 
-/// With which sentence a node of this version refuses a caller that speaks the present one.
+/// Whether this is the text with which a version 3 node refuses the current version.
 pub fn is_refusal(sentence: &str) -> bool {
     let theirs = handshake::VERSION;
     sentence == format!("the caller speaks version {theirs} of the protocol, this node version 3")
@@ -136,8 +132,7 @@ pub fn hello(hello: &handshake::Hello) -> impl Serialize + use<> {
     }
 }
 
-/// What it means that a node of this version has accepted a peer: it has written the peer's folder
-/// down. Of itself it says no more than who it is.
+/// The welcome that a version 3 node implies by accepting: it has recorded the peer's directory.
 pub fn welcomed(cluster: String, id: NodeId) -> PeerWelcome {
     PeerWelcome {
         cluster,
@@ -151,8 +146,8 @@ pub fn welcomed(cluster: String, id: NodeId) -> PeerWelcome {
     }
 }
 
-/// The welcome to a peer in this version. A node accepts one only if it has written the peer's
-/// folder down.
+/// The welcome to a peer in this version. A node accepts one only if it has recorded the peer's
+/// directory.
 pub(super) fn welcome(welcome: &handshake::Welcome) -> handshake::Welcome {
     match welcome {
         handshake::Welcome::Peer(peer) => handshake::Welcome::Accepted {
@@ -186,10 +181,10 @@ struct Part {
     data: Bytes,
 }
 
-/// Reads a message from the folder that the connection names.
+/// Reads a message from the directory that the connection names.
 ///
 /// # Errors
-/// [`DecodeError`] if it is none of this version.
+/// [`DecodeError`] if it is not valid in this version.
 pub fn read_envelope(payload: &[u8], from_folder: FolderId) -> Result<Envelope, DecodeError> {
     let (from, to, term, kind): Head = codec::decode_prefix(payload)?;
     let message = match kind {
@@ -238,9 +233,9 @@ pub fn read_envelope(payload: &[u8], from_folder: FolderId) -> Result<Envelope, 
     })
 }
 
-/// Appends a frame with a message. Nothing is appended for one with members in it, which this
-/// version cannot say: the leader sends none while a member speaks this version, and a node that
-/// has been replaced by an older one meanwhile has to be upgraded again.
+/// Appends a message as a frame. Drops one with a configuration, which this version cannot encode:
+/// the leader sends none while a member speaks version 3, and a downgraded node must be upgraded
+/// again.
 pub(super) fn put_envelope(envelope: &Envelope, out: &mut Vec<u8>) {
     let Envelope { from, to, term, .. } = *envelope;
     match &envelope.message {
@@ -288,19 +283,19 @@ pub(super) fn put_envelope(envelope: &Envelope, out: &mut Vec<u8>) {
 /// Reads a client's request.
 ///
 /// # Errors
-/// [`DecodeError`] if it is none of this version.
+/// [`DecodeError`] if it is not valid in this version.
 pub fn read_request(payload: &[u8]) -> Result<Request, DecodeError> {
     let (id, timeout_ms, ask): (u64, u32, Ask) = codec::decode(payload)?;
     Ok(Request {
         id,
         timeout_ms,
-        // Such a client takes no list of members, as one does that has the newest.
+        // Version 3 responses cannot carry a member list.
         known: Index::MAX,
         ask,
     })
 }
 
-/// The answer to a question that no server of this version understands; `None` to the others.
+/// The refusal of a request that version 3 does not have; otherwise `None`.
 pub fn unknown(ask: &Ask) -> Option<Answer> {
     let is_known = match ask {
         Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Transfer(_) | Ask::Snapshot => true,
@@ -322,7 +317,7 @@ pub fn request(request: &Request) -> Bytes {
 /// Reads the response to a request.
 ///
 /// # Errors
-/// [`DecodeError`] if it is none of this version.
+/// [`DecodeError`] if it is not valid in this version.
 pub fn read_response(payload: &[u8]) -> Result<Response, DecodeError> {
     let (id, kind): (u64, u32) = codec::decode_prefix(payload)?;
     let answer = match kind {
@@ -373,7 +368,7 @@ pub(super) fn put_response(response: &Response, out: &mut Vec<u8>) {
     let id = response.id;
     match &response.answer {
         Answer::Status(status) => frame::put(&(id, STATUS, OldStatus::from(&**status)), out),
-        // It may try again, as one may that is told of a full disk.
+        // Both answers tell the client to retry.
         Answer::NoSpace(_) => frame::put(&(id, Answer::Busy), out),
         Answer::Denied(why) => frame::put(&(id, Answer::Invalid(why.clone())), out),
         same => frame::put(&(id, same), out),

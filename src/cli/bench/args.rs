@@ -1,4 +1,4 @@
-//! The options of `kvcli bench`, and the check that they do not contradict each other.
+//! The options of `kvcli bench` and their validation.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,14 +13,14 @@ const MAX_CONNECTIONS: usize = 4096;
 /// The most clients that the option allows. Each client has a session. This is half of the sessions
 /// that a cluster keeps, so that other clients have room.
 const MAX_CLIENTS: usize = 32_768;
-/// How many requests all clients together may have under way at most.
+/// How many requests all clients together may have in flight at most.
 const MAX_IN_FLIGHT: usize = 65_536;
 const MAX_VALUE: usize = 16 << 20;
 const MAX_KEY: usize = 64 << 10;
 const MAX_KEYS: u64 = 1_000_000_000;
 const MAX_RATE: f64 = 10_000_000.0;
 
-/// Put load on the cluster and measure how long its answers take.
+/// Generate load and measure throughput and latency.
 ///
 /// In closed loop, the default, each client sends a request as soon as it has an answer: this finds
 /// the highest throughput. With --rate, requests are due at fixed times (open loop). Latency counts
@@ -35,22 +35,21 @@ const MAX_RATE: f64 = 10_000_000.0;
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kvcli bench", after_help = AFTER_HELP)]
 pub struct Args {
-    /// How many clients, each with a session of its own
+    /// Number of clients, each with its own session
     #[arg(short, long, value_name = "N", default_value_t = 1)]
     pub clients: usize,
 
-    /// How many connections to each server the clients share [default: one for each client]
+    /// Connections per server, shared by the clients [default: one per client]
     #[arg(short = 'C', long, value_name = "N")]
     pub connections: Option<usize>,
 
-    /// Give each client a thread and a connection of its own, in which it waits for its answers
+    /// Give each client its own blocking thread and connection
     ///
-    /// Most programs that use a database do so. It costs the machine more than one thread that
-    /// serves many connections each time it wakes up.
+    /// Most applications work this way. It costs more CPU than one event loop for all clients.
     #[arg(long, conflicts_with_all = ["connections", "in_flight"])]
     pub threads: bool,
 
-    /// How many requests of one client are under way at once
+    /// Requests in flight per client
     #[arg(
         short = 'P',
         long,
@@ -72,11 +71,11 @@ pub struct Args {
     #[arg(long, value_name = "BYTES", default_value = "16", value_parser = size)]
     pub key_size: usize,
 
-    /// How many keys there are; also 10k, 1m
+    /// Number of keys; also 10k, 1m
     #[arg(short, long, value_name = "N", default_value = "10000", value_parser = count)]
     pub keys: u64,
 
-    /// How often each key is chosen
+    /// Key distribution
     #[arg(
         short,
         long,
@@ -86,11 +85,11 @@ pub struct Args {
     )]
     pub distribution: Distribution,
 
-    /// How uneven the zipfian distribution is, from 0 (even) to below 1
+    /// Skew of the zipfian distribution, from 0 (uniform) to below 1
     #[arg(long, value_name = "THETA", default_value_t = 0.99)]
     pub theta: f64,
 
-    /// What each key begins with
+    /// Key prefix
     #[arg(long, value_name = "TEXT", default_value = "b")]
     pub prefix: String,
 
@@ -102,11 +101,11 @@ pub struct Args {
     #[arg(short = 'n', long, value_name = "N", conflicts_with = "seconds", value_parser = count)]
     pub count: Option<u64>,
 
-    /// How long to put load on the cluster before measuring, in seconds
+    /// Warm-up time before measuring, in seconds
     #[arg(short, long, value_name = "SECONDS", default_value = "1", value_parser = seconds_or_none)]
     pub warm_up: Duration,
 
-    /// Open loop: how many requests are due in a second
+    /// Open loop: requests per second
     #[arg(short, long, value_name = "PER_SECOND")]
     pub rate: Option<f64>,
 
@@ -144,7 +143,7 @@ a failing leader causes. Appends make values longer and longer: use enough keys.
 Exit codes: 0 measured; 2 wrong usage; 3 no request succeeded; 130 Ctrl-C, after which the report of
 what was measured until then is still written.";
 
-/// The distribution of the keys: how often a request is for each key.
+/// The key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Distribution {
     /// All keys are equally frequent.
@@ -165,7 +164,7 @@ impl Args {
     /// Checks that the options fit together.
     ///
     /// # Errors
-    /// A sentence that names the options which contradict each other, or the limit that an option
+    /// A message that names the options which contradict each other, or the limit that an option
     /// breaks.
     pub fn check(&self) -> Result<(), String> {
         let within = |name: &str, number: usize, most: usize| match number {
@@ -288,8 +287,7 @@ fn size(text: &str) -> Result<usize, String> {
 }
 
 fn seconds_or_none(text: &str) -> Result<Duration, String> {
-    /// The longest run that the option allows, in seconds, so that the figures of all moments of
-    /// the run do not take much memory.
+    /// Bounds the memory of the time series, in seconds.
     const LONGEST: f64 = 24.0 * 3600.0;
     let number = text.strip_suffix('s').unwrap_or(text).parse::<f64>();
     match number {

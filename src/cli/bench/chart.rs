@@ -30,7 +30,7 @@ type Panel<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 /// Draws latency over time and by percentile. Returns the text of an SVG file.
 ///
 /// # Errors
-/// A sentence, if no request succeeded or the chart cannot be drawn.
+/// If no request succeeded or the chart cannot be drawn.
 pub fn svg(report: &Report) -> Result<String, String> {
     if report.measure.successes() == 0 {
         return Err("there is nothing to draw: no request succeeded".into());

@@ -1,8 +1,8 @@
 //! Many clients in one thread. Each client does what a [`Clerk`](crate::client::Clerk) does: it
 //! opens a session, numbers its writes, and repeats lost requests under the same number.
 //!
-//! A *slot* has at most one request under way at a time. A client has as many slots as it may have
-//! requests under way. All clients share one [`Routes`], as the threads of one Clerk do.
+//! A *slot* has at most one request in flight at a time. A client has as many slots as it may have
+//! requests in flight. All clients share one [`Routes`], as the threads of one Clerk do.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -58,7 +58,7 @@ pub struct Done {
 /// Counters of all clients of a benchmark together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// How many requests were handed to the Carrier; a request that is sent again counts again.
+    /// How many requests were handed to the multiplexer; a request that is sent again counts again.
     pub attempts: u64,
     /// How many of these attempts were not the first of their request.
     pub retries: u64,
@@ -66,8 +66,7 @@ pub struct Counts {
     pub repeats_in_doubt: u64,
     /// How many sessions were opened, those that replaced a lost session included.
     pub sessions: u64,
-    /// How many changes of leader the clients have noticed: how often the server that answered as
-    /// the leader was another one than the time before.
+    /// How often a different server answered as the leader.
     pub leader_changes: u64,
 }
 
@@ -104,7 +103,7 @@ enum What {
 }
 
 impl Job {
-    /// Whether the request that the slot has under way opens a session.
+    /// Whether the request that the slot has in flight opens a session.
     fn opens(&self) -> bool {
         self.reopening.is_some() || matches!(self.what, What::Open)
     }
@@ -124,7 +123,7 @@ impl Job {
 }
 
 impl Clients {
-    /// Makes this many clients, with this many slots each, and this many connections to each
+    /// Creates this many clients, with this many slots each, and this many connections to each
     /// server.
     ///
     /// # Errors

@@ -11,10 +11,10 @@ use super::clients::{Clients, Counts, Done, Work};
 /// The longest time between two calls of [`Phase::tick`].
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// How long requests that are under way may take to end after Ctrl-C.
+/// How long requests that are in flight may take to end after Ctrl-C.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The answer of a benchmark's phase when a slot is free: work to begin, or when to ask again.
+/// What a phase has for a free slot.
 #[derive(Debug)]
 pub enum Pull {
     /// The slot begins this work, which was due at this time.
@@ -31,14 +31,14 @@ pub trait Phase: Send {
     fn pull(&mut self, slot: usize, now: Duration) -> Pull;
     /// Tells the phase that the work of a slot has ended.
     fn done(&mut self, done: Done);
-    /// Tells the phase the present time and the counters of all clients, about 20 times a second
-    /// or more often.
+    /// Tells the phase the current time and the counters of all clients, about 20 times a second or
+    /// more often.
     fn tick(&mut self, now: Duration, counts: Counts);
 }
 
-/// What puts the load of a benchmark on the cluster: clients that share a thread, or have one each.
+/// A load generator: clients on one event loop, or with a thread each.
 pub trait Generator {
-    /// The present time, on the clock that a [`Phase`] is told.
+    /// The current time, on the clock that a [`Phase`] is told.
     fn now(&self) -> Duration;
     /// How many clients there are.
     fn count(&self) -> usize;

@@ -23,7 +23,7 @@ const STEPS: usize = 4;
 pub enum Kind {
     /// Sets the value of a key.
     Put,
-    /// Adds to the end of a value.
+    /// Appends to a value.
     Append,
     /// Reads a value, without an entry in the log.
     Get,
@@ -56,7 +56,7 @@ impl fmt::Display for Kind {
 pub struct Mix([u32; Kind::ALL.len()]);
 
 impl Mix {
-    /// Makes a mix that has requests of one kind only.
+    /// Creates a mix that has requests of one kind only.
     pub fn only(kind: Kind) -> Self {
         let mut weights = [0; Kind::ALL.len()];
         weights[kind as usize] = 1;
@@ -134,7 +134,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Makes the generator of requests that the options ask for.
+    /// Creates the generator of requests that the options ask for.
     pub fn new(args: &Args) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(args.seed);
         let mut values = vec![0; args.value_size + VARIETY];
@@ -166,8 +166,8 @@ impl Load {
         (kind, self.request(kind, key))
     }
 
-    /// Makes a put of the next key that has not been put, in ascending order; `None` after the last
-    /// key.
+    /// Creates a put of the next key that has not been put, in ascending order; `None` after the
+    /// last key.
     pub fn next_in_turn(&mut self) -> Option<(Kind, Op)> {
         let key = self.turn;
         if key >= self.keys {

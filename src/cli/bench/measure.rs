@@ -1,4 +1,4 @@
-//! The measurements of a run: latencies, figures for each moment, gaps and errors.
+//! The measurements of a run: latencies, a time series, gaps and errors.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,7 @@ use crate::client::{Error, Kind as ErrorKind};
 const LOWEST_NS: u64 = 100;
 const HIGHEST_NS: u64 = 3_600_000_000_000;
 
-/// The length of a *moment*: a short stretch of the run, whose latencies are counted apart. The
-/// length doubles whenever moments are joined.
+/// The initial length of a *moment*, one interval of the time series. It doubles on each merge.
 const MOMENT: Duration = Duration::from_millis(100);
 
 /// How many moments are kept at most. When there are so many, each two neighbours are joined into
@@ -95,7 +94,7 @@ pub struct Measure {
 }
 
 impl Measure {
-    /// Makes a measurement that begins at `start`, for this many clients.
+    /// Creates a measurement that begins at `start`, for this many clients.
     pub fn new(start: Duration, end: Option<Duration>, clients: usize) -> Self {
         Measure {
             start,

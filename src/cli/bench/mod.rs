@@ -1,15 +1,11 @@
-//! `kvcli bench`: puts load on a cluster, and measures the latencies of its answers.
+//! `kvcli bench`: a load generator that measures throughput and latency.
 //!
-//! 1. [`args`] reads the options and refuses those that do not fit together.
-//! 2. `load` draws the next request and its key from a seed.
-//! 3. `clients` do what a [`Clerk`](crate::client::Clerk) does: each has a session, numbers its
-//!    writes, and repeats lost requests as [`Call`](crate::client::Call) says. `driver` runs all
-//!    of them in one thread over a [`Carrier`](crate::client::Carrier), in closed or open loop.
-//!    With `--threads` each client is a Clerk with a thread of its own instead (`threads`).
-//! 4. `measure` keeps the latencies, `report` writes them down, `chart` draws them.
+//! - [`args`] validates the options, and `run` goes through the phases.
+//! - `load` draws requests from a seed.
+//! - `driver` runs all `clients` on one event loop; `threads` gives each a blocking Clerk instead.
+//! - `measure` records latencies for the `report` and the `chart`.
 //!
-//! If the load generator runs on the same machine as the nodes, it takes processor time from the
-//! nodes. So it has one thread unless it is asked for more, and allocates little.
+//! The generator may share CPUs with the nodes, so it defaults to one thread and allocates little.
 
 pub mod args;
 mod chart;

@@ -1,4 +1,4 @@
-//! A progress bar with the present rate of requests. It is shown only on a terminal.
+//! A progress bar with the current rate of requests. It is shown only on a terminal.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Makes a progress bar that is full at `length`. It shows nothing if standard error is not a
+    /// Creates a progress bar that is full at `length`. It shows nothing if standard error is not a
     /// terminal.
     pub fn new(what: &'static str, length: u64) -> Self {
         let bar = ProgressBar::new(length).with_prefix(what);

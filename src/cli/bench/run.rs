@@ -1,5 +1,4 @@
-//! Carries out a whole benchmark: opens the sessions, puts the keys, warms up, measures, and writes
-//! the report.
+//! The phases of a benchmark: prefill, open sessions, warm up, measure, report.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -25,7 +24,7 @@ use super::threads::Threads;
 use crate::client::{Error, Options};
 
 /// The load with which the keys are put before the measurement (--prefill): how many clients, how
-/// many requests under way for each client, and how many connections to each server.
+/// many requests in flight for each client, and how many connections to each server.
 const FILLERS: (usize, usize, usize) = (8, 32, 8);
 
 /// Why a benchmark ended without a report.
@@ -37,7 +36,7 @@ pub enum Failure {
     /// A step before the measurement failed at the cluster, such as opening the sessions.
     #[error("{what}: {error}")]
     Cluster {
-        /// The step that failed, as a sentence.
+        /// The step that failed.
         what: &'static str,
         /// Why the step failed.
         error: Error,
@@ -45,7 +44,7 @@ pub enum Failure {
     /// The operating system refused an operation, such as writing the report.
     #[error("{what}: {error}")]
     System {
-        /// The operation that failed, as a sentence.
+        /// The operation that failed.
         what: String,
         /// Why the operation failed.
         error: io::Error,
@@ -225,7 +224,7 @@ fn since(now: Counts, before: Counts) -> Counts {
     }
 }
 
-/// The processor time that this process has taken so far.
+/// The CPU time that this process has taken so far.
 fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::try_from(time).unwrap_or_default()
@@ -258,8 +257,7 @@ fn write(args: &Args, report: &Report, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A phase of a benchmark in which each client does the same work once, such as opening or closing
-/// its session. It does the work in its first slot, which has the client's own number.
+/// A phase in which each client does one thing once, in the slot with its own number.
 struct Each {
     /// Whether the client with this number has begun.
     begun: Vec<bool>,
@@ -340,8 +338,8 @@ struct Run {
     /// after the warm-up.
     pulled: u64,
     measured: u64,
-    /// The clients' counters and the processor time at the start of the measurement, to be
-    /// subtracted from those at the end.
+    /// The clients' counters and the CPU time at the start of the measurement, to be subtracted
+    /// from those at the end.
     before: Option<(Counts, Duration)>,
 }
 

@@ -1,8 +1,6 @@
-//! Clients that wait: each is a thread with a [`Clerk`] and a connection of its own, as in most
-//! programs that use a database.
+//! Blocking clients: one thread, [`Clerk`] and connection each, as in most applications.
 //!
-//! Such a load costs the machine more than that of [`Clients`](super::clients::Clients), whose one
-//! thread serves many connections at each wake-up: here each answer wakes a thread.
+//! Each answer wakes a thread, which costs more CPU than [`Clients`](super::clients::Clients).
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +24,7 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Makes this many clients. Nothing is connected yet.
+    /// Creates this many clients. Nothing is connected yet.
     ///
     /// # Errors
     /// If the list of servers cannot be used.
@@ -162,7 +160,7 @@ impl Drop for Threads {
     fn drop(&mut self) {
         thread::scope(|scope| {
             for clerk in self.clerks.drain(..) {
-                // If no thread can be had, the session is closed by this one.
+                // If spawning fails, this thread closes the session.
                 let _ = thread::Builder::new().spawn_scoped(scope, move || drop(clerk));
             }
         });

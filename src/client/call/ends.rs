@@ -8,8 +8,8 @@ use crate::client::routes::Routes;
 use crate::wire::client::Answer;
 
 impl Call {
-    /// The error of a call whose server belongs to another cluster, made anew under the same name.
-    /// That server has executed this copy unless its answer is a refusal.
+    /// The error for an answer from another cluster of the same name. That server has executed this
+    /// copy unless it refused it.
     pub(super) fn made_anew(&self, answer: &Answer, server: usize, routes: &Routes) -> Error {
         let refused = matches!(
             answer,
@@ -21,7 +21,7 @@ impl Call {
         }
     }
 
-    /// The error of a call that everybody [denies](denied). A call in doubt goes on.
+    /// The error if all servers [deny](denied) the request. A call in doubt keeps retrying.
     pub(super) fn denied(&self, routes: &Routes) -> Option<Error> {
         let words = (!self.doubt).then(|| self.last_words(routes))?;
         denied(&words)
@@ -43,17 +43,14 @@ impl Call {
         }
     }
 
-    /// Whether the leader that refused last has a full disk. After such a refusal the call goes on
-    /// until its deadline, like after any other for lack of room: most often another node with
-    /// space leads within some milliseconds, and the user sees nothing. If none has space, the
-    /// error at the deadline says whose disk is full.
+    /// Whether the last refusal was for a full disk. The call retries until its deadline, because a
+    /// node with space usually takes over within milliseconds.
     fn last_was_no_space(&self) -> bool {
         let last = self.hint.and_then(|server| self.words.get(&server));
         matches!(last, Some(Word::NoSpace(_)))
     }
 
-    /// The result of the last attempt at each server that was asked, in the order of the servers'
-    /// indexes.
+    /// The last failure at each server that was tried, by server index.
     pub fn last_words(&self, routes: &Routes) -> Vec<LastWord> {
         let word = |(server, word): (&usize, &Word)| LastWord {
             server: routes.address(*server).to_string(),

@@ -246,8 +246,8 @@ fn a_change_of_members_is_repeated_in_doubt_because_the_leader_recognises_it() {
     assert_eq!(change(&[lost(), not_sent(), not_sent()]), "abc-|unknown");
 }
 
-/// Routes whose newest list of members has `b:1` and `d:1`. The servers `a:1` and `c:1`, which the
-/// user has named, are gone.
+/// Routes whose newest member list has `b:1` and `d:1`. The servers `a:1` and `c:1`, which the user
+/// has named, are gone.
 fn half_gone() -> Routes {
     let mut routes = routes();
     let members = vec![(2, "b:1".to_string()), (4, "d:1".to_string())];
@@ -280,7 +280,7 @@ fn a_leader_is_asked_first_even_if_the_list_does_not_have_its_address() {
     assert_eq!(play_on(&mut routes, Nature::Once, &hinted), "cda|Done");
 }
 
-/// What comes of an attempt whose answer brings a list of members of another lineage.
+/// What comes of an attempt whose answer brings a member list of another lineage.
 fn from_another_cluster(nature: Nature, before: &[Answered], answer: Answered) -> Error {
     let mut routes = half_gone();
     let mut call = Call::new(nature, Duration::ZERO, DEADLINE, SECOND);

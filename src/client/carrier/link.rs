@@ -1,7 +1,7 @@
 //! One connection of a [`Carrier`](super::Carrier) to one server.
 //!
-//! No request is sent before the server's greeting has come. So a request that ends before the
-//! greeting was certainly not executed, and its call is not in doubt.
+//! Requests are held back until the handshake completes. So one that fails before then was
+//! certainly not executed.
 
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
@@ -21,9 +21,9 @@ use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_
 use crate::wire::spoken::Version;
 use crate::wire::{codec, frame};
 
-/// How long a connection may take until the server's greeting has come.
+/// The timeout for connecting and the handshake.
 const OPENING: Duration = Duration::from_millis(500);
-/// The same for a user who logs in. A node lets those wait whose password is wrong.
+/// The same with a login: a node delays its answer to a wrong password.
 const LOGGING_IN: Duration = Duration::from_secs(1);
 
 /// A connection is closed if a request's time is up, the request has waited for at least this long,
@@ -31,8 +31,7 @@ const LOGGING_IN: Duration = Duration::from_secs(1);
 /// it has failed then; see `SILENCE` in [`connection`](super::super::connection).
 const SILENCE: Duration = Duration::from_millis(300);
 
-/// How many requests of one connection may wait for their answers at a time: a server accepts no
-/// more.
+/// The server's limit on requests in flight per connection.
 const MAX_WAITING: usize = 4096;
 
 /// How many bytes the fields of a request other than its command or query take at most.
@@ -41,13 +40,13 @@ const OVERHEAD: usize = 64;
 pub(super) struct Link {
     server: usize,
     stream: TcpStream,
-    /// When the server's greeting must have come.
+    /// The deadline of the handshake.
     greets_by: Duration,
-    /// Whether the server's greeting has come and accepts this client.
+    /// Whether the handshake has succeeded.
     greeted: bool,
-    /// With TLS: what encrypts the requests. They wait there until they are moved to `out`.
+    /// The TLS session. It buffers requests until they are encrypted into `out`.
     session: Option<Session>,
-    /// Encoded requests that wait for the server's greeting. Empty once the greeting has come.
+    /// Encoded requests that wait for the handshake.
     held: Vec<u8>,
     /// The bytes to write to the socket, of which the first `written` have been written.
     out: Vec<u8>,
@@ -69,7 +68,7 @@ struct Waiting {
 }
 
 impl Link {
-    /// Begins to connect. The first bytes that the link writes are this client's greeting.
+    /// Starts to connect, and queues the hello.
     pub(super) fn open(
         (server, address): (usize, SocketAddr),
         session: Option<Session>,
@@ -127,9 +126,7 @@ impl Link {
         !self.out.is_empty()
     }
 
-    /// Adds a request to the bytes to write. Returns true if there were no bytes to write before,
-    /// so that the Carrier must flush the link. `known` is the index of the newest list of members
-    /// that this client has.
+    /// Queues a request. Returns true if the buffer was empty, so that a flush must be scheduled.
     pub(super) fn ask(
         &mut self,
         tag: usize,
@@ -163,13 +160,12 @@ impl Link {
         Ok(self.greeted && was_empty)
     }
 
-    /// Whether requests wait for their answers, or the server's greeting is awaited.
+    /// Whether a request or the handshake is in flight.
     pub(super) fn is_busy(&self) -> bool {
         !self.greeted || !self.waiting.is_empty()
     }
 
-    /// Writes waiting bytes as far as the socket has room. When the socket has room again, the
-    /// kernel reports an event, and the Carrier calls this again.
+    /// Writes until the socket would block. The next writable event resumes it.
     pub(super) fn flush(&mut self) -> Result<(), String> {
         while self.written < self.out.len() || self.seal() {
             match self.stream.write(&self.out[self.written..]) {
@@ -185,12 +181,10 @@ impl Link {
         Ok(())
     }
 
-    /// Reads all bytes that have arrived, and hands out the answers in them.
+    /// Reads all available bytes and completes the requests that they answer.
     ///
-    /// `is_ended` says that the server has ended the stream, so that the end of the stream follows
-    /// these bytes. Then this function must read up to the end, because the kernel reports the end
-    /// only once. If the end were left unread, the requests that wait here, and all later ones,
-    /// would wait until their time is up.
+    /// With `is_ended` it must read up to the EOF, which the kernel reports only once. Otherwise
+    /// all requests on this link would wait for their timeouts.
     pub(super) fn read(
         &mut self,
         is_ended: bool,
@@ -216,12 +210,11 @@ impl Link {
                         }
                     };
                     if opened.is_err() {
-                        // The server may be told what is wrong with its certificate.
+                        // Send the TLS alert, if there is one.
                         let _ = self.flush();
                     }
                     opened?;
-                    // The read returned fewer bytes than it had room for, so the socket is empty.
-                    // When more arrives, or the end of the stream, the kernel reports another
+                    // A short read has drained the socket. More data or an EOF raises another
                     // event.
                     if count < scratch.len() && !is_ended {
                         return Ok(());
@@ -288,7 +281,7 @@ impl Link {
                     "the server answers request {id}, which was never sent"
                 ));
             }
-            // An answer to a request that was given up is dropped: nobody waits for it.
+            // A late answer to a request that timed out is dropped.
             if let Some(waiting) = self.waiting.remove(&id) {
                 told.push(Told {
                     tag: waiting.tag,
@@ -325,12 +318,11 @@ impl Link {
         Ok(())
     }
 
-    /// Ends the requests whose time is up. Returns a reason if the connection must be closed
-    /// because the server does not respond.
+    /// Fails the requests that timed out. Returns a reason if the connection must be closed.
     pub(super) fn expire(&mut self, now: Duration, told: &mut Vec<Told>) -> Option<&'static str> {
         if !self.greeted {
-            // A request that waits for the greeting would be sent when the greeting comes. To be
-            // sure that a request is never executed once it was given up, close the connection.
+            // A held request would still be sent after a late handshake. Closing the connection
+            // guarantees that "not sent" stays true.
             let late =
                 now >= self.greets_by || self.waiting.values().any(|waiting| now >= waiting.until);
             return late.then_some("connected, but the server does not greet");
@@ -353,8 +345,7 @@ impl Link {
         silent.then_some("the server is silent")
     }
 
-    /// Called when the connection is closed: ends all of its requests without an answer. Requests
-    /// that waited for the server's greeting were never sent.
+    /// Fails all requests of a closed connection. Before the handshake, none was sent.
     pub(super) fn end(
         &mut self,
         registry: &Registry,

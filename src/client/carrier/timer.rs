@@ -12,7 +12,7 @@ use rustix::time::{
     timerfd_settime,
 };
 
-/// A timer of Linux (`timerfd`), which wakes the poll of the Carrier like a socket.
+/// A timer of Linux (`timerfd`), which wakes the poll of the multiplexer like a socket.
 pub(super) struct Timer {
     fd: OwnedFd,
     /// The time at which the timer will go off; `None` if it is not set or has gone off.

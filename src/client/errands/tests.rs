@@ -142,7 +142,7 @@ fn a_session_of_the_callers_own_that_is_gone_is_told_and_not_replaced() {
 /// of them was up, each of these ended at once, too: the thread had no stack left.
 #[test]
 fn any_number_of_writes_that_wait_in_vain_may_end_together() {
-    // As many as there can be clients of Redis at a node.
+    // As many as there can be Redis clients at a node.
     const MANY: usize = 4096;
     let mut errands = errands();
     for _ in 0..MANY {

@@ -1,4 +1,4 @@
-//! The Carrier against small servers, where each test writes every byte that the server sends.
+//! The multiplexer against small servers, where each test writes every byte that the server sends.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -206,7 +206,7 @@ fn a_connection_that_breaks_loses_what_was_sent_and_the_next_request_opens_anoth
 }
 
 /// The kernel reports the last data and the end of the stream in one event, and reports neither of
-/// them again. A Carrier that read the data only would wait for the second answer until the
+/// them again. A multiplexer that read the data only would wait for the second answer until the
 /// request's time is up.
 #[test]
 fn an_end_that_comes_together_with_an_answer_is_noticed_at_once() {

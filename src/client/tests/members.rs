@@ -223,7 +223,7 @@ fn a_clerk_does_not_go_on_with_a_cluster_that_was_made_anew() {
     );
 }
 
-/// A server that sends a list of members with every answer to a client that does not know it.
+/// A server that sends a member list with every answer to a client that does not know it.
 fn with_list(list: MemberList) -> Server {
     Server::greeting(move |_, mut peer| {
         while let Some(request) = peer.try_receive::<Request>() {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::client::{Clerk, Ended, Error, Options};
 use crate::kv::Watch;
 
-/// Each call began to count anew for how long no server had answered. So who waited a second at a
-/// time was told for ever that nothing has changed.
+/// Each call began to count again for how long no server had answered. So who waited a second at a
+/// time was told forever that nothing has changed.
 #[test]
 fn a_watcher_that_waits_a_little_at_a_time_hears_that_no_server_answers() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

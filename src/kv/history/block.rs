@@ -1,8 +1,8 @@
-//! Changes, one behind the other in one piece of memory.
+//! Changes packed into contiguous memory.
 //!
 //! The history copies small values into blocks instead of sharing them with the map. To free a
-//! shared value, the processor would have to read it from memory again, long after the value has
-//! left the cache. Copying takes less time.
+//! shared value, the CPU would have to read it from memory again, long after the value has left the
+//! cache. Copying takes less time.
 
 use std::sync::Arc;
 
@@ -11,11 +11,10 @@ use crate::kv::stamp::Revision;
 use crate::kv::value::{Large, ValueRef};
 
 /// The highest [weight](Event::weight) of a block. A change that is heavier has a block of its own.
-/// Memory is freed block by block: in a larger block, forgotten changes would stay for longer.
+/// Memory is freed block by block: in a larger block, compacted changes would stay for longer.
 const BLOCK: usize = 16 << 10;
 
-/// The byte in front of a value says where the value is. `NOTHING`: there is none, as the key was
-/// deleted, or was missing before. `EXPIRED`: there is none, as the time of the key was over.
+/// The tag before a value. `NOTHING`: the key was deleted or missing. `EXPIRED`: it expired.
 const NOTHING: u8 = 0;
 const EXPIRED: u8 = 1;
 const SMALL: u8 = 2;
@@ -27,14 +26,13 @@ pub(super) struct Block {
     /// The weight of all its changes.
     weight: usize,
     heads: Vec<Head>,
-    /// Of each change the key, and the values after and before it.
+    /// For each change: the key, the new value and the previous value.
     bytes: Vec<u8>,
     /// The large values, which are shared with the map. `bytes` has their places here.
     large: Vec<Arc<Large>>,
 }
 
-/// What the history must know of a change to forget it. It lies apart from keys and values, so that
-/// these are not read once more for that.
+/// The metadata of a change, stored apart so that compaction need not touch keys and values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Head {
     pub revision: Revision,
@@ -102,7 +100,7 @@ impl Block {
         }
     }
 
-    /// The changes from a place among the heads on.
+    /// The changes from this index on.
     pub fn events(&self, place: usize) -> impl Iterator<Item = Event<'_>> {
         self.heads[place..].iter().map(|head| self.event(head))
     }

@@ -81,8 +81,7 @@ proptest! {
     }
 }
 
-/// What made the history slow: each change went back to values that had left the processor's
-/// cache.
+/// What made the history slow: each change went back to values that had left the CPU's cache.
 #[test]
 fn small_values_are_copied_and_large_ones_shared() {
     let small = Value::restored(vec![1; 100], None);

@@ -1,4 +1,4 @@
-//! What a transaction may ask for: everything about it that does not depend on the state.
+//! Stateless validation of transactions.
 
 use std::ops::Deref;
 

@@ -12,7 +12,7 @@ use crate::users::{By, Users};
 pub(super) fn after(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
     let (mut users, mut offset) = (kv.users.clone(), kv.index_offset());
     for (index, command) in commands {
-        // A user's id is the revision that added the user, and later changes are signed with it.
+        // A user's id is the revision that added the user. Later principal headers carry it.
         let revision = index + offset;
         if let Some((By::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command) {
             offset = fork_revision(revision, unix_ms) - index;

@@ -1,4 +1,4 @@
-//! What a snapshot has from level 2 on: leases, the stamps of keys, and the latest changes.
+//! The snapshot sections of cluster version 2: leases, key metadata and the watch history.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! How much the steps of one transaction may do together.
+//! The resource budget of one transaction.
 
 use crate::kv::limits::Limits;
 use crate::kv::transaction::{Failure, MAX_DELETED};
@@ -7,19 +7,17 @@ use crate::kv::transaction::{Failure, MAX_DELETED};
 /// Without these limits, a short command could hold up every replica, or fill its memory.
 pub(super) struct Budget {
     /// The limit on the bytes of all answers together, and on those of all values that steps copy
-    /// or write over. The errors name it.
+    /// or overwrite. The errors name it.
     most: usize,
     /// How many bytes the next answers may have: what the earlier ones have left of the limit.
     pub answers: usize,
-    /// Whether `answers` began with all that a transaction may read. If not, the thread that reads
-    /// is not willing to gather more, because others wait for it.
+    /// False if `answers` started below the limit, because the reading thread must not stall.
     pub is_whole: bool,
     /// How many records ranges may return.
     pub records: usize,
     /// How many keys ranges may remove, and how many bytes these may have.
     pub removed: (usize, usize),
-    /// How many bytes the next values may have that steps copy or write over. The store grows by
-    /// them, but not the command: without a limit, a few bytes would make gigabytes.
+    /// Bytes left for copies and overwrites. Without a limit, a short command could add gigabytes.
     copies: usize,
 }
 
@@ -46,8 +44,8 @@ impl Budget {
         Ok(())
     }
 
-    /// Takes room for a value that is copied or written over, with its new length; or for a decimal
-    /// number that is added to, with its present length.
+    /// Takes room for a value that is copied or overwritten, with its new length; or for a decimal
+    /// number that is added to, with its current length.
     ///
     /// # Errors
     /// [`Failure::CopiesTooLong`] if there is no room for so much. There is room for any one value.

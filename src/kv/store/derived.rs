@@ -1,4 +1,4 @@
-//! Steps that make a value of those that are there: sums, overwritten parts, and copies.
+//! Steps that derive a value from stored ones: sums, overwrites and copies.
 
 use bytes::Bytes;
 
@@ -39,7 +39,7 @@ impl Store {
         (budget, limits): (&mut Budget, &Limits),
     ) -> Result<Bytes, Failure> {
         let present = match self.map.get(key) {
-            // It may be too long to be put into one piece just to see that it is no number.
+            // Avoid flattening a value that is too long to be a number.
             Some(value) if value.len() > decimal::LONGEST => return Err(Failure::NotADecimal),
             Some(value) => value.to_bytes(),
             None => Bytes::from_static(b"0"),
@@ -96,7 +96,7 @@ impl Store {
         Ok(len as u64)
     }
 
-    /// Copies a key. Returns whether it is there.
+    /// Copies a key. Returns whether it exists.
     pub(super) fn copy(
         &mut self,
         at: At,
@@ -112,16 +112,16 @@ impl Store {
                 self.details_mut().deadlines.check_room(id, to)?;
             }
             budget.copy(value.len())?;
-            // A copy with the same bytes in memory would be small until the node restarts from a
-            // snapshot, and then perhaps too large for it.
+            // Sharing the bytes would hide their cost until a restart from a snapshot, which might
+            // then run out of memory.
             let bytes = value.pieces().collect::<Vec<_>>().concat().into();
             self.put(at, &bytes, to, &bytes, Some(until));
         }
         Ok(true)
     }
 
-    /// Renames a key. Returns whether it is there. Unlike a copy and a delete, this cannot fail:
-    /// the store does not grow, and the key leaves its lease before the new name comes into it.
+    /// Renames a key. Returns whether it exists. Unlike a copy and a delete, this cannot fail: the
+    /// store does not grow, and the key leaves its lease before the new name comes into it.
     pub(super) fn rename(&mut self, at: At, from: &[u8], to: &[u8]) -> bool {
         let Some((value, until)) = self.copied(from) else {
             return false;
@@ -137,15 +137,14 @@ impl Store {
         true
     }
 
-    /// The value of a key, and until when the key stays.
+    /// A key's value and expiry.
     fn copied(&self, key: &[u8]) -> Option<(Value, Until)> {
         let value = self.map.get(key)?;
         Some((value.clone(), self.until(key)?))
     }
 }
 
-/// The number that a value is, if it is one: decimal, as a program writes it, without a space, a
-/// plus, or a zero in front. So a value never changes its form when zero is added to it.
+/// Parses a canonical integer (no space, plus or leading zero), so adding 0 never changes a value.
 fn number(value: &Value) -> Option<i64> {
     const LONGEST: usize = "-9223372036854775808".len();
     if value.len() > LONGEST {

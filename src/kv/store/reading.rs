@@ -12,7 +12,7 @@ use crate::kv::stamp::LeaseId;
 use crate::kv::transaction::Failure;
 use crate::kv::value::Value;
 
-/// How many leases one answer lists at the most.
+/// How many leases one answer lists at most.
 const MOST_LEASES: usize = 1000;
 
 impl Store {
@@ -21,7 +21,7 @@ impl Store {
     ///
     /// A page holds at least one item if the range has any, even if that item alone is above the
     /// limit on bytes. The client continues after the last item of a page, so after an empty page
-    /// it would ask for the same page again, for ever.
+    /// it would ask for the same page again, forever.
     pub fn scan_within(&self, scan: &Scan, limits: &Limits, max_weight: usize) -> Option<Page> {
         let mut page = Page::default();
         // A range that ends before it starts is empty, and must not be passed to the map.
@@ -140,8 +140,7 @@ impl Gathered {
     }
 }
 
-/// The limit that applies to a page: the client's own limit `wish`, but at most the server's
-/// `limit`. If `wish` is zero, the client has no limit of its own.
+/// The client's limit, capped by the server's. Zero means that the client has none.
 pub(super) fn at_most(wish: u32, limit: usize) -> usize {
     match wish as usize {
         0 => limit,

@@ -1,4 +1,4 @@
-//! Transactions, step by step.
+//! Transaction execution.
 
 use std::cmp::Ordering;
 use std::ops::{Bound, Deref};
@@ -28,8 +28,8 @@ impl Store {
         transaction: TransactionOf<&[u8]>,
         limits: &Limits,
     ) -> Reply {
-        // Cannot happen: the leader takes no transaction before level 2. If one came, all replicas
-        // would refuse it alike.
+        // Cannot happen: the leader takes no transaction before cluster version 2. If one came, all
+        // replicas would refuse it alike.
         if self.details.is_none() {
             return Reply::NotYet;
         }
@@ -43,8 +43,8 @@ impl Store {
             true => StepOf::can_exceed,
             false => StepOf::can_fail,
         };
-        // The copy is made in O(1), but then each change copies a part of the map. So it is made
-        // only if a step behind one that has changed something can have all of it undone.
+        // Cloning is O(1), but makes each later write copy map nodes. So clone only if a step after
+        // the first write can force a rollback.
         let first_write = steps.iter().position(|step| !step.only_reads());
         let last_doubtful = steps.iter().rposition(may_undo_all);
         let may_undo = first_write
@@ -77,7 +77,7 @@ impl Store {
     }
 
     /// Executes a transaction whose steps only read, in the state after the command at `last`.
-    /// `now_ms` is the present cluster time. Returns `None` as soon as the answers would weigh more
+    /// `now_ms` is the current cluster time. Returns `None` as soon as the answers would weigh more
     /// than `willing`.
     pub fn read<B: Deref<Target = [u8]>>(
         &self,
@@ -206,8 +206,7 @@ impl Store {
         details.expect("no step is taken before level 2 is in force")
     }
 
-    /// Removes keys of a range until none is left, or none of `budget`: keys, and their bytes. One
-    /// key is removed however many bytes it has, if any may be.
+    /// Deletes keys of a range within a budget of keys and bytes. The first may exceed the bytes.
     fn delete_range(
         &mut self,
         at: At,
@@ -239,7 +238,7 @@ impl Store {
         }
     }
 
-    /// Ends a lease and removes its keys, at one moment. Returns how many these were.
+    /// Ends a lease and deletes its keys atomically. Returns the number of keys.
     pub(super) fn end_lease(&mut self, at: At, lease: LeaseId, now: Now) -> Result<u64, Failure> {
         let keys = self.details_mut().deadlines.end(lease)?;
         for key in &keys {
@@ -263,7 +262,7 @@ impl Store {
         Ok(Outcome::Expiry(true))
     }
 
-    /// Until when a key stays that gets this life now; `None`: as long as before.
+    /// The expiry that `life` gives a key now; `None` keeps the old one.
     fn end_of(&self, at: At, key: &[u8], life: Life) -> Result<Option<Until>, Failure> {
         let of_lease = |id| {
             let details = self.details.as_ref().ok_or(Failure::NoLease(id))?;
@@ -345,7 +344,8 @@ impl Store {
     fn versioned(&self, value: &Value, now_ms: u64, without_value: bool) -> Versioned {
         let details = self.details.as_ref();
         let stamp = details.map(|details| details.stamp(value));
-        // At level 1 nothing is known of a key but its value; such a query is not answered.
+        // At cluster version 1 nothing is known of a key but its value; such a query is not
+        // answered.
         let stamp = stamp.unwrap_or(Stamp::next(None, 0, Until::Deleted));
         Versioned {
             value: match without_value {
@@ -360,7 +360,7 @@ impl Store {
     }
 }
 
-/// How long a key stays from `now_ms` on.
+/// A key's expiry relative to `now_ms`.
 fn expiry(until: Until, now_ms: u64) -> Expiry {
     match until {
         Until::Deleted => Expiry::Never,

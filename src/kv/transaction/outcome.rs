@@ -1,4 +1,4 @@
-//! What the steps of a transaction have done, or why one could not be done.
+//! The results and failures of transaction steps.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub enum Outcome {
     Found(Option<Versioned>),
     /// The keys of the range that were read.
     Records {
-        /// The keys, ascending, with what they have.
+        /// The keys in ascending order, with values and metadata.
         records: Vec<(Bytes, Versioned)>,
         /// The first key of the range that was not read; `None` if all were.
         next: Option<Bytes>,
@@ -37,7 +37,7 @@ pub enum Outcome {
     Length(u64),
     /// The number after the addition.
     Sum(i64),
-    /// Whether the key was there.
+    /// Whether the key existed.
     Deleted(bool),
     /// Keys of a range were removed.
     DeletedRange {
@@ -46,56 +46,55 @@ pub enum Outcome {
         /// Whether the range has more keys.
         more: bool,
     },
-    /// Whether the key is there, so that it now stays as long as was asked.
+    /// Whether the key existed.
     Expiry(bool),
-    /// The lease was made.
+    /// The lease was created.
     Granted(LeaseId),
-    /// The lease lasts again for this time, in milliseconds.
+    /// The lease was renewed for this TTL, in milliseconds.
     Renewed(u64),
-    /// The lease has ended, and so many keys with it.
+    /// The lease was revoked, and this many keys were deleted.
     Revoked(u64),
     /// The step has changed nothing; see [`OnFailure::GoOn`](super::OnFailure::GoOn).
     Failed(Failure),
     /// The decimal number after the addition, as the key has it now.
     Decimal(Bytes),
-    /// Whether the key was there that was to be copied or renamed.
+    /// Whether the source key existed.
     Copied(bool),
 }
 
-/// A value, with what the store knows of its key.
+/// A value with its key's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
     /// The value.
     pub value: Bytes,
-    /// How often the key was changed since it was made: 1 after that. It begins anew if the key is
-    /// removed and made again.
+    /// 1 when the key is created or recreated, plus 1 for each change.
     pub version: u64,
-    /// The revision at which the key was made.
+    /// The revision that created the key.
     pub created: Revision,
     /// The revision of the last change.
     pub modified: Revision,
-    /// How long the key stays.
+    /// When the key expires.
     pub expiry: Expiry,
 }
 
-/// How long a key stays from now on.
+/// When the key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
-    /// Until somebody deletes it.
+    /// The key does not expire.
     Never,
-    /// For so many milliseconds of cluster time at least. 0: it is about to be removed.
+    /// The remaining TTL, in milliseconds of cluster time. 0: deletion is imminent.
     In(u64),
-    /// As long as the lease.
+    /// The key expires with this lease.
     Lease(LeaseId),
 }
 
 /// Why a step of a transaction could not be done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
-    /// The value to add to is no number.
+    /// The value is not an integer.
     #[error("the value is not a decimal integer of 64 bits")]
     NotANumber,
-    /// The sum has no place in 64 bits.
+    /// The sum overflows 64 bits.
     #[error("the sum does not fit into 64 bits")]
     Overflow,
     /// The value would be longer than a value may be.
@@ -112,21 +111,21 @@ pub enum Failure {
     /// The lease has as many keys as a lease can have.
     #[error("lease {0} has {MAX_LEASE_KEYS} keys already, the limit for one lease")]
     LeaseFull(LeaseId),
-    /// All answers of the transaction together would have more than so many bytes.
+    /// All answers of the transaction together would have more than this many bytes.
     #[error("the answers of the transaction have more than {0} bytes together; read less at once")]
     AnswersTooLong(u64),
-    /// All ranges that the transaction reads would have more than so many keys together.
+    /// All ranges that the transaction reads would have more than this many keys together.
     #[error(
         "the transaction reads more than {0} keys of ranges (max_scan_items); read less at once"
     )]
     TooManyKeys(u64),
-    /// The value to add to, or the amount, is no decimal number.
+    /// The value to add to, or the amount, is not a decimal number.
     #[error("the value or the amount is not a decimal number")]
     NotADecimal,
     /// The sum is larger than any decimal number that the store can have.
     #[error("the sum is not a finite number")]
     Infinite,
-    /// All values that the transaction copies and writes over would have more than so many bytes
+    /// All values that the transaction copies and overwrites would have more than this many bytes
     /// together.
     #[error(
         "the values that the transaction copies or writes over have more than {0} bytes together; \
@@ -136,10 +135,9 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Whether the step has reached a limit that all steps share. Then nothing of the transaction
-    /// is done, also with [`OnFailure::GoOn`](super::OnFailure::GoOn). The fault is not that of the
-    /// step, which another transaction could take. And the steps behind it may rely on it: to read
-    /// a key and remove it would lose the value, if only the reading failed.
+    /// Whether a limit that all steps share was exceeded. That rolls back the transaction even with
+    /// [`OnFailure::GoOn`](super::OnFailure::GoOn): the step is not at fault, and later steps may
+    /// rely on it. A get and a delete would lose the value if only the get failed.
     pub fn concerns_all(&self) -> bool {
         match self {
             Self::LeaseFull(_)
@@ -157,8 +155,8 @@ impl Failure {
 }
 
 impl Expiry {
-    /// What [`Test::TimeLeft`](super::TestOf::TimeLeft) compares: how long a key stays, in
-    /// milliseconds; [`u64::MAX`] if no time is known at which it ends.
+    /// The remaining TTL as [`Test::TimeLeft`](super::TestOf::TimeLeft) sees it, in milliseconds;
+    /// [`u64::MAX`] without one.
     pub fn left_ms(self) -> u64 {
         match self {
             Self::In(left_ms) => left_ms,
@@ -207,6 +205,6 @@ impl Outcome {
     }
 }
 
-/// What an outcome counts for besides keys and values, in bytes. Without it, any number of empty
-/// values would be within every limit. A part of level 2, like the limits above.
+/// The weight of an empty outcome, in bytes, so that their number is bounded, too. Changing it
+/// needs a new cluster version.
 pub(in crate::kv) const OUTCOME_OVERHEAD: usize = 64;

@@ -419,8 +419,7 @@ fn a_repeat_after_the_end_of_its_session_is_refused_on_all_replicas_alike() {
         at: original.at,
     };
     let gone = Reply::NoSession(session);
-    // The session still lives after its whole time to live; one more millisecond ends it; and it
-    // stays gone.
+    // The session still lives after its whole TTL; one more millisecond ends it; and it stays gone.
     for (passed_ms, expected) in [
         (ttl_ms, Reply::Appended(1)),
         (ttl_ms + 1, gone.clone()),

@@ -1,5 +1,5 @@
-//! What the store does from level 2 on: single cases, each with a sentence, then random operations
-//! against the [`Model`](crate::testkit::Model).
+//! What the store does from cluster version 2: single cases, each with a message, then random
+//! operations against the [`Model`](crate::testkit::Model).
 
 mod derived;
 mod found;
@@ -13,7 +13,8 @@ use crate::kv::{
 use crate::machine::Events;
 use crate::users::By;
 
-/// A replica at level 2 with a session, in which it executes one operation after the other.
+/// A replica at cluster version 2 with a session, in which it executes one operation after the
+/// other.
 struct Store {
     replica: Replica,
     session: u64,

@@ -58,7 +58,7 @@ fn a_transaction_removes_no_more_keys_by_their_range_than_the_limit() {
 }
 
 /// A change that was larger than the history was forgotten at once, and everybody who watched
-/// anything was told to begin anew.
+/// anything was told to begin again.
 #[test]
 fn a_change_that_is_larger_than_the_history_can_be_watched() {
     let mut store = store();
