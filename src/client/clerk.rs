@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::api::maintenance::{self, Piece, ServerStatus, SnapshotBegun, Unserved};
+use super::api::members::{self, MembersChanged};
 use super::error::Error;
-use super::members::{self, MembersChanged};
+use super::inner::SharedClerk;
 use super::options::{Options, Stats};
-use super::routes::Routes;
-use super::shared::SharedClerk;
-use super::status::{self, Piece, ServerStatus, SnapshotBegun, Unserved};
-use super::tcp::Tcp;
+use super::retry::routes::Routes;
 use super::transport::Transport;
+use super::transport::tcp::Tcp;
 use crate::kv::{Op, Page, Query, Reply, Revision, Scan};
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
@@ -233,7 +233,7 @@ impl Clerk {
     /// Asks all known servers at once for their status. Then asks the members that their answers
     /// name and that the Clerk did not know. Works without a leader or a quorum.
     pub fn status(&self) -> Vec<ServerStatus> {
-        status::of_all(&self.shared)
+        maintenance::of_all(&self.shared)
     }
 
     /// Asks one server for its status.
@@ -241,7 +241,7 @@ impl Clerk {
     /// # Errors
     /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], or denies it.
     pub fn status_of(&self, server: &str) -> Result<Status, Unserved> {
-        status::of_one(&self.shared, server)
+        maintenance::of_one(&self.shared, server)
     }
 
     /// Asks one server to take a snapshot of its state. Returns before the snapshot is written;
@@ -250,7 +250,7 @@ impl Clerk {
     /// # Errors
     /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], or denies it.
     pub fn take_snapshot(&self, server: &str) -> Result<SnapshotBegun, Unserved> {
-        status::take_snapshot(&self.shared, server)
+        maintenance::take_snapshot(&self.shared, server)
     }
 
     /// Fetches the chunk at `offset` of a server's snapshot with the last index `snapshot`; `None`
@@ -265,7 +265,7 @@ impl Clerk {
         snapshot: Index,
         offset: u64,
     ) -> Result<Option<Piece>, Unserved> {
-        status::fetch(&self.shared, server, snapshot, offset)
+        maintenance::fetch(&self.shared, server, snapshot, offset)
     }
 
     /// Reports the members, their progress, and what a membership change waits for. Without a

@@ -7,50 +7,34 @@
 //!
 //! A call runs entirely on the calling thread. Only a [`Lease`] has a background thread.
 
-mod call;
-mod carrier;
+mod api;
 mod clerk;
-mod connection;
-mod errands;
 mod error;
-mod fence;
-mod frames;
-mod lease;
-mod leases;
-mod lock;
-mod members;
+mod inner;
 mod options;
-mod routes;
-mod session;
-mod shared;
-mod status;
-mod tcp;
+mod retry;
 mod transport;
-mod txn;
-mod users;
-mod versions;
-mod watch;
 
 #[cfg(test)]
 mod tests;
 
-pub use call::{Call, Heard, Nature, Next};
-pub use carrier::{Carrier, Told};
+pub use api::keys::PutOutcome;
+pub use api::lease::Lease;
+pub use api::lock::Lock;
+pub use api::maintenance::{Piece, ServerStatus, SnapshotBegun, Unserved};
+pub use api::members::MembersChanged;
+pub use api::txn::Txn;
+pub use api::watch::{Changeset, Ended, WatchStop, Watcher};
 pub use clerk::{Canceller, CasOutcome, Clerk, Pages};
-pub use errands::{Attempt, Errands, Step, Wish};
 pub use error::{Error, Kind, LastWord, Word};
-pub(crate) use fence::Fence;
-pub use lease::Lease;
-pub use lock::Lock;
-pub use members::MembersChanged;
 pub use options::{Options, Stats};
-pub use routes::{MAX_SERVERS, MadeAnew, Routes};
-pub use session::{Issue, Session, Ticket, WINDOW};
-pub use status::{Piece, ServerStatus, SnapshotBegun, Unserved};
-pub use tcp::Tcp;
+pub use retry::call::{Call, Heard, Nature, Next};
+pub use retry::dispatcher::{Attempt, Errands, Step, Wish};
+pub(crate) use retry::fence::Fence;
+pub use retry::routes::{MAX_SERVERS, MadeAnew, Routes};
+pub use retry::session::{Issue, Session, Ticket, WINDOW};
+pub use transport::multiplexer::{Carrier, Told};
+pub use transport::tcp::Tcp;
 pub use transport::{Answered, CallError, Stop, Transport};
-pub use txn::Txn;
-pub use versions::PutOutcome;
-pub use watch::{Changeset, Ended, WatchStop, Watcher};
 
 pub use crate::wire::handshake::Login;

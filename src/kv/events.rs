@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::authorize;
 use super::command::Reply;
 use super::history::{Event, History, Now};
-use super::rights;
 use super::stamp::Revision;
 use super::store::Details;
 use super::value::ValueRef;
@@ -256,7 +256,7 @@ impl machine::Events<Reply> for Events {
 
     /// Authorizes each time: the permission may have been revoked while the request waited.
     fn answer(&self, (by, watch): &(By, Watch), looked: Option<Revision>) -> Option<Reply> {
-        match rights::watch(&self.users, *by, watch) {
+        match authorize::watch(&self.users, *by, watch) {
             Ok(()) => self.answer_watch(watch, looked),
             Err(why) => Some(Reply::Denied(why)),
         }

@@ -25,19 +25,19 @@
 //! - A part of a value cannot be read. A value that grew by appends is copied into one piece for
 //!   each read, so a read costs as much as the value is long. So does writing over a part of it.
 
+mod authorize;
+mod cluster_version;
 mod command;
-mod deadlines;
 pub(crate) mod decimal;
-mod described;
+mod describe;
 mod digest;
 mod events;
+mod expiry;
 mod history;
 mod key;
-mod level;
 mod limits;
 mod maintenance;
 mod replicated;
-mod rights;
 mod scan;
 mod session;
 mod sessions;

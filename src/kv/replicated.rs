@@ -4,22 +4,20 @@
 //! what a command does depends on the command, its index, its cluster time, the state, and the
 //! limits, which are the same on all nodes.
 
-mod logged_users;
-
 use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::authorize::Judge;
+use super::cluster_version;
 use super::command::{Command, CommandOf, OpOf, Query, Reply};
-use super::described;
+use super::describe;
 use super::digest::Digest;
 use super::events::Events;
-use super::level;
 use super::limits::Limits;
 use super::maintenance::{Maintenance, MaintenanceState, fork_revision};
-use super::rights::Judge;
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use super::stamp::Revision;
@@ -142,10 +140,10 @@ impl Kv {
     }
 
     fn raise_to(&mut self, level: u32) -> Reply {
-        if level >= level::DETAILED {
+        if level >= cluster_version::DETAILED {
             self.store.raise(self.last);
         }
-        if level >= level::MAINTENANCE {
+        if level >= cluster_version::MAINTENANCE {
             self.maintenance.get_or_insert(MaintenanceState {
                 offset: 0,
                 checkpoint_ms: self.last.time_ms,
@@ -221,19 +219,19 @@ impl StateMachine for Kv {
     const QUICK: bool = true;
 
     fn newest_level(&self) -> u32 {
-        level::NEWEST
+        cluster_version::NEWEST
     }
 
     fn level(&self) -> u32 {
         match self.store.details() {
-            Some(_) if self.maintenance.is_some() => level::MAINTENANCE,
-            Some(_) => level::DETAILED,
-            None => level::PLAIN,
+            Some(_) if self.maintenance.is_some() => cluster_version::MAINTENANCE,
+            Some(_) => cluster_version::DETAILED,
+            None => cluster_version::PLAIN,
         }
     }
 
     fn level_of(command: &[u8]) -> u32 {
-        level::of(command)
+        cluster_version::of(command)
     }
 
     fn raise(level: u32) -> Option<Bytes> {
@@ -257,11 +255,11 @@ impl StateMachine for Kv {
     }
 
     fn describe(command: &[u8]) -> String {
-        described::command(command)
+        describe::command(command)
     }
 
     fn describe_query(query: &[u8]) -> String {
-        described::query(query)
+        describe::query(query)
     }
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
@@ -440,7 +438,7 @@ impl StateMachine for Kv {
     }
 
     fn users_after(&self, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
-        logged_users::after(self, commands)
+        logged_users(self, commands)
     }
 
     fn revision_query() -> Option<Bytes> {
@@ -561,6 +559,32 @@ fn execute(
             reply
         }
     }
+}
+
+/// Computes the users that unapplied commands lead to, without executing the other commands.
+/// Sessions are ignored, so a change counts even if its session had expired.
+fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
+    let (mut users, mut offset) = (kv.users.clone(), kv.index_offset());
+    for (index, command) in commands {
+        // A user's id is the revision that added the user. Later principal headers carry it.
+        let revision = index + offset;
+        if let Some((By::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command) {
+            offset = fork_revision(revision, unix_ms) - index;
+        }
+        // A refused change leaves the users as they are.
+        let _ = match kv.limits.admit(command) {
+            Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),
+            Ok((
+                by,
+                CommandOf::Execute {
+                    op: OpOf::ChangeUsers(change),
+                    ..
+                },
+            )) => users.change(revision, by, &change),
+            _ => Ok(()),
+        };
+    }
+    users
 }
 
 #[cfg(test)]

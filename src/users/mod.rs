@@ -12,9 +12,9 @@
 //!
 //! Error texts of logged commands are kept in sessions, so they are replicated state, too.
 
-mod by;
 mod change;
 mod password;
+mod principal;
 mod range;
 
 use std::fmt;
@@ -23,9 +23,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use by::{By, Who};
 pub use change::{Change, MAX_GRANTS, MAX_NAME, MAX_PREFIX, MAX_USERS};
 pub use password::{MAX_PASSWORD, hash, is_password};
+pub use principal::{By, Who};
 pub use range::Range;
 pub(crate) use range::prefix_end;
 

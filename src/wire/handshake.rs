@@ -24,7 +24,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, DecodeError};
-use super::spoken::Version;
+use super::versioned::Version;
 use super::{frame, v3};
 use crate::raft::{FolderId, Index, NodeId};
 

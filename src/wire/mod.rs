@@ -11,5 +11,9 @@ pub mod handshake;
 pub mod json;
 pub mod members;
 pub mod replica;
-pub mod spoken;
 pub mod v3;
+pub mod versioned;
+
+// The name in 0.2.0.
+#[doc(hidden)]
+pub use versioned as spoken;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 
 use super::server::{Peer, Server, echo_of};
-use crate::client::frames::Frames;
+use crate::client::transport::frames::Frames;
 use crate::client::{CallError, Clerk, Error, Kind, Options, Stop, Tcp, Transport};
 use crate::raft::RoleName;
 use crate::tls::Stream;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::clerk::Clerk;
-use super::error::{Error, LastWord, Word, denied};
-use super::shared::SharedClerk;
-use super::transport::{CallError, Stop};
+use crate::client::clerk::Clerk;
+use crate::client::error::{Error, LastWord, Word, denied};
+use crate::client::inner::SharedClerk;
+use crate::client::transport::{CallError, Stop};
 use crate::kv::{Change, Changes, Position, Reply, Revision, Transaction, Watch};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -73,8 +73,8 @@ pub enum Ended {
     /// The watcher was [stopped](WatchStop).
     Stopped,
     /// [`Error::Forgotten`] if the history was compacted, [`Error::Denied`] without read
-    /// permission. After a [deadline](super::Options::deadline) without an answer, or a
-    /// [cancellation](super::Canceller::cancel), the watcher remains usable and misses nothing.
+    /// permission. After a [deadline](crate::client::Options::deadline) without an answer, or a
+    /// [cancellation](crate::client::Canceller::cancel), the watcher remains usable and misses nothing.
     Failed(Error),
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::clerk::{Clerk, own};
-use super::error::Error;
+use crate::client::clerk::{Clerk, own};
+use crate::client::error::Error;
 use crate::kv::{
     Condition, LeaseId, Life, Op, Query, Reply, Scan, Step, StepOf, Transacted, Transaction,
 };
@@ -20,7 +20,7 @@ pub struct Txn<'a> {
 }
 
 impl<'a> Txn<'a> {
-    pub(super) fn new(clerk: &'a Clerk) -> Self {
+    pub(crate) fn new(clerk: &'a Clerk) -> Self {
         Txn {
             clerk,
             transaction: Transaction::default(),
@@ -183,7 +183,7 @@ impl From<Duration> for Life {
     }
 }
 
-pub(super) fn milliseconds(time: Duration) -> u64 {
+pub(crate) fn milliseconds(time: Duration) -> u64 {
     let rounded_up = time.as_nanos().div_ceil(1_000_000);
     u64::try_from(rounded_up).unwrap_or(u64::MAX).max(1)
 }
@@ -252,13 +252,13 @@ fn unnumbered(mut error: Error) -> Error {
 }
 
 /// The only outcome of a transaction with one step.
-pub(super) fn only(transacted: Transacted) -> Result<crate::kv::Outcome, Error> {
+pub(crate) fn only(transacted: Transacted) -> Result<crate::kv::Outcome, Error> {
     let [outcome] = <[_; 1]>::try_from(transacted.outcomes)
         .map_err(|outcomes| Error::bad_answer(&outcomes, "a transaction with one step"))?;
     Ok(outcome)
 }
 
 /// The end of the range of all keys that begin with this prefix.
-pub(super) fn end_of(prefix: &Bytes) -> Option<Bytes> {
+pub(crate) fn end_of(prefix: &Bytes) -> Option<Bytes> {
     Scan::prefix(prefix.clone()).end
 }

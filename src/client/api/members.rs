@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::call::{Heard, Nature};
-use super::error::{Error, LastWord, Word, denied};
-use super::shared::SharedClerk;
-use super::status::{self, Unserved};
-use super::transport::CallError;
+use super::maintenance::{self, Unserved};
+use crate::client::error::{Error, LastWord, Word, denied};
+use crate::client::inner::SharedClerk;
+use crate::client::retry::call::{Heard, Nature};
+use crate::client::transport::CallError;
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::{ChangeRequest, MembersReport};
@@ -27,15 +27,15 @@ pub struct MembersChanged {
 }
 
 /// Requests one server's membership report.
-pub(super) fn of_one(shared: &SharedClerk, address: &str) -> Result<MembersReport, Unserved> {
-    match status::call(shared, address, &Ask::Members)? {
+pub(crate) fn of_one(shared: &SharedClerk, address: &str) -> Result<MembersReport, Unserved> {
+    match maintenance::call(shared, address, &Ask::Members)? {
         Answer::Members(report) => Ok(*report),
         other => Err(Unserved::nonsense(&other, "a report about the members")),
     }
 }
 
 /// Follows leader hints until the leader reports. Without one, returns the most up-to-date report.
-pub(super) fn report(shared: &SharedClerk) -> Result<MembersReport, Error> {
+pub(crate) fn report(shared: &SharedClerk) -> Result<MembersReport, Error> {
     let (started, stop) = (shared.now(), shared.stop());
     let mut to_ask = in_order(shared);
     let (mut asked, mut words) = (Vec::new(), Vec::new());
@@ -105,7 +105,7 @@ fn knows(report: &MembersReport) -> (Index, Index, u64) {
 }
 
 /// Asks the leader to change the members, and returns as soon as the change is in its log.
-pub(super) fn change(
+pub(crate) fn change(
     shared: &SharedClerk,
     change: ChangeRequest,
     force: bool,

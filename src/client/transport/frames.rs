@@ -11,7 +11,7 @@ use crate::wire::codec::{self, DecodeError};
 use crate::wire::frame;
 
 /// The bytes that have been read from a stream and not yet been decoded as frames.
-pub(super) struct Frames {
+pub(crate) struct Frames {
     buffer: Vec<u8>,
     /// The bytes that have been read and not yet decoded are `buffer[start..end]`.
     start: usize,
@@ -24,7 +24,7 @@ impl Frames {
     /// The buffer's usual size, in bytes. A longer frame makes it grow for a while.
     const USUAL: usize = 16 << 10;
 
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Frames {
             buffer: vec![0; Self::USUAL],
             start: 0,
@@ -35,7 +35,7 @@ impl Frames {
 
     /// Reads from the stream once, and waits for bytes for at most `patience`. Returns how many
     /// bytes came; 0 if none came in that time, which is not an error.
-    pub(super) fn read(&mut self, stream: &Stream, patience: Duration) -> Result<usize, String> {
+    pub(crate) fn read(&mut self, stream: &Stream, patience: Duration) -> Result<usize, String> {
         self.make_room();
         // The operating system does not accept a timeout of zero.
         let patience = patience.max(Duration::from_millis(1));
@@ -58,12 +58,12 @@ impl Frames {
 
     /// Decodes the next frame; `None` if it is not complete yet. A payload of more than `limit`
     /// bytes is an error.
-    pub(super) fn next<T: DeserializeOwned>(&mut self, limit: usize) -> Result<Option<T>, String> {
+    pub(crate) fn next<T: DeserializeOwned>(&mut self, limit: usize) -> Result<Option<T>, String> {
         self.next_by(limit, |payload| codec::decode(payload))
     }
 
     /// As [`next`](Self::next), for a frame that `decode` decodes.
-    pub(super) fn next_by<T>(
+    pub(crate) fn next_by<T>(
         &mut self,
         limit: usize,
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
@@ -96,7 +96,7 @@ impl Frames {
 }
 
 /// The error's text without its OS error number.
-pub(super) fn said(error: &io::Error) -> String {
+pub(crate) fn said(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(_) => error.kind().to_string(),
         None => error.to_string(),
@@ -105,7 +105,7 @@ pub(super) fn said(error: &io::Error) -> String {
 
 /// Whether the error is a timeout of a socket, which systems report under different names, or an
 /// interruption by a signal. After either, the read or write may be tried again.
-pub(super) fn is_timeout(kind: ErrorKind) -> bool {
+pub(crate) fn is_timeout(kind: ErrorKind) -> bool {
     matches!(
         kind,
         ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted

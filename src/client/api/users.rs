@@ -1,7 +1,7 @@
 //! User administration.
 
-use super::clerk::Clerk;
-use super::error::Error;
+use crate::client::clerk::Clerk;
+use crate::client::error::Error;
 use crate::kv::{Op, Query, Reply};
 use crate::users::{Change, User};
 
@@ -21,7 +21,7 @@ impl Clerk {
     /// Adds, changes or removes a user. On return the change applies to open connections, too.
     ///
     /// The first user must be an administrator. From then on every client, including this one, must
-    /// [log in](super::Options::login).
+    /// [log in](crate::client::Options::login).
     ///
     /// ```
     /// use raftkv::client::{Clerk, Error, Login, Options};

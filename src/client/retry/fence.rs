@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::transport::{Answered, CallError};
+use crate::client::transport::{Answered, CallError};
 use crate::raft::Index;
 use crate::wire::members::MembersReport;
 

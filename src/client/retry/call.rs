@@ -26,14 +26,12 @@
 //! | `AnswerDropped` | perhaps an earlier copy | the call ends |
 //! | a reply | yes, once | the call ends |
 
-mod ends;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::error::{Error, Word};
 use super::routes::{MadeAnew, Routes};
-use super::transport::{Answered, CallError};
+use crate::client::error::{Error, LastWord, Word, denied};
+use crate::client::transport::{Answered, CallError};
 use crate::kv::Reply;
 use crate::raft::Index;
 use crate::wire::client::{Answer, NotLeader};
@@ -118,7 +116,7 @@ pub struct Call {
     /// How many rounds have ended. Each of them doubles the next pause, up to [`LONGEST_PAUSE`].
     rounds: u32,
     /// The servers that this round has asked: bit `n` for the server with the index `n`. There are
-    /// at most [`MAX_SERVERS`](super::MAX_SERVERS), 64.
+    /// at most [`MAX_SERVERS`](crate::client::MAX_SERVERS), 64.
     asked: u64,
     /// How many members have answered in this round, even with a refusal.
     answered: usize,
@@ -415,6 +413,57 @@ impl Call {
             }),
             reply => Heard::Reply(reply),
         }
+    }
+
+    /// The error for an answer from another cluster of the same name. That server has executed this
+    /// copy unless it refused it.
+    fn made_anew(&self, answer: &Answer, server: usize, routes: &Routes) -> Error {
+        let refused = matches!(
+            answer,
+            Answer::NotLeader(_) | Answer::Busy | Answer::Invalid(_) | Answer::Denied(_)
+        );
+        Error::MadeAnew {
+            server: routes.address(server).to_string(),
+            maybe_executed: self.doubt || !refused && self.nature != Nature::Harmless,
+        }
+    }
+
+    /// The error if all servers [deny](denied) the request. A call in doubt keeps retrying.
+    fn denied(&self, routes: &Routes) -> Option<Error> {
+        let words = (!self.doubt).then(|| self.last_words(routes))?;
+        denied(&words)
+    }
+
+    /// The error of a call that ends without an outcome, at its deadline or earlier. If any copy is
+    /// in doubt, the error is `Unknown`, even if the last attempt was certainly not executed.
+    pub fn give_up(&self, now: Duration, routes: &Routes) -> Error {
+        let asked = self.last_words(routes);
+        let waited = now.saturating_sub(self.started);
+        if self.doubt {
+            Error::Unknown { asked, waited }
+        } else if self.no_room && self.last_was_no_space() {
+            Error::NoSpace { asked, waited }
+        } else if self.no_room {
+            Error::Refused { asked, waited }
+        } else {
+            Error::Unavailable { asked, waited }
+        }
+    }
+
+    /// Whether the last refusal was for a full disk. The call retries until its deadline, because a
+    /// node with space usually takes over within milliseconds.
+    fn last_was_no_space(&self) -> bool {
+        let last = self.hint.and_then(|server| self.words.get(&server));
+        matches!(last, Some(Word::NoSpace(_)))
+    }
+
+    /// The last failure at each server that was tried, by server index.
+    pub fn last_words(&self, routes: &Routes) -> Vec<LastWord> {
+        let word = |(server, word): (&usize, &Word)| LastWord {
+            server: routes.address(*server).to_string(),
+            word: word.clone(),
+        };
+        self.words.iter().map(word).collect()
     }
 }
 

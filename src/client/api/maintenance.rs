@@ -5,9 +5,9 @@ use std::thread;
 
 use bytes::Bytes;
 
-use super::error::{Error, shortened};
-use super::shared::SharedClerk;
-use super::transport::CallError;
+use crate::client::error::{Error, shortened};
+use crate::client::inner::SharedClerk;
+use crate::client::transport::CallError;
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask, Status};
 
@@ -33,7 +33,7 @@ pub enum Unserved {
 
 impl Unserved {
     /// A refusal, or an answer that does not fit the request.
-    pub(super) fn nonsense(answer: &Answer, what: &str) -> Self {
+    pub(crate) fn nonsense(answer: &Answer, what: &str) -> Self {
         if let Answer::Invalid(why) = answer {
             return CallError::Lost(why.clone()).into();
         }
@@ -63,7 +63,7 @@ pub struct Piece {
 }
 
 /// Asks one server for its status.
-pub(super) fn of_one(shared: &SharedClerk, address: &str) -> Result<Status, Unserved> {
+pub(crate) fn of_one(shared: &SharedClerk, address: &str) -> Result<Status, Unserved> {
     match call(shared, address, &Ask::Status)? {
         Answer::Status(status) => Ok(*status),
         other => Err(Unserved::nonsense(&other, "a status")),
@@ -71,7 +71,7 @@ pub(super) fn of_one(shared: &SharedClerk, address: &str) -> Result<Status, Unse
 }
 
 /// Asks one server to take a snapshot.
-pub(super) fn take_snapshot(
+pub(crate) fn take_snapshot(
     shared: &SharedClerk,
     address: &str,
 ) -> Result<SnapshotBegun, Unserved> {
@@ -82,7 +82,7 @@ pub(super) fn take_snapshot(
 }
 
 /// Asks one server for a chunk of a snapshot file; `None` at the end of the file.
-pub(super) fn fetch(
+pub(crate) fn fetch(
     shared: &SharedClerk,
     address: &str,
     snapshot: Index,
@@ -97,7 +97,7 @@ pub(super) fn fetch(
 }
 
 /// Sends one request without retries, and adopts a newer member list from the response.
-pub(super) fn call(shared: &SharedClerk, address: &str, ask: &Ask) -> Result<Answer, Unserved> {
+pub(crate) fn call(shared: &SharedClerk, address: &str, ask: &Ask) -> Result<Answer, Unserved> {
     let timeout = shared.options.attempt_timeout.min(shared.options.deadline);
     let stop = shared.stop();
     let known = shared.state.lock().routes.known();
@@ -119,7 +119,7 @@ pub(super) fn call(shared: &SharedClerk, address: &str, ask: &Ask) -> Result<Ans
 
 /// Requests the status of all known members, then of members learned from their answers. Former
 /// members are asked only if no member answers.
-pub(super) fn of_all(shared: &SharedClerk) -> Vec<ServerStatus> {
+pub(crate) fn of_all(shared: &SharedClerk) -> Vec<ServerStatus> {
     let known = |is_gone: bool| {
         let routes = &shared.state.lock().routes;
         let servers = (0..routes.servers().len()).filter(|at| routes.is_gone(*at) == is_gone);
@@ -161,7 +161,7 @@ fn unheard_members(heard: &[ServerStatus]) -> BTreeSet<String> {
 }
 
 /// Asks all these servers for their status at once, each from a thread of its own. There are at
-/// most [`MAX_SERVERS`](super::routes::MAX_SERVERS) of them.
+/// most [`MAX_SERVERS`](crate::client::retry::routes::MAX_SERVERS) of them.
 fn ask(shared: &SharedClerk, addresses: Vec<String>) -> Vec<ServerStatus> {
     let ask_one = |address: &str| of_one(shared, address);
     thread::scope(|scope| {

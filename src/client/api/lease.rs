@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::clerk::Clerk;
-use super::error::{Error, Kind};
-use super::shared::SharedClerk;
-use crate::kv::{LeaseId, Op, Reply, Step, Transacted, Transaction};
+use super::txn::{milliseconds, only};
+use crate::client::clerk::Clerk;
+use crate::client::error::{Error, Kind};
+use crate::client::inner::SharedClerk;
+use crate::kv::{self, LeaseId, Op, Outcome, Query, Reply, Step, Transacted, Transaction};
 
 /// Renewals per TTL. Each may take as long as their interval, so one of them can fail.
 const RENEWALS: u32 = 3;
@@ -34,7 +36,7 @@ const GOODBYE: Duration = Duration::from_secs(1);
 /// The cluster counts the TTL from executing a renewal, this process from requesting it. So
 /// [`is_held`](Self::is_held) turns false before the lease expires. A paused process notices only
 /// when it resumes: check `is_held` or, better, send a fencing token
-/// ([`Lock::token`](super::Lock::token)) with each write to another system. Only the token helps in
+/// ([`Lock::token`](crate::client::Lock::token)) with each write to another system. Only the token helps in
 /// a virtual machine whose clock stops while it is paused.
 pub struct Lease {
     shared: Arc<SharedClerk>,
@@ -108,11 +110,113 @@ impl Clerk {
         let ttl = self.renew(id)?;
         Ok(Lease::keep(&self.shared, id, asked, ttl))
     }
+
+    /// Grants a lease that expires after `ttl` unless it is [renewed](Self::renew).
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use raftkv::testkit::Cluster;
+    ///
+    /// let cluster = Cluster::of_stores(3);
+    /// let clerk = cluster.clerk();
+    /// let lease = clerk.grant(Duration::from_secs(60))?;
+    /// clerk.put_with("services/web/1", "10.0.0.5:80", lease)?;
+    ///
+    /// // Another process that knows the id can go on with the lease.
+    /// assert_eq!(clerk.renew(lease)?, Duration::from_secs(60));
+    /// assert_eq!(clerk.lease_keys(lease)?, ["services/web/1"]);
+    /// assert_eq!(clerk.revoke(lease)?, 1);
+    /// assert!(clerk.renew(lease).is_err());
+    /// # Ok::<(), raftkv::client::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Any [`Error`]. If the outcome is unknown, there may be a lease that ends after `ttl`.
+    pub fn grant(&self, ttl: Duration) -> Result<LeaseId, Error> {
+        let ttl_ms = milliseconds(ttl);
+        match only(self.txn().step(Step::Grant { ttl_ms }).commit()?)? {
+            Outcome::Granted(id) => Ok(id),
+            other => Err(Error::bad_answer(&other, "the grant of a lease")),
+        }
+    }
+
+    /// Restarts the TTL of a lease, and returns that TTL.
+    ///
+    /// # Errors
+    /// Any [`Error`]. [`Error::No`] if the lease does not exist.
+    pub fn renew(&self, lease: LeaseId) -> Result<Duration, Error> {
+        match only(self.txn().step(Step::Renew { lease }).commit()?)? {
+            Outcome::Renewed(ttl_ms) => Ok(Duration::from_millis(ttl_ms)),
+            other => Err(Error::bad_answer(&other, "the renewal of a lease")),
+        }
+    }
+
+    /// Ends a lease and deletes its keys atomically. Returns the number of keys.
+    ///
+    /// # Errors
+    /// Any [`Error`]. [`Error::No`] if the lease does not exist.
+    pub fn revoke(&self, lease: LeaseId) -> Result<u64, Error> {
+        match only(self.txn().step(Step::Revoke { lease }).commit()?)? {
+            Outcome::Revoked(keys) => Ok(keys),
+            other => Err(Error::bad_answer(&other, "the end of a lease")),
+        }
+    }
+
+    /// Lists all leases by ascending id. A long list is read in pages, which are not one snapshot.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get).
+    pub fn leases(&self) -> Result<Vec<kv::Lease>, Error> {
+        let (mut all, mut from) = (Vec::new(), 0);
+        loop {
+            let part = self.leases_from(from, 0)?;
+            let Some(last) = part.last() else {
+                return Ok(all);
+            };
+            from = last.id + 1;
+            all.extend(part);
+        }
+    }
+
+    /// Looks up a lease; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get).
+    pub fn find_lease(&self, id: LeaseId) -> Result<Option<kv::Lease>, Error> {
+        let found = self.leases_from(id, 1)?.pop();
+        Ok(found.filter(|lease| lease.id == id))
+    }
+
+    fn leases_from(&self, from: LeaseId, limit: u32) -> Result<Vec<kv::Lease>, Error> {
+        match self.query(&Query::Leases { from, limit })? {
+            Reply::Leases(leases) => Ok(leases),
+            other => Err(Error::bad_answer(&other, "a question for leases")),
+        }
+    }
+
+    /// Lists the keys attached to a lease, in order.
+    ///
+    /// # Errors
+    /// As for [`get`](Self::get). [`Error::No`] if the lease does not exist.
+    pub fn lease_keys(&self, lease: LeaseId) -> Result<Vec<Bytes>, Error> {
+        let (mut all, mut rest) = (Vec::new(), Some(Bytes::new()));
+        while let Some(start) = rest.take() {
+            match self.query(&Query::LeaseKeys { lease, start })? {
+                Reply::Page(page) => {
+                    all.extend(page.items.into_iter().map(|item| item.key));
+                    rest = page.next;
+                }
+                other => return Err(Error::bad_answer(&other, "a question for keys")),
+            }
+        }
+        Ok(all)
+    }
 }
 
 impl Lease {
     /// Starts renewing a lease that was requested at `asked`; see [`now`].
-    pub(super) fn keep(
+    pub(crate) fn keep(
         shared: &Arc<SharedClerk>,
         id: LeaseId,
         asked: Duration,
@@ -213,7 +317,7 @@ impl Held {
 }
 
 /// The time since boot, including suspension, during which the cluster may reassign a lock.
-pub(super) fn now() -> Duration {
+pub(crate) fn now() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     Duration::from_secs(seconds) + Duration::from_nanos(time.tv_nsec.unsigned_abs())

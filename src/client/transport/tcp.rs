@@ -10,8 +10,8 @@ use parking_lot::{Condvar, Mutex};
 
 use super::connection::{Connection, SLICE};
 use super::frames::{Frames, said};
-use super::routes::MAX_SERVERS;
-use super::transport::{Answered, CallError, Stop, Transport};
+use super::{Answered, CallError, Stop, Transport};
+use crate::client::retry::routes::MAX_SERVERS;
 use crate::raft::Index;
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask};

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::frames::{Frames, is_timeout};
-use super::transport::{Answered, CallError, Stop};
+use super::{Answered, CallError, Stop};
 use crate::raft::Index;
 use crate::tls::Stream;
 use crate::wire::client::{Ask, Request, Response};
@@ -30,7 +30,7 @@ use crate::wire::spoken::Version;
 use crate::wire::{codec, frame, v3};
 
 /// How often a waiting thread checks for cancellation.
-pub(super) const SLICE: Duration = Duration::from_millis(50);
+pub(crate) const SLICE: Duration = Duration::from_millis(50);
 
 /// The server's limit on requests in flight per connection.
 const MAX_WAITING: usize = 4096;
@@ -46,7 +46,7 @@ const IDLE: Duration = Duration::from_millis(100);
 const SILENCE: Duration = Duration::from_millis(300);
 
 /// A connection to one server, with the handshake done. Many threads use it at once.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: Stream,
     /// The version that the server speaks.
     speaks: Version,
@@ -82,7 +82,7 @@ struct Slot {
 impl Connection {
     /// Creates a connection of a stream whose handshake is done. `frames` holds the bytes that were
     /// read after the handshake. The stream's write timeout must be [`SLICE`].
-    pub(super) fn new(stream: Stream, frames: Frames, speaks: Version) -> Self {
+    pub(crate) fn new(stream: Stream, frames: Frames, speaks: Version) -> Self {
         Connection {
             stream,
             speaks,
@@ -99,7 +99,7 @@ impl Connection {
 
     /// Sends a request and waits for its answer, until `until` or until `stop` is set. `known` is
     /// the index of the newest member list that this client has.
-    pub(super) fn call(
+    pub(crate) fn call(
         &self,
         ask: &Ask,
         known: Index,
@@ -125,7 +125,7 @@ impl Connection {
     }
 
     /// Whether the connection seems to work, as far as this can be known without sending a request.
-    pub(super) fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         // Check the socket only while no thread writes to it or reads from it. A thread that uses
         // the socket notices a closed connection itself, and notes it in `broken`.
         if let Some(last_use) = self.writer.try_lock()

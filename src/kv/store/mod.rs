@@ -7,8 +7,8 @@ use bytes::Bytes;
 use imbl::OrdMap;
 
 use super::command::{OpOf, Reply};
-use super::deadlines::{Deadlines, Due};
 use super::digest::Digest;
+use super::expiry::{Deadlines, Due};
 use super::history::{Event, History, Now};
 use super::key::Key;
 use super::limits::Limits;

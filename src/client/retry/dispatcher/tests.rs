@@ -82,7 +82,7 @@ fn a_write_opens_a_session_and_is_repeated_under_its_number() {
 #[test]
 fn writes_that_no_session_has_room_for_get_another_one() {
     let mut errands = errands();
-    let count = super::super::session::WINDOW as usize + 1;
+    let count = crate::client::retry::session::WINDOW as usize + 1;
     for _ in 0..count {
         errands.begin(Duration::ZERO, write("x"), "write");
     }
@@ -150,7 +150,7 @@ fn any_number_of_writes_that_wait_in_vain_may_end_together() {
     }
     let opening = asked(&mut errands);
     answer(&mut errands, &opening, reply(Reply::Opened(40)));
-    let window = super::super::session::WINDOW;
+    let window = crate::client::retry::session::WINDOW;
     let attempts: Vec<Attempt> = (0..window).map(|_| asked(&mut errands)).collect();
     // The process was stopped for a while. Then all answers come at once.
     for attempt in attempts {

@@ -1,5 +1,5 @@
 //! Sends many requests at once from one thread: the event-driven counterpart of
-//! [`Tcp`](super::Tcp).
+//! [`Tcp`](crate::client::Tcp).
 //!
 //! For hundreds of requests in flight, where a thread would cost more than its request. Requests
 //! queued between two calls of [`Carrier::wait`] leave in one write per connection.
@@ -18,13 +18,13 @@ use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token, Waker};
 
-use self::link::Link;
-use self::timer::Timer;
-use super::transport::{Answered, CallError};
+use super::{Answered, CallError};
 use crate::raft::Index;
 use crate::tls::Credentials;
 use crate::wire::client::Ask;
 use crate::wire::handshake::Caller;
+use link::Link;
+use timer::Timer;
 
 /// How often timeouts are checked. A request may end this much after its timeout.
 const TICK: Duration = Duration::from_millis(20);

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use super::call::{Call, Heard, Nature, Next};
 use super::error::{Error, LastWord};
 use super::options::{Options, Stats};
-use super::routes::Routes;
-use super::session::{Issue, Session, Ticket};
+use super::retry::call::{Call, Heard, Nature, Next};
+use super::retry::routes::Routes;
+use super::retry::session::{Issue, Session, Ticket};
 use super::transport::{Stop, Transport};
 use crate::kv::{Command, Maintenance, Op, Reply, Revision, SessionId};
 use crate::wire::client::Ask;
@@ -26,7 +26,7 @@ const MAX_COMMAND: usize = frame::MAX_PAYLOAD - 64;
 /// How long dropping a Clerk waits for its session to be closed.
 const GOODBYE: Duration = Duration::from_millis(100);
 
-pub(super) struct SharedClerk {
+pub(crate) struct SharedClerk {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) options: Options,
     pub(super) state: Mutex<State>,

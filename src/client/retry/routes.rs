@@ -16,12 +16,12 @@
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use super::error::Error;
+use crate::client::error::Error;
 use crate::raft::Index;
 use crate::wire::members::MemberList;
 
 /// How many servers a client knows at most: those that its user named, and those that it learned
-/// from answers. A [`Call`](super::Call) has one bit for each server in a number of 64 bits.
+/// from answers. A [`Call`](crate::client::Call) has one bit for each server in a number of 64 bits.
 pub const MAX_SERVERS: usize = 64;
 
 /// The servers that a client knows. Shared by all its calls.
@@ -173,7 +173,7 @@ impl Routes {
     }
 
     /// The first member at or after this index, wrapping around; that server if all are gone.
-    pub(super) fn member_from(&self, place: usize) -> usize {
+    pub(crate) fn member_from(&self, place: usize) -> usize {
         let count = self.servers.len();
         let in_turn = (0..count).map(|step| (place + step) % count);
         let mut members = in_turn.filter(|server| !self.is_gone(*server));
@@ -189,7 +189,7 @@ impl Routes {
     }
 
     /// Records that this server answered as the leader.
-    pub(super) fn leads(&mut self, server: usize) {
+    pub(crate) fn leads(&mut self, server: usize) {
         if self
             .answered_last
             .replace(server)
@@ -206,7 +206,7 @@ impl Routes {
     /// The hint is used only if this server or none was believed to lead. If another server than
     /// this one is believed to lead, another call has found that server, perhaps after this answer
     /// was sent, and an old answer must not replace newer knowledge.
-    pub(super) fn does_not_lead(&mut self, server: usize, hint: Option<usize>) {
+    pub(crate) fn does_not_lead(&mut self, server: usize, hint: Option<usize>) {
         self.turn = server + 1;
         if self.leader.is_none_or(|leader| leader == server) {
             self.leader = hint.filter(|hint| *hint != server);
@@ -214,12 +214,12 @@ impl Routes {
     }
 
     /// Where to start while no leader is known, modulo the number of servers.
-    pub(super) fn turn(&self) -> usize {
+    pub(crate) fn turn(&self) -> usize {
         self.turn
     }
 
     /// A random number in `0..bound`; zero if `bound` is zero.
-    pub(super) fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         // The remainder makes low numbers slightly more frequent, which does not matter for jitter.
         self.random.next_u64().checked_rem(bound).unwrap_or(0)
     }

@@ -1,6 +1,11 @@
 //! Client transports: the [`Transport`] trait, its blocking implementation (`tcp`, over shared
 //! `connection`s), and the non-blocking `multiplexer`. None of them retries.
 
+pub(crate) mod connection;
+pub(crate) mod frames;
+pub(crate) mod multiplexer;
+pub(crate) mod tcp;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

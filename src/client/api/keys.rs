@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::clerk::{Clerk, own};
-use super::error::Error;
 use super::txn::{end_of, only};
+use crate::client::clerk::{Clerk, own};
+use crate::client::error::Error;
 use crate::kv::{Condition, Expiry, Life, Outcome, Scan, Step, Versioned};
 
 /// The outcome of a conditional put.
@@ -29,7 +29,7 @@ impl Clerk {
     }
 
     /// Sets a value with a TTL ([`Duration`](std::time::Duration)) or a lease
-    /// ([`Lease::id`](super::Lease::id)). Returns the key's new version.
+    /// ([`Lease::id`](crate::client::Lease::id)). Returns the key's new version.
     ///
     /// # Errors
     /// Any [`Error`]; [`Error::kind`] tells whether the value may have been set.

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::clerk::{Clerk, own};
-use super::error::Error;
 use super::lease::{self, Lease};
-use super::transport::Stop;
 use super::txn::milliseconds;
 use super::watch::Ended;
+use crate::client::clerk::{Clerk, own};
+use crate::client::error::Error;
+use crate::client::transport::Stop;
 use crate::kv::{
     Changed, Comparison, Condition, Life, Outcome, Revision, Scan, Step, Test, Versioned, Watch,
 };

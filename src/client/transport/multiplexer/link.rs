@@ -12,8 +12,8 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use serde::de::DeserializeOwned;
 
-use super::super::transport::{Answered, CallError};
 use super::Told;
+use crate::client::transport::{Answered, CallError};
 use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
@@ -28,7 +28,7 @@ const LOGGING_IN: Duration = Duration::from_secs(1);
 
 /// A connection is closed if a request's time is up, the request has waited for at least this long,
 /// and the server has not sent a byte since the request was handed in. The server or the network to
-/// it has failed then; see `SILENCE` in [`connection`](super::super::connection).
+/// it has failed then; see `SILENCE` in [`connection`](crate::client::transport::connection).
 const SILENCE: Duration = Duration::from_millis(300);
 
 /// The server's limit on requests in flight per connection.

@@ -15,10 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::call::{Call, Heard, Nature, Next};
-use super::error::{Error, Kind};
 use super::routes::Routes;
 use super::session::{Issue, Session, Ticket};
-use super::transport::{Answered, CallError};
+use crate::client::error::{Error, Kind};
+use crate::client::transport::{Answered, CallError};
 use crate::kv::{Command, Op, Query, Reply, SessionId};
 use crate::raft::Index;
 use crate::users::By;

@@ -1,0 +1,11 @@
+//! The client's decisions, without clocks, sockets or threads.
+//!
+//! `call` retries one request over the servers in `routes`, and `session` numbers writes. The
+//! blocking Clerk drives them one call per thread; `dispatcher` drives many calls for an event
+//! loop. `fence` keeps a forwarding node within its own history.
+
+pub(crate) mod call;
+pub(crate) mod dispatcher;
+pub(crate) mod fence;
+pub(crate) mod routes;
+pub(crate) mod session;
