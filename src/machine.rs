@@ -160,7 +160,7 @@ pub trait StateMachine: Send + 'static {
     fn snapshot(&self) -> Self::Snapshot;
 
     /// The user table, read after each batch. If it is not empty, commands, queries and watches may
-    /// start with a [principal header](crate::users::By), which the machine must authorize.
+    /// start with a [principal header](crate::users::Principal), which the machine must authorize.
     fn users(&self) -> Users {
         Users::default()
     }

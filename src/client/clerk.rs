@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::api::maintenance::{self, Piece, ServerStatus, SnapshotBegun, Unserved};
+use super::api::maintenance::{self, NodeRequestError, Piece, ServerStatus, SnapshotBegun};
 use super::api::members::{self, MembersChanged};
 use super::error::Error;
-use super::inner::SharedClerk;
+use super::inner::ClerkInner;
 use super::options::{Options, Stats};
 use super::retry::routes::Routes;
 use super::transport::Transport;
@@ -52,7 +52,7 @@ use crate::wire::members::{ChangeRequest, MembersReport};
 ///
 /// Dropping the Clerk closes the session, and waits for that at most 100 ms.
 pub struct Clerk {
-    pub(super) shared: Arc<SharedClerk>,
+    pub(super) shared: Arc<ClerkInner>,
 }
 
 /// The outcome of a compare-and-swap that was executed.
@@ -68,7 +68,7 @@ pub enum CasOutcome {
 /// Cancels the calls of a [`Clerk`] from another thread, such as one that handles Ctrl-C.
 #[derive(Clone)]
 pub struct Canceller {
-    shared: Arc<SharedClerk>,
+    shared: Arc<ClerkInner>,
 }
 
 impl Canceller {
@@ -124,7 +124,7 @@ impl Clerk {
     {
         let routes = Routes::new(servers, options.seed)?;
         Ok(Clerk {
-            shared: Arc::new(SharedClerk::new(transport, routes, options)),
+            shared: Arc::new(ClerkInner::new(transport, routes, options)),
         })
     }
 
@@ -239,8 +239,9 @@ impl Clerk {
     /// Asks one server for its status.
     ///
     /// # Errors
-    /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], or denies it.
-    pub fn status_of(&self, server: &str) -> Result<Status, Unserved> {
+    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], or denies
+    /// it.
+    pub fn status_of(&self, server: &str) -> Result<Status, NodeRequestError> {
         maintenance::of_one(&self.shared, server)
     }
 
@@ -248,8 +249,9 @@ impl Clerk {
     /// [`status_of`](Self::status_of) tells when it is durable.
     ///
     /// # Errors
-    /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], or denies it.
-    pub fn take_snapshot(&self, server: &str) -> Result<SnapshotBegun, Unserved> {
+    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], or denies
+    /// it.
+    pub fn take_snapshot(&self, server: &str) -> Result<SnapshotBegun, NodeRequestError> {
         maintenance::take_snapshot(&self.shared, server)
     }
 
@@ -257,14 +259,14 @@ impl Clerk {
     /// at the end of the file. The concatenated chunks are what `kvcli backup` writes.
     ///
     /// # Errors
-    /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], denies it, or has no
-    /// such snapshot any more.
+    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], denies it,
+    /// or has no such snapshot any more.
     pub fn fetch_snapshot(
         &self,
         server: &str,
         snapshot: Index,
         offset: u64,
-    ) -> Result<Option<Piece>, Unserved> {
+    ) -> Result<Option<Piece>, NodeRequestError> {
         maintenance::fetch(&self.shared, server, snapshot, offset)
     }
 
@@ -281,8 +283,9 @@ impl Clerk {
     /// Requests one server's membership report.
     ///
     /// # Errors
-    /// [`Unserved`] if it does not answer within [`Options::attempt_timeout`], or denies it.
-    pub fn members_of(&self, server: &str) -> Result<MembersReport, Unserved> {
+    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], or denies
+    /// it.
+    pub fn members_of(&self, server: &str) -> Result<MembersReport, NodeRequestError> {
         members::of_one(&self.shared, server)
     }
 

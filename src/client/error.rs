@@ -36,7 +36,7 @@ pub enum Error {
     )]
     Refused {
         /// The servers that were asked, each with the result of the last attempt.
-        asked: Vec<LastWord>,
+        asked: Vec<EndpointError>,
         /// How long the call was retried.
         waited: Duration,
     },
@@ -49,7 +49,7 @@ pub enum Error {
     )]
     NoSpace {
         /// The servers that were asked, each with the result of the last attempt.
-        asked: Vec<LastWord>,
+        asked: Vec<EndpointError>,
         /// How long the call was retried.
         waited: Duration,
     },
@@ -62,7 +62,7 @@ pub enum Error {
     )]
     Unavailable {
         /// The servers that were asked, each with the result of the last attempt.
-        asked: Vec<LastWord>,
+        asked: Vec<EndpointError>,
         /// How long the call was retried.
         waited: Duration,
     },
@@ -77,7 +77,7 @@ pub enum Error {
     )]
     Unknown {
         /// The servers that were asked, each with the result of the last attempt.
-        asked: Vec<LastWord>,
+        asked: Vec<EndpointError>,
         /// How long the call was retried.
         waited: Duration,
     },
@@ -93,7 +93,7 @@ pub enum Error {
         /// The id of the session that has ended.
         session: SessionId,
         /// The servers that were asked, each with the result of the last attempt.
-        asked: Vec<LastWord>,
+        asked: Vec<EndpointError>,
     },
     /// The call was cancelled, by a [`Canceller`](super::Canceller).
     #[error("cancelled; {}", if *maybe_executed {
@@ -179,10 +179,13 @@ impl Error {
             | Error::Cancelled {
                 maybe_executed: true,
             } => Kind::Unknown,
-            Error::MadeAnew { maybe_executed, .. } => match maybe_executed {
-                true => Kind::Unknown,
-                false => Kind::Usage,
-            },
+            Error::MadeAnew { maybe_executed, .. } => {
+                if *maybe_executed {
+                    Kind::Unknown
+                } else {
+                    Kind::Usage
+                }
+            }
             Error::Servers(_) => Kind::Usage,
         }
     }
@@ -190,16 +193,16 @@ impl Error {
 
 /// The result of a call's last attempt at one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LastWord {
+pub struct EndpointError {
     /// The server's address.
     pub server: String,
     /// The result of the last attempt at this server.
-    pub word: Word,
+    pub word: AttemptError,
 }
 
 /// Why one attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum AttemptError {
     /// The request did not reach the server. The text says why.
     NotSent(String),
     /// The request was sent, and no answer came. The text says why.
@@ -231,39 +234,40 @@ pub enum Word {
 
 /// The error if all servers that answered denied the request. One denial is not enough: that server
 /// may not have applied a new user yet.
-pub(super) fn denied(words: &[LastWord]) -> Option<Error> {
-    let mut denials = (words.iter())
-        .filter(|last| last.word.is_answer())
-        .map(|last| match &last.word {
-            Word::Denied(reason) => Some(Error::Denied {
-                server: last.server.clone(),
-                reason: reason.clone(),
-            }),
-            _ => None,
-        });
+pub(super) fn denied(failures: &[EndpointError]) -> Option<Error> {
+    let mut denials =
+        (failures.iter())
+            .filter(|last| last.word.is_answer())
+            .map(|last| match &last.word {
+                AttemptError::Denied(reason) => Some(Error::Denied {
+                    server: last.server.clone(),
+                    reason: reason.clone(),
+                }),
+                _ => None,
+            });
     let first = denials.next()??;
     denials.all(|denial| denial.is_some()).then_some(first)
 }
 
-impl Word {
+impl AttemptError {
     /// Whether the server gave any answer to the attempt, even a refusal.
     pub(super) fn is_answer(&self) -> bool {
-        !matches!(self, Word::NotSent(_) | Word::Lost(_))
+        !matches!(self, AttemptError::NotSent(_) | AttemptError::Lost(_))
     }
 }
 
-impl fmt::Display for LastWord {
+impl fmt::Display for EndpointError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.server, self.word)
     }
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for AttemptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Word::NotSent(why) => write!(f, "not reached ({why})"),
-            Word::Lost(why) => write!(f, "no answer ({why})"),
-            Word::NotLeader(NotLeader {
+            AttemptError::NotSent(why) => write!(f, "not reached ({why})"),
+            AttemptError::Lost(why) => write!(f, "no answer ({why})"),
+            AttemptError::NotLeader(NotLeader {
                 id,
                 role,
                 term,
@@ -275,18 +279,26 @@ impl fmt::Display for Word {
                     None => write!(f, "knows no leader"),
                 }
             }
-            Word::Busy => write!(f, "busy"),
-            Word::NoSpace(why) => write!(f, "{why}"),
-            Word::NotYet => write!(f, "does not have this before all nodes run a newer version"),
-            Word::TooManyInFlight => write!(f, "too many requests of this client are under way"),
-            Word::InDoubt(Doubt::LeadershipLost) => write!(f, "lost its leadership meanwhile"),
-            Word::InDoubt(Doubt::Timeout) => write!(f, "leads, but no quorum answered it in time"),
-            Word::InDoubt(Doubt::ShuttingDown) => write!(f, "was shutting down"),
-            Word::NoSession => write!(f, "does not know the session"),
-            Word::AnswerDropped => write!(f, "no longer has the answer"),
-            Word::Invalid(why) => write!(f, "calls the request invalid: {why}"),
-            Word::Denied(why) => write!(f, "{why}"),
-            Word::Garbled(why) => write!(f, "answered nonsense ({why})"),
+            AttemptError::Busy => write!(f, "busy"),
+            AttemptError::NoSpace(why) => write!(f, "{why}"),
+            AttemptError::NotYet => {
+                write!(f, "does not have this before all nodes run a newer version")
+            }
+            AttemptError::TooManyInFlight => {
+                write!(f, "too many requests of this client are under way")
+            }
+            AttemptError::InDoubt(Doubt::LeadershipLost) => {
+                write!(f, "lost its leadership meanwhile")
+            }
+            AttemptError::InDoubt(Doubt::Timeout) => {
+                write!(f, "leads, but no quorum answered it in time")
+            }
+            AttemptError::InDoubt(Doubt::ShuttingDown) => write!(f, "was shutting down"),
+            AttemptError::NoSession => write!(f, "does not know the session"),
+            AttemptError::AnswerDropped => write!(f, "no longer has the answer"),
+            AttemptError::Invalid(why) => write!(f, "calls the request invalid: {why}"),
+            AttemptError::Denied(why) => write!(f, "{why}"),
+            AttemptError::Garbled(why) => write!(f, "answered nonsense ({why})"),
         }
     }
 }
@@ -308,7 +320,7 @@ fn seconds(waited: &Duration) -> String {
 }
 
 /// Shows the last result at each server as a list in brackets.
-struct Asked<'a>(&'a [LastWord]);
+struct Asked<'a>(&'a [EndpointError]);
 
 impl fmt::Display for Asked<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -324,7 +336,7 @@ impl fmt::Display for Asked<'_> {
 }
 
 /// Advice for when no leader was found.
-struct Advice<'a>(&'a [LastWord]);
+struct Advice<'a>(&'a [EndpointError]);
 
 impl fmt::Display for Advice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
-use super::error::{Error, LastWord};
+use super::error::{EndpointError, Error};
 use super::options::{Options, Stats};
-use super::retry::call::{Call, Heard, Nature, Next};
+use super::retry::call::{AttemptOutcome, Call, Idempotency, Next};
 use super::retry::routes::Routes;
 use super::retry::session::{Issue, Session, Ticket};
 use super::transport::{Stop, Transport};
@@ -24,9 +24,9 @@ use crate::wire::{codec, frame};
 const MAX_COMMAND: usize = frame::MAX_PAYLOAD - 64;
 
 /// How long dropping a Clerk waits for its session to be closed.
-const GOODBYE: Duration = Duration::from_millis(100);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-pub(crate) struct SharedClerk {
+pub(crate) struct ClerkInner {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) options: Options,
     pub(super) state: Mutex<State>,
@@ -48,12 +48,12 @@ pub(super) struct State {
     /// thread: otherwise each of them would open a session.
     opening: bool,
     /// The failures of the last try to open a session, for the errors of threads that waited on it.
-    not_opened: Vec<LastWord>,
+    open_failures: Vec<EndpointError>,
 }
 
-impl SharedClerk {
+impl ClerkInner {
     pub(super) fn new(transport: Arc<dyn Transport>, routes: Routes, options: Options) -> Self {
-        SharedClerk {
+        ClerkInner {
             transport,
             options,
             state: Mutex::new(State {
@@ -61,7 +61,7 @@ impl SharedClerk {
                 stats: Stats::default(),
                 session: Session::new(),
                 opening: false,
-                not_opened: Vec::new(),
+                open_failures: Vec::new(),
             }),
             start: Instant::now(),
             epoch: Arc::new(AtomicU64::new(0)),
@@ -86,27 +86,27 @@ impl SharedClerk {
 
     pub(super) fn query(&self, query: bytes::Bytes) -> Result<Reply, Error> {
         check_len(query.len())?;
-        let mut call = self.begin(Nature::Harmless);
+        let mut call = self.begin(Idempotency::Harmless);
         match self.run(&mut call, &Ask::Query(query), &self.stop())? {
-            Heard::Reply(reply) => Ok(reply),
+            AttemptOutcome::Reply(reply) => Ok(reply),
             other => Err(Error::bad_answer(&other, "a question")),
         }
     }
 
     /// Repeating the command only makes another checkpoint, so it needs no session.
     pub(super) fn checkpoint(&self) -> Result<Revision, Error> {
-        let mut call = self.begin(Nature::Harmless);
+        let mut call = self.begin(Idempotency::Harmless);
         let ask = Ask::Submit(Maintenance::Checkpoint.to_bytes());
         match self.run(&mut call, &ask, &self.stop())? {
-            Heard::Reply(Reply::Transacted(done)) => Ok(done.revision),
+            AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
             other => Err(Error::bad_answer(&other, "a checkpoint")),
         }
     }
 
     pub(super) fn transfer(&self, to: Option<u64>) -> Result<(), Error> {
-        let mut call = self.begin(Nature::Single);
+        let mut call = self.begin(Idempotency::Single);
         match self.run(&mut call, &Ask::Transfer(to), &self.stop())? {
-            Heard::Transferring => Ok(()),
+            AttemptOutcome::Transferring => Ok(()),
             other => Err(Error::bad_answer(&other, "a transfer of leadership")),
         }
     }
@@ -114,9 +114,9 @@ impl SharedClerk {
     /// Executes an operation through the log, exactly once.
     ///
     /// Each pass of the loop takes a number in a session for the operation and makes attempts under
-    /// that number. Only [`Heard::Reopen`] leads to another pass: it says that the session is gone,
-    /// and that no copy of the operation was executed in it or still can be. The next pass opens
-    /// another session, or uses one that another thread has opened.
+    /// that number. Only [`AttemptOutcome::Reopen`] leads to another pass: it says that the session
+    /// is gone, and that no copy of the operation was executed in it or still can be. The next pass
+    /// opens another session, or uses one that another thread has opened.
     pub(super) fn execute(&self, op: &Op) -> Result<Reply, Error> {
         self.execute_within(op, self.options.deadline)
     }
@@ -124,17 +124,17 @@ impl SharedClerk {
     /// As [`execute`](Self::execute), with a deadline of its own.
     pub(super) fn execute_within(&self, op: &Op, within: Duration) -> Result<Reply, Error> {
         // A get changes nothing, so it is never in doubt.
-        let nature = match op {
-            Op::Get { .. } => Nature::Harmless,
+        let idempotency = match op {
+            Op::Get { .. } => Idempotency::Harmless,
             Op::Put { .. }
             | Op::Append { .. }
             | Op::Delete { .. }
             | Op::Cas { .. }
             | Op::Transact(_)
-            | Op::ChangeUsers(_) => Nature::Once,
+            | Op::ChangeUsers(_) => Idempotency::Once,
         };
         let stop = self.stop();
-        let mut call = self.begin_within(nature, within);
+        let mut call = self.begin_within(idempotency, within);
         loop {
             let ticket = self.ticket(&call, &stop)?;
             // However this pass of the loop ends, nobody waits for the answer to this sequence
@@ -144,8 +144,8 @@ impl SharedClerk {
             let command = ticket.command(op.clone());
             check_len(command.len())?;
             match self.run(&mut call, &Ask::Submit(command), &stop)? {
-                Heard::Reply(reply) => return Ok(reply),
-                Heard::Reopen => self.state.lock().session.gone(ticket.session),
+                AttemptOutcome::Reply(reply) => return Ok(reply),
+                AttemptOutcome::Reopen => self.state.lock().session.gone(ticket.session),
                 other => return Err(Error::bad_answer(&other, "a command")),
             }
         }
@@ -165,7 +165,9 @@ impl SharedClerk {
         if self.transport.is_connected(&address) {
             let ask = Ask::Submit(codec::to_bytes(&Command::CloseSession { session }));
             let stop = Stop::never();
-            let _ = self.transport.call(&address, &ask, known, GOODBYE, &stop);
+            let _ = self
+                .transport
+                .call(&address, &ask, known, CLOSE_TIMEOUT, &stop);
         }
     }
 
@@ -179,21 +181,31 @@ impl SharedClerk {
         self.start.elapsed()
     }
 
-    fn begin(&self, nature: Nature) -> Call {
-        self.begin_within(nature, self.options.deadline)
+    fn begin(&self, idempotency: Idempotency) -> Call {
+        self.begin_within(idempotency, self.options.deadline)
     }
 
-    fn begin_within(&self, nature: Nature, within: Duration) -> Call {
-        self.begin_with(nature, within, self.options.attempt_timeout)
+    fn begin_within(&self, idempotency: Idempotency, within: Duration) -> Call {
+        self.begin_with(idempotency, within, self.options.attempt_timeout)
     }
 
-    pub(super) fn begin_with(&self, nature: Nature, within: Duration, attempt: Duration) -> Call {
+    pub(super) fn begin_with(
+        &self,
+        idempotency: Idempotency,
+        within: Duration,
+        attempt: Duration,
+    ) -> Call {
         self.state.lock().stats.calls += 1;
-        Call::new(nature, self.now(), within, attempt)
+        Call::new(idempotency, self.now(), within, attempt)
     }
 
     /// Retries `ask` until the call has an outcome or fails.
-    pub(super) fn run(&self, call: &mut Call, ask: &Ask, stop: &Stop) -> Result<Heard, Error> {
+    pub(super) fn run(
+        &self,
+        call: &mut Call,
+        ask: &Ask,
+        stop: &Stop,
+    ) -> Result<AttemptOutcome, Error> {
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {
@@ -217,8 +229,8 @@ impl SharedClerk {
             let result = self.transport.call(&address, ask, known, timeout, stop);
             state = self.state.lock();
             match call.heard(self.now(), server, result, &mut state.routes) {
-                Heard::GoOn => {}
-                Heard::Failed(error) => return Err(error),
+                AttemptOutcome::GoOn => {}
+                AttemptOutcome::Failed(error) => return Err(error),
                 done => return Ok(done),
             }
         }
@@ -258,13 +270,13 @@ impl SharedClerk {
     /// Opens a session through the log. Repeating the request is harmless: a second copy opens
     /// another session, which nobody uses, so that it expires.
     fn open(&self, within: Duration, stop: &Stop) -> Result<SessionId, Error> {
-        let mut call = self.begin_within(Nature::Harmless, within);
+        let mut call = self.begin_within(Idempotency::Harmless, within);
         let ask = Ask::Submit(codec::to_bytes(&Command::OpenSession));
         let heard = self.run(&mut call, &ask, stop);
         let mut state = self.state.lock();
-        state.not_opened = call.last_words(&state.routes);
+        state.open_failures = call.last_words(&state.routes);
         match heard? {
-            Heard::Reply(Reply::Opened(id)) => Ok(id),
+            AttemptOutcome::Reply(Reply::Opened(id)) => Ok(id),
             other => Err(Error::bad_answer(&other, "the opening of a session")),
         }
     }
@@ -280,7 +292,7 @@ impl SharedClerk {
                 waited,
             },
             None => Error::Unavailable {
-                asked: state.not_opened.clone(),
+                asked: state.open_failures.clone(),
                 waited,
             },
         }
@@ -289,7 +301,7 @@ impl SharedClerk {
 
 /// Settles an operation when this guard is dropped, that is on every way out of its call. If a
 /// number were never settled, the session's bound could never rise above it.
-struct Settle<'a>(&'a SharedClerk, Ticket);
+struct Settle<'a>(&'a ClerkInner, Ticket);
 
 impl Drop for Settle<'_> {
     fn drop(&mut self) {

@@ -21,20 +21,37 @@ mod tests;
 pub use api::keys::PutOutcome;
 pub use api::lease::Lease;
 pub use api::lock::Lock;
-pub use api::maintenance::{Piece, ServerStatus, SnapshotBegun, Unserved};
+pub use api::maintenance::{NodeRequestError, Piece, ServerStatus, SnapshotBegun};
 pub use api::members::MembersChanged;
 pub use api::txn::Txn;
 pub use api::watch::{Changeset, Ended, WatchStop, Watcher};
 pub use clerk::{Canceller, CasOutcome, Clerk, Pages};
-pub use error::{Error, Kind, LastWord, Word};
+pub use error::{AttemptError, EndpointError, Error, Kind};
 pub use options::{Options, Stats};
-pub use retry::call::{Call, Heard, Nature, Next};
-pub use retry::dispatcher::{Attempt, Errands, Step, Wish};
 pub(crate) use retry::fence::Fence;
-pub use retry::routes::{MAX_SERVERS, MadeAnew, Routes};
-pub use retry::session::{Issue, Session, Ticket, WINDOW};
-pub use transport::multiplexer::{Carrier, Told};
 pub use transport::tcp::Tcp;
 pub use transport::{Answered, CallError, Stop, Transport};
 
+#[doc(inline)]
 pub use crate::wire::handshake::Login;
+
+/// The conventional name for [`Clerk`].
+pub type Client = Clerk;
+
+// For the front ends, the benchmark and the simulator.
+#[doc(hidden)]
+pub use {
+    retry::call::{AttemptOutcome, Call, Idempotency, Next},
+    retry::dispatcher::{Attempt, Dispatcher, RequestKind, Step},
+    retry::routes::{ClusterIdMismatch, MAX_SERVERS, Routes},
+    retry::session::{Issue, Session, Ticket, WINDOW},
+    transport::{Completion, multiplexer::Multiplexer},
+};
+
+// The names in 0.2.0.
+#[doc(hidden)]
+pub use {
+    AttemptError as Word, AttemptOutcome as Heard, ClusterIdMismatch as MadeAnew,
+    Completion as Told, Dispatcher as Errands, EndpointError as LastWord, Idempotency as Nature,
+    Multiplexer as Carrier, NodeRequestError as Unserved, RequestKind as Wish,
+};

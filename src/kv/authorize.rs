@@ -8,40 +8,41 @@
 use bytes::Bytes;
 
 use super::command::{OpOf, Query};
-use super::events::Watch;
 use super::scan::Scan;
 use super::stamp::{LeaseId, Until};
 use super::store::Store;
 use super::transaction::{Life, StepOf, TransactionOf};
-use crate::users::{By, Range, Right, Users};
+use super::watch::Watch;
+use crate::users::{Principal, Range, Right, Users};
 
 /// Authorizes the requests of one principal.
-pub(super) struct Judge<'a> {
+pub(super) struct Authorizer<'a> {
     pub users: &'a Users,
-    pub by: By,
+    pub principal: Principal,
     pub store: &'a Store,
 }
 
 /// The error is the reason for the denial.
-type Judged = Result<(), String>;
+type Verdict = Result<(), String>;
 
-impl Judge<'_> {
+impl Authorizer<'_> {
     /// Whether the principal has full access.
-    fn is_free(&self) -> bool {
-        self.users.allow_all(self.by).is_ok()
+    fn has_full_access(&self) -> bool {
+        self.users.allow_all(self.principal).is_ok()
     }
 
-    fn one(&self, right: Right, key: &[u8]) -> Judged {
-        self.users.allow(self.by, right, Range::one(key))
+    fn one(&self, right: Right, key: &[u8]) -> Verdict {
+        self.users.allow(self.principal, right, Range::one(key))
     }
 
-    fn range(&self, right: Right, start: &[u8], end: Option<&[u8]>) -> Judged {
-        self.users.allow(self.by, right, Range::new(start, end))
+    fn range(&self, right: Right, start: &[u8], end: Option<&[u8]>) -> Verdict {
+        self.users
+            .allow(self.principal, right, Range::new(start, end))
     }
 
     /// Authorizes an operation. `Users::change` authorizes user changes further.
-    pub fn op(&self, op: &OpOf<&[u8]>) -> Judged {
-        if self.is_free() {
+    pub fn op(&self, op: &OpOf<&[u8]>) -> Verdict {
+        if self.has_full_access() {
             return Ok(());
         }
         match op {
@@ -51,13 +52,13 @@ impl Judge<'_> {
             | OpOf::Delete { key }
             | OpOf::Cas { key, .. } => self.one(Right::Write, key),
             OpOf::Transact(transaction) => self.transaction(transaction),
-            OpOf::ChangeUsers(_) => self.users.allow_any(self.by),
+            OpOf::ChangeUsers(_) => self.users.allow_any(self.principal),
         }
     }
 
     /// Authorizes a query.
-    pub fn query(&self, query: &Query) -> Judged {
-        if self.is_free() {
+    pub fn query(&self, query: &Query) -> Verdict {
+        if self.has_full_access() {
             return Ok(());
         }
         match query {
@@ -65,11 +66,13 @@ impl Judge<'_> {
             Query::Scan(Scan { start, end, .. }) => self.range(Right::Read, start, end.as_deref()),
             Query::Transact(transaction) => self.transaction(transaction),
             Query::LeaseKeys { lease, .. } => self.lease(*lease),
-            Query::Leases { .. } | Query::Size | Query::Users => self.users.allow_any(self.by),
+            Query::Leases { .. } | Query::Size | Query::Users => {
+                self.users.allow_any(self.principal)
+            }
         }
     }
 
-    fn transaction<B: AsRef<[u8]>>(&self, transaction: &TransactionOf<B>) -> Judged {
+    fn transaction<B: AsRef<[u8]>>(&self, transaction: &TransactionOf<B>) -> Verdict {
         for condition in &transaction.conditions {
             self.one(Right::Read, condition.key.as_ref())?;
         }
@@ -77,7 +80,7 @@ impl Judge<'_> {
         steps.try_for_each(|step| self.step(step))
     }
 
-    fn step<B: AsRef<[u8]>>(&self, step: &StepOf<B>) -> Judged {
+    fn step<B: AsRef<[u8]>>(&self, step: &StepOf<B>) -> Verdict {
         let end = |end: &Option<B>| end.as_ref().map(|end| end.as_ref().to_vec());
         match step {
             StepOf::Get { key } => self.one(Right::Read, key.as_ref()),
@@ -108,7 +111,7 @@ impl Judge<'_> {
             StepOf::DeleteRange { start, end: to } => {
                 self.range(Right::Write, start.as_ref(), end(to).as_deref())
             }
-            StepOf::Grant { .. } => self.users.allow_any(self.by),
+            StepOf::Grant { .. } => self.users.allow_any(self.principal),
             StepOf::Renew { lease } => self.lease(*lease),
             StepOf::Revoke { lease } => {
                 self.lease(*lease)?;
@@ -124,7 +127,7 @@ impl Judge<'_> {
 
     /// A copy inherits its source's lease, so that is checked as of before the transaction. A lease
     /// attached by an earlier step is checked with that step.
-    fn lease_of(&self, key: &[u8]) -> Judged {
+    fn lease_of(&self, key: &[u8]) -> Verdict {
         match self.store.until(key) {
             Some(Until::Lease(lease)) => self.lease(lease),
             _ => Ok(()),
@@ -132,21 +135,22 @@ impl Judge<'_> {
     }
 
     /// The store reports a missing lease. One that predates the first user is open to all users.
-    fn lease(&self, id: LeaseId) -> Judged {
-        self.users.allow_any(self.by)?;
+    fn lease(&self, id: LeaseId) -> Verdict {
+        self.users.allow_any(self.principal)?;
         let details = self.store.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));
         let owner = lease.map_or(0, |lease| lease.owner);
-        match owner == 0 || Some(owner) == self.by.user() {
-            true => Ok(()),
-            false => Err(format!("lease {id} belongs to another user")),
+        if owner == 0 || Some(owner) == self.principal.user() {
+            Ok(())
+        } else {
+            Err(format!("lease {id} belongs to another user"))
         }
     }
 }
 
 /// Authorizes a watch.
-pub(super) fn watch(users: &Users, by: By, watch: &Watch) -> Judged {
+pub(super) fn watch(users: &Users, principal: Principal, watch: &Watch) -> Verdict {
     let end: Option<&Bytes> = watch.end.as_ref();
     let range = Range::new(&watch.start, end.map(|end| &end[..]));
-    users.allow(by, Right::Read, range)
+    users.allow(principal, Right::Read, range)
 }

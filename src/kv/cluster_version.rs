@@ -1,7 +1,7 @@
 //! Cluster versions (*levels* in the API): which commands all replicas can execute.
 
 use super::maintenance;
-use crate::users::By;
+use crate::users::Principal;
 use crate::wire::codec;
 
 /// Keys and values, as in 0.1.0.
@@ -19,8 +19,8 @@ pub(super) const NEWEST: u32 = MAINTENANCE;
 /// The cluster version that a command needs. This is on the hot path, so it decodes only the
 /// variant numbers of [`CommandOf`](super::CommandOf) and [`OpOf`](super::OpOf), which are stable.
 pub(super) fn of(command: &[u8]) -> u32 {
-    match By::read(command) {
-        Ok((By::Nobody, command)) => of_anonymous(command),
+    match Principal::read(command) {
+        Ok((Principal::Nobody, command)) => of_anonymous(command),
         Ok((_, command)) => of_anonymous(command).max(DETAILED),
         Err(_) => DETAILED,
     }

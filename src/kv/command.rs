@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::events::Changes;
 use super::scan::{Page, Scan};
 use super::stamp::{LeaseId, Revision};
 use super::transaction::{Failure, Transacted, Transaction, TransactionOf};
+use super::watch::Changes;
 use crate::users::{self, User};
 use crate::wire::codec::{self, DecodeError};
 

@@ -29,9 +29,10 @@ pub fn add(left: &[u8], right: &[u8]) -> Result<String, Failure> {
         return Ok(show(sum));
     }
     let sum = left_float + right_float;
-    match sum.is_finite() {
-        true => Ok(trimmed(format!("{sum:.17}"))),
-        false => Err(Failure::Infinite),
+    if sum.is_finite() {
+        Ok(trimmed(format!("{sum:.17}")))
+    } else {
+        Err(Failure::Infinite)
     }
 }
 

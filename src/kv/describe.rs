@@ -5,14 +5,14 @@ use std::fmt;
 
 use super::command::{CommandOf, OpOf, Query};
 use super::transaction::{StepOf, TransactionOf};
-use crate::users::By;
+use crate::users::Principal;
 
 /// How many bytes of a key are shown.
 const SHOWN: usize = 40;
 
 /// What a command does: `put "user:17"`.
 pub(super) fn command(bytes: &[u8]) -> String {
-    match CommandOf::decode(unsigned(bytes)) {
+    match CommandOf::decode(without_header(bytes)) {
         Ok(CommandOf::Execute { op, .. }) => operation(&op),
         Ok(CommandOf::OpenSession) => "the opening of a session".into(),
         Ok(CommandOf::Expire) => "the removal of what is over".into(),
@@ -22,7 +22,7 @@ pub(super) fn command(bytes: &[u8]) -> String {
 
 /// What a query asks for: `get "user:17"`.
 pub(super) fn query(bytes: &[u8]) -> String {
-    match Query::decode(unsigned(bytes)) {
+    match Query::decode(without_header(bytes)) {
         Ok(Query::Get { key }) => with_key("get", &key),
         Ok(Query::Scan(scan)) => with_key("scan from", &scan.start),
         Ok(Query::Transact(transaction)) => steps(&transaction),
@@ -32,8 +32,8 @@ pub(super) fn query(bytes: &[u8]) -> String {
 }
 
 /// Strips the principal header.
-fn unsigned(bytes: &[u8]) -> &[u8] {
-    By::read(bytes).map_or(bytes, |(_, asked)| asked)
+fn without_header(bytes: &[u8]) -> &[u8] {
+    Principal::read(bytes).map_or(bytes, |(_, asked)| asked)
 }
 
 fn operation(op: &OpOf<&[u8]>) -> String {
@@ -80,9 +80,10 @@ fn with_key(what: &str, key: &[u8]) -> String {
         fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             let shown = &self.0[..self.0.len().min(SHOWN)];
             write!(f, "\"{}\"", shown.escape_ascii())?;
-            match self.0.len() > SHOWN {
-                true => f.write_str("…"),
-                false => Ok(()),
+            if self.0.len() > SHOWN {
+                f.write_str("…")
+            } else {
+                Ok(())
             }
         }
     }
@@ -130,7 +131,10 @@ mod tests {
                 op,
             };
             assert_eq!(command(&execute.to_bytes()), told);
-            assert_eq!(command(&By::User(1).sign(&execute.to_bytes())), told);
+            assert_eq!(
+                command(&Principal::User(1).with_header(&execute.to_bytes())),
+                told
+            );
         }
         assert_eq!(
             query(&Query::Scan(Scan::all()).to_bytes()),

@@ -4,7 +4,6 @@
 //! to any node without missing or repeating a change.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::authorize;
 use super::command::Reply;
@@ -12,145 +11,15 @@ use super::history::{Event, History, Now};
 use super::stamp::Revision;
 use super::store::Details;
 use super::value::ValueRef;
+use super::watch::{Change, Changed, Changes, Position, Values, Watch};
 use crate::machine::{self, Names};
-use crate::users::prefix_end;
-use crate::users::{By, Users};
-use crate::wire::codec::{self, DecodeError};
+use crate::users::{Principal, Users};
 
 /// The size limit of a response, in bytes. The first change is included whatever its size.
 const MAX_BYTES: usize = 1 << 20;
 
 /// What a change counts for in an answer besides its key and values, in bytes.
 const CHANGE_OVERHEAD: usize = 64;
-
-/// A request for the changes in a key range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Watch {
-    /// The first key of the range, inclusive. Empty: from the first key of all.
-    pub start: Bytes,
-    /// The end of the range, exclusive. `None`: to the last key of all.
-    pub end: Option<Bytes>,
-    /// Where to start.
-    pub from: Position,
-    /// Which values to return.
-    pub values: Values,
-    /// How many bytes of keys and values the answer may have; 0: as many as the server allows. An
-    /// answer always has its first change.
-    pub limit_bytes: u32,
-}
-
-/// Which values the answer to a [`Watch`] has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Values {
-    /// None: in the answer, every value is empty.
-    None,
-    /// What each key has after the change.
-    New,
-    /// Also what the key had before.
-    NewAndPrevious,
-}
-
-/// A position in the history: before a revision, or between two of its changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Position {
-    /// The revision.
-    pub revision: Revision,
-    /// How many changes of the revision to skip, counting all keys. Nonzero only within a
-    /// transaction that is too large for one response.
-    pub skip: u64,
-}
-
-/// The answer to a [`Watch`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changes {
-    /// The changes in order; empty if the request timed out.
-    pub changes: Vec<Change>,
-    /// Where to resume. A nonzero [`skip`](Position::skip) means the last revision is incomplete.
-    pub next: Position,
-}
-
-/// One change of one key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
-    /// The revision of the change. All changes of a transaction have the same one. If they take
-    /// more than 4 MiB together, there is one for each key, however often the transaction has
-    /// changed it.
-    pub revision: Revision,
-    /// The key.
-    pub key: Bytes,
-    /// The key's state after the change.
-    pub now: Changed,
-    /// The previous value, if it was requested and the key existed.
-    pub previous: Option<Bytes>,
-}
-
-/// The key's state after the change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Changed {
-    /// It has a new value.
-    Put {
-        /// The value.
-        value: Bytes,
-        /// The key's [version](super::Versioned::version): 1 if it was created by this change.
-        version: u64,
-    },
-    /// It was deleted.
-    Deleted,
-    /// Its TTL or its lease expired.
-    Expired,
-}
-
-impl Position {
-    /// The place before the first change of a revision.
-    pub fn before(revision: Revision) -> Self {
-        Self { revision, skip: 0 }
-    }
-}
-
-impl Watch {
-    /// Watches one key, from `revision` on.
-    pub fn key(key: impl Into<Bytes>, revision: Revision) -> Self {
-        let key = key.into();
-        // A key's immediate successor is the key plus a zero byte.
-        let end = [&key[..], b"\0"].concat();
-        Self::range(key, Some(end.into()), revision)
-    }
-
-    /// Watches all keys that begin with the prefix, from `revision` on.
-    pub fn prefix(prefix: impl Into<Bytes>, revision: Revision) -> Self {
-        let start = prefix.into();
-        let end = prefix_end(&start);
-        Self::range(start, end, revision)
-    }
-
-    /// Watches the keys from `start` (inclusive) to `end` (exclusive), from `revision` on.
-    pub fn range(start: impl Into<Bytes>, end: Option<Bytes>, revision: Revision) -> Self {
-        Self {
-            start: start.into(),
-            end,
-            from: Position::before(revision),
-            values: Values::New,
-            limit_bytes: 0,
-        }
-    }
-
-    /// Encodes the request, to be sent to a server.
-    pub fn to_bytes(&self) -> Bytes {
-        codec::to_bytes(self)
-    }
-
-    /// Decodes a request.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are not exactly one request.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode(bytes)
-    }
-
-    fn contains(&self, key: &[u8]) -> bool {
-        *self.start <= *key && self.end.as_ref().is_none_or(|end| *key < **end)
-    }
-}
 
 /// The latest changes of the store, as they are after one command. A copy is made in O(1).
 #[derive(Clone, Debug)]
@@ -202,7 +71,7 @@ impl Events {
         let mut place = from;
         let mut room = match watch.limit_bytes as usize {
             0 => MAX_BYTES,
-            wish => wish.min(MAX_BYTES),
+            requested => requested.min(MAX_BYTES),
         };
         let mut changes = Vec::new();
         for event in history.since(from.revision, from.skip as usize) {
@@ -216,7 +85,7 @@ impl Events {
                     break;
                 }
                 room = room.saturating_sub(weight);
-                changes.push(event.told(watch.values));
+                changes.push(event.change(watch.values));
             }
             place.skip += 1;
         }
@@ -225,22 +94,23 @@ impl Events {
 }
 
 impl machine::Events<Reply> for Events {
-    type Question = (By, Watch);
+    type Question = (Principal, Watch);
 
-    fn read(question: &Bytes) -> Result<(By, Watch), String> {
-        let (by, question) = By::read(question)?;
+    fn read(question: &Bytes) -> Result<(Principal, Watch), String> {
+        let (principal, question) = Principal::read(question)?;
         let watch = Watch::decode(question);
         let watch = watch.map_err(|error| format!("this is no watch: {error}"))?;
-        Ok((by, watch))
+        Ok((principal, watch))
     }
 
-    fn names((_, watch): &(By, Watch)) -> Names {
+    fn names((_, watch): &(Principal, Watch)) -> Names {
         let (start, end) = (watch.start.clone(), watch.end.clone());
         // A key's immediate successor is the key plus a zero byte.
         let is_one = |end: &Bytes| end.strip_suffix(b"\0") == Some(&*start);
-        match end.as_ref().is_some_and(is_one) {
-            true => Names::One(start),
-            false => Names::Range { start, end },
+        if end.as_ref().is_some_and(is_one) {
+            Names::One(start)
+        } else {
+            Names::Range { start, end }
         }
     }
 
@@ -255,14 +125,18 @@ impl machine::Events<Reply> for Events {
     }
 
     /// Authorizes each time: the permission may have been revoked while the request waited.
-    fn answer(&self, (by, watch): &(By, Watch), looked: Option<Revision>) -> Option<Reply> {
-        match authorize::watch(&self.users, *by, watch) {
+    fn answer(
+        &self,
+        (principal, watch): &(Principal, Watch),
+        looked: Option<Revision>,
+    ) -> Option<Reply> {
+        match authorize::watch(&self.users, *principal, watch) {
             Ok(()) => self.answer_watch(watch, looked),
             Err(why) => Some(Reply::Denied(why)),
         }
     }
 
-    fn nothing(&self, (_, watch): &(By, Watch)) -> Reply {
+    fn nothing(&self, (_, watch): &(Principal, Watch)) -> Reply {
         Reply::Changes(self.nothing_for(watch))
     }
 }
@@ -278,11 +152,11 @@ impl<'a> Event<'a> {
     }
 
     fn previous_for(&self, values: Values) -> Option<ValueRef<'a>> {
-        let is_told = values == Values::NewAndPrevious;
-        self.previous.filter(|_| is_told)
+        let is_requested = values == Values::NewAndPrevious;
+        self.previous.filter(|_| is_requested)
     }
 
-    fn told(&self, values: Values) -> Change {
+    fn change(&self, values: Values) -> Change {
         Change {
             revision: self.revision,
             key: Bytes::copy_from_slice(self.key),

@@ -95,9 +95,10 @@ impl Deadlines {
     /// Checks that a key can get this lease.
     pub fn check_room(&self, id: LeaseId, key: &[u8]) -> Result<(), Failure> {
         let lease = self.leases.get(&id).ok_or(Failure::NoLease(id))?;
-        match lease.keys.len() < MAX_LEASE_KEYS || lease.keys.contains(key) {
-            true => Ok(()),
-            false => Err(Failure::LeaseFull(id)),
+        if lease.keys.len() < MAX_LEASE_KEYS || lease.keys.contains(key) {
+            Ok(())
+        } else {
+            Err(Failure::LeaseFull(id))
         }
     }
 
@@ -115,7 +116,7 @@ impl Deadlines {
 
     /// Makes this user the owner of a lease, if the lease exists. Other users can then neither
     /// renew nor end the lease.
-    pub fn belongs(&mut self, id: LeaseId, owner: UserId) {
+    pub fn set_owner(&mut self, id: LeaseId, owner: UserId) {
         if let Some(lease) = self.leases.get_mut(&id) {
             Arc::make_mut(lease).owner = owner;
         }

@@ -5,9 +5,9 @@ use std::ops::Deref;
 use super::cluster_version;
 use super::command::{CommandOf, OpOf};
 use super::transaction::{
-    ConditionOf, Life, MAX_STEPS, OUTCOME_OVERHEAD, StepOf, TestOf, TransactionOf,
+    ConditionOf, Life, MAX_STEPS, OUTCOME_OVERHEAD, StepOf, TestOf, Transacted, TransactionOf,
 };
-use crate::users::{By, Change};
+use crate::users::{Change, Principal};
 
 /// The largest command or reply, in bytes. The largest payload of a frame has room for it and for
 /// the other fields of a request or a response.
@@ -213,8 +213,11 @@ impl Limits {
     ///
     /// # Errors
     /// A message for the client.
-    pub(super) fn admit<'a>(&self, bytes: &'a [u8]) -> Result<(By, CommandOf<&'a [u8]>), String> {
-        let (by, bytes) = By::read(bytes)?;
+    pub(super) fn admit<'a>(
+        &self,
+        bytes: &'a [u8],
+    ) -> Result<(Principal, CommandOf<&'a [u8]>), String> {
+        let (principal, bytes) = Principal::read(bytes)?;
         let command = CommandOf::decode(bytes)
             .map_err(|error| format!("this is not a command of the store: {error}"))?;
         match &command {
@@ -239,7 +242,21 @@ impl Limits {
             }
             _ => (),
         }
-        Ok((by, command))
+        Ok((principal, command))
+    }
+
+    /// Checks an answer that a session has kept in a snapshot. No transaction has a longer answer
+    /// than this admits. A damaged or forged snapshot could have one, and fill the memory with it.
+    ///
+    /// # Errors
+    /// What is wrong with the answer.
+    pub(super) fn check_reply(&self, reply: &Transacted) -> Result<(), String> {
+        let most = self.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
+        if reply.outcomes.len() <= MAX_STEPS && reply.weight() <= most {
+            Ok(())
+        } else {
+            Err("the answer to a transaction is longer than it can be".into())
+        }
     }
 
     fn check_op(&self, op: &OpOf<&[u8]>) -> Result<(), String> {
@@ -300,9 +317,10 @@ impl Limits {
         transaction: &TransactionOf<B>,
     ) -> Result<(), String> {
         let mut steps = transaction.then.iter().chain(&transaction.otherwise);
-        match steps.all(StepOf::only_reads) {
-            true => self.check_transaction(transaction),
-            false => Err("a query changes nothing: send this transaction as a command".into()),
+        if steps.all(StepOf::only_reads) {
+            self.check_transaction(transaction)
+        } else {
+            Err("a query changes nothing: send this transaction as a command".into())
         }
     }
 
@@ -377,9 +395,10 @@ impl Limits {
             StepOf::Overwrite { key, offset, value } => {
                 self.check_key(key)?;
                 let offset = usize::try_from(*offset).unwrap_or(usize::MAX);
-                match value.is_empty() {
-                    true => Ok(()),
-                    false => self.check_value("the new value", offset.saturating_add(value.len())),
+                if value.is_empty() {
+                    Ok(())
+                } else {
+                    self.check_value("the new value", offset.saturating_add(value.len()))
                 }
             }
             StepOf::AddDecimal { key, amount } => {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::stamp::Revision;
-use crate::users::By;
+use crate::users::Principal;
 use crate::wire::codec;
 
 /// The first byte of these commands. No variant of [`Command`](super::Command) has this number.
@@ -47,9 +47,12 @@ impl Maintenance {
     }
 
     /// Decodes a command with its principal; `None` if it is not a valid one of this type.
-    pub(super) fn decode(command: &[u8]) -> Option<(By, Self)> {
-        let (by, command) = By::read(command).ok()?;
-        Some((by, codec::decode(command.strip_prefix(&[PREFIX])?).ok()?))
+    pub(super) fn decode(command: &[u8]) -> Option<(Principal, Self)> {
+        let (principal, command) = Principal::read(command).ok()?;
+        Some((
+            principal,
+            codec::decode(command.strip_prefix(&[PREFIX])?).ok()?,
+        ))
     }
 }
 

@@ -46,10 +46,11 @@ mod stamp;
 mod store;
 mod transaction;
 mod value;
+mod watch;
 
 pub use command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
 pub(crate) use digest::Digest;
-pub use events::{Change, Changed, Changes, Events, Position, Values, Watch};
+pub use events::Events;
 pub use limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use maintenance::Maintenance;
 pub use replicated::Kv;
@@ -61,3 +62,4 @@ pub use transaction::{
     MAX_STEPS, OnFailure, Outcome, Step, StepOf, Test, TestOf, Transacted, Transaction,
     TransactionOf, Versioned,
 };
+pub use watch::{Change, Changed, Changes, Position, Values, Watch};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::authorize::Judge;
+use super::authorize::Authorizer;
 use super::cluster_version;
 use super::command::{Command, CommandOf, OpOf, Query, Reply};
 use super::describe;
@@ -24,7 +24,7 @@ use super::stamp::Revision;
 use super::store::Store;
 use super::transaction::{Transacted, Transaction};
 use crate::machine::{At, Gate, StateMachine};
-use crate::users::{By, Users};
+use crate::users::{Principal, Users};
 use crate::wire::codec;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
@@ -152,12 +152,12 @@ impl Kv {
         Reply::Done
     }
 
-    fn maintain(&mut self, by: By, command: Maintenance) -> Reply {
+    fn maintain(&mut self, principal: Principal, command: Maintenance) -> Reply {
         let Some(state) = &mut self.maintenance else {
             return Reply::NotYet;
         };
         match command {
-            Maintenance::Fork { .. } if by != By::Node => {
+            Maintenance::Fork { .. } if principal != Principal::Node => {
                 Reply::Denied("only a node can start a new history".into())
             }
             Maintenance::Fork { unix_ms } => {
@@ -170,7 +170,7 @@ impl Kv {
                 Reply::Done
             }
             Maintenance::Checkpoint => {
-                if let Err(why) = self.users.allow_all(by) {
+                if let Err(why) = self.users.allow_all(principal) {
                     return Reply::Denied(why);
                 }
                 state.checkpoint_ms = self.last.time_ms;
@@ -206,7 +206,7 @@ impl Kv {
             self.last
         );
         self.last = at;
-        self.sessions.clear_away(at.time_ms, &self.limits);
+        self.sessions.purge_expired(at.time_ms, &self.limits);
         at
     }
 }
@@ -264,8 +264,8 @@ impl StateMachine for Kv {
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
         let at = self.advance(at);
-        if let Some((by, command)) = Maintenance::decode(command) {
-            return self.maintain(by, command);
+        if let Some((principal, command)) = Maintenance::decode(command) {
+            return self.maintain(principal, command);
         }
         let limits = &self.limits;
         // The gate has admitted this command with the same function and the same limits on every
@@ -277,18 +277,20 @@ impl StateMachine for Kv {
                 at.index
             )
         });
-        let (by, command_of) = decoded;
+        let (principal, command_of) = decoded;
         match command_of {
             // This command has no sequence number, so a repeated copy opens another session. The
             // client uses the session whose id it receives; the other sessions expire.
-            CommandOf::OpenSession => self.sessions.open(at, by, limits),
+            CommandOf::OpenSession => self.sessions.open(at, principal, limits),
             // KeepAlive and CloseSession need no sequence number either: a repeated copy changes
             // nothing.
             CommandOf::KeepAlive {
                 session,
                 lowest_unanswered,
-            } => (self.sessions).keep_alive(at, (by, session), lowest_unanswered, limits),
-            CommandOf::CloseSession { session } => self.sessions.close(at, (by, session), limits),
+            } => (self.sessions).keep_alive(at, (principal, session), lowest_unanswered, limits),
+            CommandOf::CloseSession { session } => {
+                self.sessions.close(at, (principal, session), limits)
+            }
             CommandOf::Execute {
                 session,
                 seq,
@@ -298,8 +300,8 @@ impl StateMachine for Kv {
                 // The session decides whether `execute` is called: at most once for each sequence
                 // number.
                 let (store, users) = (&mut self.store, &mut self.users);
-                let execute = || execute(store, users, (at, by), (command, op), limits);
-                let (session, number) = ((by, session), (seq, lowest_unanswered));
+                let execute = || execute(store, users, (at, principal), (command, op), limits);
+                let (session, number) = ((principal, session), (seq, lowest_unanswered));
                 self.sessions.once(at, session, number, limits, execute)
             }
             CommandOf::Raise { level } => self.raise_to(level),
@@ -320,7 +322,7 @@ impl StateMachine for Kv {
     fn due(&self) -> Option<(u64, Bytes)> {
         // The node asks after every batch, so the command is encoded only once.
         static CHECKPOINT: LazyLock<Bytes> =
-            LazyLock::new(|| By::Node.sign(&Maintenance::Checkpoint.to_bytes()));
+            LazyLock::new(|| Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()));
         let expiry = self.store.details()?.deadlines.first();
         match self.checkpoint_due() {
             Some(due) if expiry.is_none_or(|first| due < first) => Some((due, CHECKPOINT.clone())),
@@ -332,7 +334,8 @@ impl StateMachine for Kv {
         let offset = self.index_offset();
         let details = self.store.details().filter(|_| offset > 0);
         let last_fork = details.map_or(0, |details| details.since - offset);
-        (last_fork <= after).then(|| By::Node.sign(&Maintenance::Fork { unix_ms }.to_bytes()))
+        (last_fork <= after)
+            .then(|| Principal::Node.with_header(&Maintenance::Fork { unix_ms }.to_bytes()))
     }
 
     fn index_offset(&self) -> u64 {
@@ -354,12 +357,12 @@ impl StateMachine for Kv {
         let room = room.saturating_sub(REPLY_OVERHEAD);
         // A query does not pass the gate, so it may be malformed. That is the client's fault:
         // answer with a refusal, and do not panic.
-        let decoded = By::read(query).and_then(|(by, query)| {
+        let decoded = Principal::read(query).and_then(|(principal, query)| {
             let decoded = Query::decode(query);
             let decoded = decoded.map_err(|error| error.to_string())?;
-            Ok((by, decoded))
+            Ok((principal, decoded))
         });
-        let (by, query) = match decoded {
+        let (principal, query) = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
                 let reason = format!("this is not a query of the store: {error}");
@@ -372,7 +375,13 @@ impl StateMachine for Kv {
             return Some(Reply::Refused(reason));
         }
         let (users, store) = (&self.users, &self.store);
-        if let Err(why) = (Judge { users, by, store }).query(&query) {
+        if let Err(why) = (Authorizer {
+            users,
+            principal,
+            store,
+        })
+        .query(&query)
+        {
             return Some(Reply::Denied(why));
         }
         if query.needs_level_2() && self.store.details().is_none() {
@@ -398,7 +407,7 @@ impl StateMachine for Kv {
                 keys: self.store.len() as u64,
                 bytes: self.store.bytes(),
             }),
-            Query::Users => Some(Reply::Users(self.users.told(by))),
+            Query::Users => Some(Reply::Users(self.users.told(principal))),
             Query::LeaseKeys { lease, start } => {
                 let room = room.min(self.limits.max_scan_bytes);
                 let page = self.store.lease_keys(lease, &start, room);
@@ -539,22 +548,26 @@ impl StateMachine for Kv {
 fn execute(
     store: &mut Store,
     users: &mut Users,
-    (at, by): (At, By),
+    (at, principal): (At, Principal),
     (command, op): (&Bytes, OpOf<&[u8]>),
     limits: &Limits,
 ) -> Reply {
-    let judge = Judge { users, by, store };
-    match (judge.op(&op), op) {
+    let authorizer = Authorizer {
+        users,
+        principal,
+        store,
+    };
+    match (authorizer.op(&op), op) {
         (Err(why), _) => Reply::Denied(why),
-        (Ok(()), OpOf::ChangeUsers(change)) => match users.change(at.index, by, &change) {
+        (Ok(()), OpOf::ChangeUsers(change)) => match users.change(at.index, principal, &change) {
             Ok(()) => Reply::Done,
             Err(why) => Reply::Refused(why),
         },
         (Ok(()), op) => {
             let reply = store.execute(at, command, op, limits);
-            if let Some(user) = by.user() {
+            if let Some(user) = principal.user() {
                 // A lease has the index of the command that made it.
-                store.lease_belongs(at.index, user);
+                store.set_lease_owner(at.index, user);
             }
             reply
         }
@@ -568,19 +581,20 @@ fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> U
     for (index, command) in commands {
         // A user's id is the revision that added the user. Later principal headers carry it.
         let revision = index + offset;
-        if let Some((By::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command) {
+        if let Some((Principal::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command)
+        {
             offset = fork_revision(revision, unix_ms) - index;
         }
         // A refused change leaves the users as they are.
         let _ = match kv.limits.admit(command) {
             Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),
             Ok((
-                by,
+                principal,
                 CommandOf::Execute {
                     op: OpOf::ChangeUsers(change),
                     ..
                 },
-            )) => users.change(revision, by, &change),
+            )) => users.change(revision, principal, &change),
             _ => Ok(()),
         };
     }

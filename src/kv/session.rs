@@ -123,7 +123,7 @@ impl SessionState {
                 let len = value.as_ref().map_or(0, Bytes::len);
                 limits.check_value("a value that was read", len)?;
             }
-            Reply::Transacted(transacted) => transacted.check(limits)?,
+            Reply::Transacted(transacted) => limits.check_reply(transacted)?,
             Reply::Done
             | Reply::Deleted(_)
             | Reply::Swapped(Ok(()))
@@ -173,9 +173,10 @@ impl SessionState {
         }
         let has_room =
             ahead < limits.max_in_flight && self.kept.bytes < limits.max_session_reply_bytes;
-        match ahead == 0 || has_room {
-            true => Admission::Execute,
-            false => Admission::Refused(Reply::TooManyInFlight),
+        if ahead == 0 || has_room {
+            Admission::Execute
+        } else {
+            Admission::Refused(Reply::TooManyInFlight)
         }
     }
 

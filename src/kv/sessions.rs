@@ -32,7 +32,7 @@ use super::digest::Digest;
 use super::limits::Limits;
 use super::session::{Admission, Kept, SessionState};
 use crate::machine::At;
-use crate::users::By;
+use crate::users::Principal;
 
 /// How many entries of `by_use` one command removes or corrects at most. It is more than one
 /// because each command may also open a session: if each command removed only one session, the
@@ -70,11 +70,16 @@ impl Sessions {
     }
 
     /// Whether the principal has a session with this id that has not expired.
-    fn is_open(&self, now_ms: u64, (by, id): (By, SessionId), limits: &Limits) -> bool {
+    fn is_open(
+        &self,
+        now_ms: u64,
+        (principal, id): (Principal, SessionId),
+        limits: &Limits,
+    ) -> bool {
         let session = self.by_id.get(&id);
         session.is_some_and(|session| {
             let is_over = is_over(session.last_used, now_ms, limits.session_ttl_ms);
-            !is_over && session.owner == by.owner()
+            !is_over && session.owner == principal.owner()
         })
     }
 
@@ -90,7 +95,7 @@ impl Sessions {
     }
 
     /// Removes a few of the expired sessions from memory. Called before every command is applied.
-    pub fn clear_away(&mut self, now_ms: u64, limits: &Limits) {
+    pub fn purge_expired(&mut self, now_ms: u64, limits: &Limits) {
         let is_over = |used: At| is_over(used, now_ms, limits.session_ttl_ms);
         for _ in 0..CLEARED_AT_ONCE {
             let Some(id) = self.first_listed() else {
@@ -103,20 +108,21 @@ impl Sessions {
             if !is_over(session.listed) {
                 return;
             }
-            match is_over(session.last_used) {
-                true => self.remove(id),
-                false => self.relist(id),
+            if is_over(session.last_used) {
+                self.remove(id)
+            } else {
+                self.relist(id)
             }
         }
     }
 
     /// Opens a session, whose id is the index of the command. If there are `max_sessions` already,
     /// the least recently used session is removed first, so opening a session never fails.
-    pub fn open(&mut self, at: At, by: By, limits: &Limits) -> Reply {
+    pub fn open(&mut self, at: At, principal: Principal, limits: &Limits) -> Reply {
         while self.len() >= limits.max_sessions {
             self.remove_oldest();
         }
-        let session = SessionState::new(at, by.owner());
+        let session = SessionState::new(at, principal.owner());
         self.by_id.insert(at.index, Arc::new(session));
         self.by_use.insert(at.index, at.index);
         Reply::Opened(at.index)
@@ -126,7 +132,7 @@ impl Sessions {
     pub fn keep_alive(
         &mut self,
         at: At,
-        session: (By, SessionId),
+        session: (Principal, SessionId),
         lowest_unanswered: u64,
         limits: &Limits,
     ) -> Reply {
@@ -137,16 +143,15 @@ impl Sessions {
     }
 
     /// Ends a session because its client asks for it.
-    pub fn close(&mut self, at: At, session: (By, SessionId), limits: &Limits) -> Reply {
+    pub fn close(&mut self, at: At, session: (Principal, SessionId), limits: &Limits) -> Reply {
         let id = session.1;
         // An expired session gets the same reply as a missing one: some replicas have already
         // removed it from memory, and all replicas must reply alike.
-        match self.is_open(at.time_ms, session, limits) {
-            true => {
-                self.remove(id);
-                Reply::Done
-            }
-            false => Reply::NoSession(id),
+        if self.is_open(at.time_ms, session, limits) {
+            self.remove(id);
+            Reply::Done
+        } else {
+            Reply::NoSession(id)
         }
     }
 
@@ -156,7 +161,7 @@ impl Sessions {
     pub fn once(
         &mut self,
         at: At,
-        session: (By, SessionId),
+        session: (Principal, SessionId),
         (seq, lowest_unanswered): (u64, u64),
         limits: &Limits,
         execute: impl FnOnce() -> Reply,
@@ -287,7 +292,7 @@ impl Sessions {
     fn using(
         &mut self,
         at: At,
-        (by, id): (By, SessionId),
+        (principal, id): (Principal, SessionId),
         limits: &Limits,
         act: impl FnOnce(&mut SessionState) -> Reply,
     ) -> Reply {
@@ -295,7 +300,7 @@ impl Sessions {
             return Reply::NoSession(id);
         };
         let is_over = is_over(session.last_used, at.time_ms, limits.session_ttl_ms);
-        if is_over || session.owner != by.owner() {
+        if is_over || session.owner != principal.owner() {
             return Reply::NoSession(id);
         }
         let session = Arc::make_mut(session);

@@ -106,18 +106,20 @@ fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
 impl Value {
     /// A value with the bytes of `part`, which is a slice of `source`.
     pub fn new(source: &Bytes, part: &[u8], stamp: Option<Stamp>) -> Self {
-        match part.len() < CHUNK {
-            true => small(stamp, [part, b""]),
-            false => Self::large(stamp, Content::Whole(keep(source, part))),
+        if part.len() < CHUNK {
+            small(stamp, [part, b""])
+        } else {
+            Self::large(stamp, Content::Whole(keep(source, part)))
         }
     }
 
     /// A value that was read from a snapshot. Drops the spare capacity of the vector, because the
     /// value may stay in memory for a long time.
     pub fn restored(bytes: Vec<u8>, stamp: Option<Stamp>) -> Self {
-        match bytes.len() < CHUNK {
-            true => small(stamp, [&bytes, b""]),
-            false => Self::large(stamp, Content::Whole(bytes.into_boxed_slice().into())),
+        if bytes.len() < CHUNK {
+            small(stamp, [&bytes, b""])
+        } else {
+            Self::large(stamp, Content::Whole(bytes.into_boxed_slice().into()))
         }
     }
 
@@ -157,13 +159,12 @@ impl Value {
         match self {
             Self::Small(bytes) => {
                 let (_, value) = split(bytes);
-                *self = match value.len() + part.len() < CHUNK {
-                    true => small(stamp, [value, part]),
-                    false => {
-                        let mut rope = Rope::from_tail(value);
-                        rope.append(source, part);
-                        Self::large(stamp, Content::Rope(rope))
-                    }
+                *self = if value.len() + part.len() < CHUNK {
+                    small(stamp, [value, part])
+                } else {
+                    let mut rope = Rope::from_tail(value);
+                    rope.append(source, part);
+                    Self::large(stamp, Content::Rope(rope))
                 };
             }
             Self::Large(large) => {
@@ -198,9 +199,10 @@ impl Value {
                 different => return different,
             }
         }
-        match bytes.is_empty() {
-            true => Ordering::Equal,
-            false => Ordering::Less,
+        if bytes.is_empty() {
+            Ordering::Equal
+        } else {
+            Ordering::Less
         }
     }
 

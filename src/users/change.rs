@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{By, Grant, Right, User, UserId, Users};
+use super::{Grant, Principal, Right, User, UserId, Users};
 
 // Command results depend on these limits, so changing one needs a new cluster version.
 
@@ -104,15 +104,43 @@ impl Change {
 }
 
 impl Users {
+    /// Restores the table from a snapshot.
+    ///
+    /// # Errors
+    /// If the users violate an invariant.
+    pub fn restored(users: Vec<User>, last: UserId) -> Result<Self, String> {
+        let ids = users.iter().map(|user| user.id);
+        let in_order = ids.clone().zip(ids.skip(1)).all(|(one, next)| one < next);
+        let (first, newest) = (users.first(), users.last());
+        if !in_order || first.is_some_and(|it| it.id == 0) || newest.is_some_and(|it| it.id > last)
+        {
+            return Err("the ids of the users are out of order, or too large".into());
+        }
+        let all = Self(Arc::new(users));
+        for user in all.iter() {
+            user.check()?;
+            if all.named(&user.name).is_some_and(|it| it.id != user.id) {
+                return Err(format!("there are two users \"{}\"", user.name));
+            }
+        }
+        check(&all)?;
+        Ok(all)
+    }
+
     /// Makes a change with the log entry `index`.
     ///
     /// # Errors
     /// Why it cannot be made. Then nothing has changed.
-    pub fn change(&mut self, index: UserId, by: By, change: &Change) -> Result<(), String> {
-        let own = by.user().and_then(|id| self.get(id));
+    pub fn change(
+        &mut self,
+        index: UserId,
+        principal: Principal,
+        change: &Change,
+    ) -> Result<(), String> {
+        let own = principal.user().and_then(|id| self.get(id));
         let is_own = own.is_some_and(|user| user.name == change.name());
         if !(is_own && matches!(change, Change::Password { .. })) {
-            self.allow_all(by)?;
+            self.allow_all(principal)?;
         }
         let mut changed = self.clone();
         changed.make(index, change)?;
@@ -167,9 +195,10 @@ impl Users {
                     Ok(place) => drop(user.grants.remove(place)),
                     Err(_) => is_missing = true,
                 })?;
-                match is_missing {
-                    true => Err(format!("user \"{name}\" was not given this right")),
-                    false => Ok(()),
+                if is_missing {
+                    Err(format!("user \"{name}\" was not given this right"))
+                } else {
+                    Ok(())
                 }
             }
             Change::Remove { name } => {
@@ -218,18 +247,19 @@ impl Users {
 }
 
 /// Checks the table's invariants. Without an administrator it could never change again.
-pub(super) fn check(users: &Users) -> Result<(), String> {
+fn check(users: &Users) -> Result<(), String> {
     if users.0.len() > MAX_USERS {
         return Err(format!("there are {MAX_USERS} users, which is the limit"));
     }
-    match users.is_empty() || users.iter().any(User::is_admin) {
-        true => Ok(()),
-        false => Err("there must be an administrator: add another one first".into()),
+    if users.is_empty() || users.iter().any(User::is_admin) {
+        Ok(())
+    } else {
+        Err("there must be an administrator: add another one first".into())
     }
 }
 
 impl User {
-    pub(super) fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), String> {
         let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
         if self.name.is_empty() || self.name.len() > MAX_NAME || !self.name.bytes().all(is_fine) {
             return Err(format!(

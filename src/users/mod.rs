@@ -1,8 +1,8 @@
 //! Users and authorization. Pure.
 //!
 //! The user table is replicated state. The node that authenticates a client prepends a [principal
-//! header](By::with_header) to each command and query. The state machine checks it at execution
-//! time, so no node decides by stale permissions.
+//! header](Principal::with_header) to each command and query. The state machine checks it at
+//! execution time, so no node decides by stale permissions.
 //!
 //! **A request without a header is anonymous.** Anonymous clients have full access until the first
 //! user exists, and none afterwards. There is no setting on which nodes could disagree.
@@ -25,13 +25,15 @@ use serde::{Deserialize, Serialize};
 
 pub use change::{Change, MAX_GRANTS, MAX_NAME, MAX_PREFIX, MAX_USERS};
 pub use password::{MAX_PASSWORD, hash, is_password};
-pub use principal::{By, Who};
+#[doc(hidden)]
+pub use principal::ConnectionIdentity;
+pub use principal::{Principal, UserId};
 pub use range::Range;
 pub(crate) use range::prefix_end;
 
-/// The revision that created a user. A user who is removed and added again gets a new id, so old
-/// connections lose their access.
-pub type UserId = u64;
+// The names in 0.2.0.
+#[doc(hidden)]
+pub use {ConnectionIdentity as Who, Principal as By};
 
 /// An access level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -81,29 +83,6 @@ pub struct User {
 pub struct Users(Arc<Vec<User>>);
 
 impl Users {
-    /// Restores the table from a snapshot.
-    ///
-    /// # Errors
-    /// If the users violate an invariant.
-    pub fn restored(users: Vec<User>, last: UserId) -> Result<Self, String> {
-        let ids = users.iter().map(|user| user.id);
-        let in_order = ids.clone().zip(ids.skip(1)).all(|(one, next)| one < next);
-        let (first, newest) = (users.first(), users.last());
-        if !in_order || first.is_some_and(|it| it.id == 0) || newest.is_some_and(|it| it.id > last)
-        {
-            return Err("the ids of the users are out of order, or too large".into());
-        }
-        let all = Self(Arc::new(users));
-        for user in all.iter() {
-            user.check()?;
-            if all.named(&user.name).is_some_and(|it| it.id != user.id) {
-                return Err(format!("there are two users \"{}\"", user.name));
-            }
-        }
-        change::check(&all)?;
-        Ok(all)
-    }
-
     /// Whether there are no users, so that anonymous clients have full access.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -127,11 +106,11 @@ impl Users {
 
     /// The users that a principal may list: all for administrators, otherwise only itself. Password
     /// hashes are replaced by `set`.
-    pub fn told(&self, by: By) -> Vec<User> {
-        let is_free = self.allow_all(by).is_ok();
+    pub fn told(&self, principal: Principal) -> Vec<User> {
+        let has_full_access = self.allow_all(principal).is_ok();
         let told = self
             .iter()
-            .filter(|user| is_free || by.user() == Some(user.id));
+            .filter(|user| has_full_access || principal.user() == Some(user.id));
         let without_hash = |user: &User| User {
             password: if user.password.is_empty() { "" } else { "set" }.into(),
             ..user.clone()
@@ -148,8 +127,13 @@ impl Users {
     ///
     /// # Errors
     /// The reason for the denial.
-    pub fn allow(&self, by: By, right: Right, range: Range<'_>) -> Result<(), String> {
-        self.judge(by, |user| {
+    pub fn allow(
+        &self,
+        principal: Principal,
+        right: Right,
+        range: Range<'_>,
+    ) -> Result<(), String> {
+        self.authorize(principal, |user| {
             let held = user.grants.iter();
             let mut held = held.filter(|grant| grant.right >= right);
             if held.any(|grant| range.is_within(&grant.prefix)) {
@@ -169,10 +153,13 @@ impl Users {
     ///
     /// # Errors
     /// The reason for the denial.
-    pub fn allow_all(&self, by: By) -> Result<(), String> {
-        self.judge(by, |user| match user.is_admin() {
-            true => Ok(()),
-            false => Err(format!("user \"{}\" is no administrator", user.name)),
+    pub fn allow_all(&self, principal: Principal) -> Result<(), String> {
+        self.authorize(principal, |user| {
+            if user.is_admin() {
+                Ok(())
+            } else {
+                Err(format!("user \"{}\" is no administrator", user.name))
+            }
         })
     }
 
@@ -180,19 +167,23 @@ impl Users {
     ///
     /// # Errors
     /// The reason for the denial.
-    pub fn allow_any(&self, by: By) -> Result<(), String> {
-        self.judge(by, |_| Ok(()))
+    pub fn allow_any(&self, principal: Principal) -> Result<(), String> {
+        self.authorize(principal, |_| Ok(()))
     }
 
-    fn judge(&self, by: By, judge: impl FnOnce(&User) -> Result<(), String>) -> Result<(), String> {
-        let id = match by {
-            By::Node => return Ok(()),
-            By::Nobody if self.is_empty() => return Ok(()),
-            By::Nobody => return Err(LOG_IN.into()),
-            By::User(id) | By::NodeFor(id) => id,
+    fn authorize(
+        &self,
+        principal: Principal,
+        authorize: impl FnOnce(&User) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let id = match principal {
+            Principal::Node => return Ok(()),
+            Principal::Nobody if self.is_empty() => return Ok(()),
+            Principal::Nobody => return Err(LOG_IN.into()),
+            Principal::User(id) | Principal::NodeFor(id) => id,
         };
         match self.get(id) {
-            Some(user) => judge(user),
+            Some(user) => authorize(user),
             None => Err("this user was removed: log in as another one".into()),
         }
     }

@@ -4,11 +4,13 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::UserId;
+/// The revision that created a user. A user who is removed and added again gets a new id, so old
+/// connections lose their access.
+pub type UserId = u64;
 
 /// The identity on whose behalf a command or query runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum By {
+pub enum Principal {
     /// An anonymous client.
     #[default]
     Nobody,
@@ -23,7 +25,7 @@ pub enum By {
 
 /// The authenticated identity of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Who {
+pub enum ConnectionIdentity {
     /// An anonymous client.
     #[default]
     Nobody,
@@ -36,7 +38,7 @@ pub enum Who {
 /// Marks the id of a provisional login. The ids of users are revisions, which stay below 2^53.
 const PROVISIONAL: UserId = 1 << 63;
 
-impl Who {
+impl ConnectionIdentity {
     pub(crate) fn provisional(credential: u64) -> Self {
         Self::User(PROVISIONAL | credential)
     }
@@ -50,12 +52,12 @@ impl Who {
 
 /// The first byte of a principal header: the largest one-byte number of the codec, which no command
 /// or query variant will reach.
-const SIGNED: u8 = 250;
+const MARKER: u8 = 250;
 
 /// The header's length: marker, kind and user id.
 const LEN: usize = 10;
 
-impl By {
+impl Principal {
     /// The user, if there is one.
     pub fn user(self) -> Option<UserId> {
         match self {
@@ -73,36 +75,46 @@ impl By {
     }
 
     /// Prepends the principal header to a command or query. Anonymous requests have none.
-    pub fn sign(self, asked: &Bytes) -> Bytes {
+    pub fn with_header(self, request: &Bytes) -> Bytes {
         let (kind, id) = match self {
-            Self::Nobody => return asked.clone(),
+            Self::Nobody => return request.clone(),
             Self::User(id) => (0, id),
             Self::NodeFor(id) => (1, id),
             Self::Node => (2, 0),
         };
-        let mut signed = BytesMut::with_capacity(LEN + asked.len());
-        signed.put_u8(SIGNED);
-        signed.put_u8(kind);
-        signed.put_u64_le(id);
-        signed.put_slice(asked);
-        signed.freeze()
+        let mut bytes = BytesMut::with_capacity(LEN + request.len());
+        bytes.put_u8(MARKER);
+        bytes.put_u8(kind);
+        bytes.put_u64_le(id);
+        bytes.put_slice(request);
+        bytes.freeze()
     }
 
     /// Whether the request starts with a principal header, valid or not.
-    pub fn has_signed(asked: &[u8]) -> bool {
-        asked.first() == Some(&SIGNED)
+    pub fn has_header(request: &[u8]) -> bool {
+        request.first() == Some(&MARKER)
+    }
+
+    #[doc(hidden)]
+    pub fn sign(self, request: &Bytes) -> Bytes {
+        self.with_header(request)
+    }
+
+    #[doc(hidden)]
+    pub fn has_signed(request: &[u8]) -> bool {
+        Self::has_header(request)
     }
 
     /// Splits a request into its principal and its body.
     ///
     /// # Errors
     /// If the header is malformed.
-    pub fn read(asked: &[u8]) -> Result<(Self, &[u8]), String> {
-        if !Self::has_signed(asked) {
-            return Ok((Self::Nobody, asked));
+    pub fn read(request: &[u8]) -> Result<(Self, &[u8]), String> {
+        if !Self::has_header(request) {
+            return Ok((Self::Nobody, request));
         }
-        let signature = asked.split_first_chunk::<LEN>();
-        let read = signature.and_then(|([_, kind, id @ ..], rest)| {
+        let header = request.split_first_chunk::<LEN>();
+        let read = header.and_then(|([_, kind, id @ ..], rest)| {
             let id = u64::from_le_bytes(*id);
             match kind {
                 0 => Some((Self::User(id), rest)),

@@ -16,11 +16,11 @@ fn with(grants: &[Grant]) -> Users {
         password: "hash".into(),
         grants: grants.to_vec(),
     };
-    users.change(8, By::User(ADMIN), &add).unwrap();
+    users.change(8, Principal::User(ADMIN), &add).unwrap();
     users
 }
 
-fn refusal(users: &mut Users, by: By, change: Change) -> String {
+fn refusal(users: &mut Users, by: Principal, change: Change) -> String {
     let before = users.clone();
     let refusal = users.change(99, by, &change).unwrap_err();
     assert_eq!(*users, before, "what is refused changes nothing");
@@ -30,18 +30,21 @@ fn refusal(users: &mut Users, by: By, change: Change) -> String {
 #[test]
 fn without_users_everybody_may_do_everything_and_with_one_nobody_may() {
     let mut users = Users::default();
-    assert_eq!(users.allow(By::Nobody, Right::Write, Range::ALL), Ok(()));
-    assert_eq!(users.allow_all(By::Nobody), Ok(()));
+    assert_eq!(
+        users.allow(Principal::Nobody, Right::Write, Range::ALL),
+        Ok(())
+    );
+    assert_eq!(users.allow_all(Principal::Nobody), Ok(()));
     users.begin(ADMIN, "admin", "hash").unwrap();
     for judged in [
-        users.allow(By::Nobody, Right::Read, Range::one(b"k")),
-        users.allow_any(By::Nobody),
-        users.allow_all(By::Nobody),
+        users.allow(Principal::Nobody, Right::Read, Range::one(b"k")),
+        users.allow_any(Principal::Nobody),
+        users.allow_all(Principal::Nobody),
     ] {
         assert_eq!(judged, Err(LOG_IN.to_string()));
     }
     assert_eq!(
-        users.allow(By::User(ADMIN), Right::Write, Range::ALL),
+        users.allow(Principal::User(ADMIN), Right::Write, Range::ALL),
         Ok(())
     );
 }
@@ -61,7 +64,7 @@ fn a_right_is_good_for_names_that_begin_with_its_prefix_and_for_no_others() {
     let may = |right, start: &str, end: Option<&str>| {
         let end = end.map(str::as_bytes);
         let range = Range::new(start.as_bytes(), end);
-        users.allow(By::User(8), right, range).is_ok()
+        users.allow(Principal::User(8), right, range).is_ok()
     };
     let one = |right, name: &str| may(right, name, Some(name));
     assert!(one(Right::Write, "a/1") && one(Right::Read, "a/1") && one(Right::Read, "b/1"));
@@ -123,17 +126,19 @@ fn who_is_no_administrator_changes_nothing_but_the_own_password() {
         grant,
         Change::Remove { name: "ann".into() },
     ] {
-        let refusal = refusal(&mut users, By::User(8), change);
+        let refusal = refusal(&mut users, Principal::User(8), change);
         assert!(refusal.contains("is no administrator"), "{refusal}");
     }
-    users.change(9, By::User(8), &password("ann")).unwrap();
+    users
+        .change(9, Principal::User(8), &password("ann"))
+        .unwrap();
     assert_eq!(users.get(8).unwrap().password, "new");
 }
 
 #[test]
 fn there_is_always_an_administrator() {
     let mut users = with(&[grant(Right::Read, "")]);
-    let by = By::User(ADMIN);
+    let by = Principal::User(ADMIN);
     let remove = || Change::Remove {
         name: "admin".into(),
     };
@@ -151,14 +156,14 @@ fn there_is_always_an_administrator() {
         password: String::new(),
         grants: vec![grant(Right::Write, "")],
     };
-    let refused = refusal(&mut Users::default(), By::Nobody, first);
+    let refused = refusal(&mut Users::default(), Principal::Nobody, first);
     assert!(refused.contains("there must be an administrator"));
 }
 
 #[test]
 fn a_user_who_comes_back_is_another_one() {
     let mut users = with(&[]);
-    let by = By::User(ADMIN);
+    let by = Principal::User(ADMIN);
     users
         .change(9, by, &Change::Remove { name: "ann".into() })
         .unwrap();
@@ -168,8 +173,8 @@ fn a_user_who_comes_back_is_another_one() {
         grants: vec![grant(Right::Admin, "")],
     };
     users.change(10, by, &add).unwrap();
-    assert!(users.allow_any(By::User(8)).is_err());
-    assert!(users.allow_all(By::User(10)).is_ok());
+    assert!(users.allow_any(Principal::User(8)).is_err());
+    assert!(users.allow_all(Principal::User(10)).is_ok());
 }
 
 #[test]
@@ -208,7 +213,7 @@ fn what_cannot_be_is_refused() {
             "there is no user \"bob\"",
         ),
     ] {
-        let refusal = refusal(&mut users, By::User(ADMIN), change);
+        let refusal = refusal(&mut users, Principal::User(ADMIN), change);
         assert!(refusal.contains(why), "{refusal}");
     }
 }
@@ -216,14 +221,19 @@ fn what_cannot_be_is_refused() {
 #[test]
 fn a_signature_is_read_as_it_was_written() {
     let asked = Bytes::from_static(b"\x03rest");
-    for by in [By::Nobody, By::Node, By::User(3), By::NodeFor(u64::MAX)] {
-        let signed = by.sign(&asked);
-        assert_eq!(By::read(&signed), Ok((by, &asked[..])));
-        assert_eq!(By::has_signed(&signed), by != By::Nobody);
+    for by in [
+        Principal::Nobody,
+        Principal::Node,
+        Principal::User(3),
+        Principal::NodeFor(u64::MAX),
+    ] {
+        let signed = by.with_header(&asked);
+        assert_eq!(Principal::read(&signed), Ok((by, &asked[..])));
+        assert_eq!(Principal::has_header(&signed), by != Principal::Nobody);
     }
-    assert!(By::read(b"\xfa\x00\x01").is_err(), "cut short");
+    assert!(Principal::read(b"\xfa\x00\x01").is_err(), "cut short");
     assert!(
-        By::read(b"\xfa\x03\x01\0\0\0\0\0\0\0").is_err(),
+        Principal::read(b"\xfa\x03\x01\0\0\0\0\0\0\0").is_err(),
         "no such kind"
     );
 }

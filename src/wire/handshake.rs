@@ -23,9 +23,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::codec::{self, DecodeError};
-use super::versioned::Version;
-use super::{frame, v3};
+use super::codec::DecodeError;
+use super::frame;
+use super::version::{self, Version};
 use crate::raft::{FolderId, Index, NodeId};
 
 /// The first bytes of every connection. Text protocols never start with them, because they contain
@@ -33,7 +33,7 @@ use crate::raft::{FolderId, Index, NodeId};
 pub const MAGIC: [u8; 8] = *b"raftkv\0\n";
 
 /// The protocol version. A caller falls back to [version 3](crate::wire::v3) for older nodes.
-pub const VERSION: u16 = 4;
+pub const VERSION: u16 = version::CURRENT;
 
 /// The largest [`Hello`] or [`Welcome`] that is accepted, in bytes.
 pub const MAX_HELLO: usize = 4096;
@@ -214,29 +214,6 @@ pub enum HelloError {
     Malformed(#[from] DecodeError),
 }
 
-impl Hello {
-    /// The version in which the caller is answered.
-    pub fn speaks(&self) -> Version {
-        match self.version {
-            v3::VERSION => Version::V3,
-            _ => Version::Present,
-        }
-    }
-
-    /// Decodes a hello, beginning with its version.
-    ///
-    /// # Errors
-    /// [`HelloError::Version`] if this node does not speak the version, whatever bytes follow;
-    /// [`HelloError::Malformed`] if the bytes are not a hello.
-    pub fn decode(payload: &[u8]) -> Result<Self, HelloError> {
-        match codec::decode_prefix::<u16>(payload)? {
-            VERSION => Ok(codec::decode(payload)?),
-            v3::VERSION => Ok(v3::read_hello(payload)?),
-            theirs => Err(HelloError::Version { theirs }),
-        }
-    }
-}
-
 /// Encodes the first bytes that a caller sends: [`MAGIC`] and a framed [`Hello`].
 pub(crate) fn client_hello(version: Version, cluster: &str, caller: &Caller) -> Vec<u8> {
     let hello = Hello {
@@ -290,6 +267,7 @@ impl Welcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::codec;
 
     #[test]
     fn a_client_stays_with_the_first_cluster_that_accepts_it() {

@@ -5,13 +5,19 @@
 
 pub mod client;
 pub mod codec;
+#[doc(hidden)]
 pub mod frame;
+#[doc(hidden)]
 pub mod handshake;
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod json;
 pub mod members;
 pub mod replica;
+#[doc(hidden)]
 pub mod v3;
+mod version;
+#[doc(hidden)]
 pub mod versioned;
 
 // The name in 0.2.0.

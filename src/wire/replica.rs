@@ -66,6 +66,7 @@ impl StateDigest {
 /// runs 0.2.0 compares the whole number, so it refuses a restored one, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Founding {
     /// The upper half; see [`gauge::ORIGIN`].
     pub origin: u32,

@@ -54,7 +54,7 @@ use crate::raft::{
 };
 
 /// The number of this version.
-pub const VERSION: u16 = 3;
+pub const VERSION: u16 = super::version::V3;
 
 /// Below every real cluster version: such a node cannot read configurations in the log.
 const LEVEL: u32 = 0;

@@ -182,14 +182,14 @@ impl Args {
         if self.threads {
             within("clients with --threads", self.clients, MAX_CONNECTIONS)?;
         }
-        let under_way = self.clients * self.in_flight;
-        if under_way > MAX_IN_FLIGHT {
+        let in_flight = self.clients * self.in_flight;
+        if in_flight > MAX_IN_FLIGHT {
             return Err(format!(
-                "{under_way} requests would be under way at once, and {MAX_IN_FLIGHT} is the most: \
+                "{in_flight} requests would be under way at once, and {MAX_IN_FLIGHT} is the most: \
                  --clients times --in-flight"
             ));
         }
-        if under_way.div_ceil(self.lanes()) > MAX_CONNECTIONS {
+        if in_flight.div_ceil(self.lanes()) > MAX_CONNECTIONS {
             return Err(format!(
                 "one connection carries at most {MAX_CONNECTIONS} requests at once: use more \
                  --connections"

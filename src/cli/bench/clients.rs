@@ -13,7 +13,8 @@ use std::time::Duration;
 use super::driver::{self, Generator, Phase};
 use super::load::Kind;
 use crate::client::{
-    Call, Carrier, Error, Heard, Issue, Nature, Next, Options, Routes, Session, Ticket, Told,
+    AttemptOutcome, Call, Completion, Error, Idempotency, Issue, Multiplexer, Next, Options,
+    Routes, Session, Ticket,
 };
 use crate::kv::{Command, Op, Query, Reply};
 use crate::wire::client::Ask;
@@ -24,7 +25,7 @@ use crate::wire::codec;
 const FULL: Duration = Duration::from_millis(1);
 
 /// How long a client may take to close its session at the end of the benchmark.
-const GOODBYE: Duration = Duration::from_millis(500);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What one slot of a client is given to do: open the session, close it, or execute a request.
 #[derive(Debug)]
@@ -72,7 +73,7 @@ pub struct Counts {
 
 /// All clients of a run, and their connections to the servers.
 pub struct Clients {
-    carrier: Carrier,
+    multiplexer: Multiplexer,
     routes: Routes,
     options: Options,
     lanes: usize,
@@ -80,7 +81,7 @@ pub struct Clients {
     slots: Vec<Option<Job>>,
     pauses: BinaryHeap<Reverse<(Duration, usize)>>,
     counts: Counts,
-    told: Vec<Told>,
+    completions: Vec<Completion>,
     done: Vec<Done>,
 }
 
@@ -135,13 +136,13 @@ impl Clients {
         (clients, per_client, lanes): (usize, usize, usize),
     ) -> Result<Self, Error> {
         let routes = Routes::new(servers.iter().map(|server| server.trim()), options.seed)?;
-        let carrier = Carrier::new(lanes, options.cluster.clone()).map_err(|error| {
+        let multiplexer = Multiplexer::new(lanes, options.cluster.clone()).map_err(|error| {
             Error::Servers(format!(
                 "the operating system cannot wait for sockets: {error}"
             ))
         })?;
         Ok(Clients {
-            carrier: carrier
+            multiplexer: multiplexer
                 .speaking(options.tls.clone())
                 .calling_as(options.login.clone().into()),
             routes,
@@ -151,7 +152,7 @@ impl Clients {
             slots: (0..clients * per_client).map(|_| None).collect(),
             pauses: BinaryHeap::new(),
             counts: Counts::default(),
-            told: Vec::new(),
+            completions: Vec::new(),
             done: Vec::new(),
         })
     }
@@ -165,10 +166,12 @@ impl Clients {
     /// Begins work in a free slot. The work was due at `intended`, and its latency counts from that
     /// time.
     pub fn begin(&mut self, slot: usize, work: Work, intended: Duration, now: Duration) {
-        let (nature, within) = match &work {
-            Work::Open | Work::Ask(_, Op::Get { .. }) => (Nature::Harmless, self.options.deadline),
-            Work::Close => (Nature::Harmless, GOODBYE),
-            Work::Ask(..) => (Nature::Once, self.options.deadline),
+        let (idempotency, within) = match &work {
+            Work::Open | Work::Ask(_, Op::Get { .. }) => {
+                (Idempotency::Harmless, self.options.deadline)
+            }
+            Work::Close => (Idempotency::Harmless, CLOSE_TIMEOUT),
+            Work::Ask(..) => (Idempotency::Once, self.options.deadline),
         };
         let open = || Ask::Submit(codec::to_bytes(&Command::OpenSession));
         let (what, ask) = match work {
@@ -188,7 +191,7 @@ impl Clients {
             // is a placeholder, which is never sent.
             Work::Ask(kind, op) => (What::Write(kind, op), Ask::Status),
         };
-        let call = Call::new(nature, now, within, self.options.attempt_timeout);
+        let call = Call::new(idempotency, now, within, self.options.attempt_timeout);
         self.slots[slot] = Some(Job {
             what,
             intended,
@@ -213,12 +216,12 @@ impl Clients {
         if !self.done.is_empty() {
             until = Duration::ZERO;
         }
-        let mut told = std::mem::take(&mut self.told);
-        self.carrier.wait(until, &mut told)?;
-        for told in told.drain(..) {
-            self.heard(told);
+        let mut completions = std::mem::take(&mut self.completions);
+        self.multiplexer.wait(until, &mut completions)?;
+        for completions in completions.drain(..) {
+            self.heard(completions);
         }
-        self.told = told;
+        self.completions = completions;
         if !self.pauses.is_empty() {
             let now = self.now();
             while let Some(Reverse((end, slot))) = self.pauses.peek().copied() {
@@ -263,7 +266,7 @@ impl Clients {
                 Issue::NoSession => {
                     let left = job.call.deadline().saturating_sub(now);
                     let timeout = self.options.attempt_timeout;
-                    job.reopening = Some(Call::new(Nature::Harmless, now, left, timeout));
+                    job.reopening = Some(Call::new(Idempotency::Harmless, now, left, timeout));
                 }
             }
         }
@@ -279,29 +282,29 @@ impl Clients {
                 let lane = client % self.lanes;
                 let way = (server, self.routes.address(server));
                 let ask = (ask, self.routes.known());
-                self.carrier.ask(lane, way, slot, ask, timeout);
+                self.multiplexer.ask(lane, way, slot, ask, timeout);
             }
             Next::Pause(pause) => self.pauses.push(Reverse((now + pause, slot))),
             Next::End(error) => self.end(slot, now, Err(error)),
         }
     }
 
-    fn heard(&mut self, told: Told) {
-        let Told {
+    fn heard(&mut self, completions: Completion) {
+        let Completion {
             tag: slot,
             server,
             at,
             result,
-        } = told;
+        } = completions;
         let client = self.client(slot);
         let Some(job) = &mut self.slots[slot] else {
             return;
         };
         let call = job.reopening.as_mut().unwrap_or(&mut job.call);
         match call.heard(at, server, result, &mut self.routes) {
-            Heard::GoOn => self.advance(slot, at),
-            Heard::Failed(error) => self.end(slot, at, Err(error)),
-            Heard::Reply(Reply::Opened(session)) if job.opens() => {
+            AttemptOutcome::GoOn => self.advance(slot, at),
+            AttemptOutcome::Failed(error) => self.end(slot, at, Err(error)),
+            AttemptOutcome::Reply(Reply::Opened(session)) if job.opens() => {
                 self.sessions[client].opened(session);
                 self.counts.sessions += 1;
                 match job.reopening.take() {
@@ -309,14 +312,15 @@ impl Clients {
                     None => self.end(slot, at, Ok(())),
                 }
             }
-            Heard::Reply(reply) => {
-                let result = match job.expects(&reply) {
-                    true => Ok(()),
-                    false => Err(nonsense(&reply)),
+            AttemptOutcome::Reply(reply) => {
+                let result = if job.expects(&reply) {
+                    Ok(())
+                } else {
+                    Err(unexpected(&reply))
                 };
                 self.end(slot, at, result);
             }
-            Heard::Reopen => {
+            AttemptOutcome::Reopen => {
                 // Another slot may already have opened a new session. `gone` does not touch that
                 // session.
                 if let Some(ticket) = job.ticket.take() {
@@ -324,7 +328,7 @@ impl Clients {
                 }
                 self.advance(slot, at);
             }
-            Heard::Transferring | Heard::Changed { .. } => {
+            AttemptOutcome::Transferring | AttemptOutcome::Changed { .. } => {
                 let what = "the answer to a request of another kind";
                 self.end(slot, at, Err(Error::BadAnswer(what.into())));
             }
@@ -355,7 +359,7 @@ impl Clients {
 
 impl Generator for Clients {
     fn now(&self) -> Duration {
-        self.carrier.now()
+        self.multiplexer.now()
     }
 
     fn count(&self) -> usize {
@@ -378,7 +382,7 @@ impl Generator for Clients {
     }
 }
 
-fn nonsense(reply: &Reply) -> Error {
+fn unexpected(reply: &Reply) -> Error {
     let mut text = format!("{reply:?}");
     text.truncate(text.char_indices().nth(80).map_or(text.len(), |(at, _)| at));
     Error::BadAnswer(text)

@@ -12,7 +12,7 @@ use super::clients::{Clients, Counts, Done, Work};
 pub const TICK: Duration = Duration::from_millis(50);
 
 /// How long requests that are in flight may take to end after Ctrl-C.
-pub const PATIENCE: Duration = Duration::from_secs(1);
+pub const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// What a phase has for a free slot.
 #[derive(Debug)]
@@ -89,8 +89,8 @@ pub fn drive(clients: &mut Clients, phase: &mut dyn Phase, stop: &AtomicBool) ->
                 Pull::Never => over = true,
             }
         }
-        let out_of_patience = stopped.is_some_and(|since| now - since >= PATIENCE);
-        if over && (busy == 0 || out_of_patience) {
+        let grace_is_over = stopped.is_some_and(|since| now - since >= GRACE_PERIOD);
+        if over && (busy == 0 || grace_is_over) {
             return Ok(stopped.is_none());
         }
         clients.wait(until, &mut done)?;

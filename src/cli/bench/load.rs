@@ -291,8 +291,8 @@ mod tests {
 
     use super::*;
 
-    fn load(words: &[&str]) -> Load {
-        Load::new(&Args::parse_from([&["bench"], words].concat()))
+    fn load(failures: &[&str]) -> Load {
+        Load::new(&Args::parse_from([&["bench"], failures].concat()))
     }
 
     fn key_of(op: &Op) -> Bytes {
@@ -306,9 +306,9 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_requests() {
-        let words = ["-m", "put=3,append=2,get=4,delete=1", "-d", "zipfian"];
+        let failures = ["-m", "put=3,append=2,get=4,delete=1", "-d", "zipfian"];
         let run = |seed: &str| {
-            let mut load = load(&[&words[..], &["--seed", seed]].concat());
+            let mut load = load(&[&failures[..], &["--seed", seed]].concat());
             let drawn: Vec<_> = (0..50).map(|_| format!("{:?}", load.next())).collect();
             drawn
         };
@@ -335,8 +335,8 @@ mod tests {
         assert_eq!(keys.len(), 250);
     }
 
-    fn counts(words: &[&str]) -> Vec<usize> {
-        let mut load = load(words);
+    fn counts(failures: &[&str]) -> Vec<usize> {
+        let mut load = load(failures);
         let mut counts = vec![0; 100];
         for _ in 0..50_000 {
             let key = key_of(&load.next().1);

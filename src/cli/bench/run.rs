@@ -111,12 +111,11 @@ pub fn run(
     if args.prefill {
         fill(args, servers, options, &stop)?;
     }
-    let mut clients: Box<dyn Generator> = match args.threads {
-        true => Box::new(Threads::new(servers, options, args.clients).map_err(Failure::opening)?),
-        false => {
-            let shape = (args.clients, args.in_flight, args.lanes());
-            Box::new(Clients::new(servers, options.clone(), shape).map_err(Failure::opening)?)
-        }
+    let mut clients: Box<dyn Generator> = if args.threads {
+        Box::new(Threads::new(servers, options, args.clients).map_err(Failure::opening)?)
+    } else {
+        let shape = (args.clients, args.in_flight, args.lanes());
+        Box::new(Clients::new(servers, options.clone(), shape).map_err(Failure::opening)?)
     };
     open(&mut *clients, &stop)?;
     let report = measured(args, &mut *clients, &stop)?;

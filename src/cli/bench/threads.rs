@@ -12,7 +12,7 @@ use crossbeam::channel::{RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 
 use super::clients::{Counts, Done, Work};
-use super::driver::{Generator, PATIENCE, Phase, Pull, TICK};
+use super::driver::{GRACE_PERIOD, Generator, Phase, Pull, TICK};
 use super::load::Kind;
 use crate::client::{Clerk, Error, Options};
 use crate::kv::Op;
@@ -95,7 +95,7 @@ impl Threads {
                 if stop.load(Ordering::Relaxed) {
                     over.store(true, Ordering::Relaxed);
                     let since = *stopped.get_or_insert_with(|| self.now());
-                    if self.now() - since >= PATIENCE {
+                    if self.now() - since >= GRACE_PERIOD {
                         self.clerks.iter().for_each(|it| it.canceller().cancel());
                     }
                 }
@@ -138,7 +138,7 @@ impl Generator for Threads {
         let turn = Mutex::new(());
         let client = |client: usize, clerk: &Clerk, over: &AtomicBool| {
             while let Some((work, intended)) = self.next(client, &phase, &turn, over) {
-                let (kind, result) = carry_out(clerk, work);
+                let (kind, result) = execute(clerk, work);
                 let at = self.now();
                 phase.lock().done(Done {
                     slot: client,
@@ -168,7 +168,7 @@ impl Drop for Threads {
 }
 
 /// Does the work of a client, and waits until it is done.
-fn carry_out(clerk: &Clerk, work: Work) -> (Option<Kind>, Result<(), Error>) {
+fn execute(clerk: &Clerk, work: Work) -> (Option<Kind>, Result<(), Error>) {
     match work {
         // The first command of a Clerk opens its session.
         Work::Open => {

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 
-use super::txn::{end_of, only};
+use super::txn::only;
 use crate::client::clerk::{Clerk, own};
 use crate::client::error::Error;
 use crate::kv::{Condition, Expiry, Life, Outcome, Scan, Step, Versioned};
+use crate::users::prefix_end;
 
 /// The outcome of a conditional put.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +140,7 @@ impl Clerk {
     /// As for [`delete_range`](Self::delete_range).
     pub fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         let start = own(prefix);
-        let end = end_of(&start);
+        let end = prefix_end(&start);
         self.delete_range(start, end)
     }
 

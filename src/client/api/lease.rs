@@ -11,7 +11,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::txn::{milliseconds, only};
 use crate::client::clerk::Clerk;
 use crate::client::error::{Error, Kind};
-use crate::client::inner::SharedClerk;
+use crate::client::inner::ClerkInner;
 use crate::kv::{self, LeaseId, Op, Outcome, Query, Reply, Step, Transacted, Transaction};
 
 /// Renewals per TTL. Each may take as long as their interval, so one of them can fail.
@@ -21,13 +21,13 @@ const RENEWALS: u32 = 3;
 const SHORTEST: Duration = Duration::from_millis(10);
 
 /// The longest sleep between checks of the clock. Sleeps do not count time spent suspended.
-const LOOK: Duration = Duration::from_secs(1);
+const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
 /// Allows the local clock to be 1% slower than the servers'. Quartz clocks differ by under 0.1%.
 const DRIFT: u32 = 100;
 
 /// How long dropping a lease waits for the cluster to end it.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lease that a background thread renews; see [`Clerk::lease`]. Its keys are deleted when it is
 /// dropped, or when it expires because this process died or cannot reach the cluster.
@@ -36,10 +36,10 @@ const GOODBYE: Duration = Duration::from_secs(1);
 /// The cluster counts the TTL from executing a renewal, this process from requesting it. So
 /// [`is_held`](Self::is_held) turns false before the lease expires. A paused process notices only
 /// when it resumes: check `is_held` or, better, send a fencing token
-/// ([`Lock::token`](crate::client::Lock::token)) with each write to another system. Only the token helps in
-/// a virtual machine whose clock stops while it is paused.
+/// ([`Lock::token`](crate::client::Lock::token)) with each write to another system. Only the token
+/// helps in a virtual machine whose clock stops while it is paused.
 pub struct Lease {
-    shared: Arc<SharedClerk>,
+    shared: Arc<ClerkInner>,
     state: Arc<Shared>,
     id: LeaseId,
 }
@@ -217,7 +217,7 @@ impl Clerk {
 impl Lease {
     /// Starts renewing a lease that was requested at `asked`; see [`now`].
     pub(crate) fn keep(
-        shared: &Arc<SharedClerk>,
+        shared: &Arc<ClerkInner>,
         id: LeaseId,
         asked: Duration,
         ttl: Duration,
@@ -229,7 +229,7 @@ impl Lease {
             }),
             changed: Condvar::new(),
         });
-        let keeper = Keeper {
+        let renewer = Renewer {
             shared: shared.clone(),
             state: state.clone(),
             id,
@@ -237,7 +237,7 @@ impl Lease {
         };
         let thread = thread::Builder::new().name(format!("lease {id}"));
         // The thread is detached, and ends with the lease.
-        if let Err(error) = thread.spawn(move || keeper.run(asked)) {
+        if let Err(error) = thread.spawn(move || renewer.run(asked)) {
             log::error!("lease {id} is not renewed, because no thread can be started: {error}");
         }
         let shared = shared.clone();
@@ -259,9 +259,10 @@ impl Lease {
     /// It falls below two thirds of the TTL only if a renewal is late. Use it to stop work in time.
     pub fn left(&self) -> Duration {
         let held = self.state.held.lock();
-        match held.is_over {
-            true => Duration::ZERO,
-            false => held.until.saturating_sub(now()),
+        if held.is_over {
+            Duration::ZERO
+        } else {
+            held.until.saturating_sub(now())
         }
     }
 
@@ -271,7 +272,9 @@ impl Lease {
         let mut held = self.state.held.lock();
         while held.is_held() && now() < end {
             let left = held.until.min(end).saturating_sub(now());
-            self.state.changed.wait_for(&mut held, left.min(LOOK));
+            self.state
+                .changed
+                .wait_for(&mut held, left.min(CLOCK_CHECK));
         }
         !held.is_held()
     }
@@ -304,7 +307,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if let Err(error) = self.give_up(GOODBYE) {
+        if let Err(error) = self.give_up(CLOSE_TIMEOUT) {
             log::warn!("lease {} ends only when its time is over: {error}", self.id);
         }
     }
@@ -336,14 +339,14 @@ fn one(step: Step) -> Op {
 }
 
 /// The renewal thread.
-struct Keeper {
-    shared: Arc<SharedClerk>,
+struct Renewer {
+    shared: Arc<ClerkInner>,
     state: Arc<Shared>,
     id: LeaseId,
     ttl: Duration,
 }
 
-impl Keeper {
+impl Renewer {
     /// Renews the lease until it is released or gone.
     fn run(&self, mut asked: Duration) {
         let pause = (self.ttl / RENEWALS).max(SHORTEST);
@@ -351,7 +354,9 @@ impl Keeper {
         while !held.is_over {
             let left = asked.saturating_add(pause).saturating_sub(now());
             if !left.is_zero() {
-                self.state.changed.wait_for(&mut held, left.min(LOOK));
+                self.state
+                    .changed
+                    .wait_for(&mut held, left.min(CLOCK_CHECK));
                 continue;
             }
             drop(held);

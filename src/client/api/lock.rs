@@ -20,7 +20,7 @@ use crate::kv::{
 };
 
 /// How often a waiter checks its own lease.
-const GLANCE: Duration = Duration::from_secs(1);
+const LEASE_CHECK: Duration = Duration::from_secs(1);
 
 /// How long a waiter pauses while its own lease is in doubt.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -66,24 +66,24 @@ impl Clerk {
         name: impl AsRef<[u8]>,
         who: impl AsRef<[u8]>,
         ttl: Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<Lock>, Error> {
-        let (place, who) = (place_of(name.as_ref()), own(who));
-        let end = Instant::now().checked_add(patience);
+        let (place, who) = (prefix_of(name.as_ref()), own(who));
+        let end = Instant::now().checked_add(timeout);
         let cancelled = self.shared.stop();
         loop {
             // On an early return, dropping the lock removes its key from the queue.
-            let lock = self.queue_up(&place, &who, ttl)?;
+            let lock = self.enqueue(&place, &who, ttl)?;
             match self.wait_for_turn(&place, &lock, end, &cancelled)? {
-                Turn::Come => return Ok(Some(lock)),
-                Turn::Late => return Ok(None),
+                Turn::Acquired => return Ok(Some(lock)),
+                Turn::TimedOut => return Ok(None),
                 Turn::Lost => log::warn!("lost the place in a queue for a lock; queueing up anew"),
             }
         }
     }
 
     /// Puts a key at the end of the queue for a lock, with a lease of its own.
-    fn queue_up(&self, place: &Bytes, who: &Bytes, ttl: Duration) -> Result<Lock, Error> {
+    fn enqueue(&self, place: &Bytes, who: &Bytes, ttl: Duration) -> Result<Lock, Error> {
         let key = Bytes::from([&place[..], unique().as_bytes()].concat());
         let asked = lease::now();
         let grant = Step::Grant {
@@ -120,17 +120,17 @@ impl Clerk {
             let before = earlier.max_by_key(|(_, found)| found.created);
             if !lock.is_held() {
                 if end.is_some_and(|end| Instant::now() >= end) {
-                    return Ok(Turn::Late);
+                    return Ok(Turn::TimedOut);
                 }
                 self.shared.pause(PAUSE);
                 continue;
             }
             let Some((before, _)) = before else {
-                return Ok(Turn::Come);
+                return Ok(Turn::Acquired);
             };
             let watch = Watch::key(before, seen_at + 1);
-            if !self.vanishes(watch, lock, end, cancelled)? {
-                return Ok(Turn::Late);
+            if !self.wait_for_delete(watch, lock, end, cancelled)? {
+                return Ok(Turn::TimedOut);
             }
         }
     }
@@ -140,7 +140,7 @@ impl Clerk {
     /// # Errors
     /// As for [`get`](Self::get).
     pub fn lock_holder(&self, name: impl AsRef<[u8]>) -> Result<Option<(Bytes, Revision)>, Error> {
-        let (queue, _) = self.queue(Scan::prefix(place_of(name.as_ref())))?;
+        let (queue, _) = self.queue(Scan::prefix(prefix_of(name.as_ref())))?;
         let first = queue.into_iter().min_by_key(|(_, found)| found.created);
         Ok(first.map(|(_, found)| (found.value, found.created)))
     }
@@ -168,7 +168,7 @@ impl Clerk {
     }
 
     /// Waits until the watched key is deleted or the queue must be read again. False on timeout.
-    fn vanishes(
+    fn wait_for_delete(
         &self,
         watch: Watch,
         lock: &Lock,
@@ -182,8 +182,10 @@ impl Clerk {
                 let maybe_executed = false;
                 return Err(Error::Cancelled { maybe_executed });
             }
-            let left = end.map_or(GLANCE, |end| end.saturating_duration_since(Instant::now()));
-            match watcher.next_within(left.min(GLANCE)) {
+            let left = end.map_or(LEASE_CHECK, |end| {
+                end.saturating_duration_since(Instant::now())
+            });
+            match watcher.next_within(left.min(LEASE_CHECK)) {
                 Ok(revision) => {
                     let last = revision.changes.last();
                     if last.is_some_and(|it| !matches!(it.now, Changed::Put { .. })) {
@@ -269,14 +271,14 @@ impl Lock {
 
 /// The result of waiting in a lock's queue.
 enum Turn {
-    Come,
-    Late,
+    Acquired,
+    TimedOut,
     /// The waiter's lease ended, or its key was deleted.
     Lost,
 }
 
 /// The prefix of a lock's keys.
-fn place_of(name: &[u8]) -> Bytes {
+fn prefix_of(name: &[u8]) -> Bytes {
     [b"lock/", name, b"/"].concat().into()
 }
 

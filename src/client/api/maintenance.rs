@@ -6,7 +6,7 @@ use std::thread;
 use bytes::Bytes;
 
 use crate::client::error::{Error, shortened};
-use crate::client::inner::SharedClerk;
+use crate::client::inner::ClerkInner;
 use crate::client::transport::CallError;
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask, Status};
@@ -17,12 +17,12 @@ pub struct ServerStatus {
     /// The server's address, host:port.
     pub address: String,
     /// The server's status, or why there is none.
-    pub result: Result<Status, Unserved>,
+    pub result: Result<Status, NodeRequestError>,
 }
 
 /// Why a request to one particular server failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unserved {
+pub enum NodeRequestError {
     /// The answer is missing or unexpected.
     #[error(transparent)]
     NoAnswer(#[from] CallError),
@@ -31,9 +31,9 @@ pub enum Unserved {
     Denied(String),
 }
 
-impl Unserved {
+impl NodeRequestError {
     /// A refusal, or an answer that does not fit the request.
-    pub(crate) fn nonsense(answer: &Answer, what: &str) -> Self {
+    pub(crate) fn unexpected(answer: &Answer, what: &str) -> Self {
         if let Answer::Invalid(why) = answer {
             return CallError::Lost(why.clone()).into();
         }
@@ -63,41 +63,48 @@ pub struct Piece {
 }
 
 /// Asks one server for its status.
-pub(crate) fn of_one(shared: &SharedClerk, address: &str) -> Result<Status, Unserved> {
+pub(crate) fn of_one(shared: &ClerkInner, address: &str) -> Result<Status, NodeRequestError> {
     match call(shared, address, &Ask::Status)? {
         Answer::Status(status) => Ok(*status),
-        other => Err(Unserved::nonsense(&other, "a status")),
+        other => Err(NodeRequestError::unexpected(&other, "a status")),
     }
 }
 
 /// Asks one server to take a snapshot.
 pub(crate) fn take_snapshot(
-    shared: &SharedClerk,
+    shared: &ClerkInner,
     address: &str,
-) -> Result<SnapshotBegun, Unserved> {
+) -> Result<SnapshotBegun, NodeRequestError> {
     match call(shared, address, &Ask::Snapshot)? {
         Answer::Snapshot { up_to, is_there } => Ok(SnapshotBegun { up_to, is_there }),
-        other => Err(Unserved::nonsense(&other, "a snapshot")),
+        other => Err(NodeRequestError::unexpected(&other, "a snapshot")),
     }
 }
 
 /// Asks one server for a chunk of a snapshot file; `None` at the end of the file.
 pub(crate) fn fetch(
-    shared: &SharedClerk,
+    shared: &ClerkInner,
     address: &str,
     snapshot: Index,
     offset: u64,
-) -> Result<Option<Piece>, Unserved> {
+) -> Result<Option<Piece>, NodeRequestError> {
     match call(shared, address, &Ask::Fetch { snapshot, offset })? {
         Answer::Piece { bytes, length } => {
             Ok((!bytes.is_empty()).then_some(Piece { bytes, length }))
         }
-        other => Err(Unserved::nonsense(&other, "a piece of a snapshot")),
+        other => Err(NodeRequestError::unexpected(
+            &other,
+            "a piece of a snapshot",
+        )),
     }
 }
 
 /// Sends one request without retries, and adopts a newer member list from the response.
-pub(crate) fn call(shared: &SharedClerk, address: &str, ask: &Ask) -> Result<Answer, Unserved> {
+pub(crate) fn call(
+    shared: &ClerkInner,
+    address: &str,
+    ask: &Ask,
+) -> Result<Answer, NodeRequestError> {
     let timeout = shared.options.attempt_timeout.min(shared.options.deadline);
     let stop = shared.stop();
     let known = shared.state.lock().routes.known();
@@ -112,14 +119,14 @@ pub(crate) fn call(shared: &SharedClerk, address: &str, ask: &Ask) -> Result<Ans
         return Err(CallError::Lost(error.to_string()).into());
     }
     match answered.answer {
-        Answer::Denied(why) => Err(Unserved::Denied(why)),
+        Answer::Denied(why) => Err(NodeRequestError::Denied(why)),
         answer => Ok(answer),
     }
 }
 
 /// Requests the status of all known members, then of members learned from their answers. Former
 /// members are asked only if no member answers.
-pub(crate) fn of_all(shared: &SharedClerk) -> Vec<ServerStatus> {
+pub(crate) fn of_all(shared: &ClerkInner) -> Vec<ServerStatus> {
     let known = |is_gone: bool| {
         let routes = &shared.state.lock().routes;
         let servers = (0..routes.servers().len()).filter(|at| routes.is_gone(*at) == is_gone);
@@ -162,7 +169,7 @@ fn unheard_members(heard: &[ServerStatus]) -> BTreeSet<String> {
 
 /// Asks all these servers for their status at once, each from a thread of its own. There are at
 /// most [`MAX_SERVERS`](crate::client::retry::routes::MAX_SERVERS) of them.
-fn ask(shared: &SharedClerk, addresses: Vec<String>) -> Vec<ServerStatus> {
+fn ask(shared: &ClerkInner, addresses: Vec<String>) -> Vec<ServerStatus> {
     let ask_one = |address: &str| of_one(shared, address);
     thread::scope(|scope| {
         let asked: Vec<_> = addresses

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::maintenance::{self, Unserved};
-use crate::client::error::{Error, LastWord, Word, denied};
-use crate::client::inner::SharedClerk;
-use crate::client::retry::call::{Heard, Nature};
+use super::maintenance::{self, NodeRequestError};
+use crate::client::error::{AttemptError, EndpointError, Error, denied};
+use crate::client::inner::ClerkInner;
+use crate::client::retry::call::{AttemptOutcome, Idempotency};
 use crate::client::transport::CallError;
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
@@ -27,18 +27,24 @@ pub struct MembersChanged {
 }
 
 /// Requests one server's membership report.
-pub(crate) fn of_one(shared: &SharedClerk, address: &str) -> Result<MembersReport, Unserved> {
+pub(crate) fn of_one(
+    shared: &ClerkInner,
+    address: &str,
+) -> Result<MembersReport, NodeRequestError> {
     match maintenance::call(shared, address, &Ask::Members)? {
         Answer::Members(report) => Ok(*report),
-        other => Err(Unserved::nonsense(&other, "a report about the members")),
+        other => Err(NodeRequestError::unexpected(
+            &other,
+            "a report about the members",
+        )),
     }
 }
 
 /// Follows leader hints until the leader reports. Without one, returns the most up-to-date report.
-pub(crate) fn report(shared: &SharedClerk) -> Result<MembersReport, Error> {
+pub(crate) fn report(shared: &ClerkInner) -> Result<MembersReport, Error> {
     let (started, stop) = (shared.now(), shared.stop());
     let mut to_ask = in_order(shared);
-    let (mut asked, mut words) = (Vec::new(), Vec::new());
+    let (mut asked, mut failures) = (Vec::new(), Vec::new());
     let mut best: Option<MembersReport> = None;
     while let Some(address) = to_ask.pop_front() {
         if stop.is_set() {
@@ -59,9 +65,10 @@ pub(crate) fn report(shared: &SharedClerk) -> Result<MembersReport, Error> {
                 // A node that was removed may be the only one that this client knew, so the
                 // members that the report names are asked, too.
                 for member in configuration.contacts() {
-                    match report.leader == Some(member.id) {
-                        true => to_ask.push_front(member.address.clone()),
-                        false => to_ask.push_back(member.address.clone()),
+                    if report.leader == Some(member.id) {
+                        to_ask.push_front(member.address.clone())
+                    } else {
+                        to_ask.push_back(member.address.clone())
                     }
                 }
                 if best
@@ -71,26 +78,28 @@ pub(crate) fn report(shared: &SharedClerk) -> Result<MembersReport, Error> {
                     best = Some(report);
                 }
             }
-            Err(error) => words.push(LastWord {
+            Err(error) => failures.push(EndpointError {
                 server: address,
                 word: match error {
-                    Unserved::NoAnswer(CallError::NotSent(why)) => Word::NotSent(why),
-                    Unserved::NoAnswer(CallError::Lost(why)) => Word::Lost(why),
-                    Unserved::Denied(why) => Word::Denied(why),
+                    NodeRequestError::NoAnswer(CallError::NotSent(why)) => {
+                        AttemptError::NotSent(why)
+                    }
+                    NodeRequestError::NoAnswer(CallError::Lost(why)) => AttemptError::Lost(why),
+                    NodeRequestError::Denied(why) => AttemptError::Denied(why),
                 },
             }),
         }
     }
     best.ok_or_else(|| {
-        denied(&words).unwrap_or_else(|| Error::Unavailable {
-            asked: words,
+        denied(&failures).unwrap_or_else(|| Error::Unavailable {
+            asked: failures,
             waited: shared.now() - started,
         })
     })
 }
 
 /// The known servers: the last leader, the members, then former members.
-fn in_order(shared: &SharedClerk) -> VecDeque<String> {
+fn in_order(shared: &ClerkInner) -> VecDeque<String> {
     let routes = &shared.state.lock().routes;
     let all = 0..routes.servers().len();
     let members = all.clone().filter(|at| !routes.is_gone(*at));
@@ -106,16 +115,16 @@ fn knows(report: &MembersReport) -> (Index, Index, u64) {
 
 /// Asks the leader to change the members, and returns as soon as the change is in its log.
 pub(crate) fn change(
-    shared: &SharedClerk,
+    shared: &ClerkInner,
     change: ChangeRequest,
     force: bool,
 ) -> Result<MembersChanged, Error> {
     // Retrying is safe: the leader recognises a change that it has already made.
     let timeout = shared.options.attempt_timeout.max(CHANGE_TIMEOUT);
-    let mut call = shared.begin_with(Nature::Once, shared.options.deadline, timeout);
+    let mut call = shared.begin_with(Idempotency::Once, shared.options.deadline, timeout);
     let ask = Ask::Change { change, force };
     match shared.run(&mut call, &ask, &shared.stop())? {
-        Heard::Changed { index, is_new } => Ok(MembersChanged { index, is_new }),
+        AttemptOutcome::Changed { index, is_new } => Ok(MembersChanged { index, is_new }),
         other => Err(Error::bad_answer(&other, "a change of members")),
     }
 }

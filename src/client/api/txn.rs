@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::client::clerk::{Clerk, own};
 use crate::client::error::Error;
 use crate::kv::{
@@ -43,9 +41,10 @@ impl<'a> Txn<'a> {
 
     /// Adds any step.
     pub fn step(mut self, step: Step) -> Self {
-        match self.otherwise {
-            true => self.transaction.otherwise.push(step),
-            false => self.transaction.then.push(step),
+        if self.otherwise {
+            self.transaction.otherwise.push(step)
+        } else {
+            self.transaction.then.push(step)
         }
         self
     }
@@ -224,9 +223,10 @@ impl Clerk {
     pub fn transact(&self, transaction: Transaction) -> Result<Transacted, Error> {
         let (then, otherwise) = (&transaction.then, &transaction.otherwise);
         let has_one_step = then.len() <= 1 && otherwise.len() <= 1;
-        let reply = match then.iter().chain(otherwise).all(StepOf::only_reads) {
-            true => self.query(&Query::Transact(transaction)),
-            false => self.execute(Op::Transact(transaction)),
+        let reply = if then.iter().chain(otherwise).all(StepOf::only_reads) {
+            self.query(&Query::Transact(transaction))
+        } else {
+            self.execute(Op::Transact(transaction))
         };
         match reply.map_err(|error| {
             if has_one_step {
@@ -256,9 +256,4 @@ pub(crate) fn only(transacted: Transacted) -> Result<crate::kv::Outcome, Error> 
     let [outcome] = <[_; 1]>::try_from(transacted.outcomes)
         .map_err(|outcomes| Error::bad_answer(&outcomes, "a transaction with one step"))?;
     Ok(outcome)
-}
-
-/// The end of the range of all keys that begin with this prefix.
-pub(crate) fn end_of(prefix: &Bytes) -> Option<Bytes> {
-    Scan::prefix(prefix.clone()).end
 }

@@ -9,15 +9,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::client::clerk::Clerk;
-use crate::client::error::{Error, LastWord, Word, denied};
-use crate::client::inner::SharedClerk;
+use crate::client::error::{AttemptError, EndpointError, Error, denied};
+use crate::client::inner::ClerkInner;
 use crate::client::transport::{CallError, Stop};
 use crate::kv::{Change, Changes, Position, Reply, Revision, Transaction, Watch};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 
 /// The timeout of a poll. After an empty one the watcher moves on: the server may be partitioned.
-const PATIENCE: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum timeout of a poll, which must allow for a round trip.
 const SHORTEST: Duration = Duration::from_millis(50);
@@ -38,7 +38,7 @@ pub struct Changeset {
 ///
 /// The iterator blocks until something changes, and ends when it is [stopped](WatchStop).
 pub struct Watcher {
-    shared: Arc<SharedClerk>,
+    shared: Arc<ClerkInner>,
     watch: Watch,
     /// Whether the start revision still has to be read.
     from_now: bool,
@@ -50,16 +50,16 @@ pub struct Watcher {
     incomplete: Vec<Change>,
     /// The index of the server to poll.
     server: usize,
-    silence: Silence,
+    failures: Failures,
     epoch: Arc<AtomicU64>,
     stop: Stop,
 }
 
 /// The failures since the last successful poll. They add up across short calls.
 #[derive(Default)]
-struct Silence {
+struct Failures {
     /// The last failure at each server.
-    asked: Vec<LastWord>,
+    asked: Vec<EndpointError>,
     attempts: usize,
     /// How long the attempts have taken together.
     waited: Duration,
@@ -74,7 +74,8 @@ pub enum Ended {
     Stopped,
     /// [`Error::Forgotten`] if the history was compacted, [`Error::Denied`] without read
     /// permission. After a [deadline](crate::client::Options::deadline) without an answer, or a
-    /// [cancellation](crate::client::Canceller::cancel), the watcher remains usable and misses nothing.
+    /// [cancellation](crate::client::Canceller::cancel), the watcher remains usable and misses
+    /// nothing.
     Failed(Error),
 }
 
@@ -130,7 +131,7 @@ impl Clerk {
             ready: VecDeque::new(),
             incomplete: Vec::new(),
             server,
-            silence: Silence::default(),
+            failures: Failures::default(),
             stop: Stop::after(&epoch),
             epoch,
         };
@@ -182,7 +183,7 @@ impl Watcher {
             if let Some(next) = self.ready.pop_front() {
                 return Ok(next);
             }
-            let left = end.map_or(PATIENCE, |end| {
+            let left = end.map_or(POLL_TIMEOUT, |end| {
                 end.saturating_duration_since(Instant::now())
             });
             if self.stop.is_set() {
@@ -199,21 +200,21 @@ impl Watcher {
                 return Err(Ended::Quiet);
             }
             let begun = Instant::now();
-            match self.ask(left.clamp(SHORTEST, PATIENCE), &stop) {
+            match self.ask(left.clamp(SHORTEST, POLL_TIMEOUT), &stop) {
                 Ok(()) => {
                     self.server += usize::from(self.ready.is_empty());
-                    self.silence = Silence::default();
+                    self.failures = Failures::default();
                 }
                 Err(Refusal::Final(error)) => return Err(Ended::Failed(error)),
                 Err(Refusal::Server(word)) => {
                     let has_asked_all = self.go_to_next(word);
-                    self.silence.waited += begun.elapsed();
-                    if has_asked_all && let Some(error) = denied(&self.silence.asked) {
-                        self.silence = Silence::default();
+                    self.failures.waited += begun.elapsed();
+                    if has_asked_all && let Some(error) = denied(&self.failures.asked) {
+                        self.failures = Failures::default();
                         return Err(Ended::Failed(error));
                     }
-                    if self.silence.waited >= self.shared.options.deadline {
-                        let Silence { asked, waited, .. } = std::mem::take(&mut self.silence);
+                    if self.failures.waited >= self.shared.options.deadline {
+                        let Failures { asked, waited, .. } = std::mem::take(&mut self.failures);
                         return Err(Ended::Failed(Error::Unavailable { asked, waited }));
                     }
                 }
@@ -246,14 +247,14 @@ impl Watcher {
         let ask = Ask::Watch(self.watch.to_bytes());
         let word = |word| {
             let server = address.clone();
-            Refusal::Server(LastWord { server, word })
+            Refusal::Server(EndpointError { server, word })
         };
         let transport = &self.shared.transport;
         let result = transport.call(&address, &ask, known, timeout, stop);
         let answered = result.map_err(|error| {
             word(match error {
-                CallError::NotSent(why) => Word::NotSent(why),
-                CallError::Lost(why) => Word::Lost(why),
+                CallError::NotSent(why) => AttemptError::NotSent(why),
+                CallError::Lost(why) => AttemptError::Lost(why),
             })
         })?;
         if let Some(list) = answered.members {
@@ -277,18 +278,18 @@ impl Watcher {
                     wanted: self.watch.from.revision,
                     first,
                 })),
-                Ok(Reply::NotYet) => Err(word(Word::NotYet)),
+                Ok(Reply::NotYet) => Err(word(AttemptError::NotYet)),
                 Ok(Reply::Denied(reason)) => Err(Refusal::Final(Error::Denied {
                     server: address.clone(),
                     reason,
                 })),
                 Ok(other) => Err(Refusal::Final(Error::bad_answer(&other, "a watch"))),
-                Err(error) => Err(word(Word::Garbled(error.to_string()))),
+                Err(error) => Err(word(AttemptError::Garbled(error.to_string()))),
             },
-            Answer::NotLeader(refusal) => Err(word(Word::NotLeader(refusal))),
-            Answer::Busy => Err(word(Word::Busy)),
-            Answer::Denied(reason) => Err(word(Word::Denied(reason))),
-            Answer::Unknown(doubt) => Err(word(Word::InDoubt(doubt))),
+            Answer::NotLeader(refusal) => Err(word(AttemptError::NotLeader(refusal))),
+            Answer::Busy => Err(word(AttemptError::Busy)),
+            Answer::Denied(reason) => Err(word(AttemptError::Denied(reason))),
+            Answer::Unknown(doubt) => Err(word(AttemptError::InDoubt(doubt))),
             Answer::Invalid(reason) => Err(Refusal::Final(Error::No {
                 server: address.clone(),
                 reason,
@@ -325,11 +326,11 @@ impl Watcher {
     }
 
     /// Records a failure and moves to the next server. Backs off and returns true if all failed.
-    fn go_to_next(&mut self, word: LastWord) -> bool {
+    fn go_to_next(&mut self, word: EndpointError) -> bool {
         self.server += 1;
-        let Silence {
+        let Failures {
             asked, attempts, ..
-        } = &mut self.silence;
+        } = &mut self.failures;
         asked.retain(|earlier| earlier.server != word.server);
         asked.push(word);
         *attempts += 1;
@@ -347,7 +348,7 @@ enum Refusal {
     /// No server would answer it.
     Final(Error),
     /// Another server may answer it.
-    Server(LastWord),
+    Server(EndpointError),
 }
 
 impl Iterator for Watcher {

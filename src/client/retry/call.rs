@@ -29,8 +29,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::routes::{MadeAnew, Routes};
-use crate::client::error::{Error, LastWord, Word, denied};
+use super::routes::{ClusterIdMismatch, Routes};
+use crate::client::error::{AttemptError, EndpointError, Error, denied};
 use crate::client::transport::{Answered, CallError};
 use crate::kv::Reply;
 use crate::raft::Index;
@@ -44,7 +44,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// What executing a request twice would do. Decides whether a call in doubt may retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Nature {
+pub enum Idempotency {
     /// A second execution does no harm, as for a read. The call is never in doubt.
     Harmless,
     /// The server detects duplicates (a write in a session, or a membership change), so the call
@@ -74,7 +74,7 @@ pub enum Next {
 
 /// What the result of an attempt means for the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum AttemptOutcome {
     /// The call continues with [`Call::next`].
     GoOn,
     /// The request was executed, with this reply. The reply is never
@@ -101,7 +101,7 @@ pub enum Heard {
 /// The retry state of one call. All times count from an origin that the caller chooses.
 #[derive(Debug)]
 pub struct Call {
-    nature: Nature,
+    idempotency: Idempotency,
     started: Duration,
     deadline: Duration,
     /// How long the next attempt waits for its answer. Never decreases during the call.
@@ -127,17 +127,22 @@ pub struct Call {
     /// The end of the current pause: no attempt begins before this time.
     not_before: Duration,
     /// Whether an overloaded leader refused the last attempt. Selects the error at the deadline.
-    no_room: bool,
+    overloaded: bool,
     /// The last failure at each server, for the error message.
-    words: BTreeMap<usize, Word>,
+    failures: BTreeMap<usize, AttemptError>,
 }
 
 impl Call {
     /// Creates a call that starts at `now` and ends `within` later at the latest. Its first
     /// attempts wait for `attempt_timeout` each.
-    pub fn new(nature: Nature, now: Duration, within: Duration, attempt_timeout: Duration) -> Self {
+    pub fn new(
+        idempotency: Idempotency,
+        now: Duration,
+        within: Duration,
+        attempt_timeout: Duration,
+    ) -> Self {
         Call {
-            nature,
+            idempotency,
             started: now,
             deadline: now.saturating_add(within),
             attempt_timeout: attempt_timeout.max(Duration::from_millis(1)),
@@ -150,8 +155,8 @@ impl Call {
             hint: None,
             rotation: None,
             not_before: Duration::ZERO,
-            no_room: false,
-            words: BTreeMap::new(),
+            overloaded: false,
+            failures: BTreeMap::new(),
         }
     }
 
@@ -171,7 +176,8 @@ impl Call {
     }
 
     /// Decides the call's next step at the time `now`. To be called at the start, when a pause is
-    /// over, and after [`heard`](Self::heard) returned [`Heard::GoOn`] or [`Heard::Reopen`].
+    /// over, and after [`heard`](Self::heard) returned [`AttemptOutcome::GoOn`] or
+    /// [`AttemptOutcome::Reopen`].
     pub fn next(&mut self, now: Duration, routes: &mut Routes) -> Next {
         if now >= self.deadline {
             return Next::End(self.give_up(now, routes));
@@ -201,8 +207,8 @@ impl Call {
         server: usize,
         result: Result<impl Into<Answered>, CallError>,
         routes: &mut Routes,
-    ) -> Heard {
-        self.no_room = false;
+    ) -> AttemptOutcome {
+        self.overloaded = false;
         self.answered += usize::from(result.is_ok() && !routes.is_gone(server));
         let result = result.map(|answered| {
             let Answered { answer, members } = answered.into();
@@ -210,7 +216,9 @@ impl Call {
             (answer, learned)
         });
         match result {
-            Ok((answer, Err(MadeAnew))) => Heard::Failed(self.made_anew(&answer, server, routes)),
+            Ok((answer, Err(ClusterIdMismatch))) => {
+                AttemptOutcome::Failed(self.cluster_mismatch(&answer, server, routes))
+            }
             Ok((answer, Ok(()))) => self.answered(now, server, Ok(answer), routes),
             Err(error) => self.answered(now, server, Err(error), routes),
         }
@@ -222,36 +230,47 @@ impl Call {
         server: usize,
         result: Result<Answer, CallError>,
         routes: &mut Routes,
-    ) -> Heard {
+    ) -> AttemptOutcome {
         match result {
             // The transport is certain that no server can execute this copy.
             Err(CallError::NotSent(why)) => {
                 self.not_the_leader(server, None, routes);
-                self.go_on(server, Word::NotSent(why))
+                self.retry(server, AttemptError::NotSent(why))
             }
             // The request was sent, and the server may have executed it.
-            Err(CallError::Lost(why)) => self.doubtful(now, server, Word::Lost(why), routes),
+            Err(CallError::Lost(why)) => {
+                self.unknown_outcome(now, server, AttemptError::Lost(why), routes)
+            }
             Ok(Answer::NotLeader(refusal)) => self.redirected(server, refusal, routes),
-            Ok(Answer::Busy) => self.no_room(now, server, Word::Busy, routes),
-            Ok(Answer::NoSpace(why)) => self.no_room(now, server, Word::NoSpace(why), routes),
+            Ok(Answer::Busy) => self.overloaded(now, server, AttemptError::Busy, routes),
+            Ok(Answer::NoSpace(why)) => {
+                self.overloaded(now, server, AttemptError::NoSpace(why), routes)
+            }
             Ok(Answer::Invalid(reason)) => self.invalid(server, reason, routes),
             Ok(Answer::Denied(reason)) => {
                 self.not_the_leader(server, None, routes);
-                self.go_on(server, Word::Denied(reason))
+                self.retry(server, AttemptError::Denied(reason))
             }
             // The server cannot say whether the command was, or will be, committed.
-            Ok(Answer::Unknown(doubt)) => self.doubtful(now, server, Word::InDoubt(doubt), routes),
+            Ok(Answer::Unknown(doubt)) => {
+                self.unknown_outcome(now, server, AttemptError::InDoubt(doubt), routes)
+            }
             Ok(Answer::Reply(bytes)) => match codec::decode(&bytes) {
                 Ok(reply) => self.replied(now, server, reply, routes),
                 // A reply means that the command was executed, but this reply cannot be decoded.
                 // The session still has the reply, so another attempt may bring it intact.
-                Err(error) => self.doubtful(now, server, Word::Garbled(error.to_string()), routes),
+                Err(error) => self.unknown_outcome(
+                    now,
+                    server,
+                    AttemptError::Garbled(error.to_string()),
+                    routes,
+                ),
             },
-            Ok(Answer::Transferring) => Heard::Transferring,
+            Ok(Answer::Transferring) => AttemptOutcome::Transferring,
             // Only a leader sends this answer.
             Ok(Answer::Changed { index, is_new }) => {
                 routes.leads(server);
-                Heard::Changed { index, is_new }
+                AttemptOutcome::Changed { index, is_new }
             }
             // These answers belong to requests of another kind: the server is faulty, and may have
             // done anything with this request.
@@ -262,7 +281,7 @@ impl Call {
                 | Answer::Piece { .. },
             ) => {
                 let what = "the answer to another kind of request".to_string();
-                self.doubtful(now, server, Word::Garbled(what), routes)
+                self.unknown_outcome(now, server, AttemptError::Garbled(what), routes)
             }
         }
     }
@@ -295,9 +314,9 @@ impl Call {
         self.answered = 0;
     }
 
-    fn go_on(&mut self, server: usize, word: Word) -> Heard {
-        self.words.insert(server, word);
-        Heard::GoOn
+    fn retry(&mut self, server: usize, word: AttemptError) -> AttemptOutcome {
+        self.failures.insert(server, word);
+        AttemptOutcome::GoOn
     }
 
     /// Records that `server` is not the leader. Without a new hint, the old one is dropped only if
@@ -310,54 +329,71 @@ impl Call {
     }
 
     /// Follows a leader hint, even to a new address. A server's hint at itself is ignored.
-    fn redirected(&mut self, server: usize, refusal: NotLeader, routes: &mut Routes) -> Heard {
+    fn redirected(
+        &mut self,
+        server: usize,
+        refusal: NotLeader,
+        routes: &mut Routes,
+    ) -> AttemptOutcome {
         let hint = refusal
             .leader
             .as_ref()
             .and_then(|(_, address)| routes.learn(address))
             .filter(|hint| *hint != server);
         self.not_the_leader(server, hint, routes);
-        self.go_on(server, Word::NotLeader(refusal))
+        self.retry(server, AttemptError::NotLeader(refusal))
     }
 
     /// Backs off and retries the same server: only a leader refuses for lack of capacity.
-    fn no_room(&mut self, now: Duration, server: usize, word: Word, routes: &mut Routes) -> Heard {
+    fn overloaded(
+        &mut self,
+        now: Duration,
+        server: usize,
+        word: AttemptError,
+        routes: &mut Routes,
+    ) -> AttemptOutcome {
         routes.leads(server);
-        self.no_room = true;
+        self.overloaded = true;
         self.hint = Some(server);
         self.pause(now, routes);
-        self.go_on(server, word)
+        self.retry(server, word)
     }
 
     /// Handles an attempt with an unknown outcome.
     ///
     /// A server that timed out may only be slow, so later attempts wait twice as long. Otherwise a
     /// slow cluster would receive ever more copies and answer none in time.
-    fn doubtful(&mut self, now: Duration, server: usize, word: Word, routes: &mut Routes) -> Heard {
+    fn unknown_outcome(
+        &mut self,
+        now: Duration,
+        server: usize,
+        word: AttemptError,
+        routes: &mut Routes,
+    ) -> AttemptOutcome {
         self.not_the_leader(server, None, routes);
         // 80 % of the timeout, because a slow server answers `Unknown` when 90 % of it has passed.
         if now.saturating_sub(self.asked_at) >= self.attempt_timeout.mul_f64(0.8) {
             self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
         }
-        self.doubt |= self.nature != Nature::Harmless;
-        self.words.insert(server, word);
-        match self.nature {
-            Nature::Harmless | Nature::Once => Heard::GoOn,
-            Nature::Single => Heard::Failed(self.give_up(now, routes)),
+        self.doubt |= self.idempotency != Idempotency::Harmless;
+        self.failures.insert(server, word);
+        match self.idempotency {
+            Idempotency::Harmless | Idempotency::Once => AttemptOutcome::GoOn,
+            Idempotency::Single => AttemptOutcome::Failed(self.give_up(now, routes)),
         }
     }
 
     /// The server calls the request invalid, so this copy was not executed. If the call is in
     /// doubt, it goes on: an earlier copy may have been executed, and only a reply from the session
     /// can tell.
-    fn invalid(&mut self, server: usize, reason: String, routes: &Routes) -> Heard {
+    fn invalid(&mut self, server: usize, reason: String, routes: &Routes) -> AttemptOutcome {
         if !self.doubt {
-            return Heard::Failed(Error::No {
+            return AttemptOutcome::Failed(Error::No {
                 server: routes.address(server).to_string(),
                 reason,
             });
         }
-        self.go_on(server, Word::Invalid(reason))
+        self.retry(server, AttemptError::Invalid(reason))
     }
 
     /// Handles a reply of the state machine. Only a leader sends a reply: for a command that is
@@ -368,70 +404,72 @@ impl Call {
         server: usize,
         reply: Reply,
         routes: &mut Routes,
-    ) -> Heard {
+    ) -> AttemptOutcome {
         routes.leads(server);
         match reply {
             Reply::NoSession(session) => {
-                self.words.insert(server, Word::NoSession);
+                self.failures.insert(server, AttemptError::NoSession);
                 // The session was the only record of an earlier copy. Now nobody can tell whether
                 // that copy was executed, and a copy in a new session could be a second execution.
                 if self.doubt {
                     let asked = self.last_words(routes);
-                    return Heard::Failed(Error::SessionExpired { session, asked });
+                    return AttemptOutcome::Failed(Error::SessionExpired { session, asked });
                 }
                 // No copy was executed, so the command may get a number in a new session. Pause
                 // first: if sessions end as soon as they are opened, because a limit is too low,
                 // the call must not open one after the other without delay.
                 self.pause(now, routes);
-                Heard::Reopen
+                AttemptOutcome::Reopen
             }
             // The session's bound has passed this number, so the session no longer has the reply.
             // An earlier copy may have been executed.
             Reply::AnswerDropped => {
-                self.words.insert(server, Word::AnswerDropped);
-                Heard::Failed(Error::Unknown {
+                self.failures.insert(server, AttemptError::AnswerDropped);
+                AttemptOutcome::Failed(Error::Unknown {
                     asked: self.last_words(routes),
                     waited: now.saturating_sub(self.started),
                 })
             }
-            Reply::TooManyInFlight => self.no_room(now, server, Word::TooManyInFlight, routes),
+            Reply::TooManyInFlight => {
+                self.overloaded(now, server, AttemptError::TooManyInFlight, routes)
+            }
             // A new cluster raises its cluster version as soon as all nodes are connected.
-            Reply::NotYet => self.no_room(now, server, Word::NotYet, routes),
+            Reply::NotYet => self.overloaded(now, server, AttemptError::NotYet, routes),
             // The session keeps a refusal like any other reply. So the first copy that arrived was
             // refused, and every other copy got that reply again: none was executed.
-            Reply::Failed { step, failure } => Heard::Failed(Error::No {
+            Reply::Failed { step, failure } => AttemptOutcome::Failed(Error::No {
                 server: routes.address(server).to_string(),
                 reason: format!("step {step}: {failure}; nothing was changed"),
             }),
-            Reply::Refused(reason) => Heard::Failed(Error::No {
+            Reply::Refused(reason) => AttemptOutcome::Failed(Error::No {
                 server: routes.address(server).to_string(),
                 reason,
             }),
-            Reply::Denied(reason) => Heard::Failed(Error::Denied {
+            Reply::Denied(reason) => AttemptOutcome::Failed(Error::Denied {
                 server: routes.address(server).to_string(),
                 reason,
             }),
-            reply => Heard::Reply(reply),
+            reply => AttemptOutcome::Reply(reply),
         }
     }
 
     /// The error for an answer from another cluster of the same name. That server has executed this
     /// copy unless it refused it.
-    fn made_anew(&self, answer: &Answer, server: usize, routes: &Routes) -> Error {
+    fn cluster_mismatch(&self, answer: &Answer, server: usize, routes: &Routes) -> Error {
         let refused = matches!(
             answer,
             Answer::NotLeader(_) | Answer::Busy | Answer::Invalid(_) | Answer::Denied(_)
         );
         Error::MadeAnew {
             server: routes.address(server).to_string(),
-            maybe_executed: self.doubt || !refused && self.nature != Nature::Harmless,
+            maybe_executed: self.doubt || !refused && self.idempotency != Idempotency::Harmless,
         }
     }
 
     /// The error if all servers [deny](denied) the request. A call in doubt keeps retrying.
     fn denied(&self, routes: &Routes) -> Option<Error> {
-        let words = (!self.doubt).then(|| self.last_words(routes))?;
-        denied(&words)
+        let failures = (!self.doubt).then(|| self.last_words(routes))?;
+        denied(&failures)
     }
 
     /// The error of a call that ends without an outcome, at its deadline or earlier. If any copy is
@@ -441,9 +479,9 @@ impl Call {
         let waited = now.saturating_sub(self.started);
         if self.doubt {
             Error::Unknown { asked, waited }
-        } else if self.no_room && self.last_was_no_space() {
+        } else if self.overloaded && self.last_was_no_space() {
             Error::NoSpace { asked, waited }
-        } else if self.no_room {
+        } else if self.overloaded {
             Error::Refused { asked, waited }
         } else {
             Error::Unavailable { asked, waited }
@@ -453,17 +491,17 @@ impl Call {
     /// Whether the last refusal was for a full disk. The call retries until its deadline, because a
     /// node with space usually takes over within milliseconds.
     fn last_was_no_space(&self) -> bool {
-        let last = self.hint.and_then(|server| self.words.get(&server));
-        matches!(last, Some(Word::NoSpace(_)))
+        let last = self.hint.and_then(|server| self.failures.get(&server));
+        matches!(last, Some(AttemptError::NoSpace(_)))
     }
 
     /// The last failure at each server that was tried, by server index.
-    pub fn last_words(&self, routes: &Routes) -> Vec<LastWord> {
-        let word = |(server, word): (&usize, &Word)| LastWord {
+    pub fn last_words(&self, routes: &Routes) -> Vec<EndpointError> {
+        let word = |(server, word): (&usize, &AttemptError)| EndpointError {
             server: routes.address(*server).to_string(),
             word: word.clone(),
         };
-        self.words.iter().map(word).collect()
+        self.failures.iter().map(word).collect()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Many requests at a time for others, each carried out once over any change of leader. Pure.
 //!
-//! An *errand* is one request with what is to become of its answer. [`Errands`] keeps the [`Call`]
-//! of each errand and says what to do next as a [`Step`]: ask a server, or hand the answer over.
-//! The caller carries the steps out, and brings back what came of them.
+//! An *errand* is one request with what is to become of its answer. [`Dispatcher`] keeps the
+//! [`Call`] of each errand and says what to do next as a [`Step`]: ask a server, or hand the answer
+//! over. The caller carries the steps out, and brings back what came of them.
 //!
 //! Writes are numbered in sessions that all errands share. A session admits as many writes at a
 //! time as its window; if all windows are full, another session is opened. A number belongs to one
@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::call::{Call, Heard, Nature, Next};
+use super::call::{AttemptOutcome, Call, Idempotency, Next};
 use super::routes::Routes;
 use super::session::{Issue, Session, Ticket};
 use crate::client::error::{Error, Kind};
 use crate::client::transport::{Answered, CallError};
 use crate::kv::{Command, Op, Query, Reply, SessionId};
 use crate::raft::Index;
-use crate::users::By;
+use crate::users::Principal;
 use crate::wire::client::Ask;
 
 /// How many sessions there are at most. So many windows are full only if something is wrong with
@@ -30,7 +30,7 @@ const MAX_SESSIONS: usize = 64;
 
 /// What an errand is to do.
 #[derive(Clone, Debug)]
-pub enum Wish {
+pub enum RequestKind {
     /// Executes an operation, once.
     Write(Op),
     /// Answers a question.
@@ -40,10 +40,10 @@ pub enum Wish {
     Submit(Bytes),
 }
 
-/// What the caller of [`Errands::step`] is to do next.
+/// What the caller of [`Dispatcher::step`] is to do next.
 #[derive(Debug)]
 pub enum Step<T> {
-    /// Ask a server, and bring what comes of it to [`Errands::heard`].
+    /// Ask a server, and bring what comes of it to [`Dispatcher::heard`].
     Ask(Attempt),
     /// The errand has ended with this result.
     Done(T, Result<Reply, Error>),
@@ -54,7 +54,7 @@ pub enum Step<T> {
 pub struct Attempt {
     /// Which errand it is.
     pub errand: usize,
-    /// The server's index in [`Errands::routes`].
+    /// The server's index in [`Dispatcher::routes`].
     pub server: usize,
     /// The server's address.
     pub address: String,
@@ -69,13 +69,13 @@ pub struct Attempt {
 /// The requests that are in flight. `T` is what the caller needs to hand an answer over.
 ///
 /// All times are counted from the same moment, which the caller chooses.
-pub struct Errands<T> {
+pub struct Dispatcher<T> {
     routes: Routes,
     /// How long an errand may take, and how long a server may take to answer.
     patience: (Duration, Duration),
     sessions: Vec<Session>,
     /// The errands in flight, by their numbers. No number is used twice.
-    under_way: BTreeMap<usize, Errand<T>>,
+    in_flight: BTreeMap<usize, Errand<T>>,
     last: usize,
     /// Writes that wait for a number in a session, the oldest first.
     unnumbered: VecDeque<usize>,
@@ -90,7 +90,7 @@ struct Errand<T> {
     call: Call,
     work: Work,
     /// For whom it is.
-    by: By,
+    by: Principal,
     waits: Waits,
     /// `None` for the errand that opens a session, which nobody waits for.
     then: Option<T>,
@@ -112,7 +112,7 @@ enum Work {
     Other(Ask),
 }
 
-impl<T> Errands<T> {
+impl<T> Dispatcher<T> {
     /// No errands yet. Each errand ends within `patience`; a server that does not answer within
     /// `attempt` is taken for lost.
     pub fn new(routes: Routes, patience: Duration, attempt: Duration) -> Self {
@@ -120,7 +120,7 @@ impl<T> Errands<T> {
             routes,
             patience: (patience, attempt),
             sessions: Vec::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             last: 0,
             unnumbered: VecDeque::new(),
             opens: None,
@@ -146,37 +146,42 @@ impl<T> Errands<T> {
 
     /// Whether nothing is in flight.
     pub fn is_idle(&self) -> bool {
-        self.under_way.is_empty()
+        self.in_flight.is_empty()
     }
 
     /// Who waits for an errand, if anybody does, and whether it is in doubt: whether it may have
     /// been executed without an answer. `None` if it has ended.
     pub fn look_up(&self, errand: usize) -> Option<(Option<&T>, bool)> {
-        let errand = self.under_way.get(&errand)?;
+        let errand = self.in_flight.get(&errand)?;
         Some((errand.then.as_ref(), errand.call.in_doubt()))
     }
 
     /// Begins an errand; [`step`](Self::step) says how.
-    pub fn begin(&mut self, now: Duration, wish: Wish, then: T) {
-        self.begin_for(By::Nobody, now, wish, then);
+    pub fn begin(&mut self, now: Duration, wish: RequestKind, then: T) {
+        self.begin_for(Principal::Nobody, now, wish, then);
     }
 
     /// As [`begin`](Self::begin), with the permissions of somebody. Only nodes may do that.
-    pub fn begin_for(&mut self, by: By, now: Duration, wish: Wish, then: T) {
-        let (nature, work) = match wish {
-            Wish::Write(op @ Op::Get { .. }) => (Nature::Harmless, Work::Write(op, None)),
-            Wish::Write(op) => (Nature::Once, Work::Write(op, None)),
-            Wish::Read(query) => {
-                let ask = Ask::Query(by.sign(&query.to_bytes()));
-                (Nature::Harmless, Work::Other(ask))
+    pub fn begin_for(&mut self, by: Principal, now: Duration, wish: RequestKind, then: T) {
+        let (idempotency, work) = match wish {
+            RequestKind::Write(op @ Op::Get { .. }) => {
+                (Idempotency::Harmless, Work::Write(op, None))
             }
-            Wish::Submit(command) => {
+            RequestKind::Write(op) => (Idempotency::Once, Work::Write(op, None)),
+            RequestKind::Read(query) => {
+                let ask = Ask::Query(by.with_header(&query.to_bytes()));
+                (Idempotency::Harmless, Work::Other(ask))
+            }
+            RequestKind::Submit(command) => {
                 // The session in it is the user's own.
-                let by = by.user().map_or(by, By::User);
-                (Nature::Once, Work::Other(Ask::Submit(by.sign(&command))))
+                let by = by.user().map_or(by, Principal::User);
+                (
+                    Idempotency::Once,
+                    Work::Other(Ask::Submit(by.with_header(&command))),
+                )
             }
         };
-        let errand = self.add(now, nature, (work, by), Some(then));
+        let errand = self.add(now, idempotency, (work, by), Some(then));
         self.go_on(now, errand);
     }
 
@@ -192,15 +197,15 @@ impl<T> Errands<T> {
         (number, server): (usize, usize),
         result: Result<impl Into<Answered>, CallError>,
     ) {
-        let Some(errand) = self.under_way.get_mut(&number) else {
+        let Some(errand) = self.in_flight.get_mut(&number) else {
             return;
         };
         match errand.call.heard(now, server, result, &mut self.routes) {
-            Heard::GoOn => self.go_on(now, number),
-            Heard::Reply(reply) => self.end(now, number, Ok(reply)),
-            Heard::Failed(error) => self.end(now, number, Err(error)),
-            Heard::Reopen => self.reopen(now, number, server),
-            other @ (Heard::Transferring | Heard::Changed { .. }) => {
+            AttemptOutcome::GoOn => self.go_on(now, number),
+            AttemptOutcome::Reply(reply) => self.end(now, number, Ok(reply)),
+            AttemptOutcome::Failed(error) => self.end(now, number, Err(error)),
+            AttemptOutcome::Reopen => self.reopen(now, number, server),
+            other @ (AttemptOutcome::Transferring | AttemptOutcome::Changed { .. }) => {
                 let error = Error::bad_answer(&other, "a command or a question");
                 self.end(now, number, Err(error));
             }
@@ -210,7 +215,7 @@ impl<T> Errands<T> {
 
     /// The session of an errand is gone: a write goes on in another one.
     fn reopen(&mut self, now: Duration, number: usize, server: usize) {
-        let errand = self.under_way.get_mut(&number);
+        let errand = self.in_flight.get_mut(&number);
         if let Some(Work::Write(_, numbered)) = errand.map(|errand| &mut errand.work) {
             if let Some((place, ticket, _)) = numbered.take() {
                 self.sessions[place].gone(ticket.session);
@@ -236,11 +241,11 @@ impl<T> Errands<T> {
             && until <= now
         {
             self.pauses.pop();
-            match self.under_way.get(&number) {
+            match self.in_flight.get(&number) {
                 Some(errand) if errand.waits == Waits::Pause => self.go_on(now, number),
                 Some(errand) if errand.waits == Waits::Number => {
                     // The errand itself has asked nobody.
-                    let opening = self.opens.and_then(|opening| self.under_way.get(&opening));
+                    let opening = self.opens.and_then(|opening| self.in_flight.get(&opening));
                     let error = opening.unwrap_or(errand).call.give_up(now, &self.routes);
                     self.unnumbered.retain(|waiting| *waiting != number);
                     self.end(now, number, Err(error));
@@ -266,26 +271,26 @@ impl<T> Errands<T> {
     fn add(
         &mut self,
         now: Duration,
-        nature: Nature,
-        (work, by): (Work, By),
+        idempotency: Idempotency,
+        (work, by): (Work, Principal),
         then: Option<T>,
     ) -> usize {
         let (patience, attempt) = self.patience;
         let errand = Errand {
-            call: Call::new(nature, now, patience, attempt),
+            call: Call::new(idempotency, now, patience, attempt),
             work,
             by,
             waits: Waits::Answer,
             then,
         };
         self.last += 1;
-        self.under_way.insert(self.last, errand);
+        self.in_flight.insert(self.last, errand);
         self.last
     }
 
     /// Takes the next step that the errand's call decides.
     fn go_on(&mut self, now: Duration, number: usize) {
-        let Some(errand) = self.under_way.get_mut(&number) else {
+        let Some(errand) = self.in_flight.get_mut(&number) else {
             return;
         };
         let ask = match &mut errand.work {
@@ -295,7 +300,7 @@ impl<T> Errands<T> {
             Work::Write(op, numbered) => match issue(&mut self.sessions) {
                 Some((place, ticket)) => {
                     // Encoded once: the same bytes are sent again under this number.
-                    let ask = Ask::Submit(errand.by.sign(&ticket.command(op.clone())));
+                    let ask = Ask::Submit(errand.by.with_header(&ticket.command(op.clone())));
                     *numbered = Some((place, ticket, ask.clone()));
                     ask
                 }
@@ -335,14 +340,19 @@ impl<T> Errands<T> {
             .filter(|session| session.id().is_some());
         if self.opens.is_none() && open.count() < MAX_SESSIONS {
             // A second copy of the command opens another session, which nobody uses.
-            let errand = self.add(now, Nature::Harmless, (Work::Open, By::Nobody), None);
+            let errand = self.add(
+                now,
+                Idempotency::Harmless,
+                (Work::Open, Principal::Nobody),
+                None,
+            );
             self.opens = Some(errand);
             self.go_on(now, errand);
         }
     }
 
     fn end(&mut self, now: Duration, number: usize, result: Result<Reply, Error>) {
-        let Some(errand) = self.under_way.remove(&number) else {
+        let Some(errand) = self.in_flight.remove(&number) else {
             return;
         };
         match errand.work {

@@ -21,7 +21,8 @@ use crate::raft::Index;
 use crate::wire::members::MemberList;
 
 /// How many servers a client knows at most: those that its user named, and those that it learned
-/// from answers. A [`Call`](crate::client::Call) has one bit for each server in a number of 64 bits.
+/// from answers. A [`Call`](crate::client::Call) has one bit for each server in a number of 64
+/// bits.
 pub const MAX_SERVERS: usize = 64;
 
 /// The servers that a client knows. Shared by all its calls.
@@ -120,15 +121,12 @@ impl Routes {
             MAX_SERVERS => self.gone_longest()?,
             free => free,
         };
-        match place == self.servers.len() {
-            true => {
-                self.servers.push(address.to_string());
-                self.gone.push(0);
-            }
-            false => {
-                self.servers[place] = address.to_string();
-                self.gone[place] = 0;
-            }
+        if place == self.servers.len() {
+            self.servers.push(address.to_string());
+            self.gone.push(0);
+        } else {
+            self.servers[place] = address.to_string();
+            self.gone[place] = 0;
         }
         Some(place)
     }
@@ -136,11 +134,11 @@ impl Routes {
     /// Adopts a member list, unless it is stale: responses can be reordered.
     ///
     /// # Errors
-    /// [`MadeAnew`] if the list belongs to another cluster. Nothing is changed then.
-    pub fn learned(&mut self, list: &MemberList) -> Result<(), MadeAnew> {
+    /// [`ClusterIdMismatch`] if the list belongs to another cluster. Nothing is changed then.
+    pub fn learned(&mut self, list: &MemberList) -> Result<(), ClusterIdMismatch> {
         let (index, lineage) = self.newest;
         if index > 0 && list.lineage != lineage {
-            return Err(MadeAnew);
+            return Err(ClusterIdMismatch);
         }
         if list.index <= index {
             return Ok(());
@@ -227,7 +225,7 @@ impl Routes {
 
 /// A member list belongs to another cluster of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MadeAnew;
+pub struct ClusterIdMismatch;
 
 /// Refuses an address that is not of the form host:port.
 fn check(address: &str) -> Result<(), Error> {
@@ -323,7 +321,7 @@ mod tests {
                 lineage: 78,
                 ..list(index, &["x:1"])
             };
-            assert_eq!(routes.learned(&other), Err(MadeAnew));
+            assert_eq!(routes.learned(&other), Err(ClusterIdMismatch));
         }
         assert_eq!((routes.known(), present(&routes)), (9, vec!["a:1"]));
     }

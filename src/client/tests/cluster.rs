@@ -283,9 +283,10 @@ impl ScriptedCluster {
             return Ok(Answer::Unknown(Doubt::LeadershipLost));
         }
         let answer = inner.lead(ask);
-        match inner.happens(answer_lost) {
-            true => Err(CallError::Lost("the answer got lost".into())),
-            false => Ok(answer),
+        if inner.happens(answer_lost) {
+            Err(CallError::Lost("the answer got lost".into()))
+        } else {
+            Ok(answer)
         }
     }
 }

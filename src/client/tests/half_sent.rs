@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crossbeam::channel::bounded;
 
 use super::server::{Server, echo_of};
-use crate::client::{CallError, Carrier, Stop, Tcp, Transport};
+use crate::client::{CallError, Multiplexer, Stop, Tcp, Transport};
 use crate::wire::client::{Ask, Request};
 
 /// A timeout that only a failing test reaches.
@@ -68,17 +68,17 @@ fn a_request_that_was_said_not_to_be_sent_does_not_leave_with_a_late_greeting() 
         peer.send(&crate::wire::handshake::Welcome::Accepted { cluster, id: 1 });
         let _ = tell.send(peer.try_receive::<Request>());
     });
-    let mut carrier = Carrier::new(1, "").unwrap();
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
     let timeout = Duration::from_millis(60);
-    carrier.ask(0, (0, &server.address), 7, (query("late"), 0), timeout);
-    let (mut told, mut some) = (None, Vec::new());
-    let deadline = carrier.now() + LONG;
-    while told.is_none() {
-        assert!(carrier.now() < deadline, "the request does not end");
-        carrier.wait(deadline, &mut some).unwrap();
-        told = some.pop();
+    multiplexer.ask(0, (0, &server.address), 7, (query("late"), 0), timeout);
+    let (mut completions, mut some) = (None, Vec::new());
+    let deadline = multiplexer.now() + LONG;
+    while completions.is_none() {
+        assert!(multiplexer.now() < deadline, "the request does not end");
+        multiplexer.wait(deadline, &mut some).unwrap();
+        completions = some.pop();
     }
-    let result = told.map(|told| told.result);
+    let result = completions.map(|completions| completions.result);
     assert!(
         matches!(result, Some(Err(CallError::NotSent(_)))),
         "the server has not greeted: {result:?}"
@@ -86,8 +86,8 @@ fn a_request_that_was_said_not_to_be_sent_does_not_leave_with_a_late_greeting() 
     go.send(()).unwrap();
     // If the multiplexer kept the connection, it would now send the request after the greeting.
     let request = loop {
-        assert!(carrier.now() < deadline, "the connection stays open");
-        carrier.wait(deadline, &mut some).unwrap();
+        assert!(multiplexer.now() < deadline, "the connection stays open");
+        multiplexer.wait(deadline, &mut some).unwrap();
         if let Ok(request) = heard.try_recv() {
             break request;
         }

@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use super::cluster::Store;
 use super::server::{Server, echo_of};
 use crate::client::{
-    Answered, CallError, Carrier, Clerk, Error, MAX_SERVERS, Options, Stop, Tcp, Told, Transport,
+    Answered, CallError, Clerk, Completion, Error, MAX_SERVERS, Multiplexer, Options, Stop, Tcp,
+    Transport,
 };
 use crate::raft::{Index, RoleName};
 use crate::wire::client::{Answer, Ask, NotLeader, Request, Response, Status};
@@ -257,21 +258,21 @@ fn over_tcp_the_client_says_which_list_it_has_and_gets_a_newer_one() {
         let ask = query("x");
         let answered = tcp.call(&server.address, &ask, known, LONG, &Stop::never());
         assert_eq!(answered.unwrap().members, expected, "{known}");
-        let mut carrier = Carrier::new(1, "").unwrap();
-        carrier.ask(0, (0, &server.address), 1, (query("x"), known), LONG);
-        assert_eq!(one(&mut carrier).result.unwrap().members, expected);
+        let mut multiplexer = Multiplexer::new(1, "").unwrap();
+        multiplexer.ask(0, (0, &server.address), 1, (query("x"), known), LONG);
+        assert_eq!(one(&mut multiplexer).result.unwrap().members, expected);
     }
 }
 
 /// Waits for the end of one request.
 #[track_caller]
-fn one(carrier: &mut Carrier) -> Told {
-    let (deadline, mut told) = (carrier.now() + LONG, Vec::new());
+fn one(multiplexer: &mut Multiplexer) -> Completion {
+    let (deadline, mut completions) = (multiplexer.now() + LONG, Vec::new());
     loop {
-        assert!(carrier.now() < deadline, "the request does not end");
-        carrier.wait(deadline, &mut told).unwrap();
-        if let Some(told) = told.pop() {
-            return told;
+        assert!(multiplexer.now() < deadline, "the request does not end");
+        multiplexer.wait(deadline, &mut completions).unwrap();
+        if let Some(completions) = completions.pop() {
+            return completions;
         }
     }
 }
@@ -288,15 +289,15 @@ fn named(name: &'static str) -> Server {
 #[test]
 fn an_index_that_gets_another_address_leads_to_the_server_there() {
     let (old, new) = (named("old"), named("new"));
-    let mut carrier = Carrier::new(2, "").unwrap();
+    let mut multiplexer = Multiplexer::new(2, "").unwrap();
     for (server, lane) in [(&old, 0), (&old, 1), (&new, 0), (&new, 1), (&old, 1)] {
-        carrier.ask(lane, (5, &server.address), 1, (query("who"), 0), LONG);
+        multiplexer.ask(lane, (5, &server.address), 1, (query("who"), 0), LONG);
         let name = if server.address == old.address {
             "old"
         } else {
             "new"
         };
-        let answered = one(&mut carrier).result.unwrap();
+        let answered = one(&mut multiplexer).result.unwrap();
         assert_eq!(answered.answer, Answer::Invalid(name.into()));
     }
 }
@@ -305,16 +306,16 @@ fn an_index_that_gets_another_address_leads_to_the_server_there() {
 fn requests_under_way_at_an_index_that_is_given_to_another_server_end_without_an_answer() {
     let silent = Server::greeting(|_, mut peer| while peer.try_receive::<Request>().is_some() {});
     let (first, new) = (named("first"), named("new"));
-    let mut carrier = Carrier::new(1, "").unwrap();
-    carrier.ask(0, (0, &silent.address), 1, (query("?"), 0), LONG);
-    carrier.ask(0, (1, &first.address), 2, (query("?"), 0), LONG);
-    assert_eq!(one(&mut carrier).tag, 2);
-    carrier.ask(0, (0, &new.address), 3, (query("?"), 0), LONG);
-    let told = one(&mut carrier);
-    assert_eq!(told.tag, 1);
-    let why = told.result.unwrap_err().to_string();
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
+    multiplexer.ask(0, (0, &silent.address), 1, (query("?"), 0), LONG);
+    multiplexer.ask(0, (1, &first.address), 2, (query("?"), 0), LONG);
+    assert_eq!(one(&mut multiplexer).tag, 2);
+    multiplexer.ask(0, (0, &new.address), 3, (query("?"), 0), LONG);
+    let completions = one(&mut multiplexer);
+    assert_eq!(completions.tag, 1);
+    let why = completions.result.unwrap_err().to_string();
     assert!(why.contains("another server took its place"), "{why}");
-    assert_eq!(one(&mut carrier).tag, 3);
+    assert_eq!(one(&mut multiplexer).tag, 3);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::server::{Server, echo_of};
-use crate::client::{CallError, Carrier, Told};
+use crate::client::{CallError, Completion, Multiplexer};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::frame;
 use crate::wire::handshake::{Caller, Login, Welcome};
@@ -22,19 +22,22 @@ fn query(tag: usize) -> Ask {
     Ask::Query(Bytes::from(tag.to_string()))
 }
 
-fn ask(carrier: &mut Carrier, address: &str, tag: usize) {
-    carrier.ask(tag, (0, address), tag, (query(tag), 0), LONG);
+fn ask(multiplexer: &mut Multiplexer, address: &str, tag: usize) {
+    multiplexer.ask(tag, (0, address), tag, (query(tag), 0), LONG);
 }
 
 /// Waits until this many requests have ended. Returns the result of each, by its tag.
 #[track_caller]
-fn told(carrier: &mut Carrier, count: usize) -> BTreeMap<usize, Result<Answer, CallError>> {
+fn completions(
+    multiplexer: &mut Multiplexer,
+    count: usize,
+) -> BTreeMap<usize, Result<Answer, CallError>> {
     let (mut all, mut some) = (BTreeMap::new(), Vec::new());
-    let deadline = carrier.now() + LONG;
+    let deadline = multiplexer.now() + LONG;
     while all.len() < count {
-        assert!(carrier.now() < deadline, "{} of {count}", all.len());
-        carrier.wait(deadline, &mut some).unwrap();
-        for Told { tag, result, .. } in some.drain(..) {
+        assert!(multiplexer.now() < deadline, "{} of {count}", all.len());
+        multiplexer.wait(deadline, &mut some).unwrap();
+        for Completion { tag, result, .. } in some.drain(..) {
             let result = result.map(|answered| answered.answer);
             assert!(all.insert(tag, result).is_none(), "{tag} ended twice");
         }
@@ -53,12 +56,12 @@ fn assert_not_sent(result: &Result<Answer, CallError>, part: &str) {
 #[test]
 fn many_requests_share_few_connections_and_each_gets_its_own_answer() {
     let server = Server::echo();
-    let mut carrier = Carrier::new(3, "").unwrap();
+    let mut multiplexer = Multiplexer::new(3, "").unwrap();
     for round in 0..3 {
         for tag in 0..500 {
-            ask(&mut carrier, &server.address, tag + round);
+            ask(&mut multiplexer, &server.address, tag + round);
         }
-        for (tag, result) in told(&mut carrier, 500) {
+        for (tag, result) in completions(&mut multiplexer, 500) {
             assert_eq!(result, Ok(echo_of(&query(tag))));
         }
     }
@@ -68,12 +71,12 @@ fn many_requests_share_few_connections_and_each_gets_its_own_answer() {
 #[test]
 fn requests_and_answers_larger_than_any_buffer_arrive_whole() {
     let server = Server::echo();
-    let mut carrier = Carrier::new(1, "").unwrap();
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
     let large = |tag: u8| Ask::Query(Bytes::from(vec![tag; 3 << 20]));
     for tag in 0..3 {
-        carrier.ask(0, (0, &server.address), tag.into(), (large(tag), 0), LONG);
+        multiplexer.ask(0, (0, &server.address), tag.into(), (large(tag), 0), LONG);
     }
-    for (tag, result) in told(&mut carrier, 3) {
+    for (tag, result) in completions(&mut multiplexer, 3) {
         assert_eq!(result, Ok(echo_of(&large(tag as u8))));
     }
 }
@@ -81,10 +84,13 @@ fn requests_and_answers_larger_than_any_buffer_arrive_whole() {
 #[test]
 fn a_request_that_fits_in_no_frame_is_not_sent() {
     let server = Server::echo();
-    let mut carrier = Carrier::new(1, "").unwrap();
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
     let ask = Ask::Query(Bytes::from(vec![0; frame::MAX_PAYLOAD]));
-    carrier.ask(0, (0, &server.address), 1, (ask, 0), LONG);
-    assert_not_sent(&told(&mut carrier, 1)[&1], "more than can be sent");
+    multiplexer.ask(0, (0, &server.address), 1, (ask, 0), LONG);
+    assert_not_sent(
+        &completions(&mut multiplexer, 1)[&1],
+        "more than can be sent",
+    );
 }
 
 #[test]
@@ -98,11 +104,11 @@ fn a_user_whom_the_server_denies_is_told_so_by_each_request() {
     });
     let (user, password) = ("ann".into(), "guessed".into());
     let login = Caller::User(Login { user, password });
-    let mut carrier = Carrier::new(1, "").unwrap().calling_as(login);
+    let mut multiplexer = Multiplexer::new(1, "").unwrap().calling_as(login);
     for tag in 0..2 {
-        ask(&mut carrier, &server.address, tag);
+        ask(&mut multiplexer, &server.address, tag);
     }
-    for (tag, result) in told(&mut carrier, 2) {
+    for (tag, result) in completions(&mut multiplexer, 2) {
         assert_eq!(result, Ok(Answer::Denied(why.into())), "{tag}");
     }
 }
@@ -126,9 +132,9 @@ fn an_answer_byte_by_byte_is_read() {
         }
         peer.try_receive::<Request>();
     });
-    let mut carrier = Carrier::new(1, "").unwrap();
-    ask(&mut carrier, &server.address, 7);
-    assert_eq!(told(&mut carrier, 1)[&7], Ok(echo_of(&query(7))));
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
+    ask(&mut multiplexer, &server.address, 7);
+    assert_eq!(completions(&mut multiplexer, 1)[&7], Ok(echo_of(&query(7))));
 }
 
 #[test]
@@ -157,9 +163,9 @@ fn what_a_server_does_not_take_is_certainly_not_sent() {
         (&dead, "connection refused"),
         (&"no such host:1".to_string(), ""),
     ] {
-        let mut carrier = Carrier::new(1, "").unwrap();
-        ask(&mut carrier, address, 1);
-        assert_not_sent(&told(&mut carrier, 1)[&1], part);
+        let mut multiplexer = Multiplexer::new(1, "").unwrap();
+        ask(&mut multiplexer, address, 1);
+        assert_not_sent(&completions(&mut multiplexer, 1)[&1], part);
     }
 }
 
@@ -167,18 +173,18 @@ fn what_a_server_does_not_take_is_certainly_not_sent() {
 fn servers_of_two_clusters_are_told_apart() {
     let servers = ["blue", "green"].map(|name| {
         Server::raw(move |_, mut peer| {
-            peer.greet(name);
+            peer.handshake(name);
             while let Some(request) = peer.try_receive::<Request>() {
                 peer.answer(request.id, echo_of(&request.ask));
             }
         })
     });
-    let mut carrier = Carrier::new(1, "").unwrap();
-    carrier.ask(0, (0, &servers[0].address), 1, (query(1), 0), LONG);
-    assert_eq!(told(&mut carrier, 1)[&1], Ok(echo_of(&query(1))));
-    carrier.ask(0, (1, &servers[1].address), 2, (query(2), 0), LONG);
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
+    multiplexer.ask(0, (0, &servers[0].address), 1, (query(1), 0), LONG);
+    assert_eq!(completions(&mut multiplexer, 1)[&1], Ok(echo_of(&query(1))));
+    multiplexer.ask(0, (1, &servers[1].address), 2, (query(2), 0), LONG);
     assert_not_sent(
-        &told(&mut carrier, 1)[&2],
+        &completions(&mut multiplexer, 1)[&2],
         "cluster \"green\", not to \"blue\"",
     );
 }
@@ -194,14 +200,14 @@ fn a_connection_that_breaks_loses_what_was_sent_and_the_next_request_opens_anoth
             }
         };
     });
-    let mut carrier = Carrier::new(1, "").unwrap();
-    ask(&mut carrier, &server.address, 1);
-    ask(&mut carrier, &server.address, 2);
-    for result in told(&mut carrier, 2).into_values() {
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
+    ask(&mut multiplexer, &server.address, 1);
+    ask(&mut multiplexer, &server.address, 2);
+    for result in completions(&mut multiplexer, 2).into_values() {
         assert!(matches!(result, Err(CallError::Lost(_))), "{result:?}");
     }
-    ask(&mut carrier, &server.address, 3);
-    assert_eq!(told(&mut carrier, 1)[&3], Ok(echo_of(&query(3))));
+    ask(&mut multiplexer, &server.address, 3);
+    assert_eq!(completions(&mut multiplexer, 1)[&3], Ok(echo_of(&query(3))));
     assert_eq!(server.connections(), 2);
 }
 
@@ -226,23 +232,23 @@ fn an_end_that_comes_together_with_an_answer_is_noticed_at_once() {
         drop(peer);
         has_ended.send(()).unwrap();
     });
-    let mut carrier = Carrier::new(1, "").unwrap();
-    ask(&mut carrier, &server.address, 1);
-    ask(&mut carrier, &server.address, 2);
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
+    ask(&mut multiplexer, &server.address, 1);
+    ask(&mut multiplexer, &server.address, 2);
     let mut none = Vec::new();
-    let deadline = carrier.now() + LONG;
+    let deadline = multiplexer.now() + LONG;
     while both.try_recv().is_err() {
-        assert!(carrier.now() < deadline, "the requests do not arrive");
-        carrier.wait(deadline, &mut none).unwrap();
+        assert!(multiplexer.now() < deadline, "the requests do not arrive");
+        multiplexer.wait(deadline, &mut none).unwrap();
         assert!(none.is_empty(), "{none:?}");
     }
     // Both the answer and the end of the stream arrive before the next wait.
     go.send(()).unwrap();
     ended.recv_timeout(LONG).unwrap();
-    let told = told(&mut carrier, 2);
-    assert_eq!(told[&1], Ok(echo_of(&query(1))));
+    let completions = completions(&mut multiplexer, 2);
+    assert_eq!(completions[&1], Ok(echo_of(&query(1))));
     let closed = Err(CallError::Lost("the server closed the connection".into()));
-    assert_eq!(told[&2], closed);
+    assert_eq!(completions[&2], closed);
 }
 
 #[test]
@@ -253,9 +259,9 @@ fn garbage_instead_of_an_answer_loses_the_request() {
             peer.answer(id, Answer::Busy);
             peer.try_receive::<Request>();
         });
-        let mut carrier = Carrier::new(1, "").unwrap();
-        ask(&mut carrier, &server.address, 1);
-        match &told(&mut carrier, 1)[&1] {
+        let mut multiplexer = Multiplexer::new(1, "").unwrap();
+        ask(&mut multiplexer, &server.address, 1);
+        match &completions(&mut multiplexer, 1)[&1] {
             Err(CallError::Lost(why)) if why.contains(part) => {}
             other => panic!("{other:?}"),
         }
@@ -272,15 +278,15 @@ fn a_request_ends_in_time_and_its_late_answer_harms_nobody() {
         peer.answer(next.id, echo_of(&next.ask));
         peer.try_receive::<Request>();
     });
-    let mut carrier = Carrier::new(1, "").unwrap();
-    ask(&mut carrier, &server.address, 1);
-    assert_eq!(told(&mut carrier, 1)[&1], Ok(echo_of(&query(1))));
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
+    ask(&mut multiplexer, &server.address, 1);
+    assert_eq!(completions(&mut multiplexer, 1)[&1], Ok(echo_of(&query(1))));
     let moment = Duration::from_millis(60);
-    carrier.ask(0, (0, &server.address), 2, (query(2), 0), moment);
+    multiplexer.ask(0, (0, &server.address), 2, (query(2), 0), moment);
     let late = Err(CallError::Lost("its time ran out".into()));
-    assert_eq!(told(&mut carrier, 1)[&2], late);
-    ask(&mut carrier, &server.address, 3);
-    assert_eq!(told(&mut carrier, 1)[&3], Ok(echo_of(&query(3))));
+    assert_eq!(completions(&mut multiplexer, 1)[&2], late);
+    ask(&mut multiplexer, &server.address, 3);
+    assert_eq!(completions(&mut multiplexer, 1)[&3], Ok(echo_of(&query(3))));
     assert_eq!(server.connections(), 1);
 }
 
@@ -293,25 +299,25 @@ fn a_connection_that_stays_silent_for_a_whole_request_is_replaced() {
             }
         }
     });
-    let mut carrier = Carrier::new(1, "").unwrap();
-    ask(&mut carrier, &server.address, 1);
-    told(&mut carrier, 1);
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
+    ask(&mut multiplexer, &server.address, 1);
+    completions(&mut multiplexer, 1);
     let while_silent = Duration::from_millis(350);
-    carrier.ask(0, (0, &server.address), 2, (query(2), 0), while_silent);
-    assert!(told(&mut carrier, 1)[&2].is_err());
-    ask(&mut carrier, &server.address, 3);
-    assert_eq!(told(&mut carrier, 1)[&3], Ok(echo_of(&query(3))));
+    multiplexer.ask(0, (0, &server.address), 2, (query(2), 0), while_silent);
+    assert!(completions(&mut multiplexer, 1)[&2].is_err());
+    ask(&mut multiplexer, &server.address, 3);
+    assert_eq!(completions(&mut multiplexer, 1)[&3], Ok(echo_of(&query(3))));
     assert_eq!(server.connections(), 2);
 }
 
 #[test]
 fn a_wait_for_nothing_ends_at_its_time_and_not_before() {
-    let mut carrier = Carrier::new(1, "").unwrap();
+    let mut multiplexer = Multiplexer::new(1, "").unwrap();
     let mut none = Vec::new();
     for us in [100, 1500, 7300] {
-        let until = carrier.now() + Duration::from_micros(us);
-        carrier.wait(until, &mut none).unwrap();
-        assert!(carrier.now() >= until, "{us} us");
+        let until = multiplexer.now() + Duration::from_micros(us);
+        multiplexer.wait(until, &mut none).unwrap();
+        assert!(multiplexer.now() >= until, "{us} us");
         assert!(none.is_empty());
     }
 }

@@ -40,7 +40,7 @@ impl Server {
     /// A server that greets each client before the script begins.
     pub(super) fn greeting(script: impl Fn(usize, Peer) + Send + Sync + 'static) -> Self {
         Server::raw(move |number, mut peer| {
-            peer.greet("test");
+            peer.handshake("test");
             script(number, peer);
         })
     }
@@ -81,7 +81,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn greet(&mut self, cluster: &str) {
+    pub(super) fn handshake(&mut self, cluster: &str) {
         self.hear_hello();
         let cluster = cluster.to_string();
         self.send(&Welcome::Accepted { cluster, id: 1 });

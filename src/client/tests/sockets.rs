@@ -367,7 +367,7 @@ fn a_connection_that_the_server_closed_while_idle_is_replaced_before_it_is_used(
 fn servers_of_two_clusters_in_one_list_are_told_apart() {
     let [blue, green] = ["blue", "green"].map(|cluster| {
         Server::raw(move |_, mut peer| {
-            peer.greet(cluster);
+            peer.handshake(cluster);
             let request: Request = peer.receive();
             peer.answer(request.id, echo_of(&request.ask));
         })

@@ -26,7 +26,7 @@ use super::{Answered, CallError, Stop};
 use crate::raft::Index;
 use crate::tls::Stream;
 use crate::wire::client::{Ask, Request, Response};
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 use crate::wire::{codec, frame, v3};
 
 /// How often a waiting thread checks for cancellation.
@@ -147,7 +147,7 @@ impl Connection {
         let _ = socket.set_nonblocking(true);
         let mut inbox = self.read(inbox, frames, Duration::ZERO);
         if let Err(error) = socket.set_nonblocking(false) {
-            self.break_off(&mut inbox, &error.to_string());
+            self.close(&mut inbox, &error.to_string());
         }
         inbox
     }
@@ -198,7 +198,7 @@ impl Connection {
                 Err(error) => Err(error.kind().to_string()),
             };
             if let Err(why) = failed {
-                self.break_off(&mut self.inbox.lock(), &why);
+                self.close(&mut self.inbox.lock(), &why);
                 return Err(why);
             }
         }
@@ -225,16 +225,16 @@ impl Connection {
             if let Some(why) = why {
                 inbox.leave(id);
                 if Instant::now() >= until && inbox.heard < sent && sent.elapsed() >= SILENCE {
-                    self.break_off(&mut inbox, "the server is silent");
+                    self.close(&mut inbox, "the server is silent");
                 }
                 return Err(why);
             }
-            let patience = until.saturating_duration_since(Instant::now()).min(SLICE);
+            let timeout = until.saturating_duration_since(Instant::now()).min(SLICE);
             inbox = match inbox.reader.take() {
-                Some(frames) => self.read(inbox, frames, patience),
+                Some(frames) => self.read(inbox, frames, timeout),
                 None => {
                     drop(inbox);
-                    thread::park_timeout(patience);
+                    thread::park_timeout(timeout);
                     self.inbox.lock()
                 }
             };
@@ -247,12 +247,12 @@ impl Connection {
         &'a self,
         inbox: MutexGuard<'a, Inbox>,
         mut frames: Frames,
-        patience: Duration,
+        timeout: Duration,
     ) -> MutexGuard<'a, Inbox> {
         drop(inbox);
         let mut responses = Vec::new();
         let mut heard = false;
-        let result = frames.read(&self.stream, patience).and_then(|count| {
+        let result = frames.read(&self.stream, timeout).and_then(|count| {
             heard = count > 0;
             while let Some(response) = self.next(&mut frames)? {
                 responses.push(response);
@@ -266,7 +266,7 @@ impl Connection {
         }
         let result = result.and_then(|()| inbox.deliver(responses));
         if let Err(why) = result {
-            self.break_off(&mut inbox, &why);
+            self.close(&mut inbox, &why);
         }
         inbox
     }
@@ -279,7 +279,7 @@ impl Connection {
     }
 
     /// Closes the connection and wakes all threads that wait for an answer, because none will come.
-    fn break_off(&self, inbox: &mut Inbox, why: &str) {
+    fn close(&self, inbox: &mut Inbox, why: &str) {
         if inbox.broken.is_none() {
             inbox.broken = Some(why.to_string());
             // Shutting down fails if the connection is closed already, which does no harm.
@@ -430,8 +430,6 @@ mod tests {
     fn a_broken_connection_wakes_all_who_wait() {
         let connection = waiting(1);
         let mut inbox = connection.inbox.lock();
-        assert!(wakes(
-            || connection.break_off(&mut inbox, "broken by a test")
-        ));
+        assert!(wakes(|| connection.close(&mut inbox, "broken by a test")));
     }
 }

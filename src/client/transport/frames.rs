@@ -17,7 +17,7 @@ pub(crate) struct Frames {
     start: usize,
     end: usize,
     /// The read timeout that the stream has at present, so that the same timeout is not set again.
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Frames {
@@ -29,20 +29,20 @@ impl Frames {
             buffer: vec![0; Self::USUAL],
             start: 0,
             end: 0,
-            patience: Duration::ZERO,
+            timeout: Duration::ZERO,
         }
     }
 
-    /// Reads from the stream once, and waits for bytes for at most `patience`. Returns how many
+    /// Reads from the stream once, and waits for bytes for at most `timeout`. Returns how many
     /// bytes came; 0 if none came in that time, which is not an error.
-    pub(crate) fn read(&mut self, stream: &Stream, patience: Duration) -> Result<usize, String> {
+    pub(crate) fn read(&mut self, stream: &Stream, timeout: Duration) -> Result<usize, String> {
         self.make_room();
         // The operating system does not accept a timeout of zero.
-        let patience = patience.max(Duration::from_millis(1));
-        if patience != self.patience {
-            let set = stream.socket().set_read_timeout(Some(patience));
+        let timeout = timeout.max(Duration::from_millis(1));
+        if timeout != self.timeout {
+            let set = stream.socket().set_read_timeout(Some(timeout));
             set.map_err(|error| error.kind().to_string())?;
-            self.patience = patience;
+            self.timeout = timeout;
         }
         let mut stream = stream;
         match stream.read(&mut self.buffer[self.end..]) {
@@ -52,7 +52,7 @@ impl Frames {
                 Ok(count)
             }
             Err(error) if is_timeout(error.kind()) => Ok(0),
-            Err(error) => Err(said(&error)),
+            Err(error) => Err(describe_error(&error)),
         }
     }
 
@@ -96,7 +96,7 @@ impl Frames {
 }
 
 /// The error's text without its OS error number.
-pub(crate) fn said(error: &io::Error) -> String {
+pub(crate) fn describe_error(error: &io::Error) -> String {
     match error.raw_os_error() {
         Some(_) => error.kind().to_string(),
         None => error.to_string(),

@@ -109,3 +109,16 @@ impl Stop {
             || self.other.as_ref().is_some_and(|other| other.is_set())
     }
 }
+
+/// The end of one request: its answer, or why there is none.
+#[derive(Debug)]
+pub struct Completion {
+    /// The tag that was passed to `Multiplexer::ask`.
+    pub tag: usize,
+    /// The index of the server that was asked.
+    pub server: usize,
+    /// When the answer arrived or the request failed, on the clock of `Multiplexer::now`.
+    pub at: Duration,
+    /// The answer, or the reason why there is none.
+    pub result: Result<Answered, CallError>,
+}

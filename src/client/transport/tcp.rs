@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::connection::{Connection, SLICE};
-use super::frames::{Frames, said};
+use super::frames::{Frames, describe_error};
 use super::{Answered, CallError, Stop, Transport};
 use crate::client::retry::routes::MAX_SERVERS;
 use crate::raft::Index;
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::{Caller, HandshakeError, Login, MAX_HELLO, Welcome, client_hello};
-use crate::wire::spoken::Version;
 use crate::wire::v3;
+use crate::wire::versioned::Version;
 
 /// The longest time to connect to one address. A cancelled call may go on for as long, because
 /// connecting cannot be interrupted.
@@ -188,9 +188,9 @@ impl Tcp {
 
     /// Connects, falling back to the previous protocol version. On error, no request was sent.
     fn dial(&self, server: &str, until: Instant, stop: &Stop) -> Result<Connection, Failure> {
-        let mut result = self.greet(server, Version::Present, until, stop)?;
+        let mut result = self.handshake(server, Version::Present, until, stop)?;
         if matches!(&result, Err(HandshakeError::Refused(why)) if v3::is_refusal(why)) {
-            result = self.greet(server, Version::V3, until, stop)?;
+            result = self.handshake(server, Version::V3, until, stop)?;
         }
         result.map_err(|error| Failure {
             why: error.to_string(),
@@ -199,18 +199,18 @@ impl Tcp {
     }
 
     /// Connects and shakes hands in one version. The inner error comes from the server's welcome.
-    fn greet(
+    fn handshake(
         &self,
         server: &str,
         speaks: Version,
         until: Instant,
         stop: &Stop,
     ) -> Result<Result<Connection, HandshakeError>, Failure> {
-        let socket = open(server, until).map_err(|error| said(&error))?;
+        let socket = open(server, until).map_err(|error| describe_error(&error))?;
         let session = self.tls.as_ref().map(|tls| tls.call(server));
         let stream = Stream::new(socket, session.transpose()?.flatten());
         let hello = client_hello(speaks, &self.cluster.lock(), &self.caller);
-        stream.say(&hello).map_err(|error| said(&error))?;
+        stream.say(&hello).map_err(|error| describe_error(&error))?;
         let mut frames = Frames::new();
         let welcome: Welcome = loop {
             let no_server = |why| format!("this is no server of this version: {why}");

@@ -13,13 +13,11 @@ use imbl::Vector;
 
 use super::digest::Digest;
 use super::stamp::Revision;
-use super::value::ValueRef;
 use block::Block;
+pub(super) use event::{Event, Now};
 
 mod block;
-
-/// The approximate memory overhead of a change, in bytes. Changing it needs a new cluster version.
-const EVENT_OVERHEAD: usize = 128;
+mod event;
 
 /// A heavier transaction keeps one change per key. Changing this needs a new cluster version.
 const HEAVY: usize = 4 << 20;
@@ -27,27 +25,6 @@ const HEAVY: usize = 4 << 20;
 /// A change of less weight is small. Small changes fill a block, so the next block gets memory for
 /// a full one at once. For larger changes most of that memory would lie idle.
 const SMALL: usize = 2 << 10;
-
-/// One change of one key.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Event<'a> {
-    /// The revision of the change. The changes of a transaction have the same one.
-    pub revision: Revision,
-    pub key: &'a [u8],
-    pub now: Now<'a>,
-    /// The value before the change; `None` if the key was missing.
-    pub previous: Option<ValueRef<'a>>,
-}
-
-/// The key's state after the change.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Now<'a> {
-    Value(ValueRef<'a>),
-    /// It was removed by a command.
-    Deleted,
-    /// Its TTL or its lease expired.
-    Expired,
-}
 
 /// The latest changes, in the order of their revisions. A clone is made in O(1).
 #[derive(Clone, Debug)]
@@ -192,9 +169,12 @@ impl History {
     /// The place of the block in which the changes from `revision` on begin: the last one that
     /// begins with an earlier revision may end with this one.
     fn block_of(&self, revision: Revision) -> usize {
-        let is_earlier = |block: &Arc<Block>| match block.heads()[0].revision < revision {
-            true => Ordering::Less,
-            false => Ordering::Greater,
+        let is_earlier = |block: &Arc<Block>| {
+            if block.heads()[0].revision < revision {
+                Ordering::Less
+            } else {
+                Ordering::Greater
+            }
         };
         let (Ok(later) | Err(later)) = self.blocks.binary_search_by(is_earlier);
         later.saturating_sub(1)
@@ -227,18 +207,6 @@ impl History {
                 previous.digest(digest);
             }
         }
-    }
-}
-
-impl Event<'_> {
-    /// How many bytes of the history's limit the change takes up.
-    fn weight(&self) -> usize {
-        let now = match self.now {
-            Now::Value(value) => value.len(),
-            Now::Deleted | Now::Expired => 0,
-        };
-        let previous = self.previous.map_or(0, ValueRef::len);
-        EVENT_OVERHEAD + self.key.len() + now + previous
     }
 }
 

@@ -88,7 +88,7 @@ impl Reader<'_> {
             }
             details.deadlines.grant(id, ttl_ms, ends_ms);
             if have_owners {
-                details.deadlines.belongs(id, self.u64()?);
+                details.deadlines.set_owner(id, self.u64()?);
             }
             former = id;
         }
@@ -154,9 +154,10 @@ impl Reader<'_> {
         }
         let told = history.len();
         history.trim(self.limits.history_bytes);
-        match history.len() == told {
-            true => Ok(history),
-            false => Err(invalid(TOO_MANY)),
+        if history.len() == told {
+            Ok(history)
+        } else {
+            Err(invalid(TOO_MANY))
         }
     }
 

@@ -406,11 +406,12 @@ impl Reader<'_> {
         let reply = Reply::decode(&bytes).map_err(|error| invalid(format!("a reply: {error}")))?;
         // The codec also accepts a number in more bytes than it needs. Such a reply is refused:
         // otherwise two different streams would hold the same state.
-        match codec::to_bytes(&reply) == bytes {
-            true => Ok(reply),
-            false => Err(invalid(
+        if codec::to_bytes(&reply) == bytes {
+            Ok(reply)
+        } else {
+            Err(invalid(
                 "a reply is not in the form in which the store writes it",
-            )),
+            ))
         }
     }
 
@@ -419,9 +420,10 @@ impl Reader<'_> {
         let mut bytes = Vec::new();
         let mut input = self.input.by_ref().take(len as u64);
         input.read_to_end(&mut bytes)?;
-        match bytes.len() == len {
-            true => Ok(bytes),
-            false => Err(invalid(TOO_SHORT)),
+        if bytes.len() == len {
+            Ok(bytes)
+        } else {
+            Err(invalid(TOO_SHORT))
         }
     }
 

@@ -22,12 +22,12 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub fn new(limits: &Limits, willing: usize) -> Self {
+    pub fn new(limits: &Limits, max_weight: usize) -> Self {
         let whole = limits.max_answers();
         Self {
             most: whole,
-            answers: whole.min(willing),
-            is_whole: willing >= whole,
+            answers: whole.min(max_weight),
+            is_whole: max_weight >= whole,
             records: limits.max_scan_items,
             removed: (MAX_DELETED, limits.max_scan_bytes),
             copies: whole,

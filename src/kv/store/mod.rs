@@ -110,9 +110,9 @@ impl Store {
     }
 
     /// Makes this user the owner of a lease, if the lease exists.
-    pub fn lease_belongs(&mut self, id: LeaseId, owner: UserId) {
+    pub fn set_lease_owner(&mut self, id: LeaseId, owner: UserId) {
         if let Some(details) = &mut self.details {
-            details.deadlines.belongs(id, owner);
+            details.deadlines.set_owner(id, owner);
         }
     }
 

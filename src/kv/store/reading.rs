@@ -29,7 +29,7 @@ impl Store {
             return Some(page);
         }
         let mut weight = 0;
-        let mut items = Gathered::default();
+        let mut items = PageBuilder::default();
         let max_items = at_most(scan.limit, limits.max_scan_items);
         let mut room = at_most(scan.limit_bytes, limits.max_scan_bytes);
         let start = Bound::Included(&scan.start[..]);
@@ -95,7 +95,7 @@ impl Store {
 /// buffer, whose memory the items then share. A page has up to 10,000 items; allocating each key
 /// and value apart would take longer than everything else that a scan does.
 #[derive(Default)]
-struct Gathered {
+struct PageBuilder {
     bytes: Vec<u8>,
     /// For each item, in the order of the keys: how many bytes of the buffer are its key, and where
     /// its value is.
@@ -109,7 +109,7 @@ enum ValuePart {
     Shared(Bytes),
 }
 
-impl Gathered {
+impl PageBuilder {
     fn push(&mut self, key: &[u8], value: Option<&Value>) {
         self.bytes.extend_from_slice(key);
         let before = self.bytes.len();
@@ -141,9 +141,9 @@ impl Gathered {
 }
 
 /// The client's limit, capped by the server's. Zero means that the client has none.
-pub(super) fn at_most(wish: u32, limit: usize) -> usize {
-    match wish as usize {
+pub(super) fn at_most(requested: u32, limit: usize) -> usize {
+    match requested as usize {
         0 => limit,
-        wish => wish.min(limit),
+        requested => requested.min(limit),
     }
 }

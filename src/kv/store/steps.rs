@@ -34,14 +34,16 @@ impl Store {
             return Reply::NotYet;
         }
         let held = (transaction.conditions.iter()).all(|it| self.holds(at.time_ms, it));
-        let steps = match held {
-            true => transaction.then,
-            false => transaction.otherwise,
+        let steps = if held {
+            transaction.then
+        } else {
+            transaction.otherwise
         };
         let goes_on = transaction.on_failure == OnFailure::GoOn;
-        let may_undo_all = match goes_on {
-            true => StepOf::can_exceed,
-            false => StepOf::can_fail,
+        let may_undo_all = if goes_on {
+            StepOf::can_exceed
+        } else {
+            StepOf::can_fail
         };
         // Cloning is O(1), but makes each later write copy map nodes. So clone only if a step after
         // the first write can force a rollback.
@@ -78,20 +80,21 @@ impl Store {
 
     /// Executes a transaction whose steps only read, in the state after the command at `last`.
     /// `now_ms` is the current cluster time. Returns `None` as soon as the answers would weigh more
-    /// than `willing`.
+    /// than `max_weight`.
     pub fn read<B: Deref<Target = [u8]>>(
         &self,
         last: Revision,
         now_ms: u64,
         transaction: &TransactionOf<B>,
-        (willing, limits): (usize, &Limits),
+        (max_weight, limits): (usize, &Limits),
     ) -> Option<Reply> {
         let held = (transaction.conditions.iter()).all(|it| self.holds(now_ms, it));
-        let steps = match held {
-            true => &transaction.then,
-            false => &transaction.otherwise,
+        let steps = if held {
+            &transaction.then
+        } else {
+            &transaction.otherwise
         };
-        let mut budget = Budget::new(limits, willing);
+        let mut budget = Budget::new(limits, max_weight);
         let mut outcomes = Vec::with_capacity(steps.len());
         for (number, step) in (1..).zip(steps) {
             match self.reading_step(now_ms, step, &mut budget, limits) {
@@ -312,7 +315,7 @@ impl Store {
     fn range(
         &self,
         (start, end): (&[u8], Option<&[u8]>),
-        (wish, keys_only): (u32, bool),
+        (requested, keys_only): (u32, bool),
         now_ms: u64,
         (budget, limits): (&mut Budget, &Limits),
     ) -> Result<Outcome, Failure> {
@@ -320,7 +323,7 @@ impl Store {
         if end.is_some_and(|end| end <= start) {
             return Ok(Outcome::Records { records, next });
         }
-        let most = at_most(wish, budget.records);
+        let most = at_most(requested, budget.records);
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
         for (key, value) in self.map.range::<_, [u8]>((Bound::Included(start), end)) {
             let value_len = if keys_only { 0 } else { value.len() };
@@ -348,9 +351,10 @@ impl Store {
         // answered.
         let stamp = stamp.unwrap_or(Stamp::next(None, 0, Until::Deleted));
         Versioned {
-            value: match without_value {
-                true => Bytes::new(),
-                false => value.to_bytes(),
+            value: if without_value {
+                Bytes::new()
+            } else {
+                value.to_bytes()
             },
             version: stamp.version,
             created: stamp.created,

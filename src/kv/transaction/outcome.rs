@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_LEASE_KEYS, MAX_STEPS};
-use crate::kv::limits::Limits;
+use super::MAX_LEASE_KEYS;
 use crate::kv::stamp::{LeaseId, Revision};
 
 /// The answer to a transaction.
@@ -166,19 +165,6 @@ impl Expiry {
 }
 
 impl Transacted {
-    /// Checks an answer that a session has kept in a snapshot. No transaction has a longer answer
-    /// than this admits. A damaged or forged snapshot could have one, and fill the memory with it.
-    ///
-    /// # Errors
-    /// What is wrong with the answer.
-    pub(in crate::kv) fn check(&self, limits: &Limits) -> Result<(), String> {
-        let most = limits.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
-        match self.outcomes.len() <= MAX_STEPS && self.weight() <= most {
-            true => Ok(()),
-            false => Err("the answer to a transaction is longer than it can be".into()),
-        }
-    }
-
     /// About how much the answer takes up, in bytes.
     pub(in crate::kv) fn weight(&self) -> usize {
         self.outcomes.iter().map(Outcome::weight).sum()

@@ -61,27 +61,27 @@ fn invalid() -> Answered {
 }
 
 /// Describes the end of a call in a few words, for a table.
-fn end(heard: Heard) -> String {
+fn end(heard: AttemptOutcome) -> String {
     match heard {
-        Heard::GoOn => panic!("the call is not at its end"),
-        Heard::Reply(reply) => format!("{reply:?}"),
-        Heard::Reopen => "reopen".into(),
-        Heard::Transferring => "transferring".into(),
-        Heard::Changed { index, is_new } => format!("{index} {is_new}"),
-        Heard::Failed(Error::SessionExpired { .. }) => "expired".into(),
-        Heard::Failed(Error::NoSpace { .. }) => "no space".into(),
-        Heard::Failed(error) => format!("{:?}", error.kind()).to_lowercase(),
+        AttemptOutcome::GoOn => panic!("the call is not at its end"),
+        AttemptOutcome::Reply(reply) => format!("{reply:?}"),
+        AttemptOutcome::Reopen => "reopen".into(),
+        AttemptOutcome::Transferring => "transferring".into(),
+        AttemptOutcome::Changed { index, is_new } => format!("{index} {is_new}"),
+        AttemptOutcome::Failed(Error::SessionExpired { .. }) => "expired".into(),
+        AttemptOutcome::Failed(Error::NoSpace { .. }) => "no space".into(),
+        AttemptOutcome::Failed(error) => format!("{:?}", error.kind()).to_lowercase(),
     }
 }
 
 /// Runs one call that gets these answers, one for each attempt, and then lets its deadline pass.
 /// Returns the trace.
-fn play_on(routes: &mut Routes, nature: Nature, script: &[Answered]) -> String {
-    let mut call = Call::new(nature, Duration::ZERO, DEADLINE, SECOND);
+fn play_on(routes: &mut Routes, idempotency: Idempotency, script: &[Answered]) -> String {
+    let mut call = Call::new(idempotency, Duration::ZERO, DEADLINE, SECOND);
     let (mut trace, mut now, mut script) = (String::new(), Duration::ZERO, script.iter());
     loop {
         match call.next(now, routes) {
-            Next::End(error) => return format!("{trace}|{}", end(Heard::Failed(error))),
+            Next::End(error) => return format!("{trace}|{}", end(AttemptOutcome::Failed(error))),
             Next::Pause(pause) => {
                 trace.push('-');
                 now += pause;
@@ -93,7 +93,7 @@ fn play_on(routes: &mut Routes, nature: Nature, script: &[Answered]) -> String {
                 };
                 trace.push_str(&routes.address(server)[..1]);
                 match call.heard(now, server, answer.clone(), routes) {
-                    Heard::GoOn => {}
+                    AttemptOutcome::GoOn => {}
                     done => return format!("{trace}|{}", end(done)),
                 }
             }
@@ -101,8 +101,8 @@ fn play_on(routes: &mut Routes, nature: Nature, script: &[Answered]) -> String {
     }
 }
 
-fn play(nature: Nature, script: &[Answered]) -> String {
-    play_on(&mut routes(), nature, script)
+fn play(idempotency: Idempotency, script: &[Answered]) -> String {
+    play_on(&mut routes(), idempotency, script)
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn every_end_of_a_request_leads_to_what_the_design_says() {
         ),
     ];
     for (name, script, expected) in table {
-        assert_eq!(play(Nature::Once, script), *expected, "{name}");
+        assert_eq!(play(Idempotency::Once, script), *expected, "{name}");
     }
 }
 
@@ -188,7 +188,7 @@ fn a_write_is_unknown_exactly_if_an_attempt_may_have_been_executed() {
         ),
     ];
     for (script, expected) in table {
-        assert_eq!(play(Nature::Once, script), *expected, "{script:?}");
+        assert_eq!(play(Idempotency::Once, script), *expected, "{script:?}");
     }
 }
 
@@ -196,13 +196,13 @@ fn a_write_is_unknown_exactly_if_an_attempt_may_have_been_executed() {
 fn a_read_is_never_in_doubt() {
     for script in [[lost()], [in_doubt()], [garbage()]] {
         assert_eq!(
-            play(Nature::Harmless, &script),
+            play(Idempotency::Harmless, &script),
             "a|unavailable",
             "{script:?}"
         );
     }
     let lost_then_gone = [lost(), reply(Reply::NoSession(4))];
-    assert_eq!(play(Nature::Harmless, &lost_then_gone), "ab|reopen");
+    assert_eq!(play(Idempotency::Harmless, &lost_then_gone), "ab|reopen");
 }
 
 #[test]
@@ -218,14 +218,14 @@ fn a_session_is_reopened_only_if_nothing_of_the_write_is_in_doubt() {
         (&[reply(Reply::AnswerDropped)], "a|unknown"),
     ];
     for (script, expected) in table {
-        assert_eq!(play(Nature::Once, script), *expected, "{script:?}");
+        assert_eq!(play(Idempotency::Once, script), *expected, "{script:?}");
     }
 }
 
 #[test]
 fn what_acts_again_when_repeated_is_not_repeated_in_doubt() {
     let over = || Ok(Answer::Transferring);
-    let single = |script: &[Answered]| play(Nature::Single, script);
+    let single = |script: &[Answered]| play(Idempotency::Single, script);
     assert_eq!(
         single(&[not_leader(Some("c:1")), over()]),
         "ac|transferring"
@@ -238,7 +238,7 @@ fn what_acts_again_when_repeated_is_not_repeated_in_doubt() {
 #[test]
 fn a_change_of_members_is_repeated_in_doubt_because_the_leader_recognises_it() {
     let changed = |is_new| Ok(Answer::Changed { index: 9, is_new });
-    let change = |script: &[Answered]| play(Nature::Once, script);
+    let change = |script: &[Answered]| play(Idempotency::Once, script);
     let hinted = not_leader(Some("c:1"));
     assert_eq!(change(&[hinted, busy(), changed(true)]), "ac-c|9 true");
     assert_eq!(change(&[lost(), changed(false)]), "ab|9 false");
@@ -262,7 +262,7 @@ fn half_gone() -> Routes {
 
 #[test]
 fn servers_that_are_gone_are_asked_only_if_no_majority_of_the_members_answers() {
-    let trace = |script: &[Answered]| play_on(&mut half_gone(), Nature::Once, script);
+    let trace = |script: &[Answered]| play_on(&mut half_gone(), Idempotency::Once, script);
     assert_eq!(trace(&[(); 6].map(|()| not_sent())), "bdac-db|unavailable");
     let an_election = [(); 6].map(|()| not_leader(None));
     assert_eq!(trace(&an_election), "bd-bd-bd-|unavailable");
@@ -275,19 +275,19 @@ fn a_leader_is_asked_first_even_if_the_list_does_not_have_its_address() {
     let mut routes = half_gone();
     routes.leads(2);
     let done = [reply(Reply::Done)];
-    assert_eq!(play_on(&mut routes, Nature::Once, &done), "c|Done");
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &done), "c|Done");
     let hinted = [not_sent(), not_leader(Some("a:1")), reply(Reply::Done)];
-    assert_eq!(play_on(&mut routes, Nature::Once, &hinted), "cda|Done");
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &hinted), "cda|Done");
 }
 
 /// What comes of an attempt whose answer brings a member list of another lineage.
-fn from_another_cluster(nature: Nature, before: &[Answered], answer: Answered) -> Error {
+fn from_another_cluster(idempotency: Idempotency, before: &[Answered], answer: Answered) -> Error {
     let mut routes = half_gone();
-    let mut call = Call::new(nature, Duration::ZERO, DEADLINE, SECOND);
+    let mut call = Call::new(idempotency, Duration::ZERO, DEADLINE, SECOND);
     for result in before {
         assert_eq!(
             call.heard(Duration::ZERO, 0, result.clone(), &mut routes),
-            Heard::GoOn
+            AttemptOutcome::GoOn
         );
     }
     let members = Some(Box::new(MemberList {
@@ -299,21 +299,22 @@ fn from_another_cluster(nature: Nature, before: &[Answered], answer: Answered) -
     let heard = call.heard(Duration::ZERO, 1, answered, &mut routes);
     assert_eq!(routes.known(), 5, "the list is not taken in");
     match heard {
-        Heard::Failed(error @ Error::MadeAnew { .. }) => error,
+        AttemptOutcome::Failed(error @ Error::MadeAnew { .. }) => error,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
 fn an_answer_of_a_cluster_made_anew_ends_the_call_and_says_what_may_have_been_executed() {
-    let kind =
-        |nature, before: &[Answered], answer| from_another_cluster(nature, before, answer).kind();
+    let kind = |idempotency, before: &[Answered], answer| {
+        from_another_cluster(idempotency, before, answer).kind()
+    };
     let done = || reply(Reply::Done);
-    assert_eq!(kind(Nature::Once, &[], done()), Kind::Unknown);
-    assert_eq!(kind(Nature::Once, &[], not_leader(None)), Kind::Usage);
-    assert_eq!(kind(Nature::Once, &[lost()], busy()), Kind::Unknown);
-    assert_eq!(kind(Nature::Harmless, &[lost()], done()), Kind::Usage);
-    let error = from_another_cluster(Nature::Once, &[], done()).to_string();
+    assert_eq!(kind(Idempotency::Once, &[], done()), Kind::Unknown);
+    assert_eq!(kind(Idempotency::Once, &[], not_leader(None)), Kind::Usage);
+    assert_eq!(kind(Idempotency::Once, &[lost()], busy()), Kind::Unknown);
+    assert_eq!(kind(Idempotency::Harmless, &[lost()], done()), Kind::Usage);
+    let error = from_another_cluster(Idempotency::Once, &[], done()).to_string();
     assert!(
         error.contains("b:1") && error.contains("made anew"),
         "{error}"
@@ -323,26 +324,32 @@ fn an_answer_of_a_cluster_made_anew_ends_the_call_and_says_what_may_have_been_ex
 #[test]
 fn a_round_asks_each_server_once_and_then_pauses() {
     let nobody_leads = vec![not_leader(None); 7];
-    assert_eq!(play(Nature::Once, &nobody_leads), "abc-abc-a|unavailable");
+    assert_eq!(
+        play(Idempotency::Once, &nobody_leads),
+        "abc-abc-a|unavailable"
+    );
     let each_names_the_other = [
         not_leader(Some("b:1")),
         not_leader(Some("a:1")),
         not_leader(Some("a:1")),
         reply(Reply::Done),
     ];
-    assert_eq!(play(Nature::Once, &each_names_the_other), "abc-a|Done");
+    assert_eq!(play(Idempotency::Once, &each_names_the_other), "abc-a|Done");
 }
 
 #[test]
 fn the_next_call_begins_with_the_server_that_led_last() {
     let mut routes = routes();
     let to_c = [not_leader(Some("c:1")), reply(Reply::Done)];
-    assert_eq!(play_on(&mut routes, Nature::Once, &to_c), "ac|Done");
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &to_c), "ac|Done");
     let done = [reply(Reply::Done)];
-    assert_eq!(play_on(&mut routes, Nature::Once, &done), "c|Done");
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &done), "c|Done");
     let c_is_gone = [not_sent(), reply(Reply::Done)];
-    assert_eq!(play_on(&mut routes, Nature::Once, &c_is_gone), "ca|Done");
-    assert_eq!(play_on(&mut routes, Nature::Once, &done), "a|Done");
+    assert_eq!(
+        play_on(&mut routes, Idempotency::Once, &c_is_gone),
+        "ca|Done"
+    );
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &done), "a|Done");
     assert_eq!(
         routes.leader_changes(),
         2 - 1,
@@ -354,7 +361,7 @@ fn the_next_call_begins_with_the_server_that_led_last() {
 fn one_address_is_enough_to_find_the_leader() {
     let mut routes = Routes::new(["a:1"], 7).unwrap();
     let hinted = [not_leader(Some("d:1")), reply(Reply::Done)];
-    assert_eq!(play_on(&mut routes, Nature::Once, &hinted), "ad|Done");
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &hinted), "ad|Done");
     assert_eq!(routes.servers(), ["a:1", "d:1"]);
 }
 
@@ -362,7 +369,7 @@ fn one_address_is_enough_to_find_the_leader() {
 fn a_hint_that_is_no_address_is_passed_over() {
     let mut routes = routes();
     let script = [not_leader(Some("nonsense")), reply(Reply::Done)];
-    assert_eq!(play_on(&mut routes, Nature::Once, &script), "ab|Done");
+    assert_eq!(play_on(&mut routes, Idempotency::Once, &script), "ab|Done");
     assert_eq!(routes.servers().len(), 3);
 }
 
@@ -370,7 +377,7 @@ fn a_hint_that_is_no_address_is_passed_over() {
 /// and when the call ended.
 fn waits(seed: u64, answer: Answered) -> (Vec<Duration>, Duration) {
     let mut routes = Routes::new(["a:1", "b:1", "c:1"], seed).unwrap();
-    let mut call = Call::new(Nature::Once, SECOND, DEADLINE, SECOND);
+    let mut call = Call::new(Idempotency::Once, SECOND, DEADLINE, SECOND);
     let (mut now, mut waits) = (SECOND, Vec::new());
     loop {
         match call.next(now, &mut routes) {
@@ -443,7 +450,7 @@ proptest! {
         history in prop::collection::vec((answers(), 0u64..3000), 1..60)
     ) {
         let mut routes = routes();
-        let mut call = Call::new(Nature::Once, Duration::ZERO, DEADLINE, SECOND);
+        let mut call = Call::new(Idempotency::Once, Duration::ZERO, DEADLINE, SECOND);
         let (mut now, mut doubt) = (Duration::ZERO, false);
         let mut history = history.into_iter().cycle();
         loop {
@@ -465,13 +472,13 @@ proptest! {
             prop_assert!(now <= DEADLINE);
             doubt |= answer == lost() || answer == in_doubt() || answer == garbage();
             match call.heard(now, server, answer.clone(), &mut routes) {
-                Heard::GoOn => {}
-                Heard::Reply(Reply::Done) => break,
-                Heard::Reopen => {
+                AttemptOutcome::GoOn => {}
+                AttemptOutcome::Reply(Reply::Done) => break,
+                AttemptOutcome::Reopen => {
                     prop_assert!(!doubt, "it may be executed twice");
                     break;
                 }
-                Heard::Failed(error) => {
+                AttemptOutcome::Failed(error) => {
                     prop_assert_eq!(error.kind() == Kind::Unknown, doubt);
                     break;
                 }
@@ -488,7 +495,7 @@ fn a_call_begins_behind_the_server_that_left_the_last_call_without_an_answer() {
     let mut routes = routes();
     let mut first_asked = Vec::new();
     for _ in 0..4 {
-        let mut call = Call::new(Nature::Once, Duration::ZERO, SECOND, SECOND);
+        let mut call = Call::new(Idempotency::Once, Duration::ZERO, SECOND, SECOND);
         let Next::Ask { server, .. } = call.next(Duration::ZERO, &mut routes) else {
             panic!("a new call asks at once");
         };

@@ -6,27 +6,27 @@ use crate::wire::codec;
 
 const PATIENCE: Duration = Duration::from_secs(4);
 
-fn errands() -> Errands<&'static str> {
+fn dispatcher() -> Dispatcher<&'static str> {
     let routes = Routes::new(["a:1", "b:1", "c:1"], 7).unwrap();
-    Errands::new(routes, PATIENCE, Duration::from_millis(500))
+    Dispatcher::new(routes, PATIENCE, Duration::from_millis(500))
 }
 
-fn write(key: &'static str) -> Wish {
+fn write(key: &'static str) -> RequestKind {
     let (key, value) = (key.into(), "v".into());
-    Wish::Write(Op::Append { key, value })
+    RequestKind::Write(Op::Append { key, value })
 }
 
 /// The next attempt.
-fn asked(errands: &mut Errands<&'static str>) -> Attempt {
-    match errands.step() {
+fn asked(dispatcher: &mut Dispatcher<&'static str>) -> Attempt {
+    match dispatcher.step() {
         Some(Step::Ask(attempt)) => attempt,
         other => panic!("{other:?} instead of an attempt"),
     }
 }
 
-fn answer(errands: &mut Errands<&'static str>, attempt: &Attempt, answer: Answer) {
+fn answer(dispatcher: &mut Dispatcher<&'static str>, attempt: &Attempt, answer: Answer) {
     let of = (attempt.errand, attempt.server);
-    errands.heard(Duration::ZERO, of, Ok(answer));
+    dispatcher.heard(Duration::ZERO, of, Ok(answer));
 }
 
 fn reply(reply: Reply) -> Answer {
@@ -46,14 +46,17 @@ fn numbered(attempt: &Attempt) -> Option<(SessionId, u64)> {
 
 #[test]
 fn a_write_opens_a_session_and_is_repeated_under_its_number() {
-    let mut errands = errands();
-    errands.begin(Duration::ZERO, write("x"), "first");
-    errands.begin(Duration::ZERO, write("y"), "second");
-    let opening = asked(&mut errands);
+    let mut dispatcher = dispatcher();
+    dispatcher.begin(Duration::ZERO, write("x"), "first");
+    dispatcher.begin(Duration::ZERO, write("y"), "second");
+    let opening = asked(&mut dispatcher);
     assert_eq!(numbered(&opening), None);
-    assert!(errands.step().is_none(), "one session is enough for both");
-    answer(&mut errands, &opening, reply(Reply::Opened(40)));
-    let (first, second) = (asked(&mut errands), asked(&mut errands));
+    assert!(
+        dispatcher.step().is_none(),
+        "one session is enough for both"
+    );
+    answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
+    let (first, second) = (asked(&mut dispatcher), asked(&mut dispatcher));
     assert_eq!(
         (numbered(&first), numbered(&second)),
         (Some((40, 1)), Some((40, 2)))
@@ -64,57 +67,57 @@ fn a_write_opens_a_session_and_is_repeated_under_its_number() {
         term: 2,
         leader: Some((3, "c:1".into())),
     });
-    answer(&mut errands, &first, not_leader);
-    let again = asked(&mut errands);
+    answer(&mut dispatcher, &first, not_leader);
+    let again = asked(&mut dispatcher);
     assert_eq!(again.ask, first.ask, "a repeated write keeps its number");
     assert_eq!(again.address, "c:1");
     // The server was lost after it got the command.
     let lost: Result<Answer, _> = Err(CallError::Lost("it is gone".into()));
-    errands.heard(Duration::ZERO, (again.errand, again.server), lost);
-    let third = asked(&mut errands);
+    dispatcher.heard(Duration::ZERO, (again.errand, again.server), lost);
+    let third = asked(&mut dispatcher);
     assert_eq!(third.ask, first.ask, "a repeated write keeps its number");
-    answer(&mut errands, &third, reply(Reply::Appended(1)));
-    let Some(Step::Done("first", Ok(Reply::Appended(1)))) = errands.step() else {
+    answer(&mut dispatcher, &third, reply(Reply::Appended(1)));
+    let Some(Step::Done("first", Ok(Reply::Appended(1)))) = dispatcher.step() else {
         panic!("the first write is done");
     };
 }
 
 #[test]
 fn writes_that_no_session_has_room_for_get_another_one() {
-    let mut errands = errands();
+    let mut dispatcher = dispatcher();
     let count = crate::client::retry::session::WINDOW as usize + 1;
     for _ in 0..count {
-        errands.begin(Duration::ZERO, write("x"), "write");
+        dispatcher.begin(Duration::ZERO, write("x"), "write");
     }
     for session in [40, 41] {
-        let opening = asked(&mut errands);
+        let opening = asked(&mut dispatcher);
         assert_eq!(numbered(&opening), None);
         let writes: Vec<Attempt> = {
-            answer(&mut errands, &opening, reply(Reply::Opened(session)));
+            answer(&mut dispatcher, &opening, reply(Reply::Opened(session)));
             let most = if session == 40 { count - 1 } else { 1 };
-            (0..most).map(|_| asked(&mut errands)).collect()
+            (0..most).map(|_| asked(&mut dispatcher)).collect()
         };
         assert!(writes.iter().all(|it| numbered(it).unwrap().0 == session));
     }
-    assert!(errands.step().is_none());
+    assert!(dispatcher.step().is_none());
 }
 
 #[test]
 fn everybody_hears_of_it_if_no_session_can_be_opened() {
-    let mut errands = errands();
-    errands.begin(Duration::ZERO, write("x"), "write");
+    let mut dispatcher = dispatcher();
+    dispatcher.begin(Duration::ZERO, write("x"), "write");
     let mut now = Duration::ZERO;
     let error = loop {
-        match errands.step() {
+        match dispatcher.step() {
             Some(Step::Done("write", result)) => break result.unwrap_err(),
             Some(Step::Done(..)) => panic!("nobody else waits"),
             Some(Step::Ask(attempt)) => {
                 let not_sent: Result<Answer, _> = Err(CallError::NotSent("it is down".into()));
-                errands.heard(now, (attempt.errand, attempt.server), not_sent);
+                dispatcher.heard(now, (attempt.errand, attempt.server), not_sent);
             }
             None => {
-                now = errands.due().expect("it is tried again");
-                errands.wake(now);
+                now = dispatcher.due().expect("it is tried again");
+                dispatcher.wake(now);
             }
         }
     };
@@ -124,15 +127,15 @@ fn everybody_hears_of_it_if_no_session_can_be_opened() {
 
 #[test]
 fn a_session_of_the_callers_own_that_is_gone_is_told_and_not_replaced() {
-    let mut errands = errands();
-    errands.begin(
+    let mut dispatcher = dispatcher();
+    dispatcher.begin(
         Duration::ZERO,
-        Wish::Submit(Bytes::from_static(b"any")),
+        RequestKind::Submit(Bytes::from_static(b"any")),
         "own",
     );
-    let attempt = asked(&mut errands);
-    answer(&mut errands, &attempt, reply(Reply::NoSession(40)));
-    let Some(Step::Done("own", Err(error @ Error::No { .. }))) = errands.step() else {
+    let attempt = asked(&mut dispatcher);
+    answer(&mut dispatcher, &attempt, reply(Reply::NoSession(40)));
+    let Some(Step::Done("own", Err(error @ Error::No { .. }))) = dispatcher.step() else {
         panic!("it has failed");
     };
     assert!(error.to_string().contains("no such session"), "{error}");
@@ -144,21 +147,21 @@ fn a_session_of_the_callers_own_that_is_gone_is_told_and_not_replaced() {
 fn any_number_of_writes_that_wait_in_vain_may_end_together() {
     // As many as there can be Redis clients at a node.
     const MANY: usize = 4096;
-    let mut errands = errands();
+    let mut dispatcher = dispatcher();
     for _ in 0..MANY {
-        errands.begin(Duration::ZERO, write("x"), "write");
+        dispatcher.begin(Duration::ZERO, write("x"), "write");
     }
-    let opening = asked(&mut errands);
-    answer(&mut errands, &opening, reply(Reply::Opened(40)));
+    let opening = asked(&mut dispatcher);
+    answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
     let window = crate::client::retry::session::WINDOW;
-    let attempts: Vec<Attempt> = (0..window).map(|_| asked(&mut errands)).collect();
+    let attempts: Vec<Attempt> = (0..window).map(|_| asked(&mut dispatcher)).collect();
     // The process was stopped for a while. Then all answers come at once.
     for attempt in attempts {
         let of = (attempt.errand, attempt.server);
-        errands.heard(2 * PATIENCE, of, Ok(reply(Reply::Appended(1))));
+        dispatcher.heard(2 * PATIENCE, of, Ok(reply(Reply::Appended(1))));
     }
-    errands.wake(2 * PATIENCE);
-    let ended = std::iter::from_fn(|| errands.step());
+    dispatcher.wake(2 * PATIENCE);
+    let ended = std::iter::from_fn(|| dispatcher.step());
     let ended = ended.filter(|step| matches!(step, Step::Done(..)));
     assert_eq!(ended.count(), MANY);
 }

@@ -1,4 +1,4 @@
-//! One connection of a [`Carrier`](super::Carrier) to one server.
+//! One connection of a [`Multiplexer`](super::Multiplexer) to one server.
 //!
 //! Requests are held back until the handshake completes. So one that fails before then was
 //! certainly not executed.
@@ -12,19 +12,18 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use serde::de::DeserializeOwned;
 
-use super::Told;
-use crate::client::transport::{Answered, CallError};
+use crate::client::transport::{Answered, CallError, Completion};
 use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_hello};
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 use crate::wire::{codec, frame};
 
 /// The timeout for connecting and the handshake.
-const OPENING: Duration = Duration::from_millis(500);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The same with a login: a node delays its answer to a wrong password.
-const LOGGING_IN: Duration = Duration::from_secs(1);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection is closed if a request's time is up, the request has waited for at least this long,
 /// and the server has not sent a byte since the request was handed in. The server or the network to
@@ -41,9 +40,9 @@ pub(super) struct Link {
     server: usize,
     stream: TcpStream,
     /// The deadline of the handshake.
-    greets_by: Duration,
+    handshake_deadline: Duration,
     /// Whether the handshake has succeeded.
-    greeted: bool,
+    established: bool,
     /// The TLS session. It buffers requests until they are encrypted into `out`.
     session: Option<Session>,
     /// Encoded requests that wait for the handshake.
@@ -87,12 +86,12 @@ impl Link {
         let mut link = Link {
             server,
             stream: connect().map_err(|error: std::io::Error| error.kind().to_string())?,
-            greets_by: now
+            handshake_deadline: now
                 + match caller {
-                    Caller::User(_) => LOGGING_IN,
-                    _ => OPENING,
+                    Caller::User(_) => LOGIN_TIMEOUT,
+                    _ => HANDSHAKE_TIMEOUT,
                 },
-            greeted: false,
+            established: false,
             session,
             held: Vec::new(),
             out: Vec::new(),
@@ -149,20 +148,21 @@ impl Link {
         }
         self.last_id += 1;
         let id = self.last_id;
-        let out = match self.greeted {
-            true => self.queue(),
-            false => &mut self.held,
+        let out = if self.established {
+            self.queue()
+        } else {
+            &mut self.held
         };
         let was_empty = out.is_empty();
         frame::put(&Request::new(id, ask, known, timeout), out);
         let (sent, until) = (now, now + timeout);
         self.waiting.insert(id, Waiting { tag, sent, until });
-        Ok(self.greeted && was_empty)
+        Ok(self.established && was_empty)
     }
 
     /// Whether a request or the handshake is in flight.
     pub(super) fn is_busy(&self) -> bool {
-        !self.greeted || !self.waiting.is_empty()
+        !self.established || !self.waiting.is_empty()
     }
 
     /// Writes until the socket would block. The next writable event resumes it.
@@ -191,7 +191,7 @@ impl Link {
         scratch: &mut [u8],
         clock: Instant,
         cluster: &mut String,
-        told: &mut Vec<Told>,
+        completions: &mut Vec<Completion>,
     ) -> Result<(), String> {
         loop {
             match self.stream.read(scratch) {
@@ -202,11 +202,11 @@ impl Link {
                 Ok(count) => {
                     self.heard = clock.elapsed();
                     let opened = match &mut self.session {
-                        None => self.take(&scratch[..count], cluster, told),
+                        None => self.take(&scratch[..count], cluster, completions),
                         Some(session) => {
                             let mut plain = Vec::new();
                             let opened = session.open(&scratch[..count], &mut plain);
-                            opened.and_then(|_| self.take(&plain, cluster, told))
+                            opened.and_then(|_| self.take(&plain, cluster, completions))
                         }
                     };
                     if opened.is_err() {
@@ -232,15 +232,15 @@ impl Link {
         &mut self,
         bytes: &[u8],
         cluster: &mut String,
-        told: &mut Vec<Told>,
+        completions: &mut Vec<Completion>,
     ) -> Result<(), String> {
         if self.rest.is_empty() {
-            let used = self.frames(bytes, cluster, told)?;
+            let used = self.frames(bytes, cluster, completions)?;
             self.rest.extend_from_slice(&bytes[used..]);
         } else {
             let mut rest = std::mem::take(&mut self.rest);
             rest.extend_from_slice(bytes);
-            let used = self.frames(&rest, cluster, told)?;
+            let used = self.frames(&rest, cluster, completions)?;
             rest.drain(..used);
             self.rest = rest;
         }
@@ -252,19 +252,19 @@ impl Link {
         &mut self,
         bytes: &[u8],
         cluster: &mut String,
-        told: &mut Vec<Told>,
+        completions: &mut Vec<Completion>,
     ) -> Result<usize, String> {
         let mut used = 0;
         loop {
             let rest = &bytes[used..];
-            if !self.greeted {
+            if !self.established {
                 let welcome = next::<Welcome>(rest, MAX_HELLO);
                 let no_server = |why| format!("this is no server of this version: {why}");
                 let Some((welcome, len)) = welcome.map_err(no_server)? else {
                     return Ok(used);
                 };
                 used += len;
-                self.greet(welcome, cluster, told)?;
+                self.handshake(welcome, cluster, completions)?;
                 continue;
             }
             let Some((response, len)) = next(rest, frame::MAX_PAYLOAD)? else {
@@ -283,7 +283,7 @@ impl Link {
             }
             // A late answer to a request that timed out is dropped.
             if let Some(waiting) = self.waiting.remove(&id) {
-                told.push(Told {
+                completions.push(Completion {
                     tag: waiting.tag,
                     server: self.server,
                     at: self.heard,
@@ -293,17 +293,17 @@ impl Link {
         }
     }
 
-    fn greet(
+    fn handshake(
         &mut self,
         welcome: Welcome,
         ours: &mut String,
-        told: &mut Vec<Told>,
+        completions: &mut Vec<Completion>,
     ) -> Result<(), String> {
         if let Err(error) = welcome.validate(ours) {
             // A failed login is the answer to every request that was held back.
             if let HandshakeError::Denied(why) = &error {
                 let (server, at) = (self.server, self.heard);
-                told.extend(self.waiting.drain().map(|(_, waiting)| Told {
+                completions.extend(self.waiting.drain().map(|(_, waiting)| Completion {
                     tag: waiting.tag,
                     server,
                     at,
@@ -312,19 +312,23 @@ impl Link {
             }
             return Err(error.to_string());
         }
-        self.greeted = true;
+        self.established = true;
         let mut held = std::mem::take(&mut self.held);
         self.queue().append(&mut held);
         Ok(())
     }
 
     /// Fails the requests that timed out. Returns a reason if the connection must be closed.
-    pub(super) fn expire(&mut self, now: Duration, told: &mut Vec<Told>) -> Option<&'static str> {
-        if !self.greeted {
+    pub(super) fn expire(
+        &mut self,
+        now: Duration,
+        completions: &mut Vec<Completion>,
+    ) -> Option<&'static str> {
+        if !self.established {
             // A held request would still be sent after a late handshake. Closing the connection
             // guarantees that "not sent" stays true.
-            let late =
-                now >= self.greets_by || self.waiting.values().any(|waiting| now >= waiting.until);
+            let late = now >= self.handshake_deadline
+                || self.waiting.values().any(|waiting| now >= waiting.until);
             return late.then_some("connected, but the server does not greet");
         }
         let (heard, server) = (self.heard, self.server);
@@ -334,7 +338,7 @@ impl Link {
                 return true;
             }
             silent |= heard < waiting.sent && now.saturating_sub(waiting.sent) >= SILENCE;
-            told.push(Told {
+            completions.push(Completion {
                 tag: waiting.tag,
                 server,
                 at: now,
@@ -351,19 +355,20 @@ impl Link {
         registry: &Registry,
         why: &str,
         now: Duration,
-        told: &mut Vec<Told>,
+        completions: &mut Vec<Completion>,
     ) {
         // An error does not matter: closing the socket also removes it from the registry.
         let _ = registry.deregister(&mut self.stream);
         for (_, waiting) in self.waiting.drain() {
             let why = why.to_string();
-            told.push(Told {
+            completions.push(Completion {
                 tag: waiting.tag,
                 server: self.server,
                 at: now,
-                result: Err(match self.greeted {
-                    true => CallError::Lost(why),
-                    false => CallError::NotSent(why),
+                result: Err(if self.established {
+                    CallError::Lost(why)
+                } else {
+                    CallError::NotSent(why)
                 }),
             });
         }

@@ -2,11 +2,11 @@
 //! [`Tcp`](crate::client::Tcp).
 //!
 //! For hundreds of requests in flight, where a thread would cost more than its request. Requests
-//! queued between two calls of [`Carrier::wait`] leave in one write per connection.
+//! queued between two calls of [`Multiplexer::wait`] leave in one write per connection.
 //!
 //! Each *lane* has its own connection to each server, opened on demand and after errors.
 //!
-//! Every request yields exactly one [`Told`]. Retrying is up to the caller.
+//! Every request yields exactly one [`Completion`]. Retrying is up to the caller.
 
 mod link;
 mod timer;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token, Waker};
 
-use super::{Answered, CallError};
+use super::{CallError, Completion};
 use crate::raft::Index;
 use crate::tls::Credentials;
 use crate::wire::client::Ask;
@@ -38,7 +38,7 @@ const TIMER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
 
 /// Sends requests and receives their answers over non-blocking sockets.
-pub struct Carrier {
+pub struct Multiplexer {
     /// The origin of the clock.
     start: Instant,
     /// The required cluster name. If empty, the first handshake sets it.
@@ -58,11 +58,11 @@ pub struct Carrier {
     /// The indexes of the links that may have bytes to write.
     dirty: Vec<usize>,
     /// What the next [`wait`](Self::wait) returns.
-    told: Vec<Told>,
+    completions: Vec<Completion>,
     /// The buffer into which all links read, one link after the other.
     scratch: Vec<u8>,
     /// When timeouts were last checked.
-    looked: Duration,
+    last_expiry_check: Duration,
 }
 
 struct Resolved {
@@ -70,20 +70,7 @@ struct Resolved {
     address: SocketAddr,
 }
 
-/// The end of one request: its answer, or why there is none.
-#[derive(Debug)]
-pub struct Told {
-    /// The tag that was passed to [`Carrier::ask`].
-    pub tag: usize,
-    /// The index of the server that was asked.
-    pub server: usize,
-    /// When the answer arrived or the request failed, on the clock of [`Carrier::now`].
-    pub at: Duration,
-    /// The answer, or the reason why there is none.
-    pub result: Result<Answered, CallError>,
-}
-
-impl Carrier {
+impl Multiplexer {
     /// Creates a multiplexer that connects on demand. All servers must belong to `cluster` or, if
     /// it is empty, to the cluster of the first one that answers.
     ///
@@ -92,7 +79,7 @@ impl Carrier {
     pub fn new(lanes: usize, cluster: impl Into<String>) -> io::Result<Self> {
         let poll = Poll::new()?;
         let timer = Timer::new(poll.registry(), TIMER)?;
-        Ok(Carrier {
+        Ok(Multiplexer {
             start: Instant::now(),
             cluster: cluster.into(),
             tls: None,
@@ -104,9 +91,9 @@ impl Carrier {
             links: Vec::new(),
             addresses: Vec::new(),
             dirty: Vec::new(),
-            told: Vec::new(),
+            completions: Vec::new(),
             scratch: vec![0; READ],
-            looked: Duration::ZERO,
+            last_expiry_check: Duration::ZERO,
         })
     }
 
@@ -120,8 +107,8 @@ impl Carrier {
         tls: Option<Arc<Credentials>>,
     ) -> io::Result<Self> {
         let address = address.to_string();
-        let carrier = Self::new(1, cluster)?.speaking(tls);
-        Ok(carrier.calling_as(Caller::Node { address }))
+        let multiplexer = Self::new(1, cluster)?.speaking(tls);
+        Ok(multiplexer.calling_as(Caller::Node { address }))
     }
 
     /// Uses TLS if there are credentials.
@@ -166,7 +153,7 @@ impl Carrier {
         timeout: Duration,
     ) {
         let now = self.now();
-        self.forget_another(server, address);
+        self.close_if_reassigned(server, address);
         let place = server * self.lanes + lane % self.lanes;
         let sent = match self.open(place, server, address, now) {
             Ok(link) => link.ask(tag, (ask, known), now, timeout),
@@ -175,7 +162,7 @@ impl Carrier {
         match sent {
             Ok(true) => self.dirty.push(place),
             Ok(false) => {}
-            Err(why) => self.told.push(Told {
+            Err(why) => self.completions.push(Completion {
                 tag,
                 server,
                 at: now,
@@ -189,34 +176,35 @@ impl Carrier {
     ///
     /// # Errors
     /// If the operating system cannot wait for sockets. Trying again does not help.
-    pub fn wait(&mut self, until: Duration, told: &mut Vec<Told>) -> io::Result<()> {
+    pub fn wait(&mut self, until: Duration, completions: &mut Vec<Completion>) -> io::Result<()> {
         self.flush();
         let now = self.now();
         let is_busy = self.links.iter().flatten().any(|link| link.is_busy());
         // Nothing can time out while idle.
         let longest = if is_busy { TICK } else { Duration::MAX };
-        let patience = match self.told.is_empty() {
-            true => until.saturating_sub(now).min(longest),
-            false => Duration::ZERO,
+        let timeout = if self.completions.is_empty() {
+            until.saturating_sub(now).min(longest)
+        } else {
+            Duration::ZERO
         };
         // `poll` rounds its timeout to whole milliseconds. The timer ends the wait at the exact
         // time.
-        if !patience.is_zero() && patience < TICK {
+        if !timeout.is_zero() && timeout < TICK {
             self.timer.arm(now, until)?;
         }
-        match self.poll.poll(&mut self.events, Some(patience)) {
+        match self.poll.poll(&mut self.events, Some(timeout)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             Err(_) => self.events.clear(),
             Ok(()) => {}
         }
         self.handle_events();
         let now = self.now();
-        if now.saturating_sub(self.looked) >= TICK {
-            self.looked = now;
+        if now.saturating_sub(self.last_expiry_check) >= TICK {
+            self.last_expiry_check = now;
             self.expire(now);
         }
-        told.clear();
-        std::mem::swap(told, &mut self.told);
+        completions.clear();
+        std::mem::swap(completions, &mut self.completions);
         Ok(())
     }
 
@@ -251,7 +239,7 @@ impl Carrier {
     }
 
     /// Closes the connections of a server index that has been reused for another address.
-    fn forget_another(&mut self, server: usize, address: &str) {
+    fn close_if_reassigned(&mut self, server: usize, address: &str) {
         let slot = self.addresses.get_mut(server);
         if slot.is_none_or(|slot| slot.take_if(|known| known.name != address).is_none()) {
             return;
@@ -311,8 +299,14 @@ impl Carrier {
             let mut result = Ok(());
             let is_ended = event.is_read_closed();
             if event.is_readable() || is_ended {
-                let (cluster, told) = (&mut self.cluster, &mut self.told);
-                result = link.read(is_ended, &mut self.scratch, self.start, cluster, told);
+                let (cluster, completions) = (&mut self.cluster, &mut self.completions);
+                result = link.read(
+                    is_ended,
+                    &mut self.scratch,
+                    self.start,
+                    cluster,
+                    completions,
+                );
             }
             match result.and_then(|()| link.flush()) {
                 Ok(()) => {}
@@ -326,7 +320,7 @@ impl Carrier {
     fn expire(&mut self, now: Duration) {
         for place in 0..self.links.len() {
             let link = self.links[place].as_deref_mut();
-            if let Some(why) = link.and_then(|link| link.expire(now, &mut self.told)) {
+            if let Some(why) = link.and_then(|link| link.expire(now, &mut self.completions)) {
                 self.close(place, why);
             }
         }
@@ -338,7 +332,7 @@ impl Carrier {
                 self.poll.registry(),
                 why,
                 self.start.elapsed(),
-                &mut self.told,
+                &mut self.completions,
             );
         }
     }

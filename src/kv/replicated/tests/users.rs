@@ -4,7 +4,7 @@ use super::transactions::{copy, rename};
 use super::*;
 use crate::kv::{Condition, Life, Step, Transaction, Watch};
 use crate::machine::Events;
-use crate::users::{By, Change, Grant, LOG_IN, Right, UserId};
+use crate::users::{Change, Grant, LOG_IN, Principal, Right, UserId};
 
 /// A replica with an administrator, and with "ann", who may write what begins with `a/`.
 struct Guarded {
@@ -35,45 +35,48 @@ impl Guarded {
             ann: 0,
             seq: 0,
         };
-        let session = guarded.open(By::User(admin));
+        let session = guarded.open(Principal::User(admin));
         let add = Op::ChangeUsers(Change::Add {
             name: "ann".into(),
             password: String::new(),
             grants: vec![grant(Right::Write, "a/")],
         });
-        assert_eq!(guarded.execute(By::User(admin), session, add), Reply::Done);
+        assert_eq!(
+            guarded.execute(Principal::User(admin), session, add),
+            Reply::Done
+        );
         guarded.ann = guarded.replica.at.index;
         guarded
     }
 
-    fn apply(&mut self, by: By, command: &Command) -> Reply {
+    fn apply(&mut self, by: Principal, command: &Command) -> Reply {
         self.replica.at.index += 1;
-        let bytes = by.sign(&command.to_bytes());
+        let bytes = by.with_header(&command.to_bytes());
         assert_eq!(self.replica.kv.gate()(&bytes), Ok(()));
         self.replica.kv.apply(self.replica.at, &bytes)
     }
 
-    fn open(&mut self, by: By) -> u64 {
+    fn open(&mut self, by: Principal) -> u64 {
         match self.apply(by, &Command::OpenSession) {
             Reply::Opened(session) => session,
             other => panic!("a session must open: {other:?}"),
         }
     }
 
-    fn execute(&mut self, by: By, session: u64, op: Op) -> Reply {
+    fn execute(&mut self, by: Principal, session: u64, op: Op) -> Reply {
         self.seq += 1;
         self.apply(by, &numbered(session, self.seq, self.seq, op))
     }
 
     /// The reply to an operation in a session of the user's own.
     fn by(&mut self, user: UserId, op: Op) -> Reply {
-        let by = By::User(user);
+        let by = Principal::User(user);
         let session = self.open(by);
         self.execute(by, session, op)
     }
 
-    fn query(&self, by: By, query: &Query) -> Reply {
-        self.replica.kv.query(0, &by.sign(&query.to_bytes()))
+    fn query(&self, by: Principal, query: &Query) -> Reply {
+        self.replica.kv.query(0, &by.with_header(&query.to_bytes()))
     }
 }
 
@@ -106,13 +109,16 @@ fn is_denied(reply: &Reply) -> bool {
 #[test]
 fn who_has_not_logged_in_gets_nothing_done_as_soon_as_there_is_a_user() {
     let mut guarded = Guarded::new();
-    let session = guarded.open(By::Nobody);
+    let session = guarded.open(Principal::Nobody);
     let denied = Reply::Denied(LOG_IN.into());
-    assert_eq!(guarded.execute(By::Nobody, session, put("k")), denied);
-    let size = guarded.query(By::Nobody, &Query::Size);
+    assert_eq!(
+        guarded.execute(Principal::Nobody, session, put("k")),
+        denied
+    );
+    let size = guarded.query(Principal::Nobody, &Query::Size);
     assert_eq!(size, denied);
     assert_eq!(
-        guarded.query(By::Nobody, &Query::Get { key: "k".into() }),
+        guarded.query(Principal::Nobody, &Query::Get { key: "k".into() }),
         denied
     );
 }
@@ -159,7 +165,7 @@ fn each_operation_and_each_question_needs_its_right() {
     let swept = guarded.by(ann, transaction([range("a0")]));
     assert!(matches!(swept, Reply::Transacted(_)), "{swept:?}");
 
-    let by = By::User(ann);
+    let by = Principal::User(ann);
     let scan = |start: &str, end: Option<&str>| {
         let end = end.map(|end| Bytes::copy_from_slice(end.as_bytes()));
         Query::Scan(Scan::range(start.to_string(), end))
@@ -178,7 +184,7 @@ fn each_operation_and_each_question_needs_its_right() {
 #[test]
 fn nobody_uses_the_session_of_another_user() {
     let mut guarded = Guarded::new();
-    let (admin, ann) = (By::User(guarded.admin), By::User(guarded.ann));
+    let (admin, ann) = (Principal::User(guarded.admin), Principal::User(guarded.ann));
     let session = guarded.open(admin);
     let read = numbered(
         session,
@@ -199,7 +205,10 @@ fn nobody_uses_the_session_of_another_user() {
         },
     ] {
         assert_eq!(guarded.apply(ann, &command), gone);
-        assert_eq!(guarded.apply(By::NodeFor(guarded.ann), &command), gone);
+        assert_eq!(
+            guarded.apply(Principal::NodeFor(guarded.ann), &command),
+            gone
+        );
     }
     assert_eq!(
         guarded.apply(admin, &read),
@@ -211,8 +220,11 @@ fn nobody_uses_the_session_of_another_user() {
 #[test]
 fn a_node_asks_for_many_users_in_its_own_session_with_the_rights_of_each() {
     let mut guarded = Guarded::new();
-    let session = guarded.open(By::Nobody);
-    let (admin, ann) = (By::NodeFor(guarded.admin), By::NodeFor(guarded.ann));
+    let session = guarded.open(Principal::Nobody);
+    let (admin, ann) = (
+        Principal::NodeFor(guarded.admin),
+        Principal::NodeFor(guarded.ann),
+    );
     assert_eq!(guarded.execute(admin, session, put("b")), Reply::Done);
     assert!(is_denied(&guarded.execute(ann, session, put("b"))));
     assert_eq!(guarded.execute(ann, session, put("a/1")), Reply::Done);
@@ -221,7 +233,7 @@ fn a_node_asks_for_many_users_in_its_own_session_with_the_rights_of_each() {
 #[test]
 fn a_right_that_is_taken_away_is_gone_with_the_next_command() {
     let mut guarded = Guarded::new();
-    let ann = By::User(guarded.ann);
+    let ann = Principal::User(guarded.ann);
     let session = guarded.open(ann);
     let write = numbered(session, 1, 1, put("a/1"));
     assert_eq!(guarded.apply(ann, &write), Reply::Done);
@@ -276,7 +288,7 @@ fn nobody_uses_the_lease_of_another_user() {
             let reply = guarded.by(guarded.ann, transaction([step.clone()]));
             assert_eq!(reply, denied, "{step:?}");
         }
-        assert_eq!(guarded.query(By::User(guarded.ann), &keys), denied);
+        assert_eq!(guarded.query(Principal::User(guarded.ann), &keys), denied);
     }
     let renewed = guarded.by(guarded.admin, transaction([Step::Renew { lease }]));
     assert!(matches!(renewed, Reply::Transacted(_)), "{renewed:?}");
@@ -311,16 +323,16 @@ fn users_are_told_without_their_passwords_and_to_others_than_administrators_alon
     };
     let (admin, ann) = (("admin", "set"), ("ann", ""));
     let named = |(name, password): (&str, &str)| (name.to_string(), password.to_string());
-    let all: Vec<_> = told(By::User(guarded.admin));
+    let all: Vec<_> = told(Principal::User(guarded.admin));
     assert_eq!(all, [named(admin), named(ann)]);
-    let own: Vec<_> = told(By::User(guarded.ann));
+    let own: Vec<_> = told(Principal::User(guarded.ann));
     assert_eq!(own, [named(ann)]);
 }
 
 #[test]
 fn a_snapshot_keeps_the_users_and_whose_each_session_is() {
     let mut guarded = Guarded::new();
-    let ann = By::User(guarded.ann);
+    let ann = Principal::User(guarded.ann);
     let session = guarded.open(ann);
     let written = super::snapshots::written(&guarded.replica.kv);
     assert_eq!(written[8], 3);
@@ -328,7 +340,7 @@ fn a_snapshot_keeps_the_users_and_whose_each_session_is() {
     assert_eq!(restored.digest(), guarded.replica.kv.digest());
     guarded.replica.kv = restored;
     let read = numbered(session, 1, 1, Op::Get { key: "a/1".into() });
-    let admin = By::User(guarded.admin);
+    let admin = Principal::User(guarded.admin);
     assert_eq!(guarded.apply(admin, &read), Reply::NoSession(session));
     assert_eq!(guarded.apply(ann, &read), Reply::Value(None));
     for len in 20..written.len() {

@@ -11,7 +11,7 @@ use crate::kv::{
     Step, Test, Transacted, Transaction, Values, Versioned, Watch,
 };
 use crate::machine::Events;
-use crate::users::By;
+use crate::users::Principal;
 
 /// A replica at cluster version 2 with a session, in which it executes one operation after the
 /// other.
@@ -86,7 +86,7 @@ impl Store {
             self.replica
                 .kv
                 .events()
-                .nothing(&(By::Nobody, watch.clone()))
+                .nothing(&(Principal::Nobody, watch.clone()))
         }) {
             Reply::Changes(Changes { changes, .. }) => changes,
             other => panic!("there must be changes: {other:?}"),
@@ -490,7 +490,10 @@ fn before_level_2_nothing_of_it_is_answered_and_snapshots_are_as_0_1_0_reads_the
     assert_eq!(replica.kv.query(0, &query), Reply::NotYet);
     let watch = Watch::key("k", 1);
     assert_eq!(
-        replica.kv.events().answer(&(By::Nobody, watch), None),
+        replica
+            .kv
+            .events()
+            .answer(&(Principal::Nobody, watch), None),
         Some(Reply::NotYet)
     );
     assert_eq!(super::snapshots::written(&replica.kv)[8], 1);
