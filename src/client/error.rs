@@ -160,7 +160,7 @@ pub enum Kind {
 }
 
 impl Error {
-    pub(super) fn bad_answer(answer: &dyn fmt::Debug, to: &str) -> Self {
+    pub(crate) fn bad_answer(answer: &dyn fmt::Debug, to: &str) -> Self {
         Error::BadAnswer(format!("{} to {to}", shortened(answer)))
     }
 

@@ -13,7 +13,7 @@ use super::error::{EndpointError, Error};
 use super::options::{Options, Stats};
 use super::retry::call::{AttemptOutcome, Call, Idempotency, Next};
 use super::retry::routes::Routes;
-use super::retry::session::{Issue, Session, Ticket};
+use super::retry::session::{PoolTicket, SessionPool};
 use super::transport::{Stop, Transport};
 use crate::kv::{Command, Maintenance, Op, Reply, Revision, SessionId};
 use crate::wire::client::Ask;
@@ -43,10 +43,7 @@ pub(crate) struct ClerkInner {
 pub(super) struct State {
     pub(super) routes: Routes,
     pub(super) stats: Stats,
-    session: Session,
-    /// Whether a thread is opening a session. Other threads that need a session wait for that
-    /// thread: otherwise each of them would open a session.
-    opening: bool,
+    sessions: SessionPool,
     /// The failures of the last try to open a session, for the errors of threads that waited on it.
     open_failures: Vec<EndpointError>,
 }
@@ -59,8 +56,7 @@ impl ClerkInner {
             state: Mutex::new(State {
                 routes,
                 stats: Stats::default(),
-                session: Session::new(),
-                opening: false,
+                sessions: SessionPool::new(1),
                 open_failures: Vec::new(),
             }),
             start: Instant::now(),
@@ -123,29 +119,17 @@ impl ClerkInner {
 
     /// As [`execute`](Self::execute), with a deadline of its own.
     pub(super) fn execute_within(&self, op: &Op, within: Duration) -> Result<Reply, Error> {
-        // A get changes nothing, so it is never in doubt.
-        let idempotency = match op {
-            Op::Get { .. } => Idempotency::Harmless,
-            Op::Put { .. }
-            | Op::Append { .. }
-            | Op::Delete { .. }
-            | Op::Cas { .. }
-            | Op::Transact(_)
-            | Op::ChangeUsers(_) => Idempotency::Once,
-        };
         let stop = self.stop();
-        let mut call = self.begin_within(idempotency, within);
+        let mut call = self.begin_within(Idempotency::of(op), within);
         loop {
-            let ticket = self.ticket(&call, &stop)?;
-            // However this pass of the loop ends, nobody waits for the answer to this sequence
-            // number afterwards, so settle it then.
-            let _settle = Settle(self, ticket);
+            let issued = self.ticket(&call, &stop)?;
+            let _settle = Settle(self, issued);
             // Encode the command once: every attempt must send the same bytes under this number.
-            let command = ticket.command(op.clone());
+            let command = issued.ticket.command(op.clone());
             check_len(command.len())?;
             match self.run(&mut call, &Ask::Submit(command), &stop)? {
                 AttemptOutcome::Reply(reply) => return Ok(reply),
-                AttemptOutcome::Reopen => self.state.lock().session.gone(ticket.session),
+                AttemptOutcome::Reopen => self.state.lock().sessions.expired(&issued),
                 other => return Err(Error::bad_answer(&other, "a command")),
             }
         }
@@ -156,7 +140,9 @@ impl ClerkInner {
     pub(super) fn close(&self) {
         let (address, known, session) = {
             let state = self.state.lock();
-            let (Some(session), Some(leader)) = (state.session.id(), state.routes.leader()) else {
+            let (Some(session), Some(leader)) =
+                (state.sessions.ids().next(), state.routes.leader())
+            else {
                 return;
             };
             let address = state.routes.address(leader).to_string();
@@ -220,9 +206,7 @@ impl ClerkInner {
                 }
                 Next::End(error) => return Err(error),
             };
-            state.stats.attempts += 1;
-            state.stats.retries += u64::from(call.attempts() > 1);
-            state.stats.repeats_in_doubt += u64::from(call.in_doubt());
+            state.stats.record_attempt(call);
             let address = state.routes.address(server).to_string();
             let known = state.routes.known();
             drop(state);
@@ -239,40 +223,37 @@ impl ClerkInner {
     /// Takes a sequence number for an operation. If no session is open, this thread opens one, or
     /// waits for the thread that is opening one. If the window is full, this thread waits until an
     /// operation is settled.
-    fn ticket(&self, call: &Call, stop: &Stop) -> Result<Ticket, Error> {
+    fn ticket(&self, call: &Call, stop: &Stop) -> Result<PoolTicket, Error> {
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {
                 let maybe_executed = call.in_doubt();
                 return Err(Error::Cancelled { maybe_executed });
             }
-            let left = call.deadline().saturating_sub(self.now());
-            match state.session.issue() {
-                Issue::Ticket(ticket) => return Ok(ticket),
-                _ if left.is_zero() => return Err(self.not_admitted(&state)),
-                Issue::NoSession if !state.opening => {
-                    state.opening = true;
-                    drop(state);
-                    let opened = self.open(left, stop);
-                    state = self.state.lock();
-                    state.opening = false;
-                    self.session_moved.notify_all();
-                    state.session.opened(opened?);
-                    state.stats.sessions += 1;
-                }
-                Issue::NoSession | Issue::Full => {
-                    self.session_moved.wait_for(&mut state, left);
-                }
+            if let Some(issued) = state.sessions.issue() {
+                return Ok(issued);
             }
+            let left = call.deadline().saturating_sub(self.now());
+            if left.is_zero() {
+                return Err(self.not_admitted(&state));
+            }
+            let Some(ask) = state.sessions.begin_open() else {
+                self.session_moved.wait_for(&mut state, left);
+                continue;
+            };
+            drop(state);
+            let opened = self.open(&ask, left, stop);
+            state = self.state.lock();
+            state.sessions.end_open(opened.as_ref().ok().copied());
+            self.session_moved.notify_all();
+            opened?;
+            state.stats.sessions += 1;
         }
     }
 
-    /// Opens a session through the log. Repeating the request is harmless: a second copy opens
-    /// another session, which nobody uses, so that it expires.
-    fn open(&self, within: Duration, stop: &Stop) -> Result<SessionId, Error> {
+    fn open(&self, ask: &Ask, within: Duration, stop: &Stop) -> Result<SessionId, Error> {
         let mut call = self.begin_within(Idempotency::Harmless, within);
-        let ask = Ask::Submit(codec::to_bytes(&Command::OpenSession));
-        let heard = self.run(&mut call, &ask, stop);
+        let heard = self.run(&mut call, ask, stop);
         let mut state = self.state.lock();
         state.open_failures = call.last_words(&state.routes);
         match heard? {
@@ -286,7 +267,7 @@ impl ClerkInner {
     /// success to open one.
     fn not_admitted(&self, state: &State) -> Error {
         let waited = self.options.deadline;
-        match state.session.id() {
+        match state.sessions.ids().next() {
             Some(_) => Error::Refused {
                 asked: Vec::new(),
                 waited,
@@ -301,12 +282,12 @@ impl ClerkInner {
 
 /// Settles an operation when this guard is dropped, that is on every way out of its call. If a
 /// number were never settled, the session's bound could never rise above it.
-struct Settle<'a>(&'a ClerkInner, Ticket);
+struct Settle<'a>(&'a ClerkInner, PoolTicket);
 
 impl Drop for Settle<'_> {
     fn drop(&mut self) {
         let Settle(shared, ticket) = self;
-        shared.state.lock().session.settle(ticket);
+        shared.state.lock().sessions.settle(ticket);
         shared.session_moved.notify_all();
     }
 }

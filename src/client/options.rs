@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::retry::call::Call;
 use crate::tls::Credentials;
 use crate::wire::handshake::Login;
 
@@ -73,4 +74,12 @@ pub struct Stats {
     pub leader_changes: u64,
     /// How many sessions this Clerk has opened.
     pub sessions: u64,
+}
+
+impl Stats {
+    pub(super) fn record_attempt(&mut self, call: &Call) {
+        self.attempts += 1;
+        self.retries += u64::from(call.attempts() > 1);
+        self.repeats_in_doubt += u64::from(call.in_doubt());
+    }
 }

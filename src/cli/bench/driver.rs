@@ -1,12 +1,12 @@
-//! The loop that begins requests in free slots: in closed loop as soon as a slot is free, in open
-//! loop at the time when a request is due.
+//! The interface between the phases of a benchmark and its load generators.
 
-use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use super::clients::{Clients, Counts, Done, Work};
+use super::load::Kind;
+use crate::client::{Error, Stats};
+use crate::kv::Op;
 
 /// The longest time between two calls of [`Phase::tick`].
 pub const TICK: Duration = Duration::from_millis(50);
@@ -33,7 +33,7 @@ pub trait Phase: Send {
     fn done(&mut self, done: Done);
     /// Tells the phase the current time and the counters of all clients, about 20 times a second or
     /// more often.
-    fn tick(&mut self, now: Duration, counts: Counts);
+    fn tick(&mut self, now: Duration, counts: Stats);
 }
 
 /// A load generator: clients on one event loop, or with a thread each.
@@ -43,7 +43,7 @@ pub trait Generator {
     /// How many clients there are.
     fn count(&self) -> usize;
     /// The counters of all clients together, from the beginning of the run.
-    fn counts(&self) -> Counts;
+    fn counts(&self) -> Stats;
     /// The addresses of all known servers: those that the user named, and those that the clients
     /// learned from answers.
     fn servers(&self) -> Vec<String>;
@@ -56,48 +56,31 @@ pub trait Generator {
     fn drive(&mut self, phase: &mut dyn Phase, stop: &AtomicBool) -> io::Result<bool>;
 }
 
-/// [`Generator::drive`] for clients that share this thread.
-///
-/// # Errors
-/// If the operating system cannot wait for sockets.
-pub fn drive(clients: &mut Clients, phase: &mut dyn Phase, stop: &AtomicBool) -> io::Result<bool> {
-    // Take the slot that was free for the longest time, so that in open loop all clients get the
-    // same number of requests.
-    let mut free: VecDeque<usize> = clients.slots().collect();
-    let (mut busy, mut over) = (0_usize, false);
-    let mut stopped: Option<Duration> = None;
-    let mut done = Vec::new();
-    loop {
-        let now = clients.now();
-        let mut until = now + TICK;
-        phase.tick(now, clients.counts());
-        if stopped.is_none() && stop.load(Ordering::Relaxed) {
-            stopped = Some(now);
-            over = true;
-        }
-        while !over && let Some(slot) = free.front().copied() {
-            match phase.pull(slot, now) {
-                Pull::Begin(work, intended) => {
-                    free.pop_front();
-                    busy += 1;
-                    clients.begin(slot, work, intended, now);
-                }
-                Pull::Later(time) => {
-                    until = until.min(time);
-                    break;
-                }
-                Pull::Never => over = true,
-            }
-        }
-        let grace_is_over = stopped.is_some_and(|since| now - since >= GRACE_PERIOD);
-        if over && (busy == 0 || grace_is_over) {
-            return Ok(stopped.is_none());
-        }
-        clients.wait(until, &mut done)?;
-        for done in done.drain(..) {
-            busy -= 1;
-            free.push_back(done.slot);
-            phase.done(done);
-        }
-    }
+/// What one slot of a client is given to do: open the session, close it, or execute a request.
+#[derive(Debug)]
+pub enum Work {
+    /// Open the client's session.
+    Open,
+    /// Close the client's session.
+    Close,
+    /// Execute this request, with as many attempts as it takes. A get is a read, without an entry
+    /// in the log.
+    Ask(Kind, Op),
+}
+
+/// The end of the work that a slot was given: for which client, when, and with which result.
+#[derive(Debug)]
+pub struct Done {
+    /// The slot that did the work. It can be given other work now.
+    pub slot: usize,
+    /// The number of the client that the slot belongs to.
+    pub client: usize,
+    /// The kind of the request; `None` if the work was to open or close a session.
+    pub kind: Option<Kind>,
+    /// When the work was due. Its latency counts from this time.
+    pub intended: Duration,
+    /// When the work of the slot ended.
+    pub at: Duration,
+    /// `Ok` if the slot's work succeeded, else why it failed.
+    pub result: Result<(), Error>,
 }

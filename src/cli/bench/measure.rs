@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::clients::Done;
+use super::driver::Done;
 use super::load::Kind;
 use crate::client::{Error, Kind as ErrorKind};
 

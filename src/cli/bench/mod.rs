@@ -2,7 +2,7 @@
 //!
 //! - [`args`] validates the options, and `run` goes through the phases.
 //! - `load` draws requests from a seed.
-//! - `driver` runs all `clients` on one event loop; `threads` gives each a blocking Clerk instead.
+//! - `clients` runs all clients on one event loop; `threads` gives each a blocking Clerk instead.
 //! - `measure` records latencies for the `report` and the `chart`.
 //!
 //! The generator may share CPUs with the nodes, so it defaults to one thread and allocates little.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::super::session::exit;
-use super::clients::Counts;
 use super::load::Kind;
 use super::measure::{Gap, Latencies, Measure};
+use crate::client::Stats;
 
 /// The percentiles in the report, with their names.
 const QUANTILES: [(&str, f64); 4] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999)];
@@ -23,7 +23,7 @@ pub struct Report {
     /// The latencies, gaps and errors that were measured.
     pub measure: Measure,
     /// The counters of the clients during the measurement.
-    pub counts: Counts,
+    pub counts: Stats,
     /// The CPU time that kvcli took during the measurement.
     pub cpu: Duration,
     /// In open loop, how many requests were due and were never sent, because no client was free.
@@ -115,12 +115,13 @@ impl Report {
             gap(client),
             gap(all)
         )?;
-        let Counts {
+        let Stats {
             attempts,
             retries,
             repeats_in_doubt,
             sessions,
             leader_changes,
+            ..
         } = self.counts;
         writeln!(
             out,

@@ -14,14 +14,14 @@ use super::super::command::Format;
 use super::super::session::exit;
 use super::args::Args;
 use super::chart;
-use super::clients::{Clients, Counts, Done, Work};
-use super::driver::{Generator, Phase, Pull};
+use super::clients::Clients;
+use super::driver::{Done, Generator, Phase, Pull, Work};
 use super::load::{Kind, Load, Mix};
 use super::measure::Measure;
 use super::progress::Progress;
 use super::report::Report;
 use super::threads::Threads;
-use crate::client::{Error, Options};
+use crate::client::{Error, Options, Stats};
 
 /// The load with which the keys are put before the measurement (--prefill): how many clients, how
 /// many requests in flight for each client, and how many connections to each server.
@@ -213,8 +213,9 @@ fn measured(
     })
 }
 
-fn since(now: Counts, before: Counts) -> Counts {
-    Counts {
+fn since(now: Stats, before: Stats) -> Stats {
+    Stats {
+        calls: now.calls - before.calls,
         attempts: now.attempts - before.attempts,
         retries: now.retries - before.retries,
         repeats_in_doubt: now.repeats_in_doubt - before.repeats_in_doubt,
@@ -291,7 +292,7 @@ impl Phase for Each {
         self.failed = self.failed.take().or(done.result.err());
     }
 
-    fn tick(&mut self, _: Duration, _: Counts) {}
+    fn tick(&mut self, _: Duration, _: Stats) {}
 }
 
 /// The phase of a benchmark that puts each key once before the measurement.
@@ -317,7 +318,7 @@ impl Phase for Fill {
         self.failed = self.failed.take().or(done.result.err());
     }
 
-    fn tick(&mut self, now: Duration, _: Counts) {
+    fn tick(&mut self, now: Duration, _: Stats) {
         self.progress.show(now, self.filled, self.filled);
     }
 }
@@ -339,7 +340,7 @@ struct Run {
     measured: u64,
     /// The clients' counters and the CPU time at the start of the measurement, to be subtracted
     /// from those at the end.
-    before: Option<(Counts, Duration)>,
+    before: Option<(Stats, Duration)>,
 }
 
 impl Run {
@@ -382,7 +383,7 @@ impl Phase for Run {
         self.measure.done(&done);
     }
 
-    fn tick(&mut self, now: Duration, counts: Counts) {
+    fn tick(&mut self, now: Duration, counts: Stats) {
         if self.before.is_none() && now >= self.start {
             self.before = Some((counts, cpu_time()));
         }

@@ -11,10 +11,9 @@ use bytes::Bytes;
 use crossbeam::channel::{RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 
-use super::clients::{Counts, Done, Work};
-use super::driver::{GRACE_PERIOD, Generator, Phase, Pull, TICK};
+use super::driver::{Done, GRACE_PERIOD, Generator, Phase, Pull, TICK, Work};
 use super::load::Kind;
-use crate::client::{Clerk, Error, Options};
+use crate::client::{Clerk, Error, Options, Stats};
 use crate::kv::Op;
 
 /// All clients of a run. Dropping them closes their sessions.
@@ -114,9 +113,10 @@ impl Generator for Threads {
         self.clerks.len()
     }
 
-    fn counts(&self) -> Counts {
-        let mut sum = Counts::default();
+    fn counts(&self) -> Stats {
+        let mut sum = Stats::default();
         for stats in self.clerks.iter().map(Clerk::stats) {
+            sum.calls += stats.calls;
             sum.attempts += stats.attempts;
             sum.retries += stats.retries;
             sum.repeats_in_doubt += stats.repeats_in_doubt;

@@ -32,7 +32,7 @@ use std::time::Duration;
 use super::routes::{ClusterIdMismatch, Routes};
 use crate::client::error::{AttemptError, EndpointError, Error, denied};
 use crate::client::transport::{Answered, CallError};
-use crate::kv::Reply;
+use crate::kv::{Op, Reply};
 use crate::raft::Index;
 use crate::wire::client::{Answer, NotLeader};
 use crate::wire::codec;
@@ -53,6 +53,16 @@ pub enum Idempotency {
     /// A second execution would act again, as for a leadership transfer. So the call ends as soon
     /// as it is in doubt.
     Single,
+}
+
+impl Idempotency {
+    /// Classifies an operation in a session. A get changes nothing, so it is never in doubt.
+    pub(crate) fn of(op: &Op) -> Self {
+        match op {
+            Op::Get { .. } => Self::Harmless,
+            _ => Self::Once,
+        }
+    }
 }
 
 /// The next step of a call, which [`Call::next`] decides: ask a server, pause, or end.

@@ -1,12 +1,7 @@
-//! Many requests at a time for others, each carried out once over any change of leader. Pure.
+//! Drives many calls at once for an event loop, executing each write exactly once. Pure.
 //!
-//! An *errand* is one request with what is to become of its answer. [`Dispatcher`] keeps the
-//! [`Call`] of each errand and says what to do next as a [`Step`]: ask a server, or hand the answer
-//! over. The caller carries the steps out, and brings back what came of them.
-//!
-//! Writes are numbered in sessions that all errands share. A session admits as many writes at a
-//! time as its window; if all windows are full, another session is opened. A number belongs to one
-//! write for good, so a write that is repeated is recognised, whichever server leads by then.
+//! The caller begins requests, carries out each [`Step`], and reports the results of attempts.
+//! Writes share a [`SessionPool`], and keep their sequence numbers across retries and leaders.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -16,88 +11,99 @@ use bytes::Bytes;
 
 use super::call::{AttemptOutcome, Call, Idempotency, Next};
 use super::routes::Routes;
-use super::session::{Issue, Session, Ticket};
+use super::session::{PoolTicket, SessionPool};
 use crate::client::error::{Error, Kind};
+use crate::client::options::Stats;
 use crate::client::transport::{Answered, CallError};
-use crate::kv::{Command, Op, Query, Reply, SessionId};
+use crate::kv::{Op, Query, Reply, SessionId};
 use crate::raft::Index;
 use crate::users::Principal;
 use crate::wire::client::Ask;
 
-/// How many sessions there are at most. So many windows are full only if something is wrong with
-/// the cluster; then errands wait.
+/// This many windows fill up only if the cluster is in trouble. Further writes then wait.
 const MAX_SESSIONS: usize = 64;
 
-/// What an errand is to do.
+/// What a request does.
 #[derive(Clone, Debug)]
 pub enum RequestKind {
-    /// Executes an operation, once.
+    /// Executes an operation exactly once.
     Write(Op),
-    /// Answers a question.
+    /// Runs a query.
     Read(Query),
-    /// Has a command of the caller's own making executed, which does no harm if it is repeated:
-    /// the caller has numbered it itself.
+    /// Submits a command that the caller has numbered in a session of its own.
     Submit(Bytes),
 }
 
-/// What the caller of [`Dispatcher::step`] is to do next.
+/// What the caller of [`Dispatcher::step`] must do next.
 #[derive(Debug)]
 pub enum Step<T> {
-    /// Ask a server, and bring what comes of it to [`Dispatcher::heard`].
+    /// Send this attempt, and report its result to [`Dispatcher::heard`].
     Ask(Attempt),
-    /// The errand has ended with this result.
+    /// A request has ended.
     Done(T, Result<Reply, Error>),
 }
 
-/// One attempt of an errand: a request for one server.
+/// One attempt of a request, at one server.
 #[derive(Clone, Debug)]
 pub struct Attempt {
-    /// Which errand it is.
+    /// The request's id.
     pub errand: usize,
     /// The server's index in [`Dispatcher::routes`].
     pub server: usize,
     /// The server's address.
     pub address: String,
-    /// What to ask.
+    /// What to send.
     pub ask: Ask,
-    /// The index of the newest member list that is known.
+    /// The index of the client's member list.
     pub known: Index,
-    /// How long to wait for the answer at most.
+    /// How long to wait for the answer.
     pub timeout: Duration,
 }
 
-/// The requests that are in flight. `T` is what the caller needs to hand an answer over.
-///
-/// All times are counted from the same moment, which the caller chooses.
+/// The requests in flight. `T` is the caller's context, which comes back with the result. All times
+/// count from an origin that the caller chooses.
 pub struct Dispatcher<T> {
     routes: Routes,
-    /// How long an errand may take, and how long a server may take to answer.
-    patience: (Duration, Duration),
-    sessions: Vec<Session>,
-    /// The errands in flight, by their numbers. No number is used twice.
-    in_flight: BTreeMap<usize, Errand<T>>,
-    last: usize,
-    /// Writes that wait for a number in a session, the oldest first.
-    unnumbered: VecDeque<usize>,
-    /// The errand that is opening a session.
-    opens: Option<usize>,
-    /// When errands go on that pause, and when those end that wait for a number without success.
-    pauses: BinaryHeap<Reverse<(Duration, usize)>>,
+    timeout: Duration,
+    attempt_timeout: Duration,
+    /// One, except in the benchmark.
+    clients: Vec<ClientState>,
+    /// By id. Ids are never reused. Boxed, because the map shifts its values on each removal.
+    in_flight: BTreeMap<usize, Box<Pending<T>>>,
+    last_id: usize,
+    /// The ends of backoffs, and the deadlines of writes that wait for a sequence number.
+    timers: BinaryHeap<Reverse<(Duration, usize)>>,
     steps: VecDeque<Step<T>>,
+    stats: Stats,
 }
 
-struct Errand<T> {
+struct ClientState {
+    sessions: SessionPool,
+    /// The writes that wait for a sequence number, oldest first.
+    unnumbered: VecDeque<usize>,
+    /// The id of the latest request to open a session; 0 before the first.
+    opener: usize,
+}
+
+impl ClientState {
+    fn new(max_sessions: usize) -> Self {
+        Self {
+            sessions: SessionPool::new(max_sessions),
+            unnumbered: VecDeque::new(),
+            opener: 0,
+        }
+    }
+}
+
+struct Pending<T> {
+    client: usize,
     call: Call,
     work: Work,
-    /// For whom it is.
-    by: Principal,
     waits: Waits,
-    /// `None` for the errand that opens a session, which nobody waits for.
-    then: Option<T>,
+    /// `None` if the dispatcher made the request itself, to open a session.
+    context: Option<T>,
 }
 
-/// What an errand waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum Waits {
     Answer,
     Pause,
@@ -105,43 +111,41 @@ enum Waits {
 }
 
 enum Work {
-    Open,
-    /// A write, with its number as soon as it has one: the place of the session, the number in it,
-    /// and the command.
-    Write(Op, Option<(usize, Ticket, Ask)>),
+    Open(Ask),
+    /// A write, with its ticket and encoded command once it is numbered.
+    Write(Principal, Op, Option<(PoolTicket, Ask)>),
     Other(Ask),
 }
 
 impl<T> Dispatcher<T> {
-    /// No errands yet. Each errand ends within `patience`; a server that does not answer within
-    /// `attempt` is taken for lost.
-    pub fn new(routes: Routes, patience: Duration, attempt: Duration) -> Self {
+    /// Creates a dispatcher whose requests end within `timeout`.
+    pub fn new(routes: Routes, timeout: Duration, attempt_timeout: Duration) -> Self {
         Self {
             routes,
-            patience: (patience, attempt),
-            sessions: Vec::new(),
+            timeout,
+            attempt_timeout,
+            clients: vec![ClientState::new(MAX_SESSIONS)],
             in_flight: BTreeMap::new(),
-            last: 0,
-            unnumbered: VecDeque::new(),
-            opens: None,
-            pauses: BinaryHeap::new(),
+            last_id: 0,
+            timers: BinaryHeap::new(),
             steps: VecDeque::new(),
+            stats: Stats::default(),
         }
     }
 
-    /// What is known of the servers.
+    /// The routing table.
     pub fn routes(&self) -> &Routes {
         &self.routes
     }
 
-    /// There is another server at this address.
+    /// Adds a server.
     pub fn learn(&mut self, address: &str) {
         self.routes.learn(address);
     }
 
-    /// The sessions that are open.
+    /// The open sessions.
     pub fn sessions(&self) -> impl Iterator<Item = SessionId> {
-        self.sessions.iter().filter_map(Session::id)
+        self.clients.iter().flat_map(|client| client.sessions.ids())
     }
 
     /// Whether nothing is in flight.
@@ -149,174 +153,180 @@ impl<T> Dispatcher<T> {
         self.in_flight.is_empty()
     }
 
-    /// Who waits for an errand, if anybody does, and whether it is in doubt: whether it may have
-    /// been executed without an answer. `None` if it has ended.
-    pub fn look_up(&self, errand: usize) -> Option<(Option<&T>, bool)> {
-        let errand = self.in_flight.get(&errand)?;
-        Some((errand.then.as_ref(), errand.call.in_doubt()))
+    /// A request's context, and whether it is in doubt. `None` if it has ended.
+    pub fn look_up(&self, id: usize) -> Option<(Option<&T>, bool)> {
+        let request = self.in_flight.get(&id)?;
+        Some((request.context.as_ref(), request.call.in_doubt()))
     }
 
-    /// Begins an errand; [`step`](Self::step) says how.
-    pub fn begin(&mut self, now: Duration, wish: RequestKind, then: T) {
-        self.begin_for(Principal::Nobody, now, wish, then);
+    /// Begins a request.
+    pub fn begin(&mut self, now: Duration, kind: RequestKind, context: T) {
+        self.begin_for(Principal::Nobody, now, kind, context);
     }
 
-    /// As [`begin`](Self::begin), with the permissions of somebody. Only nodes may do that.
-    pub fn begin_for(&mut self, by: Principal, now: Duration, wish: RequestKind, then: T) {
-        let (idempotency, work) = match wish {
-            RequestKind::Write(op @ Op::Get { .. }) => {
-                (Idempotency::Harmless, Work::Write(op, None))
-            }
-            RequestKind::Write(op) => (Idempotency::Once, Work::Write(op, None)),
+    /// Begins a request on behalf of a principal. Servers accept that only from nodes.
+    pub fn begin_for(&mut self, user: Principal, now: Duration, kind: RequestKind, context: T) {
+        self.begin_in(0, user, now, kind, context);
+    }
+
+    /// Begins a request in the sessions of the client with this index.
+    pub(crate) fn begin_in(
+        &mut self,
+        client: usize,
+        principal: Principal,
+        now: Duration,
+        kind: RequestKind,
+        context: T,
+    ) {
+        let (idempotency, work) = match kind {
+            RequestKind::Write(op) => (Idempotency::of(&op), Work::Write(principal, op, None)),
             RequestKind::Read(query) => {
-                let ask = Ask::Query(by.with_header(&query.to_bytes()));
+                let ask = Ask::Query(principal.with_header(&query.to_bytes()));
                 (Idempotency::Harmless, Work::Other(ask))
             }
             RequestKind::Submit(command) => {
-                // The session in it is the user's own.
-                let by = by.user().map_or(by, Principal::User);
-                (
-                    Idempotency::Once,
-                    Work::Other(Ask::Submit(by.with_header(&command))),
-                )
+                // The command's session belongs to the user, not to this node.
+                let owner = principal.user().map_or(principal, Principal::User);
+                let ask = Ask::Submit(owner.with_header(&command));
+                (Idempotency::Once, Work::Other(ask))
             }
         };
-        let errand = self.add(now, idempotency, (work, by), Some(then));
-        self.go_on(now, errand);
+        let call = Call::new(idempotency, now, self.timeout, self.attempt_timeout);
+        let id = self.add(client, call, work, Some(context));
+        self.advance(now, id);
     }
 
-    /// The next thing to do, if there is one.
+    /// The next thing to do, if any.
     pub fn step(&mut self) -> Option<Step<T>> {
         self.steps.pop_front()
     }
 
-    /// Notes what came of an attempt: an answer, or none.
+    /// Records the result of an attempt.
     pub fn heard(
         &mut self,
         now: Duration,
-        (number, server): (usize, usize),
+        (id, server): (usize, usize),
         result: Result<impl Into<Answered>, CallError>,
     ) {
-        let Some(errand) = self.in_flight.get_mut(&number) else {
+        let Some(request) = self.in_flight.get_mut(&id) else {
             return;
         };
-        match errand.call.heard(now, server, result, &mut self.routes) {
-            AttemptOutcome::GoOn => self.go_on(now, number),
-            AttemptOutcome::Reply(reply) => self.end(now, number, Ok(reply)),
-            AttemptOutcome::Failed(error) => self.end(now, number, Err(error)),
-            AttemptOutcome::Reopen => self.reopen(now, number, server),
+        let client = request.client;
+        match request.call.heard(now, server, result, &mut self.routes) {
+            AttemptOutcome::GoOn => self.advance(now, id),
+            AttemptOutcome::Reply(reply) => self.end(now, id, Ok(reply)),
+            AttemptOutcome::Failed(error) => self.end(now, id, Err(error)),
+            AttemptOutcome::Reopen => self.reopen(now, id, server),
             other @ (AttemptOutcome::Transferring | AttemptOutcome::Changed { .. }) => {
-                let error = Error::bad_answer(&other, "a command or a question");
-                self.end(now, number, Err(error));
+                let error = Error::bad_answer(&other, "a command or a query");
+                self.end(now, id, Err(error));
             }
         }
-        self.give_numbers(now);
+        self.number_waiting(now, client);
     }
 
-    /// The session of an errand is gone: a write goes on in another one.
-    fn reopen(&mut self, now: Duration, number: usize, server: usize) {
-        let errand = self.in_flight.get_mut(&number);
-        if let Some(Work::Write(_, numbered)) = errand.map(|errand| &mut errand.work) {
-            if let Some((place, ticket, _)) = numbered.take() {
-                self.sessions[place].gone(ticket.session);
+    /// Moves a write whose session is gone to another one. Any other request fails.
+    fn reopen(&mut self, now: Duration, id: usize, server: usize) {
+        if let Some(request) = self.in_flight.get_mut(&id)
+            && let Work::Write(.., numbered) = &mut request.work
+        {
+            if let Some((issued, _)) = numbered.take() {
+                self.clients[request.client].sessions.expired(&issued);
             }
-            return self.go_on(now, number);
+            return self.advance(now, id);
         }
         let error = Error::No {
             server: self.routes.address(server).to_string(),
             reason: "there is no such session: it has expired, was closed, or never was".into(),
         };
-        self.end(now, number, Err(error));
+        self.end(now, id, Err(error));
     }
 
-    /// When [`wake`](Self::wake) has something to do, unless an answer comes before.
+    /// When to call [`wake`](Self::wake) next.
     pub fn due(&self) -> Option<Duration> {
-        self.pauses.peek().map(|Reverse((until, _))| *until)
+        self.timers.peek().map(|Reverse((until, _))| *until)
     }
 
-    /// Goes on with the errands whose pause is over, and ends those that have waited without
-    /// success.
+    /// Resumes requests after their backoff, and fails writes that got no number in time.
     pub fn wake(&mut self, now: Duration) {
-        while let Some(&Reverse((until, number))) = self.pauses.peek()
+        let mut woken = Vec::new();
+        while let Some(&Reverse((until, id))) = self.timers.peek()
             && until <= now
         {
-            self.pauses.pop();
-            match self.in_flight.get(&number) {
-                Some(errand) if errand.waits == Waits::Pause => self.go_on(now, number),
-                Some(errand) if errand.waits == Waits::Number => {
-                    // The errand itself has asked nobody.
-                    let opening = self.opens.and_then(|opening| self.in_flight.get(&opening));
-                    let error = opening.unwrap_or(errand).call.give_up(now, &self.routes);
-                    self.unnumbered.retain(|waiting| *waiting != number);
-                    self.end(now, number, Err(error));
+            self.timers.pop();
+            let Some(request) = self.in_flight.get(&id) else {
+                continue;
+            };
+            woken.push(request.client);
+            match request.waits {
+                Waits::Pause => self.advance(now, id),
+                Waits::Number => {
+                    // The write has made no attempt, so report those of opening the session.
+                    let client = &mut self.clients[request.client];
+                    let opener = self.in_flight.get(&client.opener);
+                    let error = opener.unwrap_or(request).call.give_up(now, &self.routes);
+                    client.unnumbered.retain(|waiting| *waiting != id);
+                    self.end(now, id, Err(error));
                 }
-                // It has got its number since, or has ended.
-                _ => {}
+                Waits::Answer => {}
             }
         }
-        self.give_numbers(now);
-    }
-
-    /// Goes on with the writes that wait for a number, as long as there is one: those that have
-    /// ended may have left many.
-    fn give_numbers(&mut self, now: Duration) {
-        while let Some(next) = self.unnumbered.front().copied()
-            && self.sessions.iter().any(Session::has_room)
-        {
-            self.unnumbered.pop_front();
-            self.go_on(now, next);
+        for client in woken {
+            self.number_waiting(now, client);
         }
     }
 
-    fn add(
-        &mut self,
-        now: Duration,
-        idempotency: Idempotency,
-        (work, by): (Work, Principal),
-        then: Option<T>,
-    ) -> usize {
-        let (patience, attempt) = self.patience;
-        let errand = Errand {
-            call: Call::new(idempotency, now, patience, attempt),
-            work,
-            by,
-            waits: Waits::Answer,
-            then,
-        };
-        self.last += 1;
-        self.in_flight.insert(self.last, errand);
-        self.last
+    /// Resumes waiting writes for as long as a session has room.
+    fn number_waiting(&mut self, now: Duration, client: usize) {
+        while let Some(&next) = self.clients[client].unnumbered.front()
+            && self.clients[client].sessions.has_room()
+        {
+            self.clients[client].unnumbered.pop_front();
+            self.advance(now, next);
+        }
     }
 
-    /// Takes the next step that the errand's call decides.
-    fn go_on(&mut self, now: Duration, number: usize) {
-        let Some(errand) = self.in_flight.get_mut(&number) else {
+    fn add(&mut self, client: usize, call: Call, work: Work, context: Option<T>) -> usize {
+        let request = Pending {
+            client,
+            call,
+            work,
+            waits: Waits::Answer,
+            context,
+        };
+        self.stats.calls += 1;
+        self.last_id += 1;
+        self.in_flight.insert(self.last_id, Box::new(request));
+        self.last_id
+    }
+
+    /// Numbers the request if needed, and takes the next step of its call.
+    fn advance(&mut self, now: Duration, id: usize) {
+        let Some(request) = self.in_flight.get_mut(&id) else {
             return;
         };
-        let ask = match &mut errand.work {
-            Work::Open => Ask::Submit(Command::OpenSession.to_bytes()),
-            Work::Other(ask) => ask.clone(),
-            Work::Write(_, Some((_, _, ask))) => ask.clone(),
-            Work::Write(op, numbered) => match issue(&mut self.sessions) {
-                Some((place, ticket)) => {
-                    // Encoded once: the same bytes are sent again under this number.
-                    let ask = Ask::Submit(errand.by.with_header(&ticket.command(op.clone())));
-                    *numbered = Some((place, ticket, ask.clone()));
-                    ask
-                }
-                None => {
-                    errand.waits = Waits::Number;
-                    self.unnumbered.push_back(number);
-                    self.pauses.push(Reverse((errand.call.deadline(), number)));
-                    return self.open(now);
-                }
-            },
+        let client = request.client;
+        let ask = match &mut request.work {
+            Work::Open(ask) | Work::Other(ask) | Work::Write(.., Some((_, ask))) => ask.clone(),
+            Work::Write(principal, op, numbered) => {
+                let Some(issued) = self.clients[client].sessions.issue() else {
+                    request.waits = Waits::Number;
+                    self.clients[client].unnumbered.push_back(id);
+                    self.timers.push(Reverse((request.call.deadline(), id)));
+                    return self.open_session(now, client, None);
+                };
+                // Encoded once: every retry must send the same bytes under this number.
+                let ask = Ask::Submit(principal.with_header(&issued.ticket.command(op.clone())));
+                *numbered = Some((issued, ask.clone()));
+                ask
+            }
         };
-        match errand.call.next(now, &mut self.routes) {
+        match request.call.next(now, &mut self.routes) {
             Next::Ask { server, timeout } => {
-                errand.waits = Waits::Answer;
+                request.waits = Waits::Answer;
+                self.stats.record_attempt(&request.call);
                 self.steps.push_back(Step::Ask(Attempt {
-                    errand: number,
+                    errand: id,
                     server,
                     address: self.routes.address(server).to_string(),
                     ask,
@@ -325,83 +335,110 @@ impl<T> Dispatcher<T> {
                 }));
             }
             Next::Pause(pause) => {
-                errand.waits = Waits::Pause;
-                self.pauses.push(Reverse((now + pause, number)));
+                request.waits = Waits::Pause;
+                self.timers.push(Reverse((now + pause, id)));
             }
-            Next::End(error) => self.end(now, number, Err(error)),
+            Next::End(error) => self.end(now, id, Err(error)),
         }
     }
 
-    /// Opens a session, unless one is being opened or there are enough.
-    fn open(&mut self, now: Duration) {
-        let open = self
-            .sessions
-            .iter()
-            .filter(|session| session.id().is_some());
-        if self.opens.is_none() && open.count() < MAX_SESSIONS {
-            // A second copy of the command opens another session, which nobody uses.
-            let errand = self.add(
-                now,
-                Idempotency::Harmless,
-                (Work::Open, Principal::Nobody),
-                None,
-            );
-            self.opens = Some(errand);
-            self.go_on(now, errand);
-        }
+    /// Opens a session if the client's pool allows it. Otherwise `context` is done at once.
+    pub(crate) fn open_session(&mut self, now: Duration, client: usize, context: Option<T>) {
+        let Some(ask) = self.clients[client].sessions.begin_open() else {
+            return self.complete(context, Ok(Reply::Done));
+        };
+        let call = Call::new(
+            Idempotency::Harmless,
+            now,
+            self.timeout,
+            self.attempt_timeout,
+        );
+        let id = self.add(client, call, Work::Open(ask), context);
+        self.clients[client].opener = id;
+        self.advance(now, id);
     }
 
-    fn end(&mut self, now: Duration, number: usize, result: Result<Reply, Error>) {
-        let Some(errand) = self.in_flight.remove(&number) else {
+    fn end(&mut self, now: Duration, id: usize, result: Result<Reply, Error>) {
+        let Some(request) = self.in_flight.remove(&id) else {
             return;
         };
-        match errand.work {
-            Work::Open => return self.opened(now, &result),
-            Work::Write(_, Some((place, ticket, _))) => self.sessions[place].settle(&ticket),
-            Work::Write(_, None) | Work::Other(_) => {}
+        let client = request.client;
+        match &request.work {
+            Work::Open(_) => self.opened(now, client, &result),
+            Work::Write(.., Some((issued, _))) => self.clients[client].sessions.settle(issued),
+            Work::Write(.., None) | Work::Other(_) => {}
         }
-        if let Some(then) = errand.then {
-            self.steps.push_back(Step::Done(then, result));
+        self.complete(request.context, result);
+    }
+
+    fn complete(&mut self, context: Option<T>, result: Result<Reply, Error>) {
+        if let Some(context) = context {
+            self.steps.push_back(Step::Done(context, result));
         }
     }
 
-    /// The errand that was to open a session has ended. If it has failed, the writes that still
-    /// have time try again.
-    fn opened(&mut self, now: Duration, result: &Result<Reply, Error>) {
-        self.opens = None;
-        match result {
-            Ok(Reply::Opened(id)) => {
-                let closed = self.sessions.iter().position(|it| it.id().is_none());
-                let place = closed.unwrap_or_else(|| {
-                    self.sessions.push(Session::new());
-                    self.sessions.len() - 1
-                });
-                self.sessions[place].opened(*id);
+    /// Resumes the writes that waited for a session. After a transient failure they open another.
+    fn opened(&mut self, now: Duration, client: usize, result: &Result<Reply, Error>) {
+        let session = match result {
+            Ok(Reply::Opened(session)) => Some(*session),
+            Ok(other) => {
+                log::error!("unexpected reply to opening a session: {other:?}");
+                None
             }
-            Ok(other) => log::error!("a session was to be opened, and the answer was {other:?}"),
-            Err(_) => {}
-        }
-        let is_final = match result {
-            Err(error) => !matches!(error.kind(), Kind::Refused | Kind::Unavailable),
-            Ok(_) => false,
+            Err(_) => None,
         };
-        for number in std::mem::take(&mut self.unnumbered) {
+        self.stats.sessions += u64::from(session.is_some());
+        self.clients[client].sessions.end_open(session);
+        let is_final = |error: &Error| !matches!(error.kind(), Kind::Refused | Kind::Unavailable);
+        for id in std::mem::take(&mut self.clients[client].unnumbered) {
             match result {
-                Err(error) if is_final => self.end(now, number, Err(error.clone())),
-                _ => self.go_on(now, number),
+                Err(error) if is_final(error) => self.end(now, id, Err(error.clone())),
+                _ => self.advance(now, id),
             }
         }
     }
 }
 
-/// The next free number of any session.
-fn issue(sessions: &mut [Session]) -> Option<(usize, Ticket)> {
-    let numbered = sessions.iter_mut().enumerate();
-    let mut issued = numbered.map(|(place, session)| (place, session.issue()));
-    issued.find_map(|(place, issue)| match issue {
-        Issue::Ticket(ticket) => Some((place, ticket)),
-        Issue::NoSession | Issue::Full => None,
-    })
+/// For the benchmark, whose clients share the routes and have one session each.
+#[cfg(feature = "cli")]
+impl<T> Dispatcher<T> {
+    pub(crate) fn with_clients(mut self, count: usize) -> Self {
+        self.clients = (0..count).map(|_| ClientState::new(1)).collect();
+        self
+    }
+
+    pub(crate) fn client_of(&self, attempt: &Attempt) -> usize {
+        self.in_flight[&attempt.errand].client
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        Stats {
+            leader_changes: self.routes.leader_changes(),
+            ..self.stats
+        }
+    }
+
+    /// Closes the client's session. It gives up early, because the session expires anyway.
+    pub(crate) fn close_session(&mut self, now: Duration, client: usize, context: T) {
+        const TIMEOUT: Duration = Duration::from_millis(500);
+        let Some(session) = self.clients[client].sessions.ids().next() else {
+            return self.complete(Some(context), Ok(Reply::Done));
+        };
+        let ask = Ask::Submit(crate::kv::Command::CloseSession { session }.to_bytes());
+        let call = Call::new(Idempotency::Harmless, now, TIMEOUT, self.attempt_timeout);
+        let id = self.add(client, call, Work::Other(ask), Some(context));
+        self.advance(now, id);
+    }
+
+    /// Drops all requests without reporting them. Late answers are ignored.
+    pub(crate) fn abandon(&mut self, now: Duration) {
+        self.clients.iter_mut().for_each(|it| it.unnumbered.clear());
+        while let Some((&id, request)) = self.in_flight.first_key_value() {
+            let maybe_executed = request.call.in_doubt();
+            self.end(now, id, Err(Error::Cancelled { maybe_executed }));
+        }
+        self.steps.clear();
+    }
 }
 
 #[cfg(test)]

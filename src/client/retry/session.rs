@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::kv::{Command, Op, SessionId};
+use crate::wire::client::Ask;
 use crate::wire::codec;
 
 /// The range of numbers that may be in use at a time: every number issued is less than the lowest
@@ -135,6 +136,83 @@ impl Session {
         if self.id == Some(ticket.session) {
             self.unanswered.remove(&ticket.seq);
         }
+    }
+}
+
+/// The sessions of one client: decides which session numbers a write, and when to open another.
+///
+/// A writer calls [`issue`](Self::issue). Without a ticket it opens a session if
+/// [`begin_open`](Self::begin_open) says so, and otherwise waits. It returns each ticket with
+/// [`settle`](Self::settle), or with [`expired`](Self::expired) before it asks for another.
+pub(crate) struct SessionPool {
+    sessions: Vec<Session>,
+    limit: usize,
+    is_opening: bool,
+}
+
+/// A ticket, and the slot of the session that issued it.
+#[derive(Clone, Copy)]
+pub(crate) struct PoolTicket {
+    slot: usize,
+    pub ticket: Ticket,
+}
+
+impl SessionPool {
+    /// Creates a pool that keeps at most `limit` sessions open.
+    pub fn new(limit: usize) -> Self {
+        Self {
+            sessions: Vec::new(),
+            limit,
+            is_opening: false,
+        }
+    }
+
+    pub fn ids(&self) -> impl Iterator<Item = SessionId> {
+        self.sessions.iter().filter_map(Session::id)
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.sessions.iter().any(Session::has_room)
+    }
+
+    /// The next sequence number of the first session with room in its window.
+    pub fn issue(&mut self) -> Option<PoolTicket> {
+        let mut sessions = self.sessions.iter_mut().enumerate();
+        sessions.find_map(|(slot, session)| match session.issue() {
+            Issue::Ticket(ticket) => Some(PoolTicket { slot, ticket }),
+            Issue::NoSession | Issue::Full => None,
+        })
+    }
+
+    /// The request that opens a session, unless one is being opened or the pool is full. Retrying
+    /// it is harmless: a duplicate opens an unused session, which expires.
+    pub fn begin_open(&mut self) -> Option<Ask> {
+        if self.is_opening || self.ids().count() >= self.limit {
+            return None;
+        }
+        self.is_opening = true;
+        Some(Ask::Submit(Command::OpenSession.to_bytes()))
+    }
+
+    /// Completes [`begin_open`](Self::begin_open) with the new session, or `None` on failure.
+    pub fn end_open(&mut self, id: Option<SessionId>) {
+        self.is_opening = false;
+        let Some(id) = id else { return };
+        let free = self.sessions.iter().position(|it| it.id().is_none());
+        let slot = free.unwrap_or_else(|| {
+            self.sessions.push(Session::new());
+            self.sessions.len() - 1
+        });
+        self.sessions[slot].opened(id);
+    }
+
+    pub fn settle(&mut self, issued: &PoolTicket) {
+        self.sessions[issued.slot].settle(&issued.ticket);
+    }
+
+    /// Drops the ticket's session, unless it has been replaced already.
+    pub fn expired(&mut self, issued: &PoolTicket) {
+        self.sessions[issued.slot].gone(issued.ticket.session);
     }
 }
 

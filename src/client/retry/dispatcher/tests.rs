@@ -1,5 +1,5 @@
 use super::*;
-use crate::kv::SessionId;
+use crate::kv::{Command, SessionId};
 use crate::raft::RoleName;
 use crate::wire::client::{Answer, NotLeader};
 use crate::wire::codec;
@@ -164,4 +164,28 @@ fn any_number_of_writes_that_wait_in_vain_may_end_together() {
     let ended = std::iter::from_fn(|| dispatcher.step());
     let ended = ended.filter(|step| matches!(step, Step::Done(..)));
     assert_eq!(ended.count(), MANY);
+}
+
+#[cfg(feature = "cli")]
+#[test]
+fn each_client_reopens_only_its_own_session_and_abandoned_writes_stay_silent() {
+    let (mut all, now) = (dispatcher().with_clients(2), Duration::ZERO);
+    let [first, second] = [(0, 40), (1, 41)].map(|(client, session)| {
+        all.begin_in(client, Principal::Nobody, now, write("x"), "write");
+        let opening = asked(&mut all);
+        answer(&mut all, &opening, reply(Reply::Opened(session)));
+        let attempt = asked(&mut all);
+        assert_eq!(numbered(&attempt), Some((session, 1)));
+        attempt
+    });
+    answer(&mut all, &second, reply(Reply::NoSession(41)));
+    let opening = asked(&mut all);
+    assert_eq!(all.client_of(&opening), 1);
+    answer(&mut all, &opening, reply(Reply::Opened(42)));
+    all.wake(PATIENCE / 2);
+    assert_eq!(numbered(&asked(&mut all)), Some((42, 1)));
+    assert_eq!(all.sessions().collect::<Vec<_>>(), [40, 42]);
+    all.abandon(now);
+    answer(&mut all, &first, reply(Reply::Appended(1)));
+    assert!(all.is_idle() && all.step().is_none());
 }
