@@ -6,8 +6,22 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::cluster::{ScriptedCluster, Trouble};
-use crate::client::{CallError, CasOutcome, Error, Kind};
+use super::with_enough_time;
+use crate::client::{CallError, CasOutcome, Clerk, Error, Kind};
 use crate::kv::{Op, Reply, Scan};
+
+/// A deadline that only a failing test reaches.
+const LONG: Duration = Duration::from_secs(60);
+
+/// Appends with a short deadline, which passes after at least one attempt.
+fn append_times_out(clerk: &Clerk) -> Error {
+    let (key, value) = ("k".into(), "two".into());
+    let (op, before) = (Op::Append { key, value }, clerk.stats().attempts);
+    with_enough_time(100, |deadline| {
+        let error = clerk.shared.execute_within(&op, deadline).unwrap_err();
+        (clerk.stats().attempts > before).then_some(error)
+    })
+}
 
 #[test]
 fn two_thousand_appends_from_four_threads_over_a_bad_network_happen_once_each() {
@@ -61,7 +75,7 @@ fn two_thousand_appends_from_four_threads_over_a_bad_network_happen_once_each() 
 
 #[test]
 fn every_operation_brings_its_own_result() {
-    let clerk = ScriptedCluster::reliable().clerk(Duration::from_secs(5));
+    let clerk = ScriptedCluster::reliable().clerk(LONG);
     assert_eq!(clerk.get("k"), Ok(None));
     assert_eq!(clerk.put("k", "one"), Ok(()));
     assert_eq!(clerk.append("k", [0xff]), Ok(4));
@@ -86,7 +100,7 @@ fn every_operation_brings_its_own_result() {
 
 #[test]
 fn pages_follow_each_other_to_the_end_of_the_range() {
-    let clerk = ScriptedCluster::reliable().clerk(Duration::from_secs(5));
+    let clerk = ScriptedCluster::reliable().clerk(LONG);
     for key in ["a", "b", "c", "d", "e"] {
         clerk.put(key, key).unwrap();
     }
@@ -113,7 +127,7 @@ fn pages_follow_each_other_to_the_end_of_the_range() {
 #[test]
 fn threads_that_begin_together_share_one_session() {
     let cluster = ScriptedCluster::reliable();
-    let clerk = cluster.clerk(Duration::from_secs(5));
+    let clerk = cluster.clerk(LONG);
     let barrier = std::sync::Barrier::new(8);
     thread::scope(|scope| {
         for number in 0..8 {
@@ -131,7 +145,7 @@ fn threads_that_begin_together_share_one_session() {
 #[test]
 fn a_session_that_expired_while_nothing_was_open_is_replaced_unnoticed() {
     let cluster = ScriptedCluster::reliable();
-    let clerk = cluster.clerk(Duration::from_secs(5));
+    let clerk = cluster.clerk(LONG);
     clerk.append("k", "one").unwrap();
     cluster.inner.lock().store.sessions.clear();
     assert_eq!(clerk.append("k", "two"), Ok(6));
@@ -141,7 +155,7 @@ fn a_session_that_expired_while_nothing_was_open_is_replaced_unnoticed() {
 #[test]
 fn a_session_that_expired_while_a_write_was_in_doubt_leaves_it_unknown() {
     let cluster = ScriptedCluster::reliable();
-    let clerk = cluster.clerk(Duration::from_secs(5));
+    let clerk = cluster.clerk(LONG);
     clerk.append("k", "one").unwrap();
     {
         let mut inner = cluster.inner.lock();
@@ -164,29 +178,30 @@ fn a_session_that_expired_while_a_write_was_in_doubt_leaves_it_unknown() {
 #[test]
 fn a_write_given_up_does_not_hold_the_lowest_unanswered_down() {
     let cluster = ScriptedCluster::reliable();
-    let clerk = cluster.clerk(Duration::from_millis(100));
+    let clerk = cluster.clerk(LONG);
     clerk.append("k", "one").unwrap();
     cluster.inner.lock().trouble.request_lost = 100;
-    let error = clerk.append("k", "two").unwrap_err();
+    let error = append_times_out(&clerk);
     assert_eq!(error.kind(), Kind::Unknown, "{error}");
     cluster.inner.lock().trouble.request_lost = 0;
     assert_eq!(clerk.append("k", "three"), Ok(8));
     let inner = cluster.inner.lock();
     let (bound, replies) = &inner.store.sessions[&1];
-    assert_eq!((*bound, replies.len()), (3, 1));
+    let writes = clerk.stats().calls - clerk.stats().sessions;
+    assert_eq!((*bound, replies.len()), (writes, 1));
 }
 
 #[test]
 fn a_late_copy_of_a_write_given_up_is_not_executed_after_the_next_write() {
     let cluster = ScriptedCluster::reliable();
-    let clerk = cluster.clerk(Duration::from_millis(100));
+    let clerk = cluster.clerk(LONG);
     clerk.put("k", "one").unwrap();
     cluster.inner.lock().trouble.answer_lost = 100;
-    clerk.append("k", " two").unwrap_err();
+    append_times_out(&clerk);
     cluster.inner.lock().trouble.answer_lost = 0;
     clerk.put("k", "three").unwrap();
     let mut inner = cluster.inner.lock();
-    let late = inner.store.commands[&(1, 2)].clone();
+    let late = inner.store.commands.values().nth(1).unwrap().clone();
     assert_eq!(inner.store.submit(&late), Reply::AnswerDropped);
     assert_eq!(inner.store.value(&"k".into()).unwrap(), "three");
 }
@@ -194,11 +209,11 @@ fn a_late_copy_of_a_write_given_up_is_not_executed_after_the_next_write() {
 #[test]
 fn the_session_is_closed_when_the_clerk_goes() {
     let cluster = ScriptedCluster::reliable();
-    let clerk = cluster.clerk(Duration::from_secs(5));
+    let clerk = cluster.clerk(LONG);
     clerk.put("k", "v").unwrap();
     drop(clerk);
     assert_eq!(cluster.inner.lock().store.closed, [1]);
-    drop(cluster.clerk(Duration::from_secs(5)));
+    drop(cluster.clerk(LONG));
     assert_eq!(
         cluster.inner.lock().store.closed,
         [1],
@@ -210,10 +225,13 @@ fn the_session_is_closed_when_the_clerk_goes() {
 fn without_a_leader_a_write_ends_by_its_deadline_as_not_executed_and_says_who_said_what() {
     let cluster = ScriptedCluster::reliable();
     cluster.inner.lock().trouble.not_sent = 100;
-    let clerk = cluster.clerk(Duration::from_millis(50));
-    let begun = Instant::now();
-    let error = clerk.put("k", "v").unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    let error = with_enough_time(50, |deadline| {
+        let clerk = cluster.clerk(deadline);
+        let begun = Instant::now();
+        let error = clerk.put("k", "v").unwrap_err();
+        assert!(begun.elapsed() < Duration::from_secs(5));
+        (clerk.stats().attempts >= 3).then_some(error)
+    });
     assert_eq!(error.kind(), Kind::Unavailable);
     let text = error.to_string();
     for part in [
@@ -229,7 +247,7 @@ fn without_a_leader_a_write_ends_by_its_deadline_as_not_executed_and_says_who_sa
 #[test]
 fn what_no_frame_can_hold_is_refused_before_it_is_sent() {
     let cluster = ScriptedCluster::reliable();
-    let clerk = cluster.clerk(Duration::from_secs(5));
+    let clerk = cluster.clerk(LONG);
     let error = clerk.put("k", vec![0; 18 << 20]).unwrap_err();
     assert_eq!(error.kind(), Kind::No, "{error}");
     let error = clerk.get(vec![0; 18 << 20]).unwrap_err();

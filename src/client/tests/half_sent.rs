@@ -71,14 +71,14 @@ fn a_request_that_was_said_not_to_be_sent_does_not_leave_with_a_late_greeting() 
     let mut multiplexer = Multiplexer::new(1, "").unwrap();
     let timeout = Duration::from_millis(60);
     multiplexer.ask(0, (0, &server.address), 7, (query("late"), 0), timeout);
-    let (mut completions, mut some) = (None, Vec::new());
+    let (mut ended, mut some) = (None, Vec::new());
     let deadline = multiplexer.now() + LONG;
-    while completions.is_none() {
+    while ended.is_none() {
         assert!(multiplexer.now() < deadline, "the request does not end");
         multiplexer.wait(deadline, &mut some).unwrap();
-        completions = some.pop();
+        ended = some.pop();
     }
-    let result = completions.map(|completions| completions.result);
+    let result = ended.map(|ended| ended.result);
     assert!(
         matches!(result, Some(Err(CallError::NotSent(_)))),
         "the server has not greeted: {result:?}"

@@ -26,7 +26,8 @@ fn a_lock_is_not_held_up_by_one_whose_name_begins_with_its_own() {
 fn one_can_wait_for_ever_for_the_end_of_a_lease() {
     let cluster = Cluster::of_stores(1);
     let clerk = cluster.clerk();
-    let lease = clerk.lease(Duration::from_millis(300)).unwrap();
+    // Long enough not to expire before it is revoked. The next renewal notices the loss.
+    let lease = clerk.lease(Duration::from_secs(6)).unwrap();
     let id = lease.id();
     let revoke = crate::kv::Step::Revoke { lease: id };
     clerk.txn().step(revoke).commit().unwrap();

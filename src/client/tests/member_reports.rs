@@ -34,8 +34,12 @@ impl Servers {
     }
 
     fn clerk(self: &Arc<Self>, ids: &[NodeId]) -> Clerk {
+        self.clerk_within(ids, Duration::from_secs(20))
+    }
+
+    fn clerk_within(self: &Arc<Self>, ids: &[NodeId], deadline: Duration) -> Clerk {
         let options = Options {
-            deadline: Duration::from_millis(300),
+            deadline,
             seed: 7,
             ..Options::default()
         };
@@ -177,10 +181,11 @@ fn a_change_goes_to_the_leader_and_is_repeated_until_an_answer_comes() {
 fn a_change_that_is_refused_or_that_nobody_answers_says_whether_it_may_have_been_made() {
     let remove = |script: Script| {
         let servers = Servers::of([(1, script)]);
-        let clerk = servers.clerk(&[1]);
-        clerk
-            .change_members(ChangeRequest::Remove(2), false)
-            .unwrap_err()
+        super::with_enough_time(300, |deadline| {
+            let clerk = servers.clerk_within(&[1], deadline);
+            let result = clerk.change_members(ChangeRequest::Remove(2), false);
+            (clerk.stats().attempts > 0).then(|| result.unwrap_err())
+        })
     };
     let no = remove(vec![Ok(Answer::Invalid("node 2 is the only voter".into()))]);
     assert!(

@@ -99,7 +99,7 @@ impl Inner {
                 })
             }
             Ask::Submit(command) => Answer::Reply(codec::to_bytes(&self.store.submit(command))),
-            Ask::Status => Answer::Status(Box::new(status(id, list))),
+            Ask::Status => Answer::Status(Box::new(status(id, list.members.clone()))),
             _ => Answer::Invalid("not here".into()),
         }
     }
@@ -267,12 +267,12 @@ fn over_tcp_the_client_says_which_list_it_has_and_gets_a_newer_one() {
 /// Waits for the end of one request.
 #[track_caller]
 fn one(multiplexer: &mut Multiplexer) -> Completion {
-    let (deadline, mut completions) = (multiplexer.now() + LONG, Vec::new());
+    let (deadline, mut ended) = (multiplexer.now() + LONG, Vec::new());
     loop {
         assert!(multiplexer.now() < deadline, "the request does not end");
-        multiplexer.wait(deadline, &mut completions).unwrap();
-        if let Some(completions) = completions.pop() {
-            return completions;
+        multiplexer.wait(deadline, &mut ended).unwrap();
+        if let Some(ended) = ended.pop() {
+            return ended;
         }
     }
 }
@@ -311,9 +311,9 @@ fn requests_under_way_at_an_index_that_is_given_to_another_server_end_without_an
     multiplexer.ask(0, (1, &first.address), 2, (query("?"), 0), LONG);
     assert_eq!(one(&mut multiplexer).tag, 2);
     multiplexer.ask(0, (0, &new.address), 3, (query("?"), 0), LONG);
-    let completions = one(&mut multiplexer);
-    assert_eq!(completions.tag, 1);
-    let why = completions.result.unwrap_err().to_string();
+    let ended = one(&mut multiplexer);
+    assert_eq!(ended.tag, 1);
+    let why = ended.result.unwrap_err().to_string();
     assert!(why.contains("another server took its place"), "{why}");
     assert_eq!(one(&mut multiplexer).tag, 3);
 }
@@ -334,14 +334,14 @@ fn a_transport_reaches_ever_new_servers_and_keeps_the_connection_that_is_in_use(
 }
 
 /// The status of a node that knows these members.
-fn status(id: u64, list: &MemberList) -> Status {
+pub(super) fn status(id: u64, members: Vec<(u64, String)>) -> Status {
     Status {
         id,
         cluster: "test".into(),
         role: RoleName::Follower,
         term: 3,
         leader: None,
-        members: list.members.clone(),
+        members,
         learners: Vec::new(),
         active: Vec::new(),
         commit: 9,

@@ -11,3 +11,12 @@ mod replaced;
 mod server;
 mod sockets;
 mod watches;
+
+use std::time::Duration;
+
+/// Runs a scenario that must time out, but only after it has made some progress. It returns `None`
+/// if the thread was descheduled before that, and is then repeated with twice the time.
+fn with_enough_time<T>(first_ms: u64, scenario: impl FnMut(Duration) -> Option<T>) -> T {
+    let mut times = (0..6).map(|round| Duration::from_millis(first_ms << round));
+    times.find_map(scenario).expect("no run made progress")
+}

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::net::TcpListener;
 use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::server::{Server, echo_of};
+use super::server::{Server, dead_address, echo_of};
+use super::with_enough_time;
 use crate::client::{CallError, Completion, Multiplexer};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::frame;
@@ -153,9 +153,7 @@ fn what_a_server_does_not_take_is_certainly_not_sent() {
         // The server has not greeted, so the client must not have sent a request.
         assert_eq!(peer.try_receive::<Request>(), None);
     });
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap();
-    let dead = closed.local_addr().unwrap().to_string();
-    drop(closed);
+    let dead = dead_address();
     for (address, part) in [
         (&refusing.address, "the server refuses: the cluster is"),
         (&web.address, "this is no server of this version"),
@@ -270,24 +268,32 @@ fn garbage_instead_of_an_answer_loses_the_request() {
 
 #[test]
 fn a_request_ends_in_time_and_its_late_answer_harms_nobody() {
-    let server = Server::greeting(|_, mut peer| {
-        let first: Request = peer.receive();
-        peer.answer(first.id, echo_of(&first.ask));
-        let (late, next): (Request, Request) = (peer.receive(), peer.receive());
-        peer.answer(late.id, echo_of(&late.ask));
-        peer.answer(next.id, echo_of(&next.ask));
-        peer.try_receive::<Request>();
+    with_enough_time(0, |_| {
+        let server = Server::greeting(|_, mut peer| {
+            let first: Request = peer.receive();
+            peer.answer(first.id, echo_of(&first.ask));
+            let (late, next): (Request, Request) = (peer.receive(), peer.receive());
+            peer.answer(late.id, echo_of(&late.ask));
+            peer.answer(next.id, echo_of(&next.ask));
+            peer.try_receive::<Request>();
+        });
+        let mut multiplexer = Multiplexer::new(1, "").unwrap();
+        ask(&mut multiplexer, &server.address, 1);
+        assert_eq!(completions(&mut multiplexer, 1)[&1], Ok(echo_of(&query(1))));
+        let begun = std::time::Instant::now();
+        let moment = Duration::from_millis(60);
+        multiplexer.ask(0, (0, &server.address), 2, (query(2), 0), moment);
+        let late = Err(CallError::Lost("its time ran out".into()));
+        assert_eq!(completions(&mut multiplexer, 1)[&2], late);
+        // After a stall this long, the client rightly replaces the silent connection.
+        if begun.elapsed() >= Duration::from_millis(300) {
+            return None;
+        }
+        ask(&mut multiplexer, &server.address, 3);
+        assert_eq!(completions(&mut multiplexer, 1)[&3], Ok(echo_of(&query(3))));
+        assert_eq!(server.connections(), 1);
+        Some(())
     });
-    let mut multiplexer = Multiplexer::new(1, "").unwrap();
-    ask(&mut multiplexer, &server.address, 1);
-    assert_eq!(completions(&mut multiplexer, 1)[&1], Ok(echo_of(&query(1))));
-    let moment = Duration::from_millis(60);
-    multiplexer.ask(0, (0, &server.address), 2, (query(2), 0), moment);
-    let late = Err(CallError::Lost("its time ran out".into()));
-    assert_eq!(completions(&mut multiplexer, 1)[&2], late);
-    ask(&mut multiplexer, &server.address, 3);
-    assert_eq!(completions(&mut multiplexer, 1)[&3], Ok(echo_of(&query(3))));
-    assert_eq!(server.connections(), 1);
 }
 
 #[test]

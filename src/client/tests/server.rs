@@ -132,3 +132,13 @@ impl Peer {
         });
     }
 }
+
+/// An address that refuses connections. An accepted socket holds the port until the process ends,
+/// so that no other test can listen on it.
+pub(super) fn dead_address() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let client = TcpStream::connect(address).unwrap();
+    std::mem::forget((client, listener.accept().unwrap()));
+    address.to_string()
+}

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use crossbeam::channel::bounded;
 
-use super::server::{Peer, Server, echo_of};
+use super::members::status;
+use super::server::{Peer, Server, dead_address, echo_of};
+use super::with_enough_time;
 use crate::client::transport::frames::Frames;
 use crate::client::{CallError, Clerk, Error, Kind, Options, Stop, Tcp, Transport};
-use crate::raft::RoleName;
 use crate::tls::Stream;
 use crate::wire::client::{Answer, Ask, Request, Response, Status};
 use crate::wire::frame;
@@ -50,11 +51,6 @@ fn call_in_thread(
 
 fn tcp() -> Arc<Tcp> {
     Arc::new(Tcp::new(""))
-}
-
-fn dead_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().to_string()
 }
 
 #[track_caller]
@@ -290,23 +286,30 @@ fn garbage_instead_of_an_answer_loses_the_call_and_closes_the_connection() {
 
 #[test]
 fn a_call_ends_in_time_and_its_late_answer_harms_nobody() {
-    let server = Server::greeting(|_, mut peer| {
-        let first: Request = peer.receive();
-        peer.answer(first.id, echo_of(&first.ask));
-        let (late, next): (Request, Request) = (peer.receive(), peer.receive());
-        peer.answer(late.id, echo_of(&late.ask));
-        peer.answer(next.id, echo_of(&next.ask));
-        peer.try_receive::<Request>();
+    with_enough_time(0, |_| {
+        let server = Server::greeting(|_, mut peer| {
+            let first: Request = peer.receive();
+            peer.answer(first.id, echo_of(&first.ask));
+            let (late, next): (Request, Request) = (peer.receive(), peer.receive());
+            peer.answer(late.id, echo_of(&late.ask));
+            peer.answer(next.id, echo_of(&next.ask));
+            peer.try_receive::<Request>();
+        });
+        let tcp = tcp();
+        assert_eq!(call(&tcp, &server, "first"), answer("first"));
+        let begun = Instant::now();
+        let moment = Duration::from_millis(60);
+        let late = send(&tcp, &server.address, &query("late"), moment);
+        assert_lost(late, "its time ran out");
+        assert!(begun.elapsed() < LONG / 2);
+        // After a stall this long, the client rightly replaces the silent connection.
+        if begun.elapsed() >= Duration::from_millis(300) {
+            return None;
+        }
+        assert_eq!(call(&tcp, &server, "next"), answer("next"));
+        assert_eq!(server.connections(), 1);
+        Some(())
     });
-    let tcp = tcp();
-    assert_eq!(call(&tcp, &server, "first"), answer("first"));
-    let begun = Instant::now();
-    let moment = Duration::from_millis(60);
-    let late = send(&tcp, &server.address, &query("late"), moment);
-    assert_lost(late, "its time ran out");
-    assert!(begun.elapsed() < LONG / 2);
-    assert_eq!(call(&tcp, &server, "next"), answer("next"));
-    assert_eq!(server.connections(), 1);
 }
 
 #[test]
@@ -320,7 +323,8 @@ fn a_connection_that_stays_silent_for_a_whole_request_is_replaced() {
     });
     let tcp = tcp();
     assert_eq!(call(&tcp, &server, "first"), answer("first"));
-    let while_silent = Duration::from_millis(350);
+    // The 300 ms of silence count from the write, which a busy machine may delay.
+    let while_silent = Duration::from_secs(1);
     let silent = send(&tcp, &server.address, &query("one"), while_silent);
     assert_lost(silent, "its time ran out");
     assert_eq!(call(&tcp, &server, "two"), answer("two"));
@@ -416,50 +420,24 @@ fn a_cancelled_call_ends_while_it_waits_for_an_answer() {
 #[test]
 fn a_write_that_nobody_answers_ends_by_the_deadline_as_unavailable() {
     let server = Server::greeting(|_, mut peer| while peer.try_receive::<Request>().is_some() {});
-    let options = Options {
-        deadline: Duration::from_millis(150),
-        attempt_timeout: Duration::from_millis(40),
-        ..Options::default()
-    };
-    let clerk = Clerk::with_options([&server.address], options).unwrap();
-    let begun = Instant::now();
-    let error = clerk.put("k", "v").unwrap_err();
-    // No session could be opened, so the write itself was never sent and is not in doubt.
-    assert_eq!(error.kind(), Kind::Unavailable, "{error}");
-    assert!(begun.elapsed() < LONG, "{:?}", begun.elapsed());
-    assert!(clerk.stats().attempts >= 2, "{:?}", clerk.stats());
+    with_enough_time(150, |deadline| {
+        let options = Options {
+            deadline,
+            attempt_timeout: Duration::from_millis(40),
+            ..Options::default()
+        };
+        let clerk = Clerk::with_options([&server.address], options).unwrap();
+        let begun = Instant::now();
+        let error = clerk.put("k", "v").unwrap_err();
+        // No session could be opened, so the write itself was never sent and is not in doubt.
+        assert_eq!(error.kind(), Kind::Unavailable, "{error}");
+        assert!(begun.elapsed() < LONG, "{:?}", begun.elapsed());
+        (clerk.stats().attempts >= 2).then_some(())
+    });
 }
 
 #[test]
 fn the_status_of_all_servers_comes_without_a_leader_and_with_one_dead() {
-    let status_of = |id, members: Vec<(u64, String)>| Status {
-        id,
-        cluster: "test".into(),
-        role: RoleName::Follower,
-        term: 7,
-        leader: None,
-        members,
-        learners: Vec::new(),
-        active: Vec::new(),
-        commit: 0,
-        applied: 0,
-        last_index: 0,
-        first_index: 1,
-        log_bytes: 0,
-        snapshot_index: 0,
-        snapshot_bytes: 0,
-        snapshot_age_ms: 0,
-        sending: Vec::new(),
-        level: 1,
-        newest_level: 1,
-        uptime_ms: 0,
-        gauges: Vec::new(),
-        snapshot_pending: false,
-        snapshot_written: 0,
-        stages: Vec::new(),
-        disk: Default::default(),
-        access: Default::default(),
-    };
     let serve = |status: Status| {
         Server::greeting(move |_, mut peer| {
             while let Some(Request { id, .. }) = peer.try_receive() {
@@ -467,14 +445,14 @@ fn the_status_of_all_servers_comes_without_a_leader_and_with_one_dead() {
             }
         })
     };
-    let two = serve(status_of(2, Vec::new()));
+    let two = serve(status(2, Vec::new()));
     let dead = dead_address();
     let members = vec![
         (1, "another.name.for.one:7001".to_string()),
         (2, two.address.clone()),
         (3, dead.clone()),
     ];
-    let one = serve(status_of(1, members));
+    let one = serve(status(1, members));
     let clerk = Clerk::connect([&one.address]).unwrap();
     let mut heard: Vec<_> = clerk
         .status()

@@ -1,6 +1,5 @@
 //! A Clerk that watches, and nobody answers.
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use crate::client::{Clerk, Ended, Error, Options};
@@ -10,9 +9,7 @@ use crate::kv::Watch;
 /// time was told forever that nothing has changed.
 #[test]
 fn a_watcher_that_waits_a_little_at_a_time_hears_that_no_server_answers() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let nobody = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let nobody = super::server::dead_address();
     let options = Options {
         deadline: Duration::from_millis(300),
         ..Options::default()
