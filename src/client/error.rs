@@ -11,7 +11,7 @@ use crate::wire::client::{Doubt, NotLeader};
 pub enum Error {
     /// The cluster refuses the request, and would refuse it again, because the request breaks a
     /// limit or is malformed. Not executed.
-    #[error("{server} says no: {reason}")]
+    #[error("{server} rejected the request: {reason}")]
     No {
         /// The address of the server that refused; "this client" if the client did not send the
         /// request.
@@ -20,7 +20,7 @@ pub enum Error {
         reason: String,
     },
     /// Authentication failed, or the user lacks a permission. Not executed.
-    #[error("{server} denies it: {reason}")]
+    #[error("{server} denied access: {reason}")]
     Denied {
         /// The address of the server.
         server: String,
@@ -69,7 +69,7 @@ pub enum Error {
     /// The write was sent, and until the deadline no answer said whether it was executed. It may
     /// have been, or may still be, at most once.
     #[error(
-        "outcome unknown: the write may or may not be executed, nobody confirmed it within \
+        "outcome unknown: the write may or may not be executed, it was not confirmed within \
          {} s{}. Read the key before you repeat the write. {}",
         seconds(waited),
         Asked(asked),
@@ -108,8 +108,8 @@ pub enum Error {
     /// Another cluster of the same name answered: the cluster was restored or recovered while this
     /// client was running.
     #[error(
-        "{server} belongs to another cluster of the same name: the cluster was made anew while \
-         this client was running, and this client does not go on with it, because it may lack \
+        "{server} belongs to another cluster of the same name: it was restored or recovered while \
+         this client was running, and this client refuses it, because it may lack \
          what this client wrote; {}. Make sure that the server is one of the cluster that you \
          mean, and start the client again",
         if *maybe_executed { "outcome unknown" } else { "not executed" }
@@ -122,7 +122,7 @@ pub enum Error {
     },
     /// The history that a [`Watcher`](super::Watcher) needs has been compacted.
     #[error(
-        "the changes from revision {wanted} on are not all known any more, only those from {first} \
+        "the changes from revision {wanted} on were compacted; history remains from {first} \
          on: read the keys, and watch from the revision after the one that you have read"
     )]
     Forgotten {
@@ -282,10 +282,10 @@ impl fmt::Display for AttemptError {
             AttemptError::Busy => write!(f, "busy"),
             AttemptError::NoSpace(why) => write!(f, "{why}"),
             AttemptError::NotYet => {
-                write!(f, "does not have this before all nodes run a newer version")
+                write!(f, "needs all nodes to run a newer version")
             }
             AttemptError::TooManyInFlight => {
-                write!(f, "too many requests of this client are under way")
+                write!(f, "too many requests of this client are in flight")
             }
             AttemptError::InDoubt(Doubt::LeadershipLost) => {
                 write!(f, "lost its leadership meanwhile")
@@ -298,7 +298,7 @@ impl fmt::Display for AttemptError {
             AttemptError::AnswerDropped => write!(f, "no longer has the answer"),
             AttemptError::Invalid(why) => write!(f, "calls the request invalid: {why}"),
             AttemptError::Denied(why) => write!(f, "{why}"),
-            AttemptError::Garbled(why) => write!(f, "answered nonsense ({why})"),
+            AttemptError::Garbled(why) => write!(f, "sent an invalid answer ({why})"),
         }
     }
 }
@@ -353,12 +353,12 @@ impl fmt::Display for Advice<'_> {
             ),
             _ if answered * 2 <= asked => write!(
                 f,
-                "{answered} of {asked} servers answer, which is no majority: start the others"
+                "{answered} of {asked} servers answer, which is not a majority: start the others"
             ),
             _ => write!(
                 f,
                 "{answered} of {asked} servers answer: look at their status, an election may be \
-                 under way or the nodes may not reach each other"
+                 in progress or the nodes may not reach each other"
             ),
         }
     }

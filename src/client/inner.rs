@@ -85,7 +85,7 @@ impl ClerkInner {
         let mut call = self.begin(Idempotency::Harmless);
         match self.run(&mut call, &Ask::Query(query), &self.stop())? {
             AttemptOutcome::Reply(reply) => Ok(reply),
-            other => Err(Error::bad_answer(&other, "a question")),
+            other => Err(Error::bad_answer(&other, "a query")),
         }
     }
 

@@ -15,7 +15,7 @@ pub(super) fn command(bytes: &[u8]) -> String {
     match CommandOf::decode(without_header(bytes)) {
         Ok(CommandOf::Execute { op, .. }) => operation(&op),
         Ok(CommandOf::OpenSession) => "the opening of a session".into(),
-        Ok(CommandOf::Expire) => "the removal of what is over".into(),
+        Ok(CommandOf::Expire) => "the expiry of keys and leases".into(),
         _ => "a command without a key".into(),
     }
 }
@@ -26,7 +26,7 @@ pub(super) fn query(bytes: &[u8]) -> String {
         Ok(Query::Get { key }) => with_key("get", &key),
         Ok(Query::Scan(scan)) => with_key("scan from", &scan.start),
         Ok(Query::Transact(transaction)) => steps(&transaction),
-        Ok(Query::Leases { .. } | Query::LeaseKeys { .. }) => "a question about leases".into(),
+        Ok(Query::Leases { .. } | Query::LeaseKeys { .. }) => "a query about leases".into(),
         _ => "a query without a key".into(),
     }
 }

@@ -99,7 +99,7 @@ impl machine::Events<Reply> for Events {
     fn read(question: &Bytes) -> Result<(Principal, Watch), String> {
         let (principal, question) = Principal::read(question)?;
         let watch = Watch::decode(question);
-        let watch = watch.map_err(|error| format!("this is no watch: {error}"))?;
+        let watch = watch.map_err(|error| format!("invalid watch request: {error}"))?;
         Ok((principal, watch))
     }
 

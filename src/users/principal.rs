@@ -123,6 +123,6 @@ impl Principal {
                 _ => None,
             }
         });
-        read.ok_or_else(|| "its signature is none".into())
+        read.ok_or_else(|| "malformed principal header".into())
     }
 }

@@ -185,7 +185,7 @@ impl Args {
         let in_flight = self.clients * self.in_flight;
         if in_flight > MAX_IN_FLIGHT {
             return Err(format!(
-                "{in_flight} requests would be under way at once, and {MAX_IN_FLIGHT} is the most: \
+                "{in_flight} requests would be in flight at once, and {MAX_IN_FLIGHT} is the most: \
                  --clients times --in-flight"
             ));
         }
@@ -262,7 +262,7 @@ impl Args {
 /// Reads a number with an optional suffix k, m or g, which multiplies it by the first, second or
 /// third power of `base`: 1000 for counts, 1024 for bytes.
 fn scaled(text: &str, base: u64) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is no number: write 500, 10k or 1m");
+    let wrong = || format!("{text:?} is not a number: write 500, 10k or 1m");
     let (digits, scale) = match text.to_ascii_lowercase().strip_suffix(['k', 'm', 'g']) {
         None => (text.to_string(), 1),
         Some(digits) => {
@@ -293,7 +293,7 @@ fn seconds_or_none(text: &str) -> Result<Duration, String> {
     match number {
         Ok(number) if (0.0..=LONGEST).contains(&number) => Ok(Duration::from_secs_f64(number)),
         _ => Err(format!(
-            "{text:?} is no number of seconds from 0 to {LONGEST}"
+            "{text:?} is not a number of seconds from 0 to {LONGEST}"
         )),
     }
 }
@@ -335,7 +335,7 @@ mod tests {
             (&["-c", "8", "-C", "1", "--threads"], "cannot be used with"),
             (&["-P", "8", "--threads"], "cannot be used with"),
             (&["-m", "put=0,get=0"], "sum to 0"),
-            (&["-m", "scan"], "cannot be asked for"),
+            (&["-m", "scan"], "is not one of"),
             (&["-m", "put=-1"], "whole number"),
             (&["-k", "0"], "--keys is from 1"),
             (&["-k", "1m", "--key-size", "6"], "--key-size 7"),
@@ -345,7 +345,7 @@ mod tests {
             (&["-n", "0"], "--count is at least 1"),
             (&["--rate", "0"], "--rate"),
             (&["--rate", "NaN"], "--rate"),
-            (&["-v", "1t"], "no number"),
+            (&["-v", "1t"], "not a number"),
             (&["-v", "17m"], "--value-size is at most"),
         ] {
             let error = parsed(words).expect_err("nonsense");

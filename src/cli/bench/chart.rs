@@ -36,7 +36,7 @@ pub fn svg(report: &Report) -> Result<String, String> {
         return Err("there is nothing to draw: no request succeeded".into());
     }
     let mut text = String::new();
-    draw(report, &mut text).map_err(|error| format!("the picture cannot be drawn: {error}"))?;
+    draw(report, &mut text).map_err(|error| format!("cannot draw the chart: {error}"))?;
     Ok(text)
 }
 

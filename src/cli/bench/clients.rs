@@ -143,8 +143,8 @@ impl Generator for Clients {
     }
 
     fn drive(&mut self, phase: &mut dyn Phase, stop: &AtomicBool) -> io::Result<bool> {
-        // Take the slot that was free for the longest time, so that in open loop all clients get the
-        // same number of requests.
+        // Take the slot that was free for the longest time, so that in open loop all clients get
+        // the same number of requests.
         let mut free: VecDeque<usize> = (0..self.slots).collect();
         let (mut busy, mut over) = (0_usize, false);
         let mut stopped: Option<Duration> = None;

@@ -94,7 +94,7 @@ impl FromStr for Mix {
             let (name, weight) = part.trim().split_once('=').unwrap_or((part.trim(), "1"));
             let kind = Kind::ALL.into_iter().find(|kind| kind.to_string() == name);
             let kind = kind.ok_or_else(|| {
-                format!("{name:?} cannot be asked for: put, append, get, delete and txn can")
+                format!("{name:?} is not one of put, append, get, delete and txn")
             })?;
             let weight = weight
                 .parse::<u32>()
@@ -105,7 +105,7 @@ impl FromStr for Mix {
         }
         let mix = Mix(weights);
         match mix.total() {
-            0 => Err("the weights sum to 0: nothing would be asked".into()),
+            0 => Err("the weights sum to 0: no request would be sent".into()),
             _ => Ok(mix),
         }
     }

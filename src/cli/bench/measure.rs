@@ -340,7 +340,10 @@ mod tests {
             });
         }
         let (count, first) = &measure.errors()["no"];
-        assert_eq!((*count, first.as_str()), (2, "a:1 says no: first"));
+        assert_eq!(
+            (*count, first.as_str()),
+            (2, "a:1 rejected the request: first")
+        );
         assert_eq!((measure.failures(), measure.successes()), (2, 0));
     }
 

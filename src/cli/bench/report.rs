@@ -126,11 +126,11 @@ impl Report {
         writeln!(
             out,
             "attempts {attempts}, retries {retries} ({repeats_in_doubt} of writes in doubt), \
-             sessions opened anew {sessions}, changes of leader {leader_changes}"
+             sessions reopened {sessions}, leader changes {leader_changes}"
         )?;
         writeln!(
             out,
-            "the generator took {:.2} s of processor time, {:.2} us for each request",
+            "the generator took {:.2} s of CPU time, {:.2} us for each request",
             self.cpu.as_secs_f64(),
             self.cpu_us()
         )

@@ -191,7 +191,7 @@ impl Clerk {
     fn leases_from(&self, from: LeaseId, limit: u32) -> Result<Vec<kv::Lease>, Error> {
         match self.query(&Query::Leases { from, limit })? {
             Reply::Leases(leases) => Ok(leases),
-            other => Err(Error::bad_answer(&other, "a question for leases")),
+            other => Err(Error::bad_answer(&other, "a query for leases")),
         }
     }
 
@@ -207,7 +207,7 @@ impl Clerk {
                     all.extend(page.items.into_iter().map(|item| item.key));
                     rest = page.next;
                 }
-                other => return Err(Error::bad_answer(&other, "a question for keys")),
+                other => return Err(Error::bad_answer(&other, "a query for keys")),
             }
         }
         Ok(all)
@@ -308,7 +308,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Err(error) = self.give_up(CLOSE_TIMEOUT) {
-            log::warn!("lease {} ends only when its time is over: {error}", self.id);
+            log::warn!("lease {} was not revoked and will expire: {error}", self.id);
         }
     }
 }

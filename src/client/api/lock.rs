@@ -77,7 +77,7 @@ impl Clerk {
             match self.wait_for_turn(&place, &lock, end, &cancelled)? {
                 Turn::Acquired => return Ok(Some(lock)),
                 Turn::TimedOut => return Ok(None),
-                Turn::Lost => log::warn!("lost the place in a queue for a lock; queueing up anew"),
+                Turn::Lost => log::warn!("lost the place in a queue for a lock; queueing again"),
             }
         }
     }

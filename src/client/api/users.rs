@@ -14,7 +14,7 @@ impl Clerk {
     pub fn users(&self) -> Result<Vec<User>, Error> {
         match self.query(&Query::Users)? {
             Reply::Users(users) => Ok(users),
-            other => Err(Error::bad_answer(&other, "a question for users")),
+            other => Err(Error::bad_answer(&other, "a query for users")),
         }
     }
 

@@ -231,7 +231,7 @@ impl Watcher {
                 self.from_now = false;
                 Ok(())
             }
-            Ok(other) => Err(Error::bad_answer(&other, "a question")),
+            Ok(other) => Err(Error::bad_answer(&other, "a query")),
             Err(error) => Err(error),
         }
     }

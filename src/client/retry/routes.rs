@@ -234,7 +234,7 @@ fn check(address: &str) -> Result<(), Error> {
             Ok(())
         }
         _ => Err(Error::Servers(format!(
-            "{address:?} is no server: write host:port, such as 127.0.0.1:7001"
+            "{address:?} is not a server address: write host:port, such as 127.0.0.1:7001"
         ))),
     }
 }

@@ -156,8 +156,8 @@ fn what_a_server_does_not_take_is_certainly_not_sent() {
     let dead = dead_address();
     for (address, part) in [
         (&refusing.address, "the server refuses: the cluster is"),
-        (&web.address, "this is no server of this version"),
-        (&mute.address, "does not greet"),
+        (&web.address, "not a compatible raftkv server"),
+        (&mute.address, "handshake timed out"),
         (&dead, "connection refused"),
         (&"no such host:1".to_string(), ""),
     ] {
@@ -283,7 +283,7 @@ fn a_request_ends_in_time_and_its_late_answer_harms_nobody() {
         let begun = std::time::Instant::now();
         let moment = Duration::from_millis(60);
         multiplexer.ask(0, (0, &server.address), 2, (query(2), 0), moment);
-        let late = Err(CallError::Lost("its time ran out".into()));
+        let late = Err(CallError::Lost("timed out".into()));
         assert_eq!(completions(&mut multiplexer, 1)[&2], late);
         // After a stall this long, the client rightly replaces the silent connection.
         if begun.elapsed() >= Duration::from_millis(300) {

@@ -246,14 +246,14 @@ fn a_server_of_another_kind_is_recognised_at_the_handshake() {
             .write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
             .unwrap();
     });
-    assert_not_sent(call(&tcp(), &web, "?"), "this is no server of this version");
+    assert_not_sent(call(&tcp(), &web, "?"), "not a compatible raftkv server");
     let mute = Server::raw(|_, mut peer| {
         peer.hear_hello();
         peer.try_receive::<Request>();
     });
     let moment = Duration::from_millis(300);
     let greeting = send(&tcp(), &mute.address, &query("?"), moment);
-    assert_not_sent(greeting, "does not greet");
+    assert_not_sent(greeting, "handshake timed out");
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn a_call_ends_in_time_and_its_late_answer_harms_nobody() {
         let begun = Instant::now();
         let moment = Duration::from_millis(60);
         let late = send(&tcp, &server.address, &query("late"), moment);
-        assert_lost(late, "its time ran out");
+        assert_lost(late, "timed out");
         assert!(begun.elapsed() < LONG / 2);
         // After a stall this long, the client rightly replaces the silent connection.
         if begun.elapsed() >= Duration::from_millis(300) {
@@ -326,7 +326,7 @@ fn a_connection_that_stays_silent_for_a_whole_request_is_replaced() {
     // The 300 ms of silence count from the write, which a busy machine may delay.
     let while_silent = Duration::from_secs(1);
     let silent = send(&tcp, &server.address, &query("one"), while_silent);
-    assert_lost(silent, "its time ran out");
+    assert_lost(silent, "timed out");
     assert_eq!(call(&tcp, &server, "two"), answer("two"));
     assert_eq!(server.connections(), 2);
 }
@@ -344,7 +344,7 @@ fn a_server_that_does_not_read_gets_no_whole_request_so_it_was_not_sent() {
     let tcp = tcp();
     assert_eq!(call(&tcp, &server, "first"), answer("first"));
     let result = send(&tcp, &server.address, &large, moment);
-    assert_not_sent(result, "its time ran out");
+    assert_not_sent(result, "timed out");
 }
 
 #[test]

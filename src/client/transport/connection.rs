@@ -364,7 +364,7 @@ fn give_up(until: Instant, stop: &Stop) -> Result<(), String> {
     if stop.is_set() {
         Err("cancelled".into())
     } else if Instant::now() >= until {
-        Err("its time ran out".into())
+        Err("timed out".into())
     } else {
         Ok(())
     }

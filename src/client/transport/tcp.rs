@@ -213,13 +213,13 @@ impl Tcp {
         stream.say(&hello).map_err(|error| describe_error(&error))?;
         let mut frames = Frames::new();
         let welcome: Welcome = loop {
-            let no_server = |why| format!("this is no server of this version: {why}");
+            let no_server = |why| format!("not a compatible raftkv server: {why}");
             if let Some(welcome) = frames.next(MAX_HELLO).map_err(no_server)? {
                 break welcome;
             }
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() || stop.is_set() {
-                return Err(Failure::other("connected, but the server does not greet"));
+                return Err(Failure::other("connected, but the handshake timed out"));
             }
             frames.read(&stream, left.min(SLICE))?;
         };

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::kv::stamp::{Stamp, Until};
-use crate::kv::value::Value;
+use crate::kv::value::{Value, ValueRef};
 
 /// A change as a plain list has it: the revision, the key, the value after it, that before it, and
 /// the weight of the change.

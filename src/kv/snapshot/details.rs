@@ -9,7 +9,7 @@ use crate::kv::store::{Details, Store};
 use crate::kv::value::Value;
 use crate::machine::At;
 
-const BAD_STAMP: &str = "a key has a stamp that cannot be";
+const BAD_STAMP: &str = "a key has an invalid stamp";
 const TOO_MANY: &str = "it has more changes than it may keep (history_bytes)";
 
 impl Writer<'_> {
@@ -77,14 +77,16 @@ impl Reader<'_> {
     pub(super) fn detailed_store(&mut self, last: At, have_owners: bool) -> io::Result<Store> {
         let since = self.u64()?;
         if since == 0 || since > last.index {
-            return Err(invalid(format!("level 2 is in force since {since}")));
+            return Err(invalid(format!(
+                "cluster version 2 starts at invalid revision {since}"
+            )));
         }
         let mut details = Details::new(since);
         let mut former = 0;
         for _ in 0..self.u64()? {
             let (id, ttl_ms, ends_ms) = (self.u64()?, self.u64()?, self.u64()?);
             if id <= former || id > last.index || ttl_ms == 0 {
-                return Err(invalid(format!("lease {id} cannot be")));
+                return Err(invalid(format!("lease {id} is invalid")));
             }
             details.deadlines.grant(id, ttl_ms, ends_ms);
             if have_owners {

@@ -440,6 +440,6 @@ fn invalid(reason: impl Into<String>) -> io::Error {
     let reason: String = reason.into();
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("this is no state of the store: {reason}"),
+        format!("invalid store snapshot: {reason}"),
     )
 }

@@ -316,7 +316,7 @@ fn an_answer_of_a_cluster_made_anew_ends_the_call_and_says_what_may_have_been_ex
     assert_eq!(kind(Idempotency::Harmless, &[lost()], done()), Kind::Usage);
     let error = from_another_cluster(Idempotency::Once, &[], done()).to_string();
     assert!(
-        error.contains("b:1") && error.contains("made anew"),
+        error.contains("b:1") && error.contains("restored or recovered"),
         "{error}"
     );
 }

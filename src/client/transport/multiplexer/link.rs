@@ -259,7 +259,7 @@ impl Link {
             let rest = &bytes[used..];
             if !self.established {
                 let welcome = next::<Welcome>(rest, MAX_HELLO);
-                let no_server = |why| format!("this is no server of this version: {why}");
+                let no_server = |why| format!("not a compatible raftkv server: {why}");
                 let Some((welcome, len)) = welcome.map_err(no_server)? else {
                     return Ok(used);
                 };
@@ -329,7 +329,7 @@ impl Link {
             // guarantees that "not sent" stays true.
             let late = now >= self.handshake_deadline
                 || self.waiting.values().any(|waiting| now >= waiting.until);
-            return late.then_some("connected, but the server does not greet");
+            return late.then_some("connected, but the handshake timed out");
         }
         let (heard, server) = (self.heard, self.server);
         let mut silent = false;
@@ -342,7 +342,7 @@ impl Link {
                 tag: waiting.tag,
                 server,
                 at: now,
-                result: Err(CallError::Lost("its time ran out".into())),
+                result: Err(CallError::Lost("timed out".into())),
             });
             false
         });
