@@ -87,7 +87,9 @@ fn a_request_that_was_said_not_to_be_sent_does_not_leave_with_a_late_greeting() 
     // If the multiplexer kept the connection, it would now send the request after the greeting.
     let request = loop {
         assert!(multiplexer.now() < deadline, "the connection stays open");
-        multiplexer.wait(deadline, &mut some).unwrap();
+        // An idle multiplexer waits for the whole time.
+        let soon = multiplexer.now() + timeout;
+        multiplexer.wait(soon, &mut some).unwrap();
         if let Ok(request) = heard.try_recv() {
             break request;
         }
