@@ -24,6 +24,7 @@ SEEDS_A_SECOND=50
 # The last release: its nodes must form one cluster with those of this version.
 LAST_RELEASE=0.2.0
 FAILED=()
+export RAFTKV_PROFILE=release
 
 step() { # NAME COMMAND...
     say "--- $1"

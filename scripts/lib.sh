@@ -48,25 +48,24 @@ wait_until() { # SECONDS COMMAND...
     done
 }
 
-# Builds kvcli and a node's program in release mode.
-build_programs() { # NODE
+# Builds kvcli and a node's program.
+build_programs() { # NODE PROFILE
     local programs=(--bin kvcli --bin "$1")
     if [[ $1 != kvnode ]]; then programs+=(--workspace); fi
-    (cd "$ROOT" && cargo build --quiet --release "${programs[@]}" >&2) ||
+    (cd "$ROOT" && cargo build --profile "$2" "${programs[@]}" >&2) ||
         die "the build failed; the compiler's messages are above"
 }
 
-# Sets KVNODE and KVCLI: from RAFTKV_BIN_DIR, else built from the source in release mode.
+# Sets KVNODE and KVCLI: from RAFTKV_BIN_DIR, else built with the Cargo profile RAFTKV_PROFILE.
 # RAFTKV_NODE names the node's program, if it is not kvnode.
 find_binaries() {
-    local folder=${RAFTKV_BIN_DIR:-} node=${RAFTKV_NODE:-kvnode}
+    local folder=${RAFTKV_BIN_DIR:-} node=${RAFTKV_NODE:-kvnode} profile=${RAFTKV_PROFILE:-quick}
     if [[ -z $folder ]]; then
         command -v cargo >/dev/null ||
             die "cargo is not installed: get Rust from https://rustup.rs, or set RAFTKV_BIN_DIR" \
                 "to a folder with kvnode and kvcli"
-        if [[ -t 2 ]]; then say "building (the first time takes a few minutes)..."; fi
-        build_programs "$node"
-        folder=${CARGO_TARGET_DIR:-$ROOT/target}/release
+        build_programs "$node" "$profile"
+        folder=${CARGO_TARGET_DIR:-$ROOT/target}/${profile/#dev/debug}
     fi
     folder=$(cd "$folder" 2>/dev/null && pwd) || die "there is no folder $folder"
     KVNODE=$folder/$node

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Lints the release scripts: shellcheck for bash, ruff and mypy for Python.
+# Lints shell (shellcheck), Python (ruff, mypy) and JavaScript (eslint) files, except those in
+# scripts/lint/exempt.txt, which predate these checks.
 #
 # usage: scripts/lint_scripts.sh
 set -euo pipefail
@@ -7,7 +8,21 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/release/lib.sh"
 cd "$ROOT"
 
-shellcheck --external-sources scripts/{check_api,lint_scripts,make_fixtures}.sh scripts/release/*.sh
-python_with_packages -m ruff check --no-cache --line-length 100 scripts/release
-python_with_packages -m ruff format --no-cache --line-length 100 --check scripts/release
-python_with_packages -m mypy --strict --cache-dir "$TARGET/mypy" scripts/release
+files() { # PATHSPEC...
+    git ls-files --cached --others --exclude-standard -- "$@" | grep -vxFf scripts/lint/exempt.txt
+}
+
+mapfile -t shell < <(files '*.sh')
+shellcheck --external-sources "${shell[@]}"
+
+mapfile -t python < <(files '*.py')
+mapfile -t typed < <(files '*.py' ':!tests' ':!*/test_*' ':!*/tests/*')
+python_with_packages -m ruff check --no-cache --line-length 100 "${python[@]}"
+python_with_packages -m ruff format --no-cache --line-length 100 --check "${python[@]}"
+python_with_packages -m mypy --strict --cache-dir "$TARGET/mypy" "${typed[@]}"
+
+mapfile -t javascript < <(files '*.js' '*.mjs' '*.cjs')
+modules=$TARGET/eslint/node_modules
+[[ -x $modules/.bin/eslint ]] || npm install --silent --no-audit --prefix "$TARGET/eslint" \
+    eslint@9 @eslint/js@9 globals@16
+NODE_PATH=$modules "$modules/.bin/eslint" --config scripts/lint/eslint.config.cjs "${javascript[@]}"

@@ -21,7 +21,7 @@ main() {
     fi
     command -v dpkg-deb >/dev/null || die "dpkg-deb is not installed: this needs Debian's dpkg"
     local out=${1:-$ROOT/target/package} version architecture program
-    find_binaries
+    RAFTKV_PROFILE=release find_binaries
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml" | head -n 1)
     architecture=$(dpkg --print-architecture)
     mkdir -p -- "$out"

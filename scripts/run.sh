@@ -18,6 +18,8 @@
 #   --ports BASE  the first of the ports (7001). If one of them is taken, others are chosen.
 #   --nodes N     how many nodes a new folder gets (3)
 #
+# The build is quick and unoptimised. Set RAFTKV_PROFILE=release before you measure speed.
+#
 # If the cluster of the folder runs already, this joins it; it ends with what started it.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh

@@ -8,5 +8,5 @@
 # Exit code 0 only if every seed held; the last line is a summary. See docs/testing.md.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-cargo build --quiet --profile verify --package raftkv-verify --bin kvsim
+cargo build --profile verify --package raftkv-verify --bin kvsim
 exec "${CARGO_TARGET_DIR:-target}/verify/kvsim" "$@"

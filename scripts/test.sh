@@ -1,45 +1,41 @@
 #!/usr/bin/env bash
-# Runs all the tests: unit, integration and documentation tests, the style guide (tests/tidy), the
-# simulator (verify/tests), the threads of a node under a schedule explorer
-# (tests/schedules), real nodes that are killed with kill -9 under load, and real nodes under all
-# kinds of faults; the last two on a disk that then loses what was not synced.
+# Runs the tests. Needs only the Rust toolchain, and no privileges.
 #
-# usage: scripts/test.sh [ARGUMENTS OF cargo test...]
+# usage: scripts/test.sh              unit, integration and documentation tests, the course's tests
+#                                     in virtual time, and nodes killed with kill -9 under load
+#        scripts/test.sh --long       the rest: the tests in tests/long.txt, the simulator, the
+#                                     course on real threads, the schedule explorer, and real nodes
+#                                     under membership changes and other faults
+#        scripts/test.sh ARGUMENT...  the tests that these arguments of cargo test select
 #
-# Takes about ten minutes on two processors from a fresh clone, of which half is the compiler's.
-# scripts/campaign.sh runs the parts that find more the longer they run. scripts/redis_clients.sh,
-# which needs the network, and scripts/canaries.sh are steps of their own in .ci/run.
+# A test marked #[ignore = "needs PROGRAM..."] runs if this machine has what it needs. Otherwise the
+# summary names it as skipped. All steps run even if one fails; the exit code is then 1.
 #
-# Needs strace, for the tests that watch the system calls of a node, redis-server, with whose
-# answers those of a node are compared, and prometheus, which scrapes a cluster.
-#
-# Ends with a summary, and with exit code 1 if anything failed; what is left to run is run all the
-# same. With arguments, only the tests of cargo that they choose are run.
-#
+#   RAFTKV_MAY_SKIP      if set, the only needs that may be missing: any other skip is a failure
+#   RAFTKV_KILL_SECONDS  how long nodes are killed (10; with --long 20)
 #   RAFTKV_SIM_SECONDS   how long the simulator runs (60)
-#   RAFTKV_KILL_SECONDS  how long nodes are killed, once with and once without changes of members
-#                        (20)
-#   RAFTKV_SOAK_SECONDS  how long nodes are under faults (30)
-#   RAFTKV_SCHEDULES     how many schedules of its threads each test of a node explores (2000)
+#   RAFTKV_SOAK_SECONDS  how long nodes run under faults (30)
+#   RAFTKV_SCHEDULES     how many thread schedules each test of a node explores (2000)
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-# The simulator's test reads it.
 export RAFTKV_SIM_SECONDS=${RAFTKV_SIM_SECONDS:-60}
-KILL_SECONDS=${RAFTKV_KILL_SECONDS:-20}
 SOAK_SECONDS=${RAFTKV_SOAK_SECONDS:-30}
-# One whose first half minute has a node killed, one frozen, one cut off, and a full disk.
+# In its first half minute a node is killed, one is frozen, one is cut off, and a disk fills up.
 SOAK_SEED=1
+# Cargo builds the programs for the tests, with all assertions.
+PROGRAMS=${CARGO_TARGET_DIR:-$ROOT/target}/debug
 FAILED=()
-LOG=
+# For each test that cannot run here, what it lacks.
+declare -A SKIPPED=()
 
 # Sums up the lines "test result: ok. 12 passed; 0 failed; 1 ignored; ...".
-count() { # passed | failed | ignored
+count() { # passed | failed
     local number sum=0
     while read -r number; do
         sum=$((sum + number))
-    done < <(sed -nE "s/^test result: .* ([0-9]+) $1;.*/\1/p" "$LOG")
+    done < <(sed -nE "s/^test result: .* ([0-9]+) $1;.*/\1/p" "$WORK/log")
     printf '%s' "$sum"
 }
 
@@ -56,64 +52,118 @@ step() { # NAME COMMAND...
     fi
 }
 
-# Most tests of nodes and processes wait more than they compute: with one test for each processor,
-# the processors stand still half of the time.
-run_tests() {
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} run_cargo "$@"
+# Whether this machine meets a need: a program, or the privilege to mount or freeze a file system.
+has() { # NEED
+    local point=$WORK/mount image=$WORK/image code=0
+    mkdir -p "$point"
+    case $1 in
+    mount) mount -t tmpfs raftkv-test "$point" && umount "$point" ;;
+    fsfreeze)
+        truncate -s 8M "$image" && mkfs.ext4 -qF "$image" || return
+        mount -o loop "$image" "$point" || return
+        fsfreeze -f "$point" && fsfreeze -u "$point" || code=1
+        umount "$point"
+        return "$code"
+        ;;
+    strace) strace true ;; # A container may forbid tracing.
+    *) command -v "$1" ;;
+    esac
 }
 
-run_cargo() { cargo test --no-fail-fast "$@" 2>&1 | tee -a "$LOG"; }
-
-# The programs as cargo builds them for its own tests, with all assertions in them.
-kill_nodes() { # OPTIONS...
-    RAFTKV_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug \
-        "$ROOT/scripts/kill_restart.sh" "$@" "$KILL_SECONDS"
+find_skipped() {
+    local name needs need
+    while read -r name needs; do
+        for need in $needs; do
+            if has "$need" &>/dev/null </dev/null; then continue; fi
+            SKIPPED[$name]+=" $need"
+            if [[ " ${RAFTKV_MAY_SKIP-$need} " != *" $need "* ]]; then
+                FAILED+=("unexpected skip: $name needs $need")
+            fi
+        done
+    done < <(grep -rhA1 --include='*.rs' '^ *#\[ignore = "needs ' src tests |
+        sed -nE '/ignore/{N; s/.*"needs (.*)"\]\n *fn (\w+).*/\2 \1/p}')
 }
 
-# The report is of interest only if something did not hold; the folder is then kept.
+cargo_test() { cargo test --locked --no-fail-fast "$@" | tee -a "$WORK/log"; }
+
+# Most of these tests wait more than they compute, so several run on each CPU.
+runnable_tests() { # ARGUMENT...
+    local name arguments=("$@")
+    [[ " $* " == *" -- "* ]] || arguments+=(--)
+    [[ $* == *-ignored* ]] || arguments+=(--include-ignored)
+    for name in "${!SKIPPED[@]}"; do arguments+=(--skip "$name"); done
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} cargo_test "${arguments[@]}"
+}
+
+kill_nodes() { # SECONDS OPTION...
+    RAFTKV_BIN_DIR=$PROGRAMS scripts/kill_restart.sh "${@:2}" "${RAFTKV_KILL_SECONDS:-$1}"
+}
+
+# After a failure, the whole report is printed and the directory is kept.
 soak() {
-    local folder
-    folder=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-soak.XXXXXX")
-    RAFTKV_BIN_DIR=${CARGO_TARGET_DIR:-$ROOT/target}/debug RAFTKV_SOAK_DIR=$folder \
-        "$ROOT/scripts/soak.sh" "$SOAK_SECONDS" "$SOAK_SEED" >"$folder.report" || {
-        cat -- "$folder.report"
+    local directory
+    directory=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-soak.XXXXXX")
+    RAFTKV_BIN_DIR=$PROGRAMS RAFTKV_SOAK_DIR=$directory \
+        scripts/soak.sh "$SOAK_SECONDS" "$SOAK_SEED" >"$WORK/report" || {
+        cat -- "$WORK/report"
         return 1
     }
-    sed -n '/^| operations/p; /^| terms/p; /^| snapshots/p' "$folder.report"
-    rm -rf -- "$folder" "$folder.report"
+    sed -n '/^| operations/p; /^| terms/p; /^| snapshots/p' "$WORK/report"
+    rm -rf -- "$directory"
 }
 
-main() {
-    if [[ ${1:-} == -h || ${1:-} == --help ]]; then
-        print_help
-        exit 0
-    fi
-    command -v cargo >/dev/null || die "cargo is not installed: get Rust from https://rustup.rs"
-    need_number RAFTKV_SIM_SECONDS "$RAFTKV_SIM_SECONDS" 0 86400
-    need_number RAFTKV_KILL_SECONDS "$KILL_SECONDS" 5 86400
-    need_number RAFTKV_SOAK_SECONDS "$SOAK_SECONDS" 5 86400
-    LOG=$(mktemp "${TMPDIR:-/tmp}/raftkv-test.XXXXXX")
-    trap 'rm -f -- "$LOG"' EXIT
-    cd "$ROOT"
-    step "cargo test" run_tests "$@"
-    if (($# == 0)); then
-        step "simulator" run_cargo --profile verify --package raftkv-verify
-        # Optimised, a schedule takes 0.25 ms instead of 6: far more is saved than the build costs.
-        step "schedules" run_cargo --profile verify --no-default-features --features shuttle \
-            --test schedules
-        step "build of the programs" cargo build --quiet --workspace --bins
-        step "kill and restart" kill_nodes
-        step "kill and restart while members change" kill_nodes --members
-        step "soak" soak
-    fi
+# With --workspace, cargo resolves the same features as for the other tests and reuses the library.
+course() { cargo_test --workspace --test virtual "$@"; }
+
+short_steps() {
+    step "cargo test" runnable_tests -- "${LONG[@]/#/--skip=}"
+    step "course" course
+    step "kill and restart" kill_nodes 10
+}
+
+long_steps() {
+    step "long tests" runnable_tests --tests -- "${LONG[@]}"
+    step "simulator and course" cargo_test --profile verify --package raftkv-verify
+    # Optimised, a schedule takes 0.25 ms instead of 6: far more is saved than the build costs.
+    step "schedules" cargo_test --profile verify --no-default-features --features shuttle \
+        --test schedules
+    step "build of the programs" course --no-run
+    step "kill and restart" kill_nodes 20
+    step "kill and restart while members change" kill_nodes 20 --members
+    step "soak" soak
+}
+
+summarize() {
+    local name
     say
-    say "$(count passed) tests passed, $(count failed) failed, $(count ignored) ignored"
+    for name in "${!SKIPPED[@]}"; do
+        printf 'skipped, needs%s: %s\n' "${SKIPPED[$name]}" "$name"
+    done | sort >&2
+    sed -nE 's/^test (.*) \.\.\. FAILED$/failed: \1/p' "$WORK/log" >&2
+    say "$(count passed) tests passed, $(count failed) failed, ${#SKIPPED[@]} skipped ($SECONDS s)"
     (($(count passed) > 0)) || FAILED+=("no test was run")
     if ((${#FAILED[@]})); then
         printf 'FAILED: %s\n' "${FAILED[@]}" >&2
         exit 1
     fi
-    say "all tests passed"
 }
 
-main "$@"
+if [[ ${1:-} == -h || ${1:-} == --help ]]; then
+    print_help
+    exit 0
+fi
+command -v cargo >/dev/null || die "cargo is not installed: get Rust from https://rustup.rs"
+need_number RAFTKV_SIM_SECONDS "$RAFTKV_SIM_SECONDS" 0 86400
+need_number RAFTKV_KILL_SECONDS "${RAFTKV_KILL_SECONDS:-5}" 5 86400
+need_number RAFTKV_SOAK_SECONDS "$SOAK_SECONDS" 5 86400
+WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-test.XXXXXX")
+trap 'rm -rf -- "$WORK"' EXIT
+cd "$ROOT"
+mapfile -t LONG < <(grep '^[^#]' tests/long.txt)
+find_skipped
+case $* in
+'') short_steps ;;
+--long) long_steps ;;
+*) step "cargo test" runnable_tests "$@" ;;
+esac
+summarize

@@ -32,8 +32,8 @@ main() {
     build_release "$1"
     programs=${RAFTKV_BIN_DIR:-}
     if [[ -z $programs ]]; then
-        (cd "$ROOT" && cargo build --quiet --release --bins &&
-            cargo build --quiet --release --package raftkv-verify --bins) >&2 ||
+        (cd "$ROOT" && cargo build --release --bins &&
+            cargo build --release --package raftkv-verify --bins) >&2 ||
             die "the build failed; the compiler's messages are above"
         programs=${CARGO_TARGET_DIR:-$ROOT/target}/release
     fi

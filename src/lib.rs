@@ -4,26 +4,15 @@
 //! of a minority of the nodes, loses no acknowledged write, and executes each write exactly once,
 //! even if the network makes the client send it several times.
 //!
-//! The crate has the servers and the client of the store, and the parts that they are made of:
+//! | to | use |
+//! | --- | --- |
+//! | talk to a cluster | [`client::Clerk`], with the types in [`kv`], [`users`] and [`tls`] |
+//! | replicate your own state | [`machine::StateMachine`] and [`node::Node`], with [`storage`] and [`wire`]; see `examples/embedded.rs` |
+//! | drive Raft with your own I/O | [`raft::Raft`] |
+//! | test against a whole cluster | [`testkit::Cluster`] |
 //!
-//! | module | what | knows of |
-//! | --- | --- | --- |
-//! | [`client`] | [`Clerk`](client::Clerk): finds the leader, repeats lost requests, numbers its writes | `kv`, `wire` |
-//! | [`node`] | [`Node`](node::Node): the threads of a node, which carry bytes between the parts below | all below |
-//! | [`redis`] | clients of Redis on the same port | `client`, `net`, `kv` |
-//! | [`http`] | metrics, health and a page in a browser, on the same port | `client`, `net`, `kv` |
-//! | [`net`] | one event loop for peers and clients | `wire` |
-//! | [`storage`] | the log, term and vote on a [`Disk`](storage::Disk) | `raft`'s types |
-//! | [`kv`] | the store and its sessions, a state machine | [`machine`] |
-//! | [`raft`] | consensus, pure | nothing |
-//! | [`wire`] | frames, handshake, messages | `raft`'s types |
-//! | [`users`] | who may do what, pure | nothing |
-//! | [`tls`] | encrypted connections, and the certificates for them | nothing |
-//! | [`testkit`] | whole clusters for tests, within one process or of several | all |
-//!
-//! To replicate something other than this store, implement [`StateMachine`](machine::StateMachine)
-//! and start a node with it: [`Node::start`](node::Node::start). `docs/architecture.md` leads
-//! through the code, and `docs/glossary.md` explains the words that have a special meaning in it.
+//! These pages show the supported API. Other public items serve the programs and the simulator;
+//! those of a release keep compiling. `docs/architecture.md` is a guide to the code.
 //!
 //! ```
 //! use raftkv::testkit::Cluster;
@@ -36,17 +25,22 @@
 //! ```
 
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod cli;
 pub mod client;
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod http;
 pub mod kv;
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod kvnode;
 pub mod machine;
+#[doc(hidden)]
 pub mod net;
 pub mod node;
 pub mod raft;
+#[doc(hidden)]
 pub mod redis;
 pub mod storage;
 pub mod testkit;

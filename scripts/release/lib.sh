@@ -29,7 +29,7 @@ build_release() { # VERSION|REVISION
     extract_release "$1"
     OLDER=$SOURCE/target/release
     say "building $1"
-    (cd "$SOURCE" && CARGO_TARGET_DIR=$SOURCE/target cargo build --quiet --release --bins) >&2 ||
+    (cd "$SOURCE" && CARGO_TARGET_DIR=$SOURCE/target cargo build --release --bins) >&2 ||
         die "the build of $1 failed; the compiler's messages are above"
 }
 

@@ -6,7 +6,6 @@
 mod recovery;
 
 use std::path::Path;
-use std::process::Command;
 
 use raftkv::testkit::free_addresses;
 
@@ -53,11 +52,8 @@ trap 'kill $(cat machines/*/pid) 2>/dev/null' EXIT
 "#;
 
 #[test]
+#[ignore = "needs curl"]
 fn the_first_day_goes_as_the_page_says() {
-    if Command::new("curl").arg("--version").output().is_err() {
-        println!("skipped: there is no curl here");
-        return;
-    }
     // In memory: with other tests beside this one, kvcli doctor would find the disk slow.
     let memory = Path::new("/dev/shm");
     let folder = match memory.is_dir() {

@@ -48,6 +48,7 @@ impl Drop for Freezable {
 }
 
 #[test]
+#[ignore = "needs fsfreeze"]
 fn when_the_leaders_file_system_is_frozen_another_node_leads_and_clients_go_on() {
     let mut disk = None;
     let cluster = Cluster::start_as(3, |cluster| {
@@ -55,10 +56,7 @@ fn when_the_leaders_file_system_is_frozen_another_node_leads_and_clients_go_on()
         fs::create_dir_all(&folder).unwrap();
         disk = Freezable::mount(&folder.with_extension("image"), &folder);
     });
-    let Some(disk) = disk else {
-        println!("skipped: no file system can be mounted and frozen here");
-        return;
-    };
+    let disk = disk.expect("cannot mount and freeze a file system: run this test as root");
     while cluster.leader() != 1 {
         assert_eq!(cluster.run(&["transfer", "1"]).status.code(), Some(0));
     }

@@ -99,6 +99,7 @@ fn no_space(cluster: &Cluster, clerk: &Clerk, id: NodeId) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn where_the_leaders_file_system_is_full_another_node_leads_and_no_client_notices() {
     let mut disks = Vec::new();
     let cluster = Cluster::start_as(3, |cluster| {
@@ -107,10 +108,11 @@ fn where_the_leaders_file_system_is_full_another_node_leads_and_no_client_notice
             disks.extend(SmallDisk::mount(&cluster.data(id), 100));
         }
     });
-    if disks.len() < 3 {
-        println!("skipped: no file system can be mounted here");
-        return;
-    }
+    assert_eq!(
+        disks.len(),
+        3,
+        "cannot mount a tmpfs: run this test as root"
+    );
     let clerk = cluster.clerk();
     let value = vec![b'v'; 200_000];
     for number in 0..30 {

@@ -62,6 +62,7 @@ fn redis(cluster: &Cluster, id: NodeId, words: &[&str]) -> Output {
 /// Whoever is on the way between the nodes sees what clients of Redis ask for, unless the nodes
 /// have a secret: those that do not lead ask the leader.
 #[test]
+#[ignore = "needs redis-cli"]
 fn clients_need_no_tls_and_between_the_nodes_nothing_can_be_read() {
     for has_secret in [false, true] {
         let cable = Cable::default();

@@ -11,6 +11,7 @@ use raftkv::testkit::End;
 use super::cluster::{Cluster, PATIENCE, text};
 
 #[test]
+#[ignore = "needs strace"]
 fn a_slow_disk_and_the_requests_that_wait_for_it_are_named_with_their_times() {
     let cluster = Cluster::start_as(1, |cluster| {
         cluster.give(1, &["--slow-request", "10"]);

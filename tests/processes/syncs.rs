@@ -63,6 +63,7 @@ fn broken_without(cluster: &Cluster, texts: &[String], call: &str) -> BTreeSet<R
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn no_answer_acknowledgement_or_vote_leaves_a_node_before_the_sync_behind_it() {
     let mut cluster = Cluster::start_as(3, watch);
     let load = Load::start(&cluster, 3);
@@ -99,6 +100,7 @@ fn no_answer_acknowledgement_or_vote_leaves_a_node_before_the_sync_behind_it() {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn the_log_goes_on_in_new_files_and_loses_old_ones_only_after_syncs_of_the_folder() {
     let mut cluster = Cluster::start_as(1, |cluster| {
         watch(cluster);

@@ -79,6 +79,7 @@ fn tool(words: &[&str], authority: &Path) -> Output {
 }
 
 #[test]
+#[ignore = "needs redis-cli curl openssl"]
 fn a_cluster_with_made_certificates_serves_all_who_speak_tls_and_nobody_else() {
     let (cluster, folder) = start(3, &[]);
     let authority = folder.join("ca.pem");
@@ -257,6 +258,7 @@ fn a_running_cluster_is_changed_over_to_tls() {
 }
 
 #[test]
+#[ignore = "needs curl"]
 fn http_at_an_address_of_its_own_speaks_tls_too() {
     let admin = free_addresses(1).unwrap()[0].to_string();
     let (cluster, folder) = start(1, &["--admin-listen", &admin]);

@@ -266,6 +266,7 @@ fn at_terminal(cli: &Command, words: &str, typed: &[(&str, &str)]) -> String {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn at_a_terminal_passwords_are_asked_for() {
     let cluster = Cluster::start(1);
     let typed = [("New password of root: ", "secret"), ("again: ", "secret")];

@@ -20,6 +20,7 @@ fn plain(client: &mut Client, commands: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn requests_that_took_long_are_listed_as_by_redis_and_without_passwords() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let long_word = format!("SET a {}", "x".repeat(300));
@@ -83,6 +84,7 @@ fn a_request_is_noted_by_how_long_its_client_waits_and_what_came_together_once()
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn the_subscriptions_of_clients_are_told_as_by_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let questions = [
@@ -136,6 +138,7 @@ fn clients_and_commands_are_counted() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn clients_are_disconnected_by_what_they_do_and_who_they_are() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     for address in [redis.address, nodes.address(0)] {

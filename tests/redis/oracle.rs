@@ -378,6 +378,7 @@ const CHOSEN: &[&[&str]] = &[
 ];
 
 #[test]
+#[ignore = "needs redis-server"]
 fn chosen_sequences_have_the_answers_of_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(3));
     let mut theirs = Client::connect(redis.address);
@@ -395,6 +396,7 @@ fn chosen_sequences_have_the_answers_of_redis() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn the_answers_are_those_of_redis_byte_for_byte() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let (theirs, ours) = (Client::connect(redis.address), nodes.client(0));

@@ -188,6 +188,7 @@ fn eval(client: &mut Client, script: &str, keys: &[&str], args: &[&str]) -> Stri
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn scripts_of_locks_do_what_they_do_in_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let mut clients = [Client::connect(redis.address), nodes.client(0)];
@@ -225,6 +226,7 @@ fn scripts_of_locks_do_what_they_do_in_redis() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn scripts_are_called_by_their_digests_as_in_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let mut clients = [Client::connect(redis.address), nodes.client(0)];

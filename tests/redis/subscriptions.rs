@@ -56,6 +56,7 @@ fn heard(listener: &mut Client, writer: &mut Client, version: u8) -> Vec<String>
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn every_node_tells_what_happens_to_keys_as_redis_does() {
     let (redis, nodes) = (Redis::start(), Nodes::start(3));
     for version in [2, 3] {
@@ -71,6 +72,7 @@ fn every_node_tells_what_happens_to_keys_as_redis_does() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_client_that_listens_may_do_what_it_may_in_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let commands = [
@@ -132,6 +134,7 @@ fn a_client_that_listens_is_told_of_each_change_once_whoever_leads() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_client_that_keeps_copies_is_told_of_what_it_has_read_as_by_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(3));
     let commands = [

@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 const QUESTION: &str = "[y/N] ";
 
 #[test]
+#[ignore = "needs script"]
 fn deleting_every_key_asks_first_at_a_terminal() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
@@ -30,6 +31,7 @@ fn deleting_every_key_asks_first_at_a_terminal() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn the_shell_asks_before_it_deletes_every_key() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
@@ -48,6 +50,7 @@ fn the_shell_asks_before_it_deletes_every_key() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn scripts_and_narrower_deletes_are_not_asked() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();

@@ -97,6 +97,7 @@ fn the_program_ends_when_its_guard_is_killed() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn a_program_reads_the_terminal_and_ends_with_its_descendants_on_ctrl_c() {
     let cluster = Cluster::start(1);
     let script = format!("echo name:; read name; echo hello $name; {PROGRAM}");

@@ -25,7 +25,7 @@ impl Arena for Lab {
     }
 
     fn rounds(&self, course: u64) -> u64 {
-        course
+        course.div_ceil(self.rounds_divisor)
     }
 
     fn set_unreliable(&mut self, unreliable: bool) {

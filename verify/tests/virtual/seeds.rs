@@ -6,8 +6,9 @@ use raftkv_verify::course::Arena;
 use raftkv_verify::sim::Trace;
 use raftkv_verify::sim::lab::{Lab, Setup};
 
-/// How many seeds each test is run from.
-const SEEDS: u64 = 5;
+/// An unoptimised build runs each test in its [short](Lab::short) form, from one seed.
+const IS_SHORT: bool = cfg!(debug_assertions);
+const SEEDS: u64 = if IS_SHORT { 1 } else { 5 };
 
 /// A test, and the cluster that it wants.
 #[derive(Clone, Copy)]
@@ -27,9 +28,10 @@ impl Test {
         for seed in 1..=number("RAFTKV_LAB_SEEDS").unwrap_or(SEEDS) {
             let run = || self.from(seed, Trace::Off);
             if let Err(panic) = catch_unwind(AssertUnwindSafe(run)) {
+                let profile = if IS_SHORT { "dev" } else { "verify" };
                 eprintln!(
                     "seed {seed}; again, with a trace: RAFTKV_LAB_SEED={seed} cargo test \
-                     --profile verify -p raftkv-verify --test virtual {name} -- --nocapture"
+                     --profile {profile} -p raftkv-verify --test virtual {name} -- --nocapture"
                 );
                 resume_unwind(panic);
             }
@@ -38,7 +40,8 @@ impl Test {
 
     /// Runs the test from one seed, and returns the hash of its trace.
     pub fn from(self, seed: u64, trace: Trace) -> u64 {
-        let mut lab = Lab::new(Setup {
+        let start = if IS_SHORT { Lab::short } else { Lab::new };
+        let mut lab = start(Setup {
             seed,
             servers: self.servers,
             clients: self.clients,

@@ -62,12 +62,25 @@ pub struct Lab {
     every: Option<Every>,
     /// How far each server was when it was last asked whether it wants a snapshot.
     looked: Vec<Index>,
+    /// Random procedures take the course's number of rounds divided by this.
+    pub(crate) rounds_divisor: u64,
 }
 
 impl Lab {
     /// Starts a cluster.
     pub fn new(setup: Setup) -> Self {
         Self::far_apart(setup, Vec::new(), 250)
+    }
+
+    /// Starts a cluster on which scenarios do little enough for an unoptimised build: they take
+    /// half of the rounds, and a client's request takes 20 ms to arrive.
+    pub fn short(setup: Setup) -> Self {
+        let mut ways = vec![Vec::new(); setup.servers];
+        ways.resize(setup.servers + setup.clients, vec![20_000; setup.servers]);
+        Self {
+            rounds_divisor: 2,
+            ..Self::far_apart(setup, ways, 250)
+        }
     }
 
     /// Starts a cluster whose servers are apart: how long a packet takes from each to each, and the
@@ -91,6 +104,7 @@ impl Lab {
             sides: vec![0; setup.servers],
             numbering: Numbering::default(),
             every: None,
+            rounds_divisor: 1,
             looked: vec![0; setup.servers],
         };
         (0..setup.servers).for_each(|n| lab.boot(n));
