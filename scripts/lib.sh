@@ -140,18 +140,6 @@ cluster_addresses() { # BASE COUNT
     (IFS=, && printf '%s' "${list[*]}")
 }
 
-# Prints the processor time of processes so far, in hundredths of a second.
-processor_ticks() { # PID...
-    local pid stat sum=0
-    for pid in "$@"; do
-        stat=$(<"/proc/$pid/stat")
-        # Behind the name, which may hold anything, utime and stime are words 12 and 13.
-        read -r -a stat <<<"${stat##*) }"
-        sum=$((sum + stat[11] + stat[12]))
-    done
-    printf '%s' "$sum"
-}
-
 # The value of one name=value word in a line of `kvcli -o raw status`; empty if it is not there.
 field() { # NAME LINE
     if [[ " $2 " =~ " $1="([^ ]*)" " ]]; then printf '%s' "${BASH_REMATCH[1]}"; fi

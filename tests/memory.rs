@@ -182,7 +182,7 @@ fn a_key_takes_little_more_with_a_version_and_revisions() {
     assert!(each[1] - each[0] <= MOST_FOR_A_STAMP);
 }
 
-/// Prints the table of docs/operations.md.
+/// Prints the table of docs/deployment.md.
 #[test]
 fn a_key_takes_its_size_and_a_bounded_rest() {
     const NAME: &str = "a_key_takes_its_size_and_a_bounded_rest";

@@ -89,7 +89,7 @@ fn every_node_says_that_it_serves_and_what_it_knows() {
         let verbose = get(at, "/readyz?verbose").text();
         assert!(verbose.contains("[+] leader: node "), "{verbose}");
         assert!(
-            verbose.ends_with("[+] read: a majority has confirmed one\nready\n"),
+            verbose.ends_with("[+] read: confirmed by a quorum\nready\n"),
             "{verbose}"
         );
         let page = get(at, "/");
@@ -177,9 +177,9 @@ fn bad_requests_are_refused_with_a_sentence_and_the_node_goes_on() {
             "only a PUT has a body",
         ),
         ("GET / HTTP/2.0\r\n\r\n", 505, "HTTP/1.1"),
-        ("GET / HTTP/1.1\r\n: :\r\n\r\n", 400, "no request"),
-        (&long, 431, "at the most"),
-        (&endless, 431, "at the most"),
+        ("GET / HTTP/1.1\r\n: :\r\n\r\n", 400, "malformed request"),
+        (&long, 431, "headers are limited to"),
+        (&endless, 431, "headers are limited to"),
     ];
     for (text, status, says) in cases {
         let mut client = Client::connect(nodes.address(0));

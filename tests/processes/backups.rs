@@ -79,7 +79,7 @@ fn a_backup_can_be_read_and_gives_keys_back_to_the_cluster() {
     let made = said(cluster.cli().arg("backup").arg(&file).args(["--node", "2"]));
     assert!(made.ends_with(" node=2\n"), "{made}");
     let again = cluster.cli().arg("backup").arg(&file).output().unwrap();
-    refused(&again, 2, "it is there already");
+    refused(&again, 2, "it already exists");
 
     let backup = |words: &str| {
         let mut command = kvcli();
@@ -88,7 +88,7 @@ fn a_backup_can_be_read_and_gives_keys_back_to_the_cluster() {
     };
     assert_eq!(said(&mut backup("scan")), "a 1\nb/1 x\nb/2 y\nowner me\n");
     let write = backup("put a 2").output().unwrap();
-    refused(&write, 1, "this is a backup: it can only be read");
+    refused(&write, 1, "a backup is read-only");
 
     said(cluster.cli().args(["put", "a", "2"]));
     said(cluster.cli().args(["delete", "b/1", "b/2", "owner"]));

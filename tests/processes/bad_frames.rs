@@ -107,7 +107,7 @@ fn strangers(folder: FolderId) -> Vec<Case> {
         (peer("raftkv", twin), "give each node an id of its own"),
         (peer("raftkv", astray), "this is node 1, not node 3"),
         (peer("raftkv", other_machine), "node 2 runs \"other\""),
-        (peer("raftkv", means_another), "and this one has the folder"),
+        (peer("raftkv", means_another), "this one has the directory"),
         ([opened.clone(), nonsense()].concat(), "decode"),
         ([opened, header(MAX_PAYLOAD + 1)].concat(), "over the limit"),
     ]

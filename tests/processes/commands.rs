@@ -182,7 +182,7 @@ fn status_works_without_a_quorum_and_marks_who_does_not_answer() {
     assert_eq!(output.status.code(), UNAVAILABLE, "{output:?}");
     let error = text(&output.stderr);
     assert!(
-        error.contains("1 of 3 servers answer, which is no majority"),
+        error.contains("1 of 3 servers answer, which is not a majority"),
         "{error}"
     );
 }

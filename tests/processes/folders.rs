@@ -62,18 +62,25 @@ fn a_folder_of_something_else_is_refused_and_left_as_it_is() {
     let cases: [(&[&str], &[&str]); 3] = [
         (
             &["--id", "2", "--cluster", &other],
-            &["it belongs to node 1, and this is node 2", "another folder"],
+            &[
+                "it belongs to node 1, and this is node 2",
+                "another directory",
+            ],
         ),
         (
             &["--id", "1", "--cluster", &own, "--cluster-name", "blue"],
-            &["cluster \"raftkv\"", "cluster \"blue\"", "another folder"],
+            &[
+                "cluster \"raftkv\"",
+                "cluster \"blue\"",
+                "another directory",
+            ],
         ),
         (
             &["--id", "1", "--cluster", &own, "--max-value-bytes", "1000"],
             &[
                 "\"max_value_bytes=8388608\"",
                 "\"max_value_bytes=1000\"",
-                "Run the node with the settings that the folder was made with",
+                "Run the node with the settings that the directory was made with",
             ],
         ),
     ];
@@ -129,7 +136,7 @@ fn a_log_that_is_damaged_in_the_middle_is_neither_cut_nor_used() {
         assert_eq!(end.status.code(), Some(4), "{end:#?}");
         let expected = format!("{} is damaged at offset", path.display());
         assert!(sentence(&end).contains(&expected), "{end:#?}");
-        assert!(sentence(&end).contains("restore the folder from a copy"));
+        assert!(sentence(&end).contains("restore the directory from a copy"));
         assert!(
             contents(&cluster.data(1)) == before,
             "the folder has changed"
@@ -200,8 +207,11 @@ fn a_file_in_place_of_the_folder_is_refused_and_left_as_it_is() {
         command.args(["--id", "1", "--cluster", &list, "--data"]);
         let end = refusal(command.arg(&data));
         assert_eq!(end.status.code(), Some(1), "{end:#?}");
-        assert!(sentence(&end).contains("cannot create the data folder"));
-        assert!(sentence(&end).contains("choose another folder"), "{end:#?}");
+        assert!(sentence(&end).contains("cannot create the data directory"));
+        assert!(
+            sentence(&end).contains("choose another directory"),
+            "{end:#?}"
+        );
     }
     assert_eq!(fs::read(&file).unwrap(), b"something");
 }

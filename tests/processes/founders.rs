@@ -50,7 +50,7 @@ fn a_restored_node_stays_out_of_a_running_cluster_and_doctor_names_it() {
     cluster.restart([3]).unwrap();
     cluster.node(3).line("start it on an empty data directory");
     cluster.await_that("doctor names node 3", || {
-        cluster.doctor().contains("node 3 has another history")
+        cluster.doctor().contains("node 3 has a different history")
     });
     assert_eq!(cluster.folder_of(3, 1), seat);
 }

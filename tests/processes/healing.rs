@@ -247,7 +247,7 @@ fn a_damaged_folder_is_left_alone_if_its_node_is_told_so_or_was_removed() {
     let sentence = end.lines.last().unwrap();
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
     assert!(
-        sentence.contains("node 3 is no member any more"),
+        sentence.contains("node 3 is no longer a member"),
         "{end:#?}"
     );
     assert!(

@@ -66,7 +66,7 @@ fn without_the_cluster_the_program_ends_with_all_of_its_processes_before_the_loc
     assert_eq!(output.status.code(), Some(4), "{output:?}");
     let error = text(&output.stderr);
     assert!(
-        error.contains("the lock l could not be kept, so sh was ended"),
+        error.contains("the lock l could not be renewed, so sh was terminated"),
         "{error}"
     );
     let last = fs::metadata(Path::new(trace)).unwrap().modified().unwrap();

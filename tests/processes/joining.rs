@@ -39,7 +39,7 @@ fn nodes_that_have_only_their_folders_let_one_in_that_waits_for_an_operator() {
     let address: SocketAddr = free_addresses(1).unwrap()[0];
     let listen = ["--no-rejoin", "--listen", &address.to_string()];
     let new = start_alone(4, &folder.path().join("4"), &listen);
-    new.line("asks for nothing");
+    new.line("waits for an operator");
     change(&cluster, &["add", &format!("4={address}")]);
     drop(nodes);
 }
@@ -61,7 +61,7 @@ fn a_founder_that_lost_its_folder_is_back_with_nothing_but_a_restart_and_its_old
     change(&cluster, &["promote", "2"]);
     let lost = cluster.node(2).lines().concat();
     assert!(lost.contains("asks to take its place"), "{lost}");
-    assert!(!lost.contains("not let in yet"), "{lost}");
+    assert!(!lost.contains("has not joined yet"), "{lost}");
     // It counts: without node 3 it is one of the two that are needed.
     cluster.kill([3]).unwrap();
     assert_eq!(
@@ -76,7 +76,7 @@ fn a_founder_that_lost_its_folder_is_back_with_nothing_but_a_restart_and_its_old
     let end = start_alone(2, &data, &[]).end().unwrap();
     assert_eq!(end.status.code(), Some(4), "{end:#?}");
     let last = end.lines.last().unwrap();
-    assert!(last.contains("has taken the place of this one"), "{last}");
+    assert!(last.contains("has replaced this one"), "{last}");
     let output = cluster.run(&["get", "k"]);
     assert_eq!(text(&output.stdout).trim_end(), "v");
 }

@@ -141,13 +141,13 @@ fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it() {
     cluster.restart([1, 2]).unwrap();
     cluster
         .node(1)
-        .line("node 3 lost its folder, or runs twice");
+        .line("node 3 lost its directory, or runs twice");
     let own = cluster.address(1).to_string();
     let added = at(&cluster, 3, &["member", "add", &format!("1={own}")]);
     assert_eq!(added.status.code(), Some(1), "{added:?}");
     let sentence = text(&added.stderr);
     assert!(
-        sentence.contains("give the node an empty folder"),
+        sentence.contains("give the node an empty directory"),
         "{sentence}"
     );
     // The two are a majority of the old cluster, which does not hear of the new one.
@@ -185,7 +185,7 @@ fn what_cannot_be_recovered_is_refused_with_the_reason_and_left_as_it_is() {
     assert_eq!(damaged.status.code(), Some(4), "{damaged:?}");
     let sentence = text(&damaged.stderr);
     assert!(
-        sentence.contains("choose the folder of another node"),
+        sentence.contains("choose another survivor's directory"),
         "{sentence}"
     );
     assert!(
@@ -205,7 +205,7 @@ fn a_founder_is_refused_by_what_became_of_its_cluster_before_the_members_were_in
     let done = recover(&cluster, 3, &["--yes", "--address", &address], "");
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     cluster.restart([1, 3]).unwrap();
-    cluster.node(1).line("of which this one was made anew");
+    cluster.node(1).line("belongs to the old cluster");
     assert_eq!(clerk_of(&cluster, 3).put("key", "new"), Ok(()));
 }
 

@@ -28,9 +28,7 @@ fn a_bit_that_flips_in_the_log_of_a_running_process_is_found_and_repaired() {
     file.sync_all().unwrap();
 
     let began = Instant::now();
-    let said = cluster
-        .node(rotten)
-        .line("found while the files were verified");
+    let said = cluster.node(rotten).line("the scrubber found corruption");
     println!("found after {:?}: {said}", began.elapsed());
     assert!(
         said.contains(SEGMENT) && said.contains("at offset 4096"),

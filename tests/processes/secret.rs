@@ -98,7 +98,7 @@ fn a_node_with_another_secret_or_none_counts_for_nothing_and_both_sides_say_why(
     cluster.restart(1..=3).unwrap();
     cluster.settle();
     for (other, it_says, others_say) in [
-        ("", "only nodes that prove", "may speak no TLS"),
+        ("", "peers must authenticate", "may speak no TLS"),
         (&wrong, "have the same secret", "have the same secret"),
     ] {
         cluster.stop(3).unwrap();
@@ -146,7 +146,7 @@ fn a_new_node_joins_with_the_secret_only() {
     cluster.change(&["remove", "1"]);
 }
 
-/// As docs/operations.md has it: each node is started anew twice, and the cluster never stops.
+/// As docs/tls.md has it: each node is started anew twice, and the cluster never stops.
 #[test]
 fn a_running_cluster_gets_a_secret() {
     let mut cluster = with_files(3);
@@ -178,7 +178,7 @@ fn a_secret_is_read_again_and_never_printed() {
     let cluster = started(1);
     secret(&cluster, "secret", "short");
     cluster.node(1).signal("HUP").unwrap();
-    let line = cluster.node(1).line("stay in force");
+    let line = cluster.node(1).line("remain in use");
     assert!(
         line.contains("urandom") && !line.contains("short:"),
         "{line}"
@@ -189,9 +189,7 @@ fn a_secret_is_read_again_and_never_printed() {
         &format!("{SECRET}\nand another one for the time after"),
     );
     cluster.node(1).signal("HUP").unwrap();
-    cluster
-        .node(1)
-        .line("secrets of the cluster are read again");
+    cluster.node(1).line("cluster secrets were reloaded");
     let printed = cluster.command(1).arg("--print-config").output().unwrap();
     let printed = text(&printed.stdout);
     assert!(
@@ -208,6 +206,6 @@ fn a_secret_takes_the_place_of_certificates() {
         command.args(["--id", "1", "--data", "data", "--listen", &at, more]);
         let end = refusal(command.args(["--cluster-secret-file", "secret"]));
         let last = end.lines.last().unwrap();
-        assert!(last.contains("for nodes without certificates"), "{last}");
+        assert!(last.contains("cannot be used with --tls-cert"), "{last}");
     }
 }

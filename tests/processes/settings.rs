@@ -32,7 +32,7 @@ fn a_cluster_list_that_cannot_be_is_refused_and_no_folder_is_made() {
         ("1=h:1,2=h:2,1=h:3", "node 1 is listed twice"),
         ("1=h:1,2=h:1", "the address h:1 is listed twice"),
         ("1=h:1,banana", "\"banana\" is not of the form ID=HOST:PORT"),
-        ("1=h:1,two=h:2", "\"two\" in \"two=h:2\" is no node id"),
+        ("1=h:1,two=h:2", "\"two\" in \"two=h:2\" is not a node id"),
         ("1=h", "has no port"),
         ("1=h:70000", "a port from 1 to 65535"),
         ("", "the list is empty"),

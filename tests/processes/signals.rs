@@ -150,7 +150,7 @@ fn a_leader_that_was_killed_is_replaced_before_an_election_timeout_has_passed() 
     cluster.kill([leader]).unwrap();
     let clerk = cluster.clerk_for(Duration::from_millis(3500));
     clerk.put("key", "after").unwrap();
-    let gone = "nobody listens at the address of the leader";
+    let gone = "the leader's address refuses connections";
     let survivors = cluster.ids().into_iter().filter(|id| *id != leader);
     let told = |id| cluster.node(id).lines().iter().any(|l| l.contains(gone));
     assert!(survivors.into_iter().any(told));

@@ -174,7 +174,7 @@ fn neither_a_backup_nor_a_restore_replaces_anything() {
     let output = offline("backup", &[&data, &file]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(
-        text(&output.stderr).contains("it is there already"),
+        text(&output.stderr).contains("it already exists"),
         "{output:?}"
     );
     fs::create_dir(&used).unwrap();
@@ -267,7 +267,7 @@ fn a_folder_that_is_none_is_no_folder_to_inspect() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("missing");
     let cases = [
-        (folder.path(), 4, "identity: this is no data folder"),
+        (folder.path(), 4, "identity: this is not a complete data"),
         (&missing, 2, "there is no "),
     ];
     for (path, code, expected) in cases {

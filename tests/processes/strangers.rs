@@ -2,7 +2,7 @@
 //! stop, or send a byte each second. Those who are served do not notice, new clients get in, and
 //! the node's memory is bounded.
 //!
-//! With `--nocapture` the test prints the table of SECURITY.md.
+//! With `--nocapture` the test prints latency and memory for each case.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};

@@ -189,7 +189,7 @@ fn a_signal_has_certificates_read_again_and_bad_ones_change_nothing() {
     let good = fs::read(folder.join("node.pem")).unwrap();
     fs::write(folder.join("node.pem"), "nonsense").unwrap();
     node.signal("HUP").unwrap();
-    let line = node.line("stay in force");
+    let line = node.line("remain in use");
     assert!(line.contains("node.pem"), "{line}");
     fs::write(folder.join("node.pem"), good).unwrap();
     assert!(put(&folder));
@@ -199,7 +199,7 @@ fn a_signal_has_certificates_read_again_and_bad_ones_change_nothing() {
         fs::copy(new.join(name), folder.join(name)).unwrap();
     }
     node.signal("HUP").unwrap();
-    node.line("are read again");
+    node.line("were reloaded");
     assert!(put(&new));
 }
 
@@ -219,7 +219,7 @@ fn a_client_notices_that_a_node_has_closed_an_idle_connection() {
     assert_eq!(clerk.stats().repeats_in_doubt, 0);
 }
 
-/// As docs/operations.md has it: each node is started anew twice, and the cluster never stops.
+/// As docs/tls.md has it: each node is started anew twice, and the cluster never stops.
 #[test]
 fn a_running_cluster_is_changed_over_to_tls() {
     let mut cluster = Cluster::not_started(3);

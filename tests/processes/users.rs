@@ -61,18 +61,18 @@ fn the_first_user_is_an_administrator_and_shuts_strangers_out() {
     let cluster = Cluster::start(3);
     assert_done(&cluster.run(&["put", "a/1", "before"]));
     let listed = cluster.run(&["-o", "table", "user", "list"]);
-    assert!(text(&listed.stdout).contains("everybody may do everything"));
+    assert!(text(&listed.stdout).contains("anonymous clients have full access"));
     assert_no(
         &add(&cluster, "root", &["--write", ""]),
         "the first one must be an administrator",
     );
     assert_no(
         &add(&cluster, "root", &["--admin", "--certificate"]),
-        "shut out",
+        "locked out",
     );
     let added = add(&cluster, "root", &["--admin"]);
     assert_done(&added);
-    assert!(text(&added.stderr).contains("from now on everybody has to log in"));
+    assert!(text(&added.stderr).contains("all clients must now log in"));
     for words in ["get a/1", "put a/1 x", "status", "user list", "member list"] {
         let words: Vec<_> = words.split(' ').collect();
         assert_no(
@@ -82,10 +82,7 @@ fn the_first_user_is_an_administrator_and_shuts_strangers_out() {
     }
     assert_eq!(text(&run(&cluster, "root", "get a/1").stdout), "before");
     assert_done(&add(&cluster, "ann", &[]));
-    assert_no(
-        &add(&cluster, "ann", &[]),
-        "there is a user \"ann\" already",
-    );
+    assert_no(&add(&cluster, "ann", &[]), "user \"ann\" already exists");
 }
 
 #[test]
@@ -271,7 +268,7 @@ fn at_a_terminal_passwords_are_asked_for() {
     let cluster = Cluster::start(1);
     let typed = [("New password of root: ", "secret"), ("again: ", "secret")];
     let seen = at_terminal(&cluster.cli(), "user add root --admin", &typed);
-    assert!(seen.contains("everybody has to log in"), "{seen}");
+    assert!(seen.contains("all clients must now log in"), "{seen}");
     let typed = [("Password of root: ", "secret")];
     let seen = at_terminal(&cluster.cli(), "--user root user list", &typed);
     assert!(seen.contains("administrator"), "{seen}");

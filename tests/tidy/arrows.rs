@@ -48,7 +48,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "kvnode",
         &[
-            "node", "http", "redis", "storage", "kv", "machine", "raft", "tls", "users",
+            "node", "http", "redis", "storage", "kv", "machine", "wire", "raft", "tls", "users",
         ],
     ),
     // The names are what a status and a report about the members, which are `wire`'s, are made of.

@@ -186,8 +186,8 @@ fn what_the_store_refuses_changes_nothing_and_exits_with_1() {
         let (_, result) = single(&cluster, line);
         assert_eq!(code(&result), exit::NO, "{line}");
         let error = result.unwrap_err().to_string();
-        // Not "says no: step 1: ...".
-        let sentence = format!("says no: {sentence}");
+        // Not "rejected the request: step 1: ...".
+        let sentence = format!("rejected the request: {sentence}");
         assert!(error.contains(&sentence), "{line}: {error}");
     }
     assert_eq!(cluster.all(), before);

@@ -79,7 +79,7 @@ fn the_authority_of_a_secret_is_the_same_for_ever() {
     assert!(shown.contains(key), "{shown}");
 }
 
-/// As docs/operations.md has it: in each step nodes with the file of before meet nodes with the
+/// As docs/tls.md has it: in each step nodes with the file of before meet nodes with the
 /// next one.
 #[test]
 fn a_secret_is_replaced_by_another_one_while_all_nodes_know_each_other() {

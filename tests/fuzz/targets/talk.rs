@@ -29,7 +29,7 @@ const NEIGHBOUR: (&[u8], &[u8]) = (
 
 /// How errors begin that no command has at a node that leads.
 const LOST: [&[u8]; 4] = [
-    b"-ERR the answer of the cluster makes no sense",
+    b"-ERR unexpected reply from the cluster",
     b"-CLUSTERDOWN",
     b"-TRYAGAIN",
     b"-UNKNOWN",

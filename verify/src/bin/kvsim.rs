@@ -1,4 +1,4 @@
-//! Runs seeds of the simulator and says what became of them. See `docs/testing.md`.
+//! Runs seeds of the simulator and says what became of them. See `docs/simulator.md`.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -164,7 +164,7 @@ fn all_moments(seed: u64, trials: &[Trial], threads: u64) -> bool {
     failed == 0
 }
 
-/// Prints the table of docs/operations.md, from so many runs for each row.
+/// Prints the table of docs/deployment.md, from so many runs for each row.
 fn distances(seeds: u64) {
     let numbers = "a write at the leader | without a leader | needless elections a minute";
     println!("| nodes | `--election-ms` | {numbers} |");

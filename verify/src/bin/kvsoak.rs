@@ -1,4 +1,4 @@
-//! Runs real processes under real faults and says what became of them. See `docs/testing.md`.
+//! Runs real processes under real faults and says what became of them. See `docs/soak.md`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

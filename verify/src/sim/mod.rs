@@ -8,7 +8,7 @@
 //! virtual time that it draws. `client.rs` does what a Clerk does.
 //!
 //! A run has two phases (`phases.rs`): first faults, under which nothing may go wrong; then most
-//! faults end, and a quorum must make progress. The checks are in `check`. `docs/testing.md` says
+//! faults end, and a quorum must make progress. The checks are in `check`. `docs/simulator.md` says
 //! how to run the simulator, how to read its output, and what it does not prove.
 
 mod anew;

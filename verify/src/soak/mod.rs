@@ -4,7 +4,7 @@
 //! A run follows a plan that is drawn from its seed; what the threads of the system make of it is
 //! not repeatable. It ends with everything healed: then the work must go on, all nodes must become
 //! level, and their folders must hold the same state. What the clients saw is kept in a file that
-//! can be checked again at any time. `docs/testing.md` says how to run it and how to read its
+//! can be checked again at any time. `docs/soak.md` says how to run it and how to read its
 //! report.
 
 mod clients;
