@@ -17,7 +17,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use raftkv::client::{Carrier, Errands, Routes, Step as Errand, Told, Wish};
+use raftkv::client::{Completion, Dispatcher, Multiplexer, RequestKind, Routes, Step as Errand};
 use raftkv::kv::{LeaseId, Life, Op, Outcome, Position, Reply, Step, Transaction, Watch};
 use raftkv::wire::client::{Answer, Ask};
 
@@ -55,9 +55,9 @@ fn main() -> Result<(), Failure> {
 
 /// Many requests at a time, from this thread.
 struct Client {
-    carrier: Carrier,
-    errands: Errands<usize>,
-    told: Vec<Told>,
+    carrier: Multiplexer,
+    errands: Dispatcher<usize>,
+    told: Vec<Completion>,
 }
 
 /// What has ended, for whom, and when.
@@ -72,8 +72,8 @@ impl Client {
     fn new(servers: &str, lanes: usize) -> Result<Self, Failure> {
         let routes = Routes::new(servers.split(','), 1)?;
         Ok(Self {
-            carrier: Carrier::new(lanes, "")?,
-            errands: Errands::new(routes, PATIENCE, PATIENCE),
+            carrier: Multiplexer::new(lanes, "")?,
+            errands: Dispatcher::new(routes, PATIENCE, PATIENCE),
             told: Vec::new(),
         })
     }
@@ -84,7 +84,7 @@ impl Client {
             then,
             ..Transaction::default()
         };
-        let wish = Wish::Write(Op::Transact(transaction));
+        let wish = RequestKind::Write(Op::Transact(transaction));
         self.errands.begin(self.carrier.now(), wish, client);
     }
 

@@ -1,7 +1,7 @@
 //! The default server addresses: three local nodes, or `kvnode --dev` alone on the first.
 
 use super::error::{Failure, exit};
-use crate::client::{Clerk, Error, LastWord, Word};
+use crate::client::{AttemptError, Clerk, EndpointError, Error};
 use crate::wire::client::Status;
 
 /// The default of `--cluster`.
@@ -25,7 +25,7 @@ pub fn is_dev_node(clerk: &Clerk, status: &Status) -> bool {
 
 /// Appends [`HINT`] if the command failed because no default address was reachable.
 pub fn add_hint(clerk: &Clerk, failure: Failure) -> Failure {
-    let is_unreached = |last: &LastWord| matches!(last.word, Word::NotSent(_));
+    let is_unreached = |last: &EndpointError| matches!(last.word, AttemptError::NotSent(_));
     if let Failure::Client(error) | Failure::Partly { error, .. } = &failure
         && matches!(error, Error::Unavailable { asked, .. } if asked.iter().all(is_unreached))
         && are_used(clerk)

@@ -7,7 +7,7 @@ use super::exchange::Exchange;
 use super::request::{self, Head, Method, Request};
 use super::response::{Response, Status};
 use super::worker::{Route, Worker};
-use crate::net::{Guest, Heard, Input, Line, Service};
+use crate::net::{ConnectionHandle, ConnectionHandler, ReadBuffer, ReadOutcome, Service};
 use crate::users::LOG_IN;
 
 /// The body of a 404 response.
@@ -26,7 +26,7 @@ const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 pub struct Connection {
     worker: Arc<Worker>,
-    conn: Line,
+    conn: ConnectionHandle,
     /// Whether a request is partly received.
     has_begun: bool,
     sent_continue: bool,
@@ -37,7 +37,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn new(worker: Arc<Worker>, conn: Line) -> Self {
+    pub fn new(worker: Arc<Worker>, conn: ConnectionHandle) -> Self {
         Self {
             worker,
             conn,
@@ -85,7 +85,7 @@ impl Connection {
     }
 
     /// Handles a request whose body is incomplete.
-    fn await_body(&mut self, head: &Head) -> Heard {
+    fn await_body(&mut self, head: &Head) -> ReadOutcome {
         self.has_begun = true;
         // Do not buffer a body without credentials.
         if self.lacks_credentials(&head.request) {
@@ -96,27 +96,27 @@ impl Connection {
             self.sent_continue = true;
             self.conn.say(|out| out.extend_from_slice(CONTINUE));
         }
-        Heard::Incomplete
+        ReadOutcome::Incomplete
     }
 
     /// Sends an error and closes the connection.
-    fn refuse(&self, response: &Response) -> Heard {
+    fn refuse(&self, response: &Response) -> ReadOutcome {
         let bytes = response.bytes(false, true);
         self.conn.say(|out| out.extend_from_slice(&bytes));
-        Heard::Farewell(None)
+        ReadOutcome::Farewell(None)
     }
 }
 
-impl Guest for Connection {
-    fn hear(&mut self, input: &mut Input, _: &mut dyn Service) -> Heard {
+impl ConnectionHandler for Connection {
+    fn hear(&mut self, input: &mut ReadBuffer, _: &mut dyn Service) -> ReadOutcome {
         if self.has_ended {
-            return Heard::Farewell(None);
+            return ReadOutcome::Farewell(None);
         }
         let head = match request::parse(input.bytes()) {
             Ok(Some(head)) => head,
             Ok(None) => {
                 self.has_begun = !input.bytes().is_empty();
-                return Heard::Incomplete;
+                return ReadOutcome::Incomplete;
             }
             Err((status, why)) => return self.refuse(&Response::text(status, why)),
         };
@@ -133,7 +133,7 @@ impl Guest for Connection {
             is_last: self.has_ended,
             ..head.request
         });
-        Heard::Message
+        ReadOutcome::Message
     }
 
     fn is_behind(&self) -> bool {

@@ -5,27 +5,31 @@ use std::sync::atomic::AtomicBool;
 
 use super::request::{Method, Request};
 use super::response::{Response, Status};
-use crate::net::{Denial, Hold, Line};
-use crate::users::Who;
+use crate::net::{ConnectionHandle, LoginError, ReadPause};
+use crate::users::ConnectionIdentity;
 
 /// A request that awaits its response.
 pub struct Exchange {
-    pub conn: Line,
+    pub conn: ConnectionHandle,
     pub request: Request,
     /// The origin that CORS allows to read the response.
     pub allowed_origin: Option<String>,
     /// The authentication result, once known.
-    pub auth_result: Option<Result<Who, Denial>>,
+    pub auth_result: Option<Result<ConnectionIdentity, LoginError>>,
     /// The node's confirmation that it follows the log, once known.
-    pub is_current: Option<Result<Who, Denial>>,
+    pub is_current: Option<Result<ConnectionIdentity, LoginError>>,
     /// Shared with the connection; set by its first successful login.
     pub is_authenticated: Arc<AtomicBool>,
     /// Pauses reading until the response is in the output buffer.
-    _hold: Hold,
+    _hold: ReadPause,
 }
 
 impl Exchange {
-    pub fn new(conn: &Line, is_authenticated: &Arc<AtomicBool>, request: Request) -> Self {
+    pub fn new(
+        conn: &ConnectionHandle,
+        is_authenticated: &Arc<AtomicBool>,
+        request: Request,
+    ) -> Self {
         Self {
             _hold: conn.hold(),
             conn: conn.clone(),

@@ -1,6 +1,6 @@
 //! Forwards HTTP key requests to the leader.
 //!
-//! [`Errands`] handles sessions and retries, so a write is applied once across leader changes.
+//! [`Dispatcher`] handles sessions and retries, so a write is applied once across leader changes.
 //! Unlike in the Redis front end, even local attempts use a socket: HTTP traffic is too light to
 //! need a fast path.
 
@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use super::exchange::Exchange;
 use super::keys::{self, KeyOp};
-use crate::client::{Attempt, Carrier, Errands, Fence, Options, Routes, Step, Told, Wish};
-use crate::net::Home;
-use crate::users::By;
+use crate::client::{
+    Attempt, Completion, Dispatcher, Fence, Multiplexer, Options, RequestKind, Routes, Step,
+};
+use crate::net::NodeContext;
+use crate::users::Principal;
 
 /// Longer than an election.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -24,7 +26,7 @@ const FIRST: usize = 1;
 
 /// The key requests in flight, at most one per connection.
 pub struct Forwarder {
-    dispatcher: Errands<InFlight>,
+    dispatcher: Dispatcher<InFlight>,
     pub fence: Fence,
 }
 
@@ -35,11 +37,11 @@ struct InFlight {
 
 impl Forwarder {
     /// Fails if the node's own address is invalid.
-    pub fn new(context: &Home) -> io::Result<Self> {
+    pub fn new(context: &NodeContext) -> io::Result<Self> {
         let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self {
-            dispatcher: Errands::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT),
+            dispatcher: Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT),
             fence: Fence::default(),
         })
     }
@@ -47,10 +49,10 @@ impl Forwarder {
     /// Starts a request with the rights of `principal`.
     pub fn begin(
         &mut self,
-        principal: By,
+        principal: Principal,
         now: Duration,
         op: KeyOp,
-        kind: Wish,
+        kind: RequestKind,
         exchange: Exchange,
     ) {
         let in_flight = InFlight { exchange, op };
@@ -58,7 +60,7 @@ impl Forwarder {
     }
 
     /// Sends the attempts that are due, and responds to completed requests.
-    pub fn poll(&mut self, context: &Home, multiplexer: &mut Carrier) {
+    pub fn poll(&mut self, context: &NodeContext, multiplexer: &mut Multiplexer) {
         self.dispatcher.wake(multiplexer.now());
         while let Some(step) = self.dispatcher.step() {
             match step {
@@ -76,7 +78,7 @@ impl Forwarder {
     }
 
     /// Records an attempt's result. Returns it unchanged if it belongs to the readiness probe.
-    pub fn on_completion(&mut self, completion: Told) -> Option<Told> {
+    pub fn on_completion(&mut self, completion: Completion) -> Option<Completion> {
         let Some(server) = completion.server.checked_sub(FIRST) else {
             return Some(completion);
         };
@@ -87,7 +89,7 @@ impl Forwarder {
     }
 }
 
-fn attempt_at(context: &Home, attempt: Attempt, multiplexer: &mut Carrier) {
+fn attempt_at(context: &NodeContext, attempt: Attempt, multiplexer: &mut Multiplexer) {
     // The advertised address may be unreachable from the node itself.
     let address = if context.is_at(&attempt.address) {
         context.listens.to_string()

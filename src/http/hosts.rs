@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use rustix::system::uname;
 
-use crate::net::{Home, Overview};
+use crate::net::{NodeContext, Overview};
 
 /// The host of an address, without its port. An IPv6 address keeps its brackets.
 pub fn host(address: &str) -> &str {
@@ -19,7 +19,7 @@ pub fn host(address: &str) -> &str {
 
 /// Accepts IP addresses, this machine's names, member names and `--http-host` names. Clients other
 /// than browsers may omit the header.
-pub fn is_known(asked: &str, context: &Home, overview: &Overview) -> bool {
+pub fn is_known(asked: &str, context: &NodeContext, overview: &Overview) -> bool {
     let asked = host(asked).trim_end_matches('.').to_ascii_lowercase();
     let is_address = asked.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     if asked.is_empty() || is_address || asked == "localhost" || asked.ends_with(".localhost") {

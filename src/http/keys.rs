@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::request::{Method, Request};
 use super::response::{Response, Status};
-use crate::client::{Error, Kind, Wish};
+use crate::client::{Error, Kind, RequestKind};
 use crate::kv::{
     Comparison, Condition, Expiry, Life, Op, Outcome, Query, Reply, Scan, Step, Test, Transacted,
     Transaction, Versioned,
@@ -36,7 +36,7 @@ pub enum KeyOp {
 }
 
 /// Translates a request, or returns its 400 response.
-pub fn translate(request: &Request) -> Result<(KeyOp, Wish), Response> {
+pub fn translate(request: &Request) -> Result<(KeyOp, RequestKind), Response> {
     let bad = |why: String| Response::text(Status::BadRequest, format!("{why}\n"));
     let name = request.path.strip_prefix("/keys/");
     let key: Bytes = match name {
@@ -67,11 +67,11 @@ pub fn translate(request: &Request) -> Result<(KeyOp, Wish), Response> {
         }],
         ..Transaction::default()
     };
-    Ok((KeyOp::Change, Wish::Write(Op::Transact(change))))
+    Ok((KeyOp::Change, RequestKind::Write(Op::Transact(change))))
 }
 
-fn reading(step: Step) -> Wish {
-    Wish::Read(Query::Transact(Transaction {
+fn reading(step: Step) -> RequestKind {
+    RequestKind::Read(Query::Transact(Transaction {
         then: vec![step],
         ..Transaction::default()
     }))
@@ -89,7 +89,7 @@ fn decoded(text: &str) -> Bytes {
     percent_decode_str(text).collect()
 }
 
-fn page(request: &Request) -> Result<(KeyOp, Wish), String> {
+fn page(request: &Request) -> Result<(KeyOp, RequestKind), String> {
     let words = request.query.split('&');
     let words = words.filter_map(|word| word.split_once('='));
     let word = |name: &str| {

@@ -39,7 +39,7 @@ use request::MAX_HEAD;
 use response::{Response, Status};
 use worker::Worker;
 
-use crate::net::{Guest, Home, Host, Line, Service};
+use crate::net::{ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, Service};
 
 /// Accepts HTTP connections and owns the worker thread.
 struct Acceptor {
@@ -62,13 +62,13 @@ struct Acceptor {
 ///
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
-pub fn host(context: Home) -> io::Result<Box<dyn Host>> {
+pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     let (worker, thread) = Worker::start(context)?;
     let thread = Some(thread);
     Ok(Box::new(Acceptor { worker, thread }))
 }
 
-impl Host for Acceptor {
+impl ProtocolServer for Acceptor {
     /// Looks for the HTTP version, because an inline Redis command can also start with `GET`.
     fn knows(&self, first: &[u8]) -> Option<bool> {
         if !first.first()?.is_ascii_uppercase() {
@@ -87,7 +87,7 @@ impl Host for Acceptor {
         }
     }
 
-    fn receive(&self, conn: Line) -> Box<dyn Guest> {
+    fn receive(&self, conn: ConnectionHandle) -> Box<dyn ConnectionHandler> {
         Box::new(Connection::new(self.worker.clone(), conn))
     }
 

@@ -5,16 +5,16 @@ use serde_json::{Value, json};
 use super::hosts::host;
 use super::request::Request;
 use crate::client::CallError;
-use crate::net::{Home, Overview, Times};
+use crate::net::{NodeContext, Overview, Times};
 use crate::raft::NodeId;
-use crate::users::{By, Grant, Users, Who};
+use crate::users::{ConnectionIdentity, Grant, Principal, Users};
 use crate::wire::client::{Answer, Doubt};
 use crate::wire::json::fields;
 use crate::wire::members::MemberReport;
 use crate::wire::replica::gauge;
 
 /// The node's `kvcli -o json status` fields, plus member progress and request latencies.
-pub fn json(context: &Home, overview: &Overview) -> Value {
+pub fn json(context: &NodeContext, overview: &Overview) -> Value {
     let (status, report) = (&overview.status, &overview.members);
     let offset = status.gauge(gauge::INDEX_OFFSET).unwrap_or(0);
     let member = |(id, address): &(NodeId, String)| {
@@ -79,10 +79,10 @@ pub fn checks(overview: &Overview, answer: Result<Answer, CallError>) -> [Check;
 }
 
 /// The client's user and permissions. Both are null while authentication is off.
-pub fn user(users: &Users, principal: By, request: &Request) -> Value {
+pub fn user(users: &Users, principal: Principal, request: &Request) -> Value {
     if principal
         .user()
-        .is_some_and(|id| Who::User(id).is_provisional())
+        .is_some_and(|id| ConnectionIdentity::User(id).is_provisional())
     {
         let name = request.login.as_ref().map(|login| &login.user);
         return json!({"user": name, "grants": []});
@@ -100,7 +100,7 @@ pub fn user(users: &Users, principal: By, request: &Request) -> Value {
 /// qualify, under the member's name or the requested host name. Otherwise any site could use a
 /// cluster that the visitor's browser reaches.
 pub fn allowed_origin(
-    context: &Home,
+    context: &NodeContext,
     overview: &Overview,
     request: &Request,
     is_encrypted: bool,

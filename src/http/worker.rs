@@ -15,10 +15,10 @@ use super::exchange::Exchange;
 use super::forwarder::{self, Forwarder};
 use super::response::{Response, Status};
 use super::{hosts, keys, metrics, status};
-use crate::client::{Carrier, Told};
+use crate::client::{Completion, Multiplexer};
 use crate::kv::Query;
-use crate::net::{Denial, Home, Overview, Patience, Service};
-use crate::users::{By, LOG_IN, Who};
+use crate::net::{ConfirmTimeout, LoginError, NodeContext, Overview, Service};
+use crate::users::{ConnectionIdentity, LOG_IN, Principal};
 use crate::wire::client::Ask;
 use crate::wire::codec;
 use crate::wire::handshake::Login;
@@ -69,14 +69,14 @@ impl Route {
 enum Check {
     Login(Login),
     /// Whether a provisional login is valid by the current users.
-    Provisional(Who),
+    Provisional(ConnectionIdentity),
     /// Whether the node follows the log.
     Readiness,
 }
 
 /// The queues between the event loop and the thread, with at most one request per connection.
 pub struct Worker {
-    context: Home,
+    context: NodeContext,
     inbox: Mutex<Vec<(Route, Exchange)>>,
     /// Checks for the event loop to submit to the node.
     checks: Mutex<Vec<(Check, Route, Exchange)>>,
@@ -98,8 +98,8 @@ enum Verbosity {
 
 impl Worker {
     /// Starts the thread.
-    pub fn start(context: Home) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
-        let multiplexer = Carrier::of_node(
+    pub fn start(context: NodeContext) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+        let multiplexer = Multiplexer::of_node(
             context.cluster.clone(),
             &context.address,
             context.tls.clone(),
@@ -121,7 +121,7 @@ impl Worker {
         Ok((worker, thread))
     }
 
-    pub fn context(&self) -> &Home {
+    pub fn context(&self) -> &NodeContext {
         &self.context
     }
 
@@ -152,12 +152,14 @@ impl Worker {
                 Check::Login(login) => node.log_in(login, from, on_result),
                 Check::Provisional(who) => node.confirm(
                     who,
-                    Patience::AcrossElections(forwarder::REQUEST_TIMEOUT),
+                    ConfirmTimeout::AcrossElections(forwarder::REQUEST_TIMEOUT),
                     on_result,
                 ),
-                Check::Readiness => {
-                    node.confirm(Who::Nobody, Patience::WhileLed(PROBE_TIMEOUT), on_result)
-                }
+                Check::Readiness => node.confirm(
+                    ConnectionIdentity::Nobody,
+                    ConfirmTimeout::WhileLed(PROBE_TIMEOUT),
+                    on_result,
+                ),
             }
         }
     }
@@ -180,7 +182,7 @@ impl Worker {
         }
     }
 
-    fn run(&self, mut multiplexer: Carrier, mut forwarder: Forwarder) -> io::Result<()> {
+    fn run(&self, mut multiplexer: Multiplexer, mut forwarder: Forwarder) -> io::Result<()> {
         let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
         while !self.is_stopping.load(Ordering::SeqCst) {
             let inbox = std::mem::take(&mut *self.inbox.lock());
@@ -221,7 +223,7 @@ impl Worker {
     }
 
     /// Sends the readiness read to the leader, or to this node if no leader is known.
-    fn ask_leader(&self, overview: &Overview, tag: usize, multiplexer: &mut Carrier) {
+    fn ask_leader(&self, overview: &Overview, tag: usize, multiplexer: &mut Multiplexer) {
         let status = &overview.status;
         let mut members = status.members.iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
@@ -231,9 +233,9 @@ impl Worker {
             key: Bytes::from_static(b"readyz"),
         };
         let principal = if (self.context.users)().is_empty() {
-            By::Nobody
+            Principal::Nobody
         } else {
-            By::Node
+            Principal::Node
         };
         let ask = Ask::Query(principal.sign(&codec::to_bytes(&query)));
         multiplexer.ask(0, (0, address), tag, (ask, 0), PROBE_TIMEOUT);
@@ -271,7 +273,7 @@ impl Batch<'_> {
             return exchange.refuse(Status::Forbidden, why);
         }
         if !context.turns_strangers_away() || route.is_public() {
-            return self.answer(route, By::Nobody, exchange);
+            return self.answer(route, Principal::Nobody, exchange);
         }
         let principal = match exchange.auth_result.clone() {
             Some(Ok(who)) if who.is_provisional() && route == Route::Keys => {
@@ -279,12 +281,16 @@ impl Batch<'_> {
                 exchange.is_authenticated.store(true, Ordering::SeqCst);
                 return self.worker.check(Check::Provisional(who), route, exchange);
             }
-            Some(Ok(Who::User(id))) => {
+            Some(Ok(ConnectionIdentity::User(id))) => {
                 exchange.is_authenticated.store(true, Ordering::SeqCst);
-                By::NodeFor(id)
+                Principal::NodeFor(id)
             }
-            Some(Err(Denial::NotNow(why))) => return exchange.refuse(Status::Unavailable, &why),
-            Some(Err(Denial::Wrong(why))) => return exchange.refuse(Status::Unauthorized, &why),
+            Some(Err(LoginError::NotNow(why))) => {
+                return exchange.refuse(Status::Unavailable, &why);
+            }
+            Some(Err(LoginError::Wrong(why))) => {
+                return exchange.refuse(Status::Unauthorized, &why);
+            }
             None if let Some(login) = exchange.request.login.clone() => {
                 return self.worker.check(Check::Login(login), route, exchange);
             }
@@ -293,7 +299,7 @@ impl Batch<'_> {
         self.answer(route, principal, exchange);
     }
 
-    fn answer(&mut self, route: Route, principal: By, exchange: Exchange) {
+    fn answer(&mut self, route: Route, principal: Principal, exchange: Exchange) {
         let (context, overview) = (&self.worker.context, self.overview);
         let json = |text: &Bytes| Response::new(Status::Ok, "application/json", text.clone());
         let response = match route {
@@ -346,7 +352,11 @@ impl Batch<'_> {
     }
 }
 
-fn respond_to_probes(overview: &Overview, completion: Told, probes: Vec<(Verbosity, Exchange)>) {
+fn respond_to_probes(
+    overview: &Overview,
+    completion: Completion,
+    probes: Vec<(Verbosity, Exchange)>,
+) {
     let checks = status::checks(overview, completion.result.map(|answered| answered.answer));
     let is_ready = checks.iter().all(|check| check.result.is_ok());
     let mut all = String::new();
@@ -360,7 +370,7 @@ fn respond_to_probes(overview: &Overview, completion: Told, probes: Vec<(Verbosi
     for (verbosity, exchange) in probes {
         let (mut all, mut is_ready) = (all.clone(), is_ready);
         // The leader also answers a node that was removed, or that does not apply its log.
-        if is_ready && let Some(Err(Denial::NotNow(why))) = &exchange.is_current {
+        if is_ready && let Some(Err(LoginError::NotNow(why))) = &exchange.is_current {
             all += &format!("[-] log: {why}\n");
             is_ready = false;
         }

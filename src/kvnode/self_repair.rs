@@ -1,7 +1,7 @@
 //! Self-repair: sets a damaged data directory aside, so that the node can rejoin with a new one.
 
 use super::exit::{Exit, of_storage};
-use crate::node::{Config, can_begin_anew};
+use crate::node::{Config, check_rejoin};
 use crate::raft::Configuration;
 use crate::storage::{DamagedFolder, Identity, StorageError};
 
@@ -31,7 +31,7 @@ pub(super) fn set_aside(
     if !config.rejoins {
         return Err(unchanged("--no-rejoin is given".into()));
     }
-    can_begin_anew(config, &damaged).map_err(unchanged)?;
+    check_rejoin(config, &damaged).map_err(unchanged)?;
     let done = damaged.set_aside().map_err(stop)?;
     let kept = match &done.snapshot {
         Some(info) => format!("the snapshot up to entry {}", info.meta.last.index),

@@ -62,11 +62,10 @@ pub use stats::{Buckets, Overview, OverviewFn, Sizes, Spans, Times, Totals};
 // Names from earlier releases.
 #[doc(hidden)]
 pub use {
-    Advertised as Announced, ConfirmTimeout as Patience, ConnectionHandle as Line,
-    ConnectionHandler as Guest, LoginCallback as TellWho, LoginError as Denial,
-    NodeContext as Home, OverviewFn as Look, ProtocolServer as Host, ReadBuffer as Input,
-    ReadOutcome as Heard, ReadPause as Hold, RequestInfo as Asked, ServerFactory as MakeHost,
-    TestConnection as Visit,
+    Advertised as Announced, ConnectionHandle as Line, ConnectionHandler as Guest,
+    LoginCallback as TellWho, LoginError as Denial, NodeContext as Home, OverviewFn as Look,
+    ProtocolServer as Host, ReadBuffer as Input, ReadOutcome as Heard, ReadPause as Hold,
+    RequestInfo as Asked, ServerFactory as MakeHost, TestConnection as Visit,
 };
 
 /// An event loop whose port is bound, ready to [`run`](Net::run).

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::client::reply::ReplyTo;
 use crate::raft::{Envelope, NodeId};
-use crate::users::Who;
+use crate::users::ConnectionIdentity;
 use crate::wire::client::Request;
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 
@@ -20,7 +20,7 @@ pub trait Service: Send {
     fn hello(&mut self, hello: &Hello, from: SocketAddr) -> Option<Welcome>;
 
     /// Authenticates a client and calls `tell` from any thread, possibly with a
-    /// [provisional](Who::is_provisional) identity. A login without a password has already
+    /// [provisional](ConnectionIdentity::is_provisional) identity. A login without a password has already
     /// presented the user's certificate. By default there are no users.
     fn log_in(&mut self, login: Login, from: SocketAddr, tell: LoginCallback) {
         let _ = (login, from);
@@ -30,7 +30,7 @@ pub trait Service: Send {
     /// Checks `who` against up-to-date users and calls `tell` from any thread. A provisional login
     /// becomes its user, or [`LoginError::Wrong`] if its credential was replaced; other identities
     /// are unchanged. A stale node reports [`LoginError::NotNow`].
-    fn confirm(&mut self, who: Who, timeout: ConfirmTimeout, tell: LoginCallback) {
+    fn confirm(&mut self, who: ConnectionIdentity, timeout: ConfirmTimeout, tell: LoginCallback) {
         let _ = timeout;
         tell(Ok(who));
     }
@@ -70,7 +70,7 @@ pub enum ConfirmTimeout {
 }
 
 /// Takes the result of a login.
-pub type LoginCallback = Box<dyn FnOnce(Result<Who, LoginError>) + Send>;
+pub type LoginCallback = Box<dyn FnOnce(Result<ConnectionIdentity, LoginError>) + Send>;
 
 /// Why a login failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

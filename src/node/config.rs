@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::StartError;
-use crate::net::MakeHost;
+use crate::net::ServerFactory;
 use crate::raft::{self, Configuration, MemberRole, NodeId};
 use crate::tls::Credentials;
 
@@ -55,7 +55,7 @@ pub struct Config {
     /// The limit on pending requests; further ones are refused as busy.
     pub max_waiting: usize,
     /// Servers for other protocols on the node's port. The first to recognize a client serves it.
-    pub hosts: Vec<MakeHost>,
+    pub hosts: Vec<ServerFactory>,
     /// TLS certificate and trusted authorities. Without them nothing is encrypted.
     pub tls: Option<Arc<Credentials>>,
     /// Whether anonymous clients are refused even while the cluster has no users.

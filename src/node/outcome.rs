@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::replica::output::End;
 use super::runtime::sync::{Receiver, bounded};
 use crate::machine::StateMachine;
-use crate::net::{Asked, Replies, ReplyTo};
+use crate::net::{Replies, ReplyTo, RequestInfo};
 use crate::raft::EntryId;
 use crate::storage::Shortage;
 use crate::wire::client::{Answer, Doubt, NotLeader};
@@ -32,7 +32,7 @@ pub enum Waiter<R> {
 
 impl<R> Waiter<R> {
     /// The request's kind and arrival time, if metrics count it.
-    pub(super) fn asked(&self) -> Option<Asked> {
+    pub(super) fn asked(&self) -> Option<RequestInfo> {
         match self {
             Self::Remote(to) => to.asked(),
             Self::Local(_) => None,

@@ -37,7 +37,9 @@ use super::watch::inbox::Inbox;
 use super::{NodeError, Transport};
 use crate::machine::StateMachine;
 use crate::net::Replies;
-use crate::raft::{ConfigurationEvent, Envelope, Event, Fault, News, NodeId, Raft, Write};
+use crate::raft::{
+    ConfigurationEvent, Envelope, Event, Fault, MembershipUpdate, NodeId, Raft, Write,
+};
 use crate::storage::QuarantineCause;
 use crate::wire::client::Answer;
 
@@ -426,7 +428,7 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Publishes a membership update to the transport, the address book and waiting threads.
-    pub(super) fn announce(&self, update: Option<(u64, News)>) {
+    pub(super) fn announce(&self, update: Option<(u64, MembershipUpdate)>) {
         let Some((number, update)) = update else {
             return;
         };

@@ -28,7 +28,7 @@ use super::{NodeError, apply_loop, watch};
 use crate::machine::StateMachine;
 use crate::raft::{EntryId, Index, SnapshotMeta};
 use crate::storage::{QuarantineCause, Snapshots};
-use crate::users::{User, Who};
+use crate::users::{ConnectionIdentity, User};
 use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Standing};
 use crate::wire::members::{ChangeRequest, JoinRequest, MemberList, MembersReport};
@@ -59,7 +59,7 @@ pub use super::snapshot::writer::Snapshotter;
 pub use super::startup::parts::{Parts, assemble};
 pub use super::ticker::Ticker;
 pub use super::watch::Watcher;
-pub use crate::net::Patience;
+pub use crate::net::ConfirmTimeout;
 
 // The names of 0.2.0.
 #[doc(hidden)]
@@ -126,7 +126,7 @@ impl<S: StateMachine> Shared<S> {
     /// or with the reason why it has not. `then` runs within any step and must not block.
     pub fn confirm(
         &self,
-        patience: Patience,
+        patience: ConfirmTimeout,
         then: impl FnOnce(Result<(), Stale>) + Send + 'static,
     ) {
         confirmer::confirm(self, patience, then);
@@ -151,7 +151,7 @@ impl<S: StateMachine> Shared<S> {
         login: &Login,
         confirmed: Result<(), Stale>,
         is_password: impl FnOnce(Option<&User>) -> bool,
-    ) -> Option<Who> {
+    ) -> Option<ConnectionIdentity> {
         access::identify(self, login, confirmed, is_password)
     }
 
@@ -160,7 +160,7 @@ impl<S: StateMachine> Shared<S> {
     pub fn authorize(
         self: &Arc<Self>,
         ask: Ask,
-        who: Who,
+        who: ConnectionIdentity,
         timeout: Duration,
         then: impl FnOnce(Authorized) + Send + 'static,
     ) {

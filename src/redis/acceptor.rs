@@ -9,8 +9,8 @@ use super::connection::Connection;
 use super::exec::forwarder::Forwarder;
 use super::pubsub::notifier::Notifier;
 use super::server::Server;
-use crate::client::Carrier;
-use crate::net::{Guest, Home, Host, Line, Service};
+use crate::client::Multiplexer;
+use crate::net::{ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, Service};
 
 pub(super) struct Acceptor {
     pub(super) server: Arc<Server>,
@@ -21,8 +21,8 @@ pub(super) struct Acceptor {
 ///
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
-pub fn host(context: Home) -> io::Result<Box<dyn Host>> {
-    let multiplexer = Carrier::of_node(
+pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
+    let multiplexer = Multiplexer::of_node(
         context.cluster.clone(),
         &context.address,
         context.tls.clone(),
@@ -40,14 +40,14 @@ pub fn host(context: Home) -> io::Result<Box<dyn Host>> {
     Ok(Box::new(Acceptor { server, threads }))
 }
 
-impl Host for Acceptor {
+impl ProtocolServer for Acceptor {
     /// Accepts RESP arrays and inline commands.
     fn knows(&self, first: &[u8]) -> Option<bool> {
         let first = first.first();
         Some(first.is_some_and(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace()))
     }
 
-    fn receive(&self, conn: Line) -> Box<dyn Guest> {
+    fn receive(&self, conn: ConnectionHandle) -> Box<dyn ConnectionHandler> {
         let info = self.server.register(conn);
         Box::new(Connection::new(self.server.clone(), info))
     }

@@ -24,8 +24,11 @@ use super::resp::parser::{Parser, ProtocolError, Words};
 use super::resp::value::Value;
 use super::server::Server;
 use super::slow_log::Timer;
-use crate::net::{Denial, Guest, Heard, Input, Patience, ReplyTo, Service, TellWho};
-use crate::users::Who;
+use crate::net::{
+    ConfirmTimeout, ConnectionHandler, LoginCallback, LoginError, ReadBuffer, ReadOutcome, ReplyTo,
+    Service,
+};
+use crate::users::ConnectionIdentity;
 use crate::wire::client::Answer;
 
 /// How many commands are parsed at a time.
@@ -66,7 +69,7 @@ impl Connection {
     }
 
     /// Moves complete commands from the input to the backlog.
-    fn read(&mut self, input: &mut Input) -> Result<(), ProtocolError> {
+    fn read(&mut self, input: &mut ReadBuffer) -> Result<(), ProtocolError> {
         let (mut len, mut found) = (0, Vec::new());
         let bytes = input.bytes();
         while found.len() < MAX_BACKLOG {
@@ -173,7 +176,7 @@ impl Connection {
     fn unless_confirmed(
         &mut self,
         spec: &Spec,
-        confirmation: Option<Result<Who, Denial>>,
+        confirmation: Option<Result<ConnectionIdentity, LoginError>>,
     ) -> Option<Next> {
         match confirmation {
             Some(Ok(who)) => {
@@ -181,11 +184,11 @@ impl Connection {
                 return None;
             }
             // Client libraries log in only when they connect.
-            Some(Err(Denial::Wrong(why))) => {
+            Some(Err(LoginError::Wrong(why))) => {
                 let error = Value::error(format!("NOAUTH {why}"));
                 return Some(Next::Plan(Plan::Close(error)));
             }
-            Some(Err(Denial::NotNow(why))) => {
+            Some(Err(LoginError::NotNow(why))) => {
                 self.unconfirmed = Some(Value::error(format!("CLUSTERDOWN {why}")));
             }
             None => {}
@@ -274,7 +277,7 @@ impl Connection {
     }
 
     /// Starts a command that cannot be batched.
-    fn begin(&mut self, plan: Plan, timer: Timer, node: &mut dyn Service) -> Heard {
+    fn begin(&mut self, plan: Plan, timer: Timer, node: &mut dyn Service) -> ReadOutcome {
         let (principal, responder) = (self.client.info.principal(), self.client.responder(timer));
         match plan {
             Plan::Operation(operation) => self
@@ -300,7 +303,7 @@ impl Connection {
                     _ => None,
                 };
                 responder.send(&[value], &mut crate::net::Replies::new());
-                return Heard::Farewell(why);
+                return ReadOutcome::Farewell(why);
             }
             plan => {
                 let batch = Batch::new(vec![plan]);
@@ -310,11 +313,11 @@ impl Connection {
                     .submit(principal, Box::new(batch), responder);
             }
         }
-        Heard::Message
+        ReadOutcome::Message
     }
 
     /// Reads nothing more from the client until the node has put its result into `slot`.
-    fn await_result(&self, slot: &AuthResult) -> TellWho {
+    fn await_result(&self, slot: &AuthResult) -> LoginCallback {
         let (slot, hold) = (slot.clone(), self.client.info.conn.hold());
         Box::new(move |result| {
             *slot.lock() = Some(result);
@@ -323,11 +326,11 @@ impl Connection {
     }
 
     /// Reports a protocol error and closes, because the next command boundary is unknown.
-    fn refuse(&self, error: &ProtocolError) -> Heard {
+    fn refuse(&self, error: &ProtocolError) -> ReadOutcome {
         let reply = Value::error(format!("ERR Protocol error: {error}"));
         let client = &self.client;
         client.info.conn.say(|out| reply.write(client.version, out));
-        Heard::Farewell(Some(error.to_string()))
+        ReadOutcome::Farewell(Some(error.to_string()))
     }
 
     /// Writes the immediate reply to a command received at `at`.
@@ -350,8 +353,8 @@ impl Connection {
     }
 }
 
-impl Guest for Connection {
-    fn hear(&mut self, input: &mut Input, node: &mut dyn Service) -> Heard {
+impl ConnectionHandler for Connection {
+    fn hear(&mut self, input: &mut ReadBuffer, node: &mut dyn Service) -> ReadOutcome {
         if self.backlog.is_empty()
             && let Err(error) = self.read(input)
         {
@@ -361,7 +364,7 @@ impl Guest for Connection {
             return if input.bytes().len() > MAX_LOGIN && self.client.needs_auth() {
                 self.refuse(&ProtocolError::Stranger)
             } else {
-                Heard::Incomplete
+                ReadOutcome::Incomplete
             };
         }
         let (before, now) = (self.backlog.len(), Instant::now());
@@ -386,17 +389,17 @@ impl Guest for Connection {
             Some(Plan::LogIn(login)) => {
                 let from = self.client.info.conn.address();
                 node.log_in(login, from, self.await_result(&self.client.auth_result));
-                return Heard::Message;
+                return ReadOutcome::Message;
             }
             Some(Plan::Confirm) => {
                 self.is_confirming = true;
                 let who = self.client.info.who();
-                let patience = Patience::AcrossElections(REQUEST_TIMEOUT);
+                let patience = ConfirmTimeout::AcrossElections(REQUEST_TIMEOUT);
                 node.confirm(who, patience, self.await_result(&self.confirmation));
-                return Heard::Message;
+                return ReadOutcome::Message;
             }
             Some(plan) => self.begin(plan, timer, node),
-            None if builder.plans.is_empty() => return Heard::Message,
+            None if builder.plans.is_empty() => return ReadOutcome::Message,
             None => {
                 let principal = self.client.info.principal();
                 let responder = self.client.responder(timer);
@@ -404,7 +407,7 @@ impl Guest for Connection {
                     .server
                     .forwarder
                     .join(principal, builder, responder);
-                Heard::Message
+                ReadOutcome::Message
             }
         };
         self.advance_reply_mode();

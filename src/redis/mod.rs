@@ -12,7 +12,7 @@
 //! command is unknown; `ONCE` makes the retry safe.
 //!
 //! [`server`] holds the shared state, and [`pubsub`] delivers keyspace notifications. The node sees
-//! only a [protocol plug-in](crate::net::Host).
+//! only a [protocol plug-in](crate::net::ProtocolServer).
 //!
 //! Not supported: types other than strings, multiple databases, and Lua beyond a few known
 //! [`scripts`]. `docs/redis.md` lists each command's differences from Redis.

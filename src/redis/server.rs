@@ -12,10 +12,10 @@ use super::exec::forwarder::Forwarder;
 use super::pubsub::notifier::Notifier;
 use super::scripts::ScriptCache;
 use super::slow_log::{Redact, SlowLog};
-use crate::net::{Home, Line};
+use crate::net::{ConnectionHandle, NodeContext};
 
 pub struct Server {
-    pub context: Home,
+    pub context: NodeContext,
     pub forwarder: Arc<Forwarder>,
     pub notifier: Arc<Notifier>,
     pub cursors: Arc<Cursors>,
@@ -28,7 +28,7 @@ pub struct Server {
 
 impl Server {
     pub fn new(
-        context: Home,
+        context: NodeContext,
         forwarder: Arc<Forwarder>,
         notifier: Arc<Notifier>,
         redact: Redact,
@@ -47,7 +47,7 @@ impl Server {
     }
 
     /// Assigns an id to a new connection and adds it to the client list.
-    pub fn register(&self, conn: Line) -> Arc<ClientInfo> {
+    pub fn register(&self, conn: ConnectionHandle) -> Arc<ClientInfo> {
         let id = self.last_client_id.fetch_add(1, Ordering::Relaxed) + 1;
         let info = Arc::new(ClientInfo::new(id, conn));
         self.clients.lock().insert(id, info.clone());

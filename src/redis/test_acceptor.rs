@@ -12,7 +12,9 @@ use super::commands::guards::redact;
 use super::exec::forwarder::Forwarder;
 use super::pubsub::notifier::{Notifier, Subscriptions};
 use super::server::Server;
-use crate::net::{Guest, Home, Host, Line, Replies, Service};
+use crate::net::{
+    ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, Replies, Service,
+};
 
 struct TestAcceptor {
     acceptor: Acceptor,
@@ -24,7 +26,7 @@ struct TestAcceptor {
 ///
 /// # Errors
 /// If a file descriptor cannot be created.
-pub fn host_alone(context: Home) -> io::Result<Box<dyn Host>> {
+pub fn host_alone(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     // Nothing waits on these wakers: the caller polls.
     let waker = || Waker::new(Poll::new()?.registry(), Token(0));
     let notifier = Arc::new(Notifier::new(waker()?));
@@ -37,12 +39,12 @@ pub fn host_alone(context: Home) -> io::Result<Box<dyn Host>> {
     }))
 }
 
-impl Host for TestAcceptor {
+impl ProtocolServer for TestAcceptor {
     fn knows(&self, first: &[u8]) -> Option<bool> {
         self.acceptor.knows(first)
     }
 
-    fn receive(&self, conn: Line) -> Box<dyn Guest> {
+    fn receive(&self, conn: ConnectionHandle) -> Box<dyn ConnectionHandler> {
         self.acceptor.receive(conn)
     }
 

@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use super::network::Network;
 use super::transport::{NodeMap, Nodes, address};
 use crate::machine::StateMachine;
-use crate::node::{Handle, ProbeEnd, Transport};
+use crate::node::{Handle, ProbeCallback, Transport};
 use crate::raft::{Envelope, NodeId};
 use crate::wire::client::{Answer, Ask};
 
@@ -52,7 +52,7 @@ impl<S: StateMachine> Transport for PeerTransport<S> {
         self.network.send(messages);
     }
 
-    fn probe(&self, _: NodeId, address: &str, then: ProbeEnd) {
+    fn probe(&self, _: NodeId, address: &str, then: ProbeCallback) {
         then(self.node_at(address).map(|node| node.introduction()));
     }
 

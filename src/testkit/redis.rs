@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::kv::{Command, Kv, Limits, Query, Reply};
 use crate::machine::{At, Gate, StateMachine};
-use crate::net::{Home, Host, ReplyTo, Service, Visit};
+use crate::net::{NodeContext, ProtocolServer, ReplyTo, Service, TestConnection};
 use crate::raft::{Envelope, NodeId, RoleName};
 use crate::redis::host_alone;
 use crate::users::Users;
@@ -38,8 +38,8 @@ const ENDLESS: usize = 1_000_000;
 /// # Ok::<(), std::io::Error>(())
 /// ```
 pub struct RedisNode {
-    host: Box<dyn Host>,
-    clients: Vec<Visit>,
+    host: Box<dyn ProtocolServer>,
+    clients: Vec<TestConnection>,
     leader: Leader,
 }
 
@@ -59,7 +59,7 @@ impl RedisNode {
     /// If the system refuses a file descriptor.
     pub fn new(limits: Limits) -> io::Result<Self> {
         let address = SocketAddr::from(ADDRESS);
-        let host = host_alone(Home {
+        let host = host_alone(NodeContext {
             cluster: "alone".into(),
             address: address.to_string(),
             listens: address,
@@ -94,7 +94,7 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn connect(&mut self) -> io::Result<usize> {
-        let visit = Visit::new(&*self.host, &mut self.leader)?;
+        let visit = TestConnection::new(&*self.host, &mut self.leader)?;
         self.clients.push(visit);
         Ok(self.clients.len() - 1)
     }

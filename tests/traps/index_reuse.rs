@@ -1,6 +1,6 @@
 //! A reply delivered to another request that reused the index.
 
-use raftkv::node::{End, Outcome, Pending, Replica, Share, Wanted};
+use raftkv::node::{ApplyBudget, End, Outcome, Pending, ReadyFilter, Replica};
 use raftkv::raft::{
     Config, Configuration, Entry, EntryId, Envelope, HardState, Index, Message, Payload, Raft,
     RoleName,
@@ -106,7 +106,7 @@ fn leading_replica() -> Replica<&'static str> {
     let mut replica = Replica::new(raft, 100, None);
     while replica.raft().role() != RoleName::Leader {
         replica.tick();
-        for message in replica.output(Wanted::MESSAGES).messages {
+        for message in replica.output(ReadyFilter::MESSAGES).messages {
             let reply = match message.message {
                 Message::PreVote { next_term, .. } => Message::PreVoteReply {
                     next_term,
@@ -133,9 +133,9 @@ fn leading_replica() -> Replica<&'static str> {
 
 fn write(replica: &mut Replica<&'static str>) {
     /// Messages stay inside: who writes would lose them.
-    const ONLY_WRITE: Wanted = Wanted {
+    const ONLY_WRITE: ReadyFilter = ReadyFilter {
         write: true,
-        ..Wanted::NOTHING
+        ..ReadyFilter::NOTHING
     };
     while let Some(write) = replica.output(ONLY_WRITE).write {
         replica.durable(write.id);
@@ -173,7 +173,7 @@ fn a_waiter_is_not_answered_by_an_entry_that_replaces_its_own_and_is_committed_a
         },
     });
     write(&mut replica);
-    let executing = replica.output(Wanted::work(Share::EVERYTHING));
+    let executing = replica.output(ReadyFilter::work(ApplyBudget::EVERYTHING));
     let last = executing.work.entries.last().unwrap();
     assert_eq!((&last.0, last.1), (&other, None));
     let lost = End::Unknown(Doubt::LeadershipLost);

@@ -13,7 +13,7 @@ use raftkv::machine::StateMachine;
 use raftkv::raft::Message;
 use raftkv::wire::client::Ask;
 use raftkv::wire::handshake::{Caller, Hello, Welcome};
-use raftkv::wire::spoken::{Spoken, Version};
+use raftkv::wire::versioned::{Encode, Version};
 use raftkv::wire::{codec, frame, v3};
 
 use super::kept;
@@ -36,7 +36,7 @@ pub fn recorded(file: &Path) -> Vec<(String, Vec<u8>)> {
 }
 
 /// The same in version 3, as it would be sent.
-fn said(value: &impl Spoken) -> Vec<u8> {
+fn said(value: &impl Encode) -> Vec<u8> {
     let mut out = Vec::new();
     value.put(Version::V3, &mut out);
     out

@@ -12,7 +12,7 @@ use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::output::format::{progress_bar, size};
 use crate::cli::parse::lexer;
-use crate::client::{Clerk, Error, Unserved};
+use crate::client::{Clerk, Error, NodeRequestError};
 use crate::raft::NodeId;
 use crate::wire::client::Status;
 
@@ -111,7 +111,7 @@ fn begin(clerk: &Clerk, id: Option<NodeId>) -> Result<(Vec<SnapshotResult>, Vec<
             Ok((begun, status.snapshot_bytes))
         });
         let state = match begun {
-            Err(Unserved::Denied(reason)) => {
+            Err(NodeRequestError::Denied(reason)) => {
                 let server = address;
                 return Err(Error::Denied { server, reason });
             }

@@ -10,7 +10,7 @@ use crate::cli::defaults;
 use crate::cli::output::format::{duration, new_table, percent, size};
 use crate::cli::output::stages;
 use crate::cli::parse::lexer;
-use crate::client::{Clerk, Error, ServerStatus, Unserved};
+use crate::client::{Clerk, Error, NodeRequestError, ServerStatus};
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::json;
@@ -59,7 +59,7 @@ pub fn of_all(clerk: &Clerk) -> Result<Vec<ServerStatus>, Error> {
         all.retain(|server| server.result.is_ok());
     }
     let denied = all.iter().find_map(|server| match &server.result {
-        Err(Unserved::Denied(reason)) => Some(Error::Denied {
+        Err(NodeRequestError::Denied(reason)) => Some(Error::Denied {
             server: server.address.clone(),
             reason: reason.clone(),
         }),

@@ -14,7 +14,7 @@ use super::interrupt::Interrupt;
 use super::output::{Printer, Style};
 use super::parse::request::{Format, Request};
 use super::parse::{lexer, parser};
-use crate::client::{Clerk, Error, LastWord, Options, Transport, Word};
+use crate::client::{AttemptError, Clerk, EndpointError, Error, Options, Transport};
 use cluster::{SHORT_TIMEOUT, StoreCluster, Trouble};
 
 mod cluster;
@@ -214,8 +214,8 @@ fn the_exit_code_of_a_single_command_tells_how_it_ended() {
 fn each_way_to_fail_has_its_exit_code() {
     let waited = Duration::from_secs(1);
     let asked = || {
-        let word = Word::Busy;
-        vec![LastWord {
+        let word = AttemptError::Busy;
+        vec![EndpointError {
             server: "one:1".into(),
             word,
         }]

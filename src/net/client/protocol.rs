@@ -7,10 +7,10 @@ use super::reply::{Client, ReplyTo};
 use crate::net::conn::protocol::{Next, Protocol, Refused, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
-use crate::users::Who;
+use crate::users::ConnectionIdentity;
 use crate::wire::client::Request;
-use crate::wire::spoken::Version;
 use crate::wire::v3;
+use crate::wire::versioned::Version;
 
 /// Passes native requests to the service, pausing while the client is throttled.
 pub(crate) struct ClientProtocol {
@@ -19,7 +19,7 @@ pub(crate) struct ClientProtocol {
 }
 
 impl ClientProtocol {
-    pub(crate) fn new(turn: &Turn<'_>, who: Who, speaks: Version) -> Self {
+    pub(crate) fn new(turn: &Turn<'_>, who: ConnectionIdentity, speaks: Version) -> Self {
         Self {
             client: turn.new_client(who, turn.local.limits.max_in_flight),
             speaks,
@@ -65,7 +65,7 @@ pub(crate) struct PluginProtocol {
 impl PluginProtocol {
     pub(crate) fn new(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Self {
         let line = ConnectionHandle {
-            client: turn.new_client(Who::Nobody, 1),
+            client: turn.new_client(ConnectionIdentity::Nobody, 1),
             address: turn.address,
             is_encrypted: turn.is_encrypted,
         };

@@ -8,7 +8,7 @@ use crate::net::conn::writer::Writer;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Advertised;
 use crate::raft::Index;
-use crate::users::Who;
+use crate::users::ConnectionIdentity;
 use crate::wire::client::{Answer, Response};
 use crate::wire::members::MemberList;
 
@@ -19,9 +19,9 @@ use crate::wire::members::MemberList;
 pub(crate) struct Client {
     pub(crate) writer: Arc<Writer>,
     /// Who the client is.
-    who: Who,
+    who: ConnectionIdentity,
     /// Replaces a provisional `who`.
-    confirmed: OnceLock<Who>,
+    confirmed: OnceLock<ConnectionIdentity>,
     pub(crate) in_flight: AtomicUsize,
     throttled: AtomicBool,
     max_in_flight: usize,
@@ -35,7 +35,7 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(
         writer: &Arc<Writer>,
-        who: Who,
+        who: ConnectionIdentity,
         max_in_flight: usize,
         max_queued: usize,
         signals: &Arc<LoopSignals>,
@@ -136,7 +136,7 @@ impl Drop for Waiting {
 /// unknown. If a `ReplyTo` is dropped unused, the client times out.
 pub struct ReplyTo {
     destination: Destination,
-    who: Who,
+    who: ConnectionIdentity,
     asked: Option<RequestInfo>,
 }
 
@@ -177,10 +177,13 @@ impl ReplyTo {
     /// For a request that this node makes itself: the response goes to `take`, which is called on
     /// any thread and must not block.
     pub fn function(take: impl FnOnce(Answer, &mut Replies) + Send + 'static) -> Self {
-        Self::by(Destination::Function(Box::new(take)), Who::Node)
+        Self::by(
+            Destination::Function(Box::new(take)),
+            ConnectionIdentity::Node,
+        )
     }
 
-    fn by(destination: Destination, who: Who) -> Self {
+    fn by(destination: Destination, who: ConnectionIdentity) -> Self {
         let asked = None;
         Self {
             destination,
@@ -190,17 +193,17 @@ impl ReplyTo {
     }
 
     /// Attributes the request to `who`.
-    pub fn made_for(self, who: Who) -> Self {
+    pub fn made_for(self, who: ConnectionIdentity) -> Self {
         Self { who, ..self }
     }
 
     /// The requester's identity.
-    pub fn who(&self) -> Who {
+    pub fn who(&self) -> ConnectionIdentity {
         self.who
     }
 
     /// The connection's provisional login is confirmed: later requests come from this user.
-    pub(crate) fn confirm_as(&self, who: Who) {
+    pub(crate) fn confirm_as(&self, who: ConnectionIdentity) {
         if let Destination::Response(waiting, _) = &self.destination {
             waiting.client().confirmed.get_or_init(|| who);
         }

@@ -20,7 +20,7 @@ use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Advertised;
 use crate::net::service::Service;
 use crate::raft::FolderId;
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 
 /// A test client. Requests pass in memory; responses use a socket pair, which the writer needs.
 pub struct TestConnection {

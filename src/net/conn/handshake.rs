@@ -13,12 +13,12 @@ use crate::net::peer::directory::MAX_UNKNOWN_PEERS;
 use crate::net::peer::protocol::InboundPeer;
 use crate::net::service::LoginError;
 use crate::tls::{self, Credentials};
-use crate::users::{LOG_IN, Who};
+use crate::users::{ConnectionIdentity, LOG_IN};
 use crate::wire::frame;
 use crate::wire::handshake::{
     Caller, Hello, HelloError, MAGIC, MAX_HELLO, PeerHello, Standing, Welcome,
 };
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 
 /// How many leading bytes of an unknown protocol are logged.
 const SHOWN: usize = 32;
@@ -47,7 +47,7 @@ pub(crate) struct Handshake {
 }
 
 /// The result of authentication.
-type LoginResult = Result<Who, LoginError>;
+type LoginResult = Result<ConnectionIdentity, LoginError>;
 
 impl Protocol for Handshake {
     fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
@@ -169,7 +169,10 @@ impl Handshake {
             Err(LoginError::Wrong(why)) => return Some(refuse(&who, Welcome::Denied(why), turn)),
             Err(LoginError::NotNow(why)) => return Some(refuse(&who, Welcome::Refused(why), turn)),
         };
-        if known == Who::Nobody && hello.caller.is_client() && turn.service.turns_strangers_away() {
+        if known == ConnectionIdentity::Nobody
+            && hello.caller.is_client()
+            && turn.service.turns_strangers_away()
+        {
             return Some(refuse(&who, Welcome::Denied(LOG_IN.into()), turn));
         }
         let mut welcome = turn.service.hello(hello, turn.address)?;
@@ -210,9 +213,9 @@ impl Handshake {
         let login = match caller {
             Caller::User(login) => login,
             // Its certificate was checked, as that of a peer.
-            Caller::Node { .. } => return Some(Ok(Who::Node)),
+            Caller::Node { .. } => return Some(Ok(ConnectionIdentity::Node)),
             Caller::Client | Caller::Peer(_) | Caller::Probe { .. } => {
-                return Some(Ok(Who::Nobody));
+                return Some(Ok(ConnectionIdentity::Nobody));
             }
         };
         if let Some(begun) = &self.login {

@@ -15,9 +15,9 @@ use crate::net::peer::directory::Directory;
 use crate::net::service::Service;
 use crate::raft::{FolderId, NodeId};
 use crate::tls::Credentials;
-use crate::users::Who;
+use crate::users::ConnectionIdentity;
 use crate::wire::handshake::{PeerHello, Standing};
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 
 /// Decodes a connection's input. An accepted connection starts with
 /// [`Handshake`](super::handshake::Handshake), then switches to a client or peer protocol.
@@ -119,7 +119,7 @@ impl Turn<'_> {
     }
 
     /// Creates the connection's client state, with a limit on requests in flight.
-    pub(crate) fn new_client(&self, who: Who, max_in_flight: usize) -> Arc<Client> {
+    pub(crate) fn new_client(&self, who: ConnectionIdentity, max_in_flight: usize) -> Arc<Client> {
         let Local {
             limits,
             signals,

@@ -10,7 +10,7 @@ use mio::net::TcpStream;
 use parking_lot::Mutex;
 
 use crate::tls::{Credentials, Session};
-use crate::wire::spoken::{Spoken, Version};
+use crate::wire::versioned::{Encode, Version};
 
 /// Batched output is flushed at this size, to keep the receiver busy and the buffer small.
 const EAGER: usize = 256 << 10;
@@ -155,7 +155,7 @@ impl Writer {
     }
 
     /// Buffers a message, flushing only at [`EAGER`] bytes.
-    pub(crate) fn queue<T: Spoken>(&self, value: &T) {
+    pub(crate) fn queue<T: Encode>(&self, value: &T) {
         self.queue_in(|version, buffer| value.put(version, buffer));
     }
 
@@ -174,7 +174,7 @@ impl Writer {
     }
 
     /// Buffers the messages and flushes.
-    pub(crate) fn send<'a, T: Spoken + 'a>(&self, values: impl IntoIterator<Item = &'a T>) {
+    pub(crate) fn send<'a, T: Encode + 'a>(&self, values: impl IntoIterator<Item = &'a T>) {
         self.with(|state, bounds| {
             for value in values {
                 state.push(|version, buffer| value.put(version, buffer), bounds);

@@ -17,7 +17,7 @@ use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::peer::directory::DialerId;
 use crate::net::peer::protocol::OutboundPeer;
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 
 /// The connection limit of the admin port.
 const MAX_ADMIN_CONNECTIONS: usize = 64;

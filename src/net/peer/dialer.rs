@@ -13,7 +13,7 @@ use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::raft::{FolderId, NodeId};
 use crate::wire::handshake::{Caller, Hello, MAGIC, PeerHello, VERSION};
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 use crate::wire::{frame, v3};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);

@@ -5,7 +5,7 @@ use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::raft::{Envelope, FolderId, NodeId};
 use crate::wire::handshake::{MAX_HELLO, PeerWelcome, Welcome};
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 use crate::wire::{codec, frame, v3};
 
 /// A connection between nodes, at the node that was dialled: it receives messages and sends none.

@@ -1,7 +1,7 @@
 use super::peers::peer_hello;
 use super::*;
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
-use crate::wire::spoken::{Spoken, Version};
+use crate::wire::versioned::{Encode, Version};
 
 /// How long to wait for something that must not happen.
 const A_WHILE: Duration = Duration::from_millis(200);
@@ -235,7 +235,7 @@ fn a_process_keeps_files_for_itself() {
     assert_eq!(Limits::within(65_536), Limits::default());
 }
 
-impl Spoken for Vec<u8> {}
+impl Encode for Vec<u8> {}
 
 #[test]
 fn a_full_outlet_that_makes_no_progress_is_broken_off_and_says_so() {

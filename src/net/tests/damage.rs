@@ -14,7 +14,7 @@ use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::protocol::OutboundPeer;
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 
 /// A service that accepts everybody and keeps all messages.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::applier::Applier;
 use crate::machine::{Gate, StateMachine};
-use crate::net::{Asked, Replies};
+use crate::net::{Replies, RequestInfo};
 use crate::node::outcome::{Waiter, reply};
 use crate::node::replica::apply_batch::{ApplyBatch, ApplyBudget, ReadyReads};
 use crate::node::runtime::sync::Mutex;
@@ -64,7 +64,7 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(super) taken: Option<(ApplyBatch<Waiter<S::Reply>>, ApplyBudget)>,
     pub(super) replies: Replies,
     /// The requests answered in this batch, for metrics.
-    pub(super) asked: Vec<(Asked, Bytes)>,
+    pub(super) asked: Vec<(RequestInfo, Bytes)>,
     /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,
 }

@@ -13,9 +13,9 @@ use std::time::Duration;
 use super::confirmation::Stale;
 use super::confirmer;
 use crate::machine::StateMachine;
-use crate::net::{Denial, Patience};
+use crate::net::{ConfirmTimeout, LoginError};
 use crate::node::shared::Shared;
-use crate::users::{By, LOG_IN, User, Who};
+use crate::users::{ConnectionIdentity, LOG_IN, Principal, User};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::handshake::Login;
 
@@ -31,7 +31,7 @@ pub struct Authorized {
     /// The request to serve, with a principal header if it needs one, or the refusal.
     pub request: Result<Ask, Answer>,
     /// The client's identity from now on; `None` closes its connection.
-    pub who: Option<Who>,
+    pub who: Option<ConnectionIdentity>,
 }
 
 /// Whether the node is exposed to unauthenticated remote clients (`--insecure`).
@@ -52,7 +52,7 @@ pub fn identify<S: StateMachine>(
     login: &Login,
     confirmed: Result<(), Stale>,
     is_password: impl FnOnce(Option<&User>) -> bool,
-) -> Option<Who> {
+) -> Option<ConnectionIdentity> {
     let known = &shared.known_users;
     let is_current = confirmed.is_ok() || S::revision_query().is_none();
     if !is_current && !requires_login(shared) {
@@ -71,7 +71,7 @@ pub fn identify<S: StateMachine>(
     }
     let user = user?;
     Some(if is_current {
-        Who::User(user.id)
+        ConnectionIdentity::User(user.id)
     } else {
         known.provisional(&user.name, has_password.then_some(&user.password))
     })
@@ -80,29 +80,35 @@ pub fn identify<S: StateMachine>(
 /// A client's identity after an attempt to confirm the users.
 pub(crate) fn confirmed_as<S: StateMachine>(
     shared: &Shared<S>,
-    who: Who,
+    who: ConnectionIdentity,
     confirmed: Result<(), Stale>,
-) -> Result<Who, Denial> {
-    confirmed.map_err(|stale| Denial::NotNow(stale.refusal()))?;
+) -> Result<ConnectionIdentity, LoginError> {
+    confirmed.map_err(|stale| LoginError::NotNow(stale.refusal()))?;
     if !who.is_provisional() {
         return Ok(who);
     }
     let user = shared
         .known_users
         .resolve(who, &shared.known_users.applied());
-    user.ok_or_else(|| Denial::Wrong(REPLACED.into()))
+    user.ok_or_else(|| LoginError::Wrong(REPLACED.into()))
 }
 
 /// Whether [`check_rights`](Self::check_rights) alone decides this request.
-pub(crate) fn decides_at_once<S: StateMachine>(shared: &Shared<S>, ask: &Ask, who: Who) -> bool {
+pub(crate) fn decides_at_once<S: StateMachine>(
+    shared: &Shared<S>,
+    ask: &Ask,
+    who: ConnectionIdentity,
+) -> bool {
     match ask {
         _ if who.is_provisional() => false,
         Ask::Submit(_) | Ask::Query(_) | Ask::Status | Ask::Members | Ask::Snapshot => true,
         _ if S::revision_query().is_none() => true,
-        _ if who == Who::Nobody && requires_login(shared) => true,
+        _ if who == ConnectionIdentity::Nobody && requires_login(shared) => true,
         // Neither a cluster without users nor a node's own watch pays a read for each poll.
-        Ask::Watch(_) => !matches!(who, Who::User(_)) && was_confirmed_recently(shared),
-        _ => who == Who::Node,
+        Ask::Watch(_) => {
+            !matches!(who, ConnectionIdentity::User(_)) && was_confirmed_recently(shared)
+        }
+        _ => who == ConnectionIdentity::Node,
     }
 }
 
@@ -110,7 +116,7 @@ pub(crate) fn decides_at_once<S: StateMachine>(shared: &Shared<S>, ask: &Ask, wh
 pub fn authorize<S: StateMachine>(
     shared: &Arc<Shared<S>>,
     mut ask: Ask,
-    who: Who,
+    who: ConnectionIdentity,
     timeout: Duration,
     then: impl FnOnce(Authorized) + Send + 'static,
 ) {
@@ -127,13 +133,13 @@ pub fn authorize<S: StateMachine>(
             return then(authorize_diagnostics(shared, ask, who));
         }
         // This concerns this very node, so the client cannot go elsewhere.
-        Ask::Fetch { .. } => Patience::AcrossElections(limit),
+        Ask::Fetch { .. } => ConfirmTimeout::AcrossElections(limit),
         // The client sends it again, so that large values do not pile up here.
         Ask::Submit(bytes) | Ask::Query(bytes) => {
             drop(std::mem::take(bytes));
-            Patience::WhileLed(limit)
+            ConfirmTimeout::WhileLed(limit)
         }
-        _ => Patience::WhileLed(limit),
+        _ => ConfirmTimeout::WhileLed(limit),
     };
     let weak = Arc::downgrade(shared);
     confirmer::confirm(shared, patience, move |confirmed| {
@@ -144,7 +150,11 @@ pub fn authorize<S: StateMachine>(
 }
 
 /// A provisional login gets diagnostics until this node learns that it is out of date.
-fn authorize_diagnostics<S: StateMachine>(shared: &Shared<S>, ask: Ask, who: Who) -> Authorized {
+fn authorize_diagnostics<S: StateMachine>(
+    shared: &Shared<S>,
+    ask: Ask,
+    who: ConnectionIdentity,
+) -> Authorized {
     let known = &shared.known_users;
     let users = known.newest();
     let resolved = known.resolve(who, &users);
@@ -156,7 +166,7 @@ fn authorize_diagnostics<S: StateMachine>(shared: &Shared<S>, ask: Ask, who: Who
     }
     // Taking a snapshot exposes no data, and frees disk space also without a quorum.
     let allowed = match (&ask, resolved) {
-        (Ask::Snapshot, Some(Who::User(id))) => users.allow_all(By::User(id)),
+        (Ask::Snapshot, Some(ConnectionIdentity::User(id))) => users.allow_all(Principal::User(id)),
         _ => Ok(()),
     };
     Authorized {
@@ -168,15 +178,15 @@ fn authorize_diagnostics<S: StateMachine>(shared: &Shared<S>, ask: Ask, who: Who
 fn authorize_after<S: StateMachine>(
     shared: &Shared<S>,
     ask: Ask,
-    who: Who,
+    who: ConnectionIdentity,
     confirmed: Result<(), Stale>,
 ) -> Authorized {
     let (request, who) = match confirmed_as(shared, who, confirmed) {
         Ok(who) if matches!(ask, Ask::Submit(_) | Ask::Query(_)) => (Err(Answer::Busy), Some(who)),
         Ok(who) => (check_rights(shared, ask, who), Some(who)),
         // Not a denial yet: the same password may have been set again, with another salt.
-        Err(Denial::Wrong(why)) => (Err(unconfirmed(shared, &ask, why)), None),
-        Err(Denial::NotNow(why)) => {
+        Err(LoginError::Wrong(why)) => (Err(unconfirmed(shared, &ask, why)), None),
+        Err(LoginError::NotNow(why)) => {
             // A client reports a denial only if every node that answers denies.
             let refusal = unconfirmed(shared, &ask, why);
             let denial = check_rights(shared, ask, who)
@@ -202,20 +212,20 @@ fn unconfirmed<S: StateMachine>(shared: &Shared<S>, ask: &Ask, why: String) -> A
 pub(crate) fn check_rights<S: StateMachine>(
     shared: &Shared<S>,
     ask: Ask,
-    who: Who,
+    who: ConnectionIdentity,
 ) -> Result<Ask, Answer> {
     let by = match who {
-        Who::Node => return Ok(ask),
-        Who::User(id) => By::User(id),
-        Who::Nobody => By::Nobody,
+        ConnectionIdentity::Node => return Ok(ask),
+        ConnectionIdentity::User(id) => Principal::User(id),
+        ConnectionIdentity::Nobody => Principal::Nobody,
     };
     let denied = |why: &str| Err(Answer::Denied(why.to_string()));
-    if by != By::Nobody
+    if by != Principal::Nobody
         && let Err(why) = shared.known_users.applied().allow_any(by)
     {
         return Err(Answer::Denied(why));
     }
-    if by == By::Nobody {
+    if by == Principal::Nobody {
         // The state machine would refuse too, but that would cost a log entry.
         if requires_login(shared) {
             return denied(LOG_IN);
@@ -223,10 +233,14 @@ pub(crate) fn check_rights<S: StateMachine>(
     }
     let judged = match &ask {
         // Only nodes may set the principal header.
-        Ask::Submit(bytes) | Ask::Query(bytes) | Ask::Watch(bytes) if By::has_signed(bytes) => {
+        Ask::Submit(bytes) | Ask::Query(bytes) | Ask::Watch(bytes)
+            if Principal::has_signed(bytes) =>
+        {
             return denied("a client cannot set the principal of a request");
         }
-        Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if by == By::Nobody => return Ok(ask),
+        Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if by == Principal::Nobody => {
+            return Ok(ask);
+        }
         Ask::Submit(command) => return Ok(Ask::Submit(by.sign(command))),
         Ask::Query(query) => return Ok(Ask::Query(by.sign(query))),
         Ask::Watch(question) => return Ok(Ask::Watch(by.sign(question))),

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::net::Patience;
+use crate::net::ConfirmTimeout;
 use crate::node::runtime::sync::{AtomicBool, Mutex, Nudger};
 use crate::raft::NodeId;
 
 /// How many requests may wait: as many as there may be watches, and a login for each client.
 const MAX_WAITING: usize = 65_536 + 4096;
 
-/// How long [`Patience::Brief`] is. Clients and health checks give a node one second.
+/// How long [`ConfirmTimeout::Brief`] is. Clients and health checks give a node one second.
 const BRIEF: Duration = Duration::from_millis(600);
 
 /// Why a node cannot confirm that its state is current.
@@ -87,7 +87,7 @@ struct Queue {
 struct Waiting {
     ticket: u64,
     arrived: Duration,
-    patience: Patience,
+    patience: ConfirmTimeout,
     /// The revision to apply; `None` until the leader has answered.
     revision: Option<u64>,
     then: Box<dyn FnOnce(Result<(), Stale>) + Send>,
@@ -97,9 +97,9 @@ impl Waiting {
     /// Why the request fails now, if it does.
     fn failure(&self, now: Duration, leader: Result<NodeId, Stale>) -> Option<Stale> {
         let limit = match (self.patience, leader) {
-            (Patience::Brief, Ok(_)) => BRIEF,
-            (Patience::WhileLed(limit), Ok(_))
-            | (Patience::AcrossElections(limit), Ok(_) | Err(Stale::NoLeader)) => limit,
+            (ConfirmTimeout::Brief, Ok(_)) => BRIEF,
+            (ConfirmTimeout::WhileLed(limit), Ok(_))
+            | (ConfirmTimeout::AcrossElections(limit), Ok(_) | Err(Stale::NoLeader)) => limit,
             (_, Err(stale)) => return Some(stale),
         };
         let late = self.revision.map_or(Stale::NoAnswer, |_| Stale::Lagging);
@@ -129,7 +129,7 @@ impl Confirmations {
     /// Queues a request, or fails it at once.
     pub fn add(
         &self,
-        patience: Patience,
+        patience: ConfirmTimeout,
         arrived: Duration,
         leader: Result<NodeId, Stale>,
         is_stopping: impl FnOnce() -> bool,

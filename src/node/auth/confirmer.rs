@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::confirmation::{LeaderRead, Stale};
 use crate::machine::StateMachine;
-use crate::net::Patience;
+use crate::net::ConfirmTimeout;
 use crate::node::NodeError;
 use crate::node::outcome::{channel, receive};
 use crate::node::peers::tcp::Link;
@@ -63,7 +63,7 @@ fn ask<S: StateMachine>(
 /// Implements [`Shared::confirm`].
 pub fn confirm<S: StateMachine>(
     shared: &Shared<S>,
-    patience: Patience,
+    patience: ConfirmTimeout,
     then: impl FnOnce(Result<(), Stale>) + Send + 'static,
 ) {
     if S::revision_query().is_none() {

@@ -1,6 +1,6 @@
 //! The users that this node knows, and the identities of provisional logins.
 //!
-//! A [provisional](Who::is_provisional) identity is a keyed hash of the credential that was
+//! A [provisional](ConnectionIdentity::is_provisional) identity is a keyed hash of the credential that was
 //! verified. The node can thus check later whether that credential is current, and keeps neither
 //! the password nor a table of such logins.
 
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use crate::node::runtime::sync::{AtomicBool, Mutex};
 use crate::raft::EntryId;
-use crate::users::{User, Users, Who};
+use crate::users::{ConnectionIdentity, User, Users};
 
 pub(crate) struct KnownUsers {
     state: Mutex<State>,
@@ -104,16 +104,19 @@ impl KnownUsers {
     }
 
     /// The identity of a provisional login with this password hash; `None` for a certificate.
-    pub fn provisional(&self, name: &str, hash: Option<&str>) -> Who {
-        Who::provisional(self.key.hash_one((name, hash)))
+    pub fn provisional(&self, name: &str, hash: Option<&str>) -> ConnectionIdentity {
+        ConnectionIdentity::provisional(self.key.hash_one((name, hash)))
     }
 
     /// The user among `users` who has the credential of a provisional login.
-    pub fn resolve(&self, who: Who, users: &Users) -> Option<Who> {
+    pub fn resolve(&self, who: ConnectionIdentity, users: &Users) -> Option<ConnectionIdentity> {
         let has_it = |user: &&User| {
             who == self.provisional(&user.name, Some(&user.password))
                 || who == self.provisional(&user.name, None)
         };
-        users.iter().find(has_it).map(|user| Who::User(user.id))
+        users
+            .iter()
+            .find(has_it)
+            .map(|user| ConnectionIdentity::User(user.id))
     }
 }

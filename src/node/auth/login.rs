@@ -18,11 +18,11 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use super::confirmation::Stale;
 use super::{access, confirmer};
 use crate::machine::StateMachine;
-use crate::net::{Denial, Patience, TellWho};
+use crate::net::{ConfirmTimeout, LoginCallback, LoginError};
 use crate::node::NodeError;
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
-use crate::users::{User, Who, hash, is_password};
+use crate::users::{ConnectionIdentity, User, hash, is_password};
 use crate::wire::handshake::Login;
 
 /// The delay for the first wrong password from an address.
@@ -48,7 +48,7 @@ struct Attempt {
     from: IpAddr,
     came: Instant,
     confirmed: Result<(), Stale>,
-    respond: TellWho,
+    respond: LoginCallback,
 }
 
 impl Logins {
@@ -63,10 +63,10 @@ impl Logins {
         shared: &Shared<S>,
         login: Login,
         from: IpAddr,
-        respond: TellWho,
+        respond: LoginCallback,
     ) {
         let (came, attempts) = (sync::now(), self.0.clone());
-        confirmer::confirm(shared, Patience::Brief, move |confirmed| {
+        confirmer::confirm(shared, ConfirmTimeout::Brief, move |confirmed| {
             let attempt = Attempt {
                 login,
                 from: network(from),
@@ -76,7 +76,7 @@ impl Logins {
             };
             if let Err(error) = attempts.try_send(attempt) {
                 let why = "too many concurrent logins: try again".to_string();
-                (error.into_inner().respond)(Err(Denial::NotNow(why)));
+                (error.into_inner().respond)(Err(LoginError::NotNow(why)));
             }
         });
     }
@@ -156,7 +156,10 @@ impl Authenticator {
         &mut self,
         attempt: Attempt,
         has_users: bool,
-        identify: impl FnOnce(&Attempt, &mut dyn FnMut(Option<&User>) -> bool) -> Option<Who>,
+        identify: impl FnOnce(
+            &Attempt,
+            &mut dyn FnMut(Option<&User>) -> bool,
+        ) -> Option<ConnectionIdentity>,
     ) {
         let guesses = self.guesses.get(&attempt.from);
         let is_late = guesses.is_some_and(|guesses| guesses.waiting >= MAX_GUESSES);
@@ -166,7 +169,7 @@ impl Authenticator {
         }
         if is_late || self.wrong.len() >= MAX_QUEUED.1 {
             let why = "too many wrong passwords come from this address: try again".to_string();
-            return (attempt.respond)(Err(Denial::NotNow(why)));
+            return (attempt.respond)(Err(LoginError::NotNow(why)));
         }
         self.last += 1;
         let due = attempt.came + self.wait(attempt.from, attempt.came);
@@ -236,17 +239,17 @@ fn denial<S: StateMachine>(
     shared: &Shared<S>,
     confirmed: Result<(), Stale>,
     had_users: bool,
-) -> Denial {
+) -> LoginError {
     if let Err(stale) = confirmed {
-        return Denial::NotNow(format!(
+        return LoginError::NotNow(format!(
             "the user or password is unknown here, but may be new, because {stale}: check them, or \
              try another node"
         ));
     }
     if !had_users && shared.config.requires_login {
-        return Denial::NotNow("this cluster has no users yet".into());
+        return LoginError::NotNow("this cluster has no users yet".into());
     }
-    Denial::Wrong(if had_users {
+    LoginError::Wrong(if had_users {
         "there is no such user, or the password is wrong".into()
     } else {
         "this cluster has no users: leave the user's name out".into()
@@ -290,16 +293,20 @@ mod tests {
                 respond: Box::new(move |result| told.lock().push(result)),
             };
             authenticator.verify(attempt, true, |_, is_right| {
-                is_right(users.named("ann")).then_some(Who::User(7))
+                is_right(users.named("ann")).then_some(ConnectionIdentity::User(7))
             });
         };
         verify("right");
         (0..MAX_GUESSES).for_each(|guess| verify(&guess.to_string()));
-        assert_eq!(*told.lock(), [Ok(Who::User(7))], "the wrong ones wait");
+        assert_eq!(
+            *told.lock(),
+            [Ok(ConnectionIdentity::User(7))],
+            "the wrong ones wait"
+        );
         verify("one more");
         verify("right");
         let told = told.lock();
-        assert!(matches!(told[1], Err(Denial::NotNow(_))), "{told:?}");
-        assert_eq!(told[2], Ok(Who::User(7)));
+        assert!(matches!(told[1], Err(LoginError::NotNow(_))), "{told:?}");
+        assert_eq!(told[2], Ok(ConnectionIdentity::User(7)));
     }
 }

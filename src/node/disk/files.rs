@@ -11,7 +11,7 @@ use crate::node::replica::disk_health::DiskState;
 use crate::node::runtime::sync::{AtomicBool, AtomicU64, Mutex};
 use crate::node::snapshot::backup::BackupQueue;
 use crate::raft::{Index, LoggedConfiguration, WriteId};
-use crate::storage::{AddressBook, Snapshots, Spares, Storage, StorageError, Unneeded};
+use crate::storage::{AddressBook, ObsoleteSegments, Snapshots, Spares, Storage, StorageError};
 use crate::wire::client::DiskStatus;
 
 const NO_WRITE: WriteId = WriteId::MAX;
@@ -37,7 +37,7 @@ pub(crate) struct Files {
     /// Corruption that was found and is not repaired yet.
     damage: Mutex<Option<String>>,
     /// Obsolete segments to remove; at most one item for each snapshot.
-    unneeded: Mutex<VecDeque<Unneeded>>,
+    unneeded: Mutex<VecDeque<ObsoleteSegments>>,
     pub backups: BackupQueue,
     address_book: Mutex<AddressBook>,
     /// The index of the newest committed configuration, and the configuration until it is written.
@@ -184,11 +184,11 @@ impl Files {
         self.cut_to.load(Ordering::SeqCst)
     }
 
-    pub fn next_unneeded(&self) -> Option<Unneeded> {
+    pub fn next_unneeded(&self) -> Option<ObsoleteSegments> {
         self.unneeded.lock().pop_front()
     }
 
-    pub fn queue_removal(&self, unneeded: Unneeded) {
+    pub fn queue_removal(&self, unneeded: ObsoleteSegments) {
         self.unneeded.lock().push_back(unneeded);
     }
 

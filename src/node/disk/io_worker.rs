@@ -8,8 +8,8 @@ use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::node::snapshot::backup::BackupRead;
 use crate::node::snapshot::reader::ChunkReader;
-use crate::raft::{EntryId, LoggedConfiguration, Part, PartRequest, StoredSnapshot};
-use crate::storage::{Incoming, Sealed, SnapshotInfo, Snapshots, StorageError, Unneeded};
+use crate::raft::{ChunkRequest, EntryId, LoggedConfiguration, SnapshotChunk, StoredSnapshot};
+use crate::storage::{Incoming, ObsoleteSegments, Sealed, SnapshotInfo, Snapshots, StorageError};
 
 /// Runs background I/O jobs, one at a time.
 #[derive(Default)]
@@ -26,7 +26,7 @@ pub struct IoWorker {
 /// The work of one step. Anything may happen between two steps, including a crash.
 enum Job {
     /// Removes log segments that the snapshots cover.
-    Remove(Unneeded),
+    Remove(ObsoleteSegments),
     /// Preallocates a little more of the next log segment.
     MakeSpare,
     /// Writes the address book, for a start with an unreadable log.
@@ -34,9 +34,9 @@ enum Job {
     /// Reads a snapshot chunk for a client's backup.
     Backup(BackupRead),
     /// Reads a snapshot chunk and sends it to a follower.
-    Send(PartRequest),
+    Send(ChunkRequest),
     /// Stores a snapshot chunk from the leader.
-    Store(Part),
+    Store(SnapshotChunk),
     /// Verifies and syncs a completely received snapshot.
     Seal(EntryId, Incoming),
     /// Durably gives the file its final name, and tells the core to install it.
@@ -153,7 +153,7 @@ impl IoWorker {
         Ok(None)
     }
 
-    fn send<S: StateMachine>(&mut self, shared: &Shared<S>, request: PartRequest) {
+    fn send<S: StateMachine>(&mut self, shared: &Shared<S>, request: ChunkRequest) {
         match self.reader.fetch(&shared.files.snapshots, request) {
             Ok(envelope) => shared.transmit(envelope),
             Err(gone) => {
@@ -168,7 +168,7 @@ impl IoWorker {
     pub(crate) fn store(
         &mut self,
         files: &Snapshots,
-        part: Part,
+        part: SnapshotChunk,
     ) -> (EntryId, Result<Stored, StorageError>) {
         let last = part.meta.last;
         let mut incoming = match self.incoming.take() {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::node::runtime::sync::{AtomicBool, AtomicU64, Mutex};
 use crate::node::{Config, NodeError, Transport};
-use crate::raft::{Contact, Index, LoggedConfiguration, MemberId, News, NodeId, Raft};
+use crate::raft::{Contact, Index, LoggedConfiguration, MemberId, MembershipUpdate, NodeId, Raft};
 use crate::wire::members::MemberList;
 
 /// The last published update. Its own lock keeps address lookups off the replica lock.
@@ -44,7 +44,13 @@ impl Membership {
     }
 
     /// Passes an update to the transport. Returns false if a later update has overtaken it.
-    pub fn publish(&self, number: u64, update: &News, to: &dyn Transport, config: &Config) -> bool {
+    pub fn publish(
+        &self,
+        number: u64,
+        update: &MembershipUpdate,
+        to: &dyn Transport,
+        config: &Config,
+    ) -> bool {
         let mut known = self.known.lock();
         if number <= known.number {
             return false;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::stages::Written;
 use crate::machine::StateMachine;
-use crate::net::{Asked, Kind};
+use crate::net::{Kind, RequestInfo};
 use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
 use crate::node::runtime::sync::Mutex;
@@ -49,15 +49,15 @@ impl SlowLog {
     }
 
     /// These requests were executed and answered together.
-    pub fn executed<S: StateMachine>(&self, moments: Moments, asked: &[(Asked, Bytes)]) {
+    pub fn executed<S: StateMachine>(&self, moments: Moments, asked: &[(RequestInfo, Bytes)]) {
         let Some(limit) = self.limit else { return };
         let (began, executed, replied) = moments;
-        let took = |(asked, _): &&(Asked, Bytes)| replied.saturating_duration_since(asked.at);
+        let took = |(asked, _): &&(RequestInfo, Bytes)| replied.saturating_duration_since(asked.at);
         let slow = asked.iter().filter(|one| took(one) >= limit);
         let Some(slowest) = slow.clone().max_by_key(took) else {
             return;
         };
-        let (Asked { kind, at }, bytes) = slowest;
+        let (RequestInfo { kind, at }, bytes) = slowest;
         let (what, awaited) = match kind {
             Kind::Write => (S::describe(bytes), "until a majority had written it"),
             Kind::Read => (

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use super::counters::KINDS;
 use super::histogram::{self, Recent};
 use super::round_trips::Rounds;
-use crate::net::{Asked, Sizes, Times, Totals};
+use crate::net::{RequestInfo, Sizes, Times, Totals};
 use crate::node::runtime::sync::{self, AtomicU64, Mutex};
 use crate::raft::Envelope;
 use crate::wire::client::Stage;
@@ -157,7 +157,7 @@ impl Stages {
     pub fn executed(
         &self,
         (began, executed, replied): (Instant, Instant, Option<Instant>),
-        asked: impl Iterator<Item = Asked>,
+        asked: impl Iterator<Item = RequestInfo>,
     ) {
         let mut execution = self.execution.lock();
         execution.apply.note(began, executed);
@@ -165,7 +165,7 @@ impl Stages {
             execution.reply.note(executed, replied);
         }
         let end = replied.unwrap_or(executed);
-        for Asked { kind, at } in asked {
+        for RequestInfo { kind, at } in asked {
             execution.requests[kind as usize].note_time(end.saturating_duration_since(at));
         }
     }

@@ -8,7 +8,7 @@ use super::handshake_rules::{
     let_in, short,
 };
 use super::registry::PeerRegistry;
-use crate::net::Announced;
+use crate::net::Advertised;
 use crate::node::runtime::sync::Mutex;
 use crate::raft::{FolderId, NodeId, Raft};
 use crate::wire::handshake::{Hello, PeerWelcome, Standing, Welcome};
@@ -17,7 +17,7 @@ use crate::wire::handshake::{Hello, PeerWelcome, Standing, Welcome};
 pub struct HandshakeHandler {
     given: HandshakeConfig,
     registry: Arc<PeerRegistry>,
-    announced: Arc<Announced>,
+    announced: Arc<Advertised>,
     on_excluded: Box<dyn Fn(&Exclusion) + Send>,
     /// The verdicts that were logged already.
     logged: Mutex<Vec<WelcomeVerdict>>,
@@ -31,7 +31,7 @@ impl HandshakeHandler {
     pub fn new(
         given: HandshakeConfig,
         registry: Arc<PeerRegistry>,
-        announced: Arc<Announced>,
+        announced: Arc<Advertised>,
         on_excluded: Box<dyn Fn(&Exclusion) + Send>,
     ) -> Self {
         let handshake = Self {

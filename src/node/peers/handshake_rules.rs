@@ -15,7 +15,7 @@ use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
 use crate::raft::{EntryId, FolderId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
 use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Standing, Welcome};
 use crate::wire::replica::Founding;
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 
 /// The state of the node that receives a hello.
 #[derive(Clone, Copy, Debug)]

@@ -12,7 +12,7 @@ use crate::node::replica::Replica;
 use crate::node::runtime::sync::{Mutex, Nudged};
 use crate::node::shared::Shared;
 use crate::raft::{Index, NodeId};
-use crate::storage::{Grounds, Peers, StorageError, may_witness, welcomes_needed};
+use crate::storage::{Peers, StorageError, WitnessFacts, may_witness, welcomes_needed};
 
 /// The founders' data directories: those on disk, and those still to write.
 pub struct PeerRegistry {
@@ -125,7 +125,7 @@ impl PeerRegistry {
     /// directory that a node calls with wins.
     pub fn meet(&self, peer: NodeId, folder: u128, greeted: HelloFacts) -> WitnessStatus {
         let mut state = self.state.lock();
-        let is_witness = may_witness(Grounds {
+        let is_witness = may_witness(WitnessFacts {
             logged_here: greeted.logged_here,
             is_founding: state.founding && !state.is_stranger,
             same_founders: greeted.same_founders && self.others.contains(&peer),

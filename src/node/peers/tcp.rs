@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::registry::PeerRegistry;
-use crate::net::{Announced, Peers};
+use crate::net::{Advertised, Peers};
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
 use crate::raft::{Contact, Envelope, NodeId};
@@ -23,7 +23,7 @@ use crate::wire::handshake::{
     Caller, HandshakeError, MAX_HELLO, PeerWelcome, Welcome, client_hello,
 };
 use crate::wire::members::MemberList;
-use crate::wire::spoken::Version;
+use crate::wire::versioned::Version;
 use crate::wire::{codec, frame};
 
 /// How long a probed address may take to answer.
@@ -34,7 +34,7 @@ const MAX_ANSWER: usize = 64 << 10;
 
 pub(crate) struct Tcp {
     pub peers: Peers,
-    pub announced: Arc<Announced>,
+    pub announced: Arc<Advertised>,
     /// The number of membership updates so far.
     pub lists: AtomicU64,
     pub registry: Arc<PeerRegistry>,

@@ -18,9 +18,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::raft::{
-    Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, MemberProgress,
-    NodeId, ProposeError, Raft, ReadError, RoleName, Room, SnapshotMeta, StoredSnapshot, Term,
-    WriteId,
+    Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index,
+    MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta, StoredSnapshot,
+    Term, WriteId,
 };
 use crate::wire::client::Doubt;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
@@ -379,7 +379,7 @@ impl<W> Replica<W> {
 
     /// Takes the `wanted` output. Call after each input, before releasing the replica lock.
     pub fn output(&mut self, wanted: ReadyFilter) -> Ready<W> {
-        let output = self.raft.output(Room {
+        let output = self.raft.output(Capacity {
             messages: wanted.messages,
             write: wanted.write,
             parts: wanted.errands,

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use super::apply_batch::{ApplyBatch, ApplyBudget};
 use super::disk_health::DiskNotice;
 use crate::raft::{
-    ConfigurationEvent, Envelope, Event, Fault, News, NodeId, Part, PartRequest, Removed, RoleName,
-    Term, Write,
+    ChunkRequest, ConfigurationEvent, Envelope, Event, Fault, MembershipUpdate, NodeId, Removed,
+    RoleName, SnapshotChunk, Term, Write,
 };
 use crate::wire::client::Doubt;
 
-/// The kinds of work that a thread takes now; see [`Room`](crate::raft::Room).
+/// The kinds of work that a thread takes now; see [`Room`](crate::raft::Capacity).
 #[derive(Clone, Copy, Debug)]
 pub struct ReadyFilter {
     /// Messages to send.
@@ -76,7 +76,7 @@ pub struct Ready<W> {
     /// Requests that end without having been executed here.
     pub ended: Vec<(W, End)>,
     /// A membership update, numbered so that a delayed thread cannot overwrite a newer one.
-    pub news: Option<(u64, News)>,
+    pub news: Option<(u64, MembershipUpdate)>,
     /// Changes of role, term or leader, for the operator's log.
     pub events: Vec<Event>,
     /// Membership changes, for the operator's log.
@@ -93,9 +93,9 @@ pub struct Ready<W> {
 #[derive(Debug, Default)]
 pub struct SnapshotJobs {
     /// Received chunks to store.
-    pub to_store: VecDeque<Part>,
+    pub to_store: VecDeque<SnapshotChunk>,
     /// A chunk to read and send. One at a time, because the follower may not need the next.
-    pub to_send: Option<PartRequest>,
+    pub to_send: Option<ChunkRequest>,
 }
 
 /// The kinds of work that the [`ReadyFilter`] left behind.

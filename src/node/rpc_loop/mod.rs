@@ -24,9 +24,9 @@ use super::runtime::threads::Threads;
 use super::shared::Shared;
 use super::{StartError, watch};
 use crate::machine::StateMachine;
-use crate::net::{Kind, Patience, Replies, ReplyTo, Service, TellWho};
+use crate::net::{ConfirmTimeout, Kind, LoginCallback, Replies, ReplyTo, Service};
 use crate::raft::{Envelope, NodeId, Raft};
-use crate::users::Who;
+use crate::users::ConnectionIdentity;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
 use admin::{snapshot, transfer};
@@ -90,11 +90,16 @@ impl<S: StateMachine> Service for NodeService<S> {
         self.handshake.answer(judged)
     }
 
-    fn log_in(&mut self, login: Login, from: SocketAddr, respond: TellWho) {
+    fn log_in(&mut self, login: Login, from: SocketAddr, respond: LoginCallback) {
         self.logins.put(&self.shared, login, from.ip(), respond);
     }
 
-    fn confirm(&mut self, who: Who, patience: Patience, respond: TellWho) {
+    fn confirm(
+        &mut self,
+        who: ConnectionIdentity,
+        patience: ConfirmTimeout,
+        respond: LoginCallback,
+    ) {
         let shared = self.shared.clone();
         confirmer::confirm(&self.shared, patience, move |confirmed| {
             respond(access::confirmed_as(&shared, who, confirmed))

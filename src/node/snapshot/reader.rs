@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::raft::{EntryId, Envelope, NodeId, PartRequest, StoredSnapshot};
+use crate::raft::{ChunkRequest, EntryId, Envelope, NodeId, StoredSnapshot};
 use crate::storage::{Snapshots, StorageError};
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl ChunkReader {
     pub fn fetch(
         &mut self,
         files: &Snapshots,
-        request: PartRequest,
+        request: ChunkRequest,
     ) -> Result<Envelope, Box<Gone>> {
         let (to, last) = (request.to, request.snapshot.meta.last);
         let read = self.read(files, &request);
@@ -53,7 +53,7 @@ impl ChunkReader {
         Ok(request.message(data))
     }
 
-    fn read(&mut self, files: &Snapshots, request: &PartRequest) -> Result<Bytes, StorageError> {
+    fn read(&mut self, files: &Snapshots, request: &ChunkRequest) -> Result<Bytes, StorageError> {
         let last = request.snapshot.meta.last;
         if request.offset == 0 {
             self.verify(files, last)?;

@@ -23,7 +23,7 @@ use super::runtime::sync;
 use super::shared::{Environment, Shared};
 use super::{ApplyBudgets, Config, Danger, Handle, NodeError, StartError, Transport};
 use crate::machine::StateMachine;
-use crate::net::{self, Home, Net};
+use crate::net::{self, Net, NodeContext};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
 use crate::wire::replica::Founding;
 use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
@@ -236,7 +236,7 @@ fn add_protocols<S: StateMachine>(
     let listens = net.local_addr();
     let (observed, clients) = (shared.clone(), net.clients());
     let (knowing, following) = (shared.clone(), shared.clone());
-    let home = Home {
+    let home = NodeContext {
         cluster: given.cluster.clone(),
         address: if given.address.is_empty() {
             listens.to_string()

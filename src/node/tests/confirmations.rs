@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::kv::{Command, Kv, Limits, Reply, Transacted};
-use crate::net::Patience;
+use crate::net::ConfirmTimeout;
 use crate::node::steps::Stale;
 use crate::wire::codec;
 
@@ -16,7 +16,7 @@ fn store() -> Handle<Kv> {
 fn confirm(node: &Handle<Kv>) -> Receiver<Result<(), Stale>> {
     let (tell, told) = sync_channel(1);
     node.shared
-        .confirm(Patience::WhileLed(PATIENCE), move |result| {
+        .confirm(ConfirmTimeout::WhileLed(PATIENCE), move |result| {
             let _ = tell.send(result);
         });
     told

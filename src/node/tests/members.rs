@@ -12,7 +12,7 @@ use crate::node::startup::launch;
 use crate::node::{Config, NodeError, Transport};
 use crate::raft::{
     Configuration, Contact, Entry, EntryId, Envelope, FolderId, HardState, Index, Member,
-    MemberRole, News, NodeId, Payload, RoleName, Write,
+    MemberRole, MembershipUpdate, NodeId, Payload, RoleName, Write,
 };
 use crate::storage::{Disk, SimDisk};
 use crate::testkit::{Cluster, address};
@@ -460,7 +460,7 @@ fn news_that_come_late_do_not_take_the_place_of_newer_ones() {
         let contacts = vec![contact];
         node.shared.announce(Some((
             number,
-            News {
+            MembershipUpdate {
                 contacts,
                 committed,
             },

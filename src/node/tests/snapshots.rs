@@ -8,7 +8,9 @@ use super::disk::WatchedDisk;
 use crate::node::disk::io_worker::{IoWorker, Stored, or_newest, stored_as};
 use crate::node::snapshot::reader::ChunkReader;
 use crate::node::snapshot::writer::is_superseded;
-use crate::raft::{Configuration, EntryId, LoggedConfiguration, Part, PartRequest, SnapshotMeta};
+use crate::raft::{
+    ChunkRequest, Configuration, EntryId, LoggedConfiguration, SnapshotChunk, SnapshotMeta,
+};
 use crate::storage::{
     Disk, Identity, Options, SimDisk, SnapshotInfo, Snapshots, Storage, StorageError, Unreadable,
 };
@@ -48,8 +50,8 @@ fn write(files: &Snapshots, index: u64) -> SnapshotInfo {
     file.finish().unwrap()
 }
 
-fn part(of: &SnapshotInfo, offset: u64, data: bytes::Bytes) -> Part {
-    Part {
+fn part(of: &SnapshotInfo, offset: u64, data: bytes::Bytes) -> SnapshotChunk {
+    SnapshotChunk {
         meta: of.meta.clone(),
         bytes: of.bytes,
         offset,
@@ -58,7 +60,11 @@ fn part(of: &SnapshotInfo, offset: u64, data: bytes::Bytes) -> Part {
 }
 
 /// Stores a part, and if it is the last one, verifies the file and gives it its final name.
-fn store(worker: &mut IoWorker, files: &Snapshots, part: Part) -> Result<Stored, StorageError> {
+fn store(
+    worker: &mut IoWorker,
+    files: &Snapshots,
+    part: SnapshotChunk,
+) -> Result<Stored, StorageError> {
     match worker.store(files, part).1? {
         Stored::Complete(incoming) => or_newest(files, incoming.seal()?.place()),
         stored => Ok(stored),
@@ -105,8 +111,8 @@ fn a_snapshot_that_is_there_already_is_not_asked_for_again() {
     }
 }
 
-fn request(of: &SnapshotInfo, offset: u64, length: u64) -> PartRequest {
-    PartRequest {
+fn request(of: &SnapshotInfo, offset: u64, length: u64) -> ChunkRequest {
+    ChunkRequest {
         from: 1,
         from_folder: 1,
         to: 2,

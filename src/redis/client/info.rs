@@ -6,16 +6,16 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::net::Line;
+use crate::net::ConnectionHandle;
 use crate::redis::resp::value::Version;
-use crate::users::{By, Who};
+use crate::users::{ConnectionIdentity, Principal};
 
 /// The user of `AUTH password`, and the name shown for anonymous clients.
 pub const DEFAULT_USER: &str = "default";
 
 pub struct ClientInfo {
     pub id: u64,
-    pub conn: Line,
+    pub conn: ConnectionHandle,
     pub since: Instant,
     pub attrs: Mutex<Attributes>,
     /// The subscription count. The notifier updates it before replying.
@@ -35,7 +35,7 @@ pub struct Attributes {
 }
 
 impl ClientInfo {
-    pub fn new(id: u64, conn: Line) -> Self {
+    pub fn new(id: u64, conn: ConnectionHandle) -> Self {
         let now = Instant::now();
         let attrs = Attributes {
             name: Bytes::new(),
@@ -55,21 +55,23 @@ impl ClientInfo {
     }
 
     /// The principal for requests made on this client's behalf.
-    pub fn principal(&self) -> By {
+    pub fn principal(&self) -> Principal {
         match self.user.load(Ordering::SeqCst) {
-            0 => By::Nobody,
-            id => By::NodeFor(id),
+            0 => Principal::Nobody,
+            id => Principal::NodeFor(id),
         }
     }
 
-    pub fn who(&self) -> Who {
-        self.principal().user().map_or(Who::Nobody, Who::User)
+    pub fn who(&self) -> ConnectionIdentity {
+        self.principal()
+            .user()
+            .map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User)
     }
 
-    pub fn set_user(&self, who: Who) {
+    pub fn set_user(&self, who: ConnectionIdentity) {
         let id = match who {
-            Who::User(id) => id,
-            Who::Nobody | Who::Node => 0,
+            ConnectionIdentity::User(id) => id,
+            ConnectionIdentity::Nobody | ConnectionIdentity::Node => 0,
         };
         self.user.store(id, Ordering::SeqCst);
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::net::{Hold, Line, Replies};
+use crate::net::{ConnectionHandle, ReadPause, Replies};
 use crate::redis::pubsub::tracking::Tracking;
 use crate::redis::resp::value::{Value, Version};
 use crate::redis::slow_log::Timer;
@@ -14,14 +14,14 @@ pub const MAX_UNREAD: usize = 32 << 20;
 /// A pending reply. Dropping it unsent closes the connection, because the client would otherwise
 /// match later replies to the wrong commands.
 pub struct Responder {
-    pub conn: Line,
+    pub conn: ConnectionHandle,
     version: Version,
     is_muted: bool,
     is_answered: bool,
     tracking: Option<Arc<Tracking>>,
     timer: Timer,
     /// Pauses reading until the replies are in the output buffer.
-    _hold: Hold,
+    _hold: ReadPause,
 }
 
 impl Responder {

@@ -7,14 +7,14 @@ use parking_lot::Mutex;
 
 use super::info::ClientInfo;
 use super::responder::Responder;
-use crate::net::Denial;
+use crate::net::LoginError;
 use crate::redis::commands::spec::{NO_MULTI, Spec};
 use crate::redis::exec::batch::WatchedKey;
 use crate::redis::pubsub::tracking::Tracking;
 use crate::redis::resp::value::{Value, Version};
 use crate::redis::server::Server;
 use crate::redis::slow_log::Timer;
-use crate::users::{By, Who};
+use crate::users::{ConnectionIdentity, Principal};
 
 pub struct ClientState {
     pub server: Arc<Server>,
@@ -43,7 +43,7 @@ pub struct ClientState {
 }
 
 /// The result of an authentication; `None` while it is pending.
-pub type AuthResult = Arc<Mutex<Option<Result<Who, Denial>>>>;
+pub type AuthResult = Arc<Mutex<Option<Result<ConnectionIdentity, LoginError>>>>;
 
 /// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl ClientState {
     }
 
     pub fn needs_auth(&self) -> bool {
-        self.info.principal() == By::Nobody && self.server.context.turns_strangers_away()
+        self.info.principal() == Principal::Nobody && self.server.context.turns_strangers_away()
     }
 
     /// Requires administrator rights. Each command that calls this must be listed in
@@ -100,7 +100,7 @@ impl ClientState {
 
     /// Restores the state of a new connection.
     pub fn reset(&mut self) {
-        self.info.set_user(Who::Nobody);
+        self.info.set_user(ConnectionIdentity::Nobody);
         self.version = Version::Two;
         let mut attrs = self.info.attrs.lock();
         (attrs.version, attrs.name) = (Version::Two, Bytes::new());

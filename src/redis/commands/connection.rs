@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::pubsub;
-use crate::net::Denial;
+use crate::net::LoginError;
 use crate::redis::client::info::DEFAULT_USER;
 use crate::redis::client::state::ClientState;
 use crate::redis::errors::{SYNTAX, wrong_arity};
@@ -95,8 +95,8 @@ fn authenticate(client: &ClientState, user: &Bytes, password: &Bytes) -> Result<
             client.info.set_user(who);
             Ok(())
         }
-        Some(Err(Denial::Wrong(_))) => Err(Value::error(wrong).into()),
-        Some(Err(Denial::NotNow(why))) => Err(Value::error(format!("TRYAGAIN {why}")).into()),
+        Some(Err(LoginError::Wrong(_))) => Err(Value::error(wrong).into()),
+        Some(Err(LoginError::NotNow(why))) => Err(Value::error(format!("TRYAGAIN {why}")).into()),
         // An empty password would be taken for a verified client certificate.
         None if password.is_empty() => Err(Value::error(wrong).into()),
         None => Err(Plan::LogIn(Login {

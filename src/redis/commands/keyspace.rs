@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use bytes::Bytes;
 
 use super::keys::next_keys;
-use crate::client::{Error, Wish};
+use crate::client::{Error, RequestKind};
 use crate::kv::{Outcome, Query, Reply, Step};
 use crate::redis::errors::{SYNTAX, cluster_error, step_failure, unexpected_reply};
 use crate::redis::exec::batch::{PagedScan, ScanOperation};
@@ -143,7 +143,7 @@ struct Size;
 impl Operation for Size {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
         Round::Reply(vec![match answer {
-            None => return Round::Request(Wish::Read(Query::Size)),
+            None => return Round::Request(RequestKind::Read(Query::Size)),
             Some(Ok(Reply::Size { keys, .. })) => Value::Int(keys as i64),
             Some(Ok(_)) => unexpected_reply("expected a size"),
             Some(Err(error)) => cluster_error(&error),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::client::{Error, Wish};
+use crate::client::{Error, RequestKind};
 use crate::kv::{Query, Reply, Revision, Transaction};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::responder::Responder;
@@ -152,7 +152,7 @@ impl Subscribing {
 impl Operation for Subscribing {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
         let Some(answer) = answer else {
-            return Round::Request(Wish::Read(Query::Transact(Transaction::default())));
+            return Round::Request(RequestKind::Read(Query::Transact(Transaction::default())));
         };
         match (transacted(answer), self.begin.take()) {
             (Err(error), _) => Round::Reply(vec![error]),

@@ -22,7 +22,7 @@ use crate::redis::exec::plan::{Plan, TxnFragment};
 use crate::redis::glob;
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
-use crate::users::By;
+use crate::users::Principal;
 
 /// Limits of the cursor cache: key bytes and entries.
 const MAX_CURSORS: (usize, usize) = (4 << 20, 16 << 10);
@@ -39,9 +39,9 @@ pub struct Cursors {
 #[derive(Default)]
 struct State {
     /// Keyed by principal too, because other users may not be allowed to see the key.
-    keys: HashMap<(By, u64), Bytes>,
+    keys: HashMap<(Principal, u64), Bytes>,
     /// Eviction order, oldest first.
-    order: VecDeque<(By, u64)>,
+    order: VecDeque<(Principal, u64)>,
     bytes: usize,
 }
 
@@ -55,7 +55,7 @@ fn cursor_at(key: &[u8]) -> u64 {
 }
 
 impl Cursors {
-    fn issue(&self, principal: By, key: Bytes) -> u64 {
+    fn issue(&self, principal: Principal, key: Bytes) -> u64 {
         let mut state = self.state.lock();
         let state = &mut *state;
         let cursor = cursor_at(&key);
@@ -73,13 +73,13 @@ impl Cursors {
         cursor
     }
 
-    fn key(&self, principal: By, cursor: u64) -> Option<Bytes> {
+    fn key(&self, principal: Principal, cursor: u64) -> Option<Bytes> {
         self.state.lock().keys.get(&(principal, cursor)).cloned()
     }
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub fn scan(cursors: &Arc<Cursors>, principal: By, args: &[Bytes]) -> Plan {
+pub fn scan(cursors: &Arc<Cursors>, principal: Principal, args: &[Bytes]) -> Plan {
     let text = std::str::from_utf8(&args[1]);
     let Some(cursor) = text.ok().and_then(|text| text.parse::<u64>().ok()) else {
         return Value::error("ERR invalid cursor").into();
@@ -120,7 +120,7 @@ pub fn scan(cursors: &Arc<Cursors>, principal: By, args: &[Bytes]) -> Plan {
 /// One page of a scan.
 struct Scan {
     cursors: Arc<Cursors>,
-    principal: By,
+    principal: Principal,
     pattern: Bytes,
     count: u32,
     is_string: bool,
@@ -204,7 +204,7 @@ fn options(args: &[Bytes]) -> Result<(Bytes, u32, bool), Value> {
 mod tests {
     use super::*;
 
-    const ANN: By = By::NodeFor(1);
+    const ANN: Principal = Principal::NodeFor(1);
 
     #[test]
     fn a_cursor_leads_to_its_key_until_it_is_forgotten() {
@@ -214,7 +214,11 @@ mod tests {
         assert_eq!(first, cursor_at(b"a"), "as at every node");
         assert!(first != second && first > 0 && first < 1 << BITS);
         assert_eq!(cursors.key(ANN, first).as_deref(), Some(&b"a"[..]));
-        assert_eq!(cursors.key(By::NodeFor(2), first), None, "it is hers");
+        assert_eq!(
+            cursors.key(Principal::NodeFor(2), first),
+            None,
+            "it is hers"
+        );
         assert_eq!(cursors.key(ANN, second).as_deref(), Some(&b"b"[..]));
         assert_eq!(cursors.key(ANN, 0), None);
         for number in 0..70 {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::spec::Handler;
 use super::table::find;
-use crate::client::{Error, Wish};
+use crate::client::{Error, RequestKind};
 use crate::kv::{Command, Digest, Reply, SessionId};
 use crate::redis::client::state::{ClientState, Queue, Watched};
 use crate::redis::errors::{cluster_error, unexpected_reply, wrong_arity};
@@ -51,7 +51,7 @@ impl Operation for Opening {
     fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
         Round::Reply(vec![match answer {
             // A retry only opens an extra, unused session.
-            None => return Round::Request(Wish::Submit(Command::OpenSession.to_bytes())),
+            None => return Round::Request(RequestKind::Submit(Command::OpenSession.to_bytes())),
             Some(Ok(Reply::Opened(id))) => opened(id),
             Some(Ok(_)) => unexpected_reply("expected a session id"),
             Some(Err(error)) => cluster_error(&error),

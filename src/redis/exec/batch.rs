@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::overlay::Overlay;
 use super::plan::{Finish, Operation, Outcomes, Plan, Round, TxnFragment, peek};
-use crate::client::{Error, WINDOW, Wish};
+use crate::client::{Error, RequestKind, WINDOW};
 use crate::kv::{
     Command, Comparison, Condition, Expiry, Life, OnFailure, Op, Outcome, Query, Reply, Revision,
     SessionId, Step, Test, Transacted, Transaction, Versioned,
@@ -143,7 +143,7 @@ impl Batch {
             ..Transaction::default()
         };
         self.stage = Stage::Read(keys);
-        Round::Request(Wish::Read(Query::Transact(read)))
+        Round::Request(RequestKind::Read(Query::Transact(read)))
     }
 
     fn fragments(&self) -> impl Iterator<Item = &TxnFragment> {
@@ -203,7 +203,7 @@ impl Batch {
             return self.finish(true, Vec::new());
         }
         Round::Request(match (to_request(transaction, only_reads), self.once) {
-            (Wish::Write(op), Some(number)) => Wish::Submit(numbered(op, number)),
+            (RequestKind::Write(op), Some(number)) => RequestKind::Submit(numbered(op, number)),
             (request, _) => request,
         })
     }
@@ -396,28 +396,28 @@ fn numbered(op: Op, (session, seq): (SessionId, u64)) -> Bytes {
 }
 
 /// The simplest request for a transaction. Single-key forms work at every cluster version.
-fn to_request(mut transaction: Transaction, only_reads: bool) -> Wish {
+fn to_request(mut transaction: Transaction, only_reads: bool) -> RequestKind {
     if let ([], [_]) = (&transaction.conditions[..], &transaction.then[..])
         && let Some(step) = transaction.then.pop()
     {
         match step {
-            Step::Get { key } if only_reads => return Wish::Read(Query::Get { key }),
+            Step::Get { key } if only_reads => return RequestKind::Read(Query::Get { key }),
             Step::Put {
                 key,
                 value,
                 life: Life::UntilDeleted,
-            } => return Wish::Write(Op::Put { key, value }),
-            Step::Append { key, value } => return Wish::Write(Op::Append { key, value }),
-            Step::Delete { key } => return Wish::Write(Op::Delete { key }),
+            } => return RequestKind::Write(Op::Put { key, value }),
+            Step::Append { key, value } => return RequestKind::Write(Op::Append { key, value }),
+            Step::Delete { key } => return RequestKind::Write(Op::Delete { key }),
             other => transaction.then.push(other),
         }
     }
     if !only_reads {
-        return Wish::Write(Op::Transact(transaction));
+        return RequestKind::Write(Op::Transact(transaction));
     }
     // A read returns all its results or fails.
     transaction.on_failure = OnFailure::Undo;
-    Wish::Read(Query::Transact(transaction))
+    RequestKind::Read(Query::Transact(transaction))
 }
 
 /// Converts any reply to a transaction result. For the single-key forms, the revision, version and

@@ -2,7 +2,7 @@
 //!
 //! Commands from one event loop iteration are merged into one request, so many clients share a log
 //! entry. On the leader, the event loop submits the request directly. Attempts on other nodes go
-//! through the `forward` thread. [`Errands`] handles sessions and retries.
+//! through the `forward` thread. [`Dispatcher`] handles sessions and retries.
 
 use std::io;
 use std::sync::Arc;
@@ -15,11 +15,13 @@ use parking_lot::Mutex;
 use super::batch::Batch;
 use super::batch_builder::BatchBuilder;
 use super::plan::{Operation, Round};
-use crate::client::{Attempt, Carrier, Errands, Error, Fence, Options, Routes, Step, Wish};
+use crate::client::{
+    Attempt, Dispatcher, Error, Fence, Multiplexer, Options, RequestKind, Routes, Step,
+};
 use crate::kv::Reply;
-use crate::net::{Home, Replies, ReplyTo, Service};
+use crate::net::{NodeContext, Replies, ReplyTo, Service};
 use crate::redis::client::responder::{MAX_UNREAD, Responder};
-use crate::users::By;
+use crate::users::Principal;
 use crate::wire::client::{Ask, Request};
 
 /// Longer than an election, but shorter than most client timeouts: a client that times out cannot
@@ -31,14 +33,14 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The operations in flight for all Redis clients of a node.
 pub struct Forwarder {
-    context: Home,
-    dispatcher: Mutex<Errands<InFlight>>,
+    context: NodeContext,
+    dispatcher: Mutex<Dispatcher<InFlight>>,
     /// The origin of the dispatcher's clock.
     start: Instant,
     /// Commands collected in this event loop iteration.
     groups: Mutex<Vec<Group>>,
     /// Operations waiting for their client to read, each with its next request.
-    paused: Mutex<Vec<(InFlight, Wish)>>,
+    paused: Mutex<Vec<(InFlight, RequestKind)>>,
     /// Attempts on this node, for the event loop.
     inbox: Mutex<Vec<Attempt>>,
     /// Attempts on other nodes, for the `forward` thread.
@@ -52,14 +54,14 @@ pub struct Forwarder {
 /// Several clients' commands, sent as one transaction. The clients share a user, because the store
 /// authorizes a transaction for one principal.
 struct Group {
-    principal: By,
+    principal: Principal,
     commands: BatchBuilder,
     clients: Clients,
 }
 
 /// An operation and the clients waiting for it.
 pub struct InFlight {
-    principal: By,
+    principal: Principal,
     operation: Box<dyn Operation>,
     clients: Clients,
 }
@@ -69,11 +71,11 @@ type Clients = Vec<(Responder, usize)>;
 
 impl Forwarder {
     /// `start` and `waker` belong to the multiplexer that [`Self::forward`] will get.
-    pub fn new(context: Home, start: Instant, waker: Waker) -> io::Result<Arc<Self>> {
+    pub fn new(context: NodeContext, start: Instant, waker: Waker) -> io::Result<Arc<Self>> {
         let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Arc::new(Self {
-            dispatcher: Mutex::new(Errands::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT)),
+            dispatcher: Mutex::new(Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT)),
             start,
             groups: Mutex::default(),
             paused: Mutex::default(),
@@ -87,7 +89,12 @@ impl Forwarder {
     }
 
     /// Queues one client's single-reply operation for the next [`Self::flush`].
-    pub fn submit(&self, principal: By, operation: Box<dyn Operation>, responder: Responder) {
+    pub fn submit(
+        &self,
+        principal: Principal,
+        operation: Box<dyn Operation>,
+        responder: Responder,
+    ) {
         let clients = vec![(responder, 1)];
         let in_flight = InFlight {
             principal,
@@ -98,7 +105,7 @@ impl Forwarder {
     }
 
     /// Merges a client's commands with others queued for the next [`Self::flush`].
-    pub fn join(&self, principal: By, commands: BatchBuilder, responder: Responder) {
+    pub fn join(&self, principal: Principal, commands: BatchBuilder, responder: Responder) {
         let client = (responder, commands.plans.len());
         let mut groups = self.groups.lock();
         // Each user has up to two open groups: reads and writes.
@@ -198,7 +205,7 @@ impl Forwarder {
         }
     }
 
-    fn dispatch(&self, in_flight: InFlight, request: Wish) {
+    fn dispatch(&self, in_flight: InFlight, request: RequestKind) {
         let (principal, now) = (in_flight.principal, self.now());
         self.dispatcher
             .lock()
@@ -318,7 +325,7 @@ impl Forwarder {
     }
 
     /// The body of the `forward` thread.
-    pub fn forward(self: &Arc<Self>, mut multiplexer: Carrier) -> io::Result<()> {
+    pub fn forward(self: &Arc<Self>, mut multiplexer: Multiplexer) -> io::Result<()> {
         let (mut completions, mut replies) = (Vec::new(), Replies::new());
         let mut fence = Fence::default();
         while !self.is_stopping.load(Ordering::SeqCst) {

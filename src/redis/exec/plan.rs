@@ -8,7 +8,7 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 
-use crate::client::{Error, Wish};
+use crate::client::{Error, RequestKind};
 use crate::kv::{Comparison, Condition, Life, Outcome, Reply, Step, Test, Versioned};
 use crate::redis::client::responder::Responder;
 use crate::redis::errors::{step_failure, unexpected_reply};
@@ -57,7 +57,7 @@ pub trait Operation: Send {
 
 /// An operation's next action.
 pub enum Round {
-    Request(Wish),
+    Request(RequestKind),
     /// Finish with exactly one reply for each remaining command, in order.
     Reply(Vec<Value>),
     /// Let another thread reply.

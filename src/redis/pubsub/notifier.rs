@@ -17,12 +17,12 @@ use mio::Waker;
 use parking_lot::Mutex;
 
 use super::subscriptions::Registry;
-use crate::client::{Carrier, Told};
+use crate::client::{Completion, Multiplexer};
 use crate::kv::{Changes, Position, Reply, Values, Watch};
-use crate::net::{Home, Replies};
+use crate::net::{NodeContext, Replies};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::resp::value::Version;
-use crate::users::{By, Range, Right, Users};
+use crate::users::{Principal, Range, Right, Users};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 
@@ -77,8 +77,8 @@ impl Notifier {
     }
 
     /// Starts the thread.
-    pub fn start(context: &Home) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
-        let multiplexer = Carrier::of_node(
+    pub fn start(context: &NodeContext) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+        let multiplexer = Multiplexer::of_node(
             context.cluster.clone(),
             &context.address,
             context.tls.clone(),
@@ -126,7 +126,7 @@ impl Notifier {
         }
     }
 
-    fn run(&self, mut multiplexer: Carrier, context: &Home) -> io::Result<()> {
+    fn run(&self, mut multiplexer: Multiplexer, context: &NodeContext) -> io::Result<()> {
         let address = context.listens.to_string();
         let (mut completions, mut replies) = (Vec::new(), Replies::new());
         let (mut subscriptions, mut progress) = (Subscriptions::default(), Progress::default());
@@ -137,9 +137,9 @@ impl Notifier {
             if let Some(watch) = progress.next_poll(multiplexer.now()) {
                 // `u64::MAX` suppresses member lists in replies, as only this node is polled.
                 let principal = if (context.users)().is_empty() {
-                    By::Nobody
+                    Principal::Nobody
                 } else {
-                    By::Node
+                    Principal::Node
                 };
                 let ask = (Ask::Watch(principal.sign(&watch.to_bytes())), u64::MAX);
                 multiplexer.ask(0, (0, &address), progress.poll_id, ask, POLL_TIMEOUT);
@@ -199,7 +199,7 @@ impl Progress {
     /// Delivers the changes in a poll's reply.
     fn on_reply(
         &mut self,
-        completion: Told,
+        completion: Completion,
         users: &Users,
         subscriptions: &mut Subscriptions,
         replies: &mut Replies,

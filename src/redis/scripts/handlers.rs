@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::client::{Error, Wish};
+use crate::client::{Error, RequestKind};
 use crate::kv::{
     Comparison, Condition, Expiry, Life, Op, Outcome, Query, Reply, Step, Transaction, Versioned,
 };
@@ -260,7 +260,7 @@ impl ReadModifyWrite {
     }
 
     fn look(&self) -> Round {
-        Round::Request(Wish::Read(Query::Transact(Transaction {
+        Round::Request(RequestKind::Read(Query::Transact(Transaction {
             then: self.keys.iter().map(get).collect(),
             ..Transaction::default()
         })))
@@ -281,7 +281,7 @@ impl ReadModifyWrite {
             ..Transaction::default()
         };
         self.answer = Some(answer);
-        Round::Request(Wish::Write(Op::Transact(transaction)))
+        Round::Request(RequestKind::Write(Op::Transact(transaction)))
     }
 }
 

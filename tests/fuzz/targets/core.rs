@@ -10,9 +10,9 @@ mod snapshots;
 use std::collections::{BTreeSet, VecDeque};
 
 use raftkv::raft::{
-    Config, Configuration, DecidedReads, Entry, EntryId, Envelope, HardState, Index, MemberRole,
-    Message, NodeId, Output, Part, PartRequest, Payload, Raft, RoleName, Room, StoredSnapshot,
-    Term, Write,
+    Capacity, ChunkRequest, Config, Configuration, DecidedReads, Entry, EntryId, Envelope,
+    HardState, Index, MemberRole, Message, NodeId, Output, Payload, Raft, RoleName, SnapshotChunk,
+    StoredSnapshot, Term, Write,
 };
 use raftkv::wire::codec;
 
@@ -37,8 +37,8 @@ struct Node {
     newest: Option<StoredSnapshot>,
     incoming: Option<Incoming>,
     /// Handed out by the core, not stored or read yet.
-    to_store: VecDeque<Part>,
-    to_send: VecDeque<PartRequest>,
+    to_store: VecDeque<SnapshotChunk>,
+    to_send: VecDeque<ChunkRequest>,
     /// Up to where the disk ever held everything.
     longest: Index,
     /// Handed to the disk, not done yet.
@@ -63,7 +63,7 @@ pub fn inputs(data: &[u8]) {
         node.act(&mut input);
         assert!(node.raft.term() >= node.term, "a term went back");
         node.term = node.raft.term();
-        drop(node.output(Room::NOTHING));
+        drop(node.output(Capacity::NOTHING));
         let _ = (node.raft.role(), node.raft.leader(), node.raft.active());
     }
     if let Some(fault) = node.raft.fault() {
@@ -173,7 +173,7 @@ impl Node {
     }
 
     /// What the node hands out. What there is always room for is looked at here.
-    pub fn output(&mut self, room: Room) -> Output {
+    pub fn output(&mut self, room: Capacity) -> Output {
         let mut output = self.raft.output(room);
         for event in output.events.drain(..) {
             assert!(!event.to_string().is_empty());
@@ -186,9 +186,9 @@ impl Node {
     }
 
     fn take_write(&mut self) {
-        let room = Room {
+        let room = Capacity {
             write: true,
-            ..Room::NOTHING
+            ..Capacity::NOTHING
         };
         let write = self.output(room).write;
         self.writes.extend(write);
@@ -256,7 +256,7 @@ impl Node {
 
     /// Takes the messages, and checks that they may leave.
     fn collect(&mut self) {
-        for envelope in self.output(Room::MESSAGES).messages {
+        for envelope in self.output(Capacity::MESSAGES).messages {
             let Envelope { from, to, term, .. } = envelope;
             assert!(from == ID && to != ID, "from {from} to {to}");
             assert!(term <= self.hard_state.term, "a term that is not durable");
@@ -279,10 +279,10 @@ impl Node {
     }
 
     fn commit(&mut self, max_bytes: usize) {
-        let output = self.output(Room {
+        let output = self.output(Capacity {
             install: true,
             entry_bytes: max_bytes.max(1),
-            ..Room::NOTHING
+            ..Capacity::NOTHING
         });
         self.install(output.install);
         for entry in output.entries {

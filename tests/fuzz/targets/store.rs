@@ -8,7 +8,7 @@ use raftkv::kv::{
     Outcome, Page, Query, Reply, Scan, Step, Test, Transacted, Transaction, Watch,
 };
 use raftkv::machine::{self, At, StateMachine};
-use raftkv::users::By;
+use raftkv::users::Principal;
 
 use super::bits::Bits;
 use super::depth::reached;
@@ -47,7 +47,7 @@ fn tell(watch: Watch) {
         }
         machine.events()
     });
-    let question = (By::Nobody, watch);
+    let question = (Principal::Nobody, watch);
     let answer = machine::Events::<Reply>::answer(&*EVENTS, &question, None);
     let (_, watch) = question;
     if let Some(Reply::Changes(told)) = answer {

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use raftkv::node::steps::{Judged, View, judge};
+use raftkv::node::steps::{HelloVerdict, View, judge};
 use raftkv::raft::{
     Configuration, Conflict, Entry, EntryId, Envelope, Index, LoggedConfiguration, Member,
     MemberId, MemberRole, Message, Payload, RoleName, SnapshotMeta, Term,
@@ -100,7 +100,7 @@ fn greeted(hello: &Hello) {
         is_blank: true,
         has_older_peers: true,
     };
-    if let Judged::Peer { who, welcome, .. } = judge(hello, &view) {
+    if let HelloVerdict::Peer { who, welcome, .. } = judge(hello, &view) {
         let Caller::Peer(peer) = &hello.caller else {
             panic!("{hello:?} is no node's");
         };

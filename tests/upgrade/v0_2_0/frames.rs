@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use raftkv::kv::{Kv, Limits, Query, Reply, Watch};
 use raftkv::machine::StateMachine;
 use raftkv::raft::Envelope;
-use raftkv::users::By;
+use raftkv::users::Principal;
 use raftkv::wire::client::{Answer, Ask, Request, Response};
 use raftkv::wire::handshake::{Hello, Welcome};
 use raftkv::wire::{codec, frame};
@@ -42,8 +42,12 @@ fn decode(name: &str, kind: &str, payload: &[u8]) -> String {
                     Kv::new(Limits::default()).gate()(command).expect(name);
                     assert!(Kv::level_of(command) <= 2, "{name}");
                 }
-                Ask::Query(query) => drop(round_trip::<Query>(name, By::read(query).unwrap().1)),
-                Ask::Watch(watch) => drop(round_trip::<Watch>(name, By::read(watch).unwrap().1)),
+                Ask::Query(query) => {
+                    drop(round_trip::<Query>(name, Principal::read(query).unwrap().1))
+                }
+                Ask::Watch(watch) => {
+                    drop(round_trip::<Watch>(name, Principal::read(watch).unwrap().1))
+                }
                 _ => {}
             }
             format!("{ask:?}")

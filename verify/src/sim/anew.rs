@@ -3,7 +3,7 @@
 //! As `kvnode` does: the start fails, and says that something is damaged. The node asks the others
 //! whether they can let it in with a new folder. If so, it sets the damaged folder aside, takes the
 //! newest snapshot over that is whole, and starts as another member, which asks for its place. All
-//! of this is decided and done by the product ([`Asking`], [`DamagedFolder`]); only the questions
+//! of this is decided and done by the product ([`RejoinCheck`], [`DamagedFolder`]); only the questions
 //! travel over the simulated network. A crash may come at any operation of it.
 //!
 //! Where nodes do not ask by themselves, a damaged node stays down until an operator gives it an
@@ -20,7 +20,7 @@ use super::members::{Talk, place_of};
 use super::trace::trace;
 use super::world::{Event, World};
 use super::{Failure, Time};
-use raftkv::node::steps::{Asking, Verdict};
+use raftkv::node::steps::{RejoinCheck, Verdict};
 use raftkv::raft::{Configuration, EntryId, HardState, Member};
 use raftkv::storage::{DamagedFolder, Recovered, Storage, StorageError};
 use raftkv::wire::members::MembersReport;
@@ -39,7 +39,7 @@ type Report = Box<MembersReport>;
 /// A node that does not run, because its folder is damaged, and asks the others.
 pub(super) struct Inquiry {
     damaged: DamagedFolder,
-    asking: Asking,
+    asking: RejoinCheck,
     since: Time,
     /// Tells the present round from others.
     round: u64,
@@ -74,7 +74,7 @@ impl World {
         };
         let founders = self.founders().filter(|_| n < self.plan.nodes);
         self.nodes[n].inquiry = Some(Inquiry {
-            asking: Asking::of(&self.node_config(n), &damaged),
+            asking: RejoinCheck::of(&self.node_config(n), &damaged),
             damaged: damaged.with_founders(Configuration::founding(founders)),
             since: self.now,
             round: 0,

@@ -1,4 +1,4 @@
-//! Simulated clients. What a client has under way is in the product's [`Errands`], as it is at a
+//! Simulated clients. What a client has under way is in the product's [`Dispatcher`], as it is at a
 //! node for its clients of Redis; the simulator only carries out the steps.
 
 mod asides;
@@ -18,7 +18,7 @@ use super::random::Random;
 use super::trace::trace;
 use super::world::{Event, World};
 use raftkv::client::{
-    Answered, Attempt, CallError, Errands, Error, Kind as ErrorKind, Routes, Step, Wish,
+    Answered, Attempt, CallError, Dispatcher, Error, Kind as ErrorKind, RequestKind, Routes, Step,
 };
 use raftkv::kv::{Query, Reply};
 use raftkv::wire::client::{Answer, Ask};
@@ -32,7 +32,7 @@ pub(super) struct Client {
     /// Counts its deaths; what belongs to an earlier life is dropped.
     pub life: u64,
     /// What it has under way, each with its place in the history.
-    errands: Errands<usize>,
+    errands: Dispatcher<usize>,
     /// The requests under way, with the nodes that they went to.
     attempts: BTreeMap<u64, (Attempt, usize)>,
     /// When it next looks after errands that pause.
@@ -69,7 +69,7 @@ impl Client {
         let (deadline, attempt) = (micros(plan.deadline), micros(plan.attempt_timeout));
         Self {
             life: 0,
-            errands: Errands::new(routes, deadline, attempt),
+            errands: Dispatcher::new(routes, deadline, attempt),
             attempts: BTreeMap::new(),
             goes_on: None,
             seen: Seen::default(),
@@ -149,10 +149,10 @@ impl World {
         });
         self.stats.operations += 1;
         let wish = match action {
-            Action::Execute(op) => Wish::Write(op),
-            Action::Get(key) => Wish::Read(Query::Get { key }),
-            Action::Scan(scan) => Wish::Read(Query::Scan(scan)),
-            Action::Read(transaction) => Wish::Read(Query::Transact(transaction)),
+            Action::Execute(op) => RequestKind::Write(op),
+            Action::Get(key) => RequestKind::Read(Query::Get { key }),
+            Action::Scan(scan) => RequestKind::Read(Query::Scan(scan)),
+            Action::Read(transaction) => RequestKind::Read(Query::Transact(transaction)),
         };
         let now = self.time();
         self.clients[c].errands.begin(now, wish, record);

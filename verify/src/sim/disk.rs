@@ -23,7 +23,7 @@ use super::world::{Event, TICK, World};
 use raftkv::kv::Kv;
 use raftkv::machine::StateMachine;
 use raftkv::node::steps;
-use raftkv::node::{self, NodeError, Share, Shares, Takes, Timing};
+use raftkv::node::{self, ApplyBudget, ApplyBudgets, ApplyScope, NodeError, Timing};
 use raftkv::raft::{self, EntryId, NodeId, Write};
 use raftkv::storage::{self, Identity, Parent, Recovered, SimDisk, Storage, StorageError};
 
@@ -33,18 +33,18 @@ const MAX_OPERATIONS: u64 = 14;
 pub(super) const DATA: &str = "data";
 /// How much a node executes at a time: less than in production, so that it happens that a batch
 /// ends in the middle, and that answers are large.
-const SHARES: Shares = Shares {
-    own: Share {
+const SHARES: ApplyBudgets = ApplyBudgets {
+    own: ApplyBudget {
         log_bytes: 1 << 10,
         reply_bytes: 1 << 10,
         large_from: 100,
-        takes: Takes::All,
+        takes: ApplyScope::All,
     },
-    here: Share {
+    here: ApplyBudget {
         log_bytes: 512,
         reply_bytes: 512,
         large_from: 100,
-        takes: Takes::Short,
+        takes: ApplyScope::Short,
     },
 };
 /// The name of the simulated cluster.

@@ -5,17 +5,18 @@
 //! core speaks to, and those that have dialled it, to be able to answer. A connection begins with a
 //! greeting, in which the sender names its folder, and the folder that it takes the receiver's for.
 //! What the receiver answers, what both learn from it and what is written down is decided by the
-//! product ([`steps::Greeter`], [`Register`], [`Registrar`]). Only the sockets are simulated. A
+//! product ([`steps::Greeter`], [`PeerRegistry`], [`RegistryWriter`]). Only the sockets are simulated. A
 //! connection ends when one of its two processes ends, or when its link is cut.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raftkv::machine::StateMachine;
-use raftkv::net::Announced;
+use raftkv::net::Advertised;
 use raftkv::node::NodeError;
 use raftkv::node::steps::{
-    self, Estranged, Given, Hub, Register, Registrar, Written, founding_digest,
+    self, Exclusion, HandshakeConfig, PeerRegistry, RegistryWriter, Shared, Written,
+    founding_digest,
 };
 use raftkv::raft::{FolderId, NodeId};
 use raftkv::storage::{AddressBook, Origin, Peers};
@@ -61,9 +62,9 @@ pub(super) struct Welcomed {
 /// Whom a process knows and who knows it.
 pub(super) struct Greeter {
     pub judge: steps::Greeter,
-    register: Arc<Register>,
-    pub registrar: Registrar,
-    announced: Arc<Announced>,
+    register: Arc<PeerRegistry>,
+    pub registrar: RegistryWriter,
+    announced: Arc<Advertised>,
     folder: FolderId,
     machine: String,
     /// Those whose folder is not on disk yet: they are answered when it is.
@@ -95,10 +96,10 @@ impl Greeter {
     ) -> Self {
         let woken = outside.clone();
         let wake = Box::new(move || woken.wake_registrar());
-        let register = Register::new(&peers, founders.iter().copied(), wake);
+        let register = PeerRegistry::new(&peers, founders.iter().copied(), wake);
         let founds = founders.iter().copied();
         let founding = founding_digest(founds.filter(|_| register.is_founding()));
-        let given = Given {
+        let given = HandshakeConfig {
             cluster: CLUSTER.into(),
             machine: machine.into(),
             founding,
@@ -116,7 +117,7 @@ impl Greeter {
             judge,
             folder: peers.own_folder(),
             machine: machine.into(),
-            registrar: Registrar::new(register.clone(), peers),
+            registrar: RegistryWriter::new(register.clone(), peers),
             register,
             announced,
             waiting: Vec::new(),
@@ -177,7 +178,7 @@ impl Greeter {
     /// Answers the hello of a process; `None` until its folder is recorded on disk.
     pub fn answer<S: StateMachine>(
         &mut self,
-        hub: &Hub<S>,
+        hub: &Shared<S>,
         (from, life): (usize, u64),
         hello: &Hello,
     ) -> Option<Welcome> {
@@ -191,11 +192,11 @@ impl Greeter {
     /// Takes the welcome of a process. Returns its word that this node is no member, if it said so.
     pub fn welcomed<S: StateMachine>(
         &mut self,
-        hub: &Hub<S>,
+        hub: &Shared<S>,
         outside: &Outside,
         (from, life): (usize, u64),
         welcome: &PeerWelcome,
-    ) -> Option<Estranged> {
+    ) -> Option<Exclusion> {
         self.connections.insert(from, life);
         self.is_unsure |= matches!(
             welcome.standing,

@@ -3,7 +3,7 @@
 //!
 //! Whoever wants a change asks a node, and the product does the rest: if the node leads, it looks
 //! who answers at the address that the change names, and then gives the change to its core
-//! ([`Hub::change`](raftkv::node::steps::Hub::change)). Here the look at an address is a packet to
+//! ([`Hub::change`](raftkv::node::steps::Shared::change)). Here the look at an address is a packet to
 //! the node there and one back. When a node asks for a place is decided by the product's thread
 //! `join`, which waits and asks in turn; [`Joining`] is the same, step by step.
 
@@ -12,7 +12,7 @@ use super::network::Kind;
 use super::node::{Packet, address};
 use super::trace::trace;
 use super::world::{Event, World};
-use raftkv::node::ProbeEnd;
+use raftkv::node::ProbeCallback;
 use raftkv::raft::{Change, Configuration, FolderId, Member, MemberRole, NodeId, Raft, RoleName};
 use raftkv::wire::handshake::{PeerWelcome, Standing};
 use raftkv::wire::members::{ChangeRequest, JoinRequest, MembersReport};
@@ -54,7 +54,7 @@ pub(super) struct Probing {
     by: (usize, u64),
     until: Time,
     wish: Wish,
-    then: ProbeEnd,
+    then: ProbeCallback,
 }
 
 /// Whether a node asks for a place.

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv::kv::Kv;
 use raftkv::node::steps::{
-    Courier, Hub, Intake, Parts, Replicator, Scrubber, Taker, Task, Ticker, Verifier, Watcher,
+    Intake, IoWorker, LogWriter, Parts, Scrubber, Shared, Snapshotter, Task, Ticker, Verifier,
+    Watcher,
 };
 use raftkv::node::{NodeError, steps};
 use raftkv::raft::{
@@ -113,11 +114,11 @@ pub(super) struct Node {
 
 /// What is lost when the process ends.
 pub(super) struct Running {
-    pub hub: Arc<Hub<Watched>>,
+    pub hub: Arc<Shared<Watched>>,
     intake: Intake<Watched>,
-    pub replicator: Replicator,
-    pub courier: Courier,
-    pub taker: Taker<Watched>,
+    pub replicator: LogWriter,
+    pub courier: IoWorker,
+    pub taker: Snapshotter<Watched>,
     watcher: Watcher<Watched>,
     ticker: Ticker,
     pub scrubber: Scrubber,
@@ -425,7 +426,7 @@ impl World {
     pub(super) fn input<T>(
         &mut self,
         n: usize,
-        put: impl FnOnce(&Hub<Watched>, &Arc<Outside>) -> T,
+        put: impl FnOnce(&Shared<Watched>, &Arc<Outside>) -> T,
     ) -> Result<T, Failure> {
         let running = self.running(n);
         let result = put(&running.hub, &running.outside);

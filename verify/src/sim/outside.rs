@@ -10,9 +10,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftkv::kv::{self, Kv, Reply};
 use raftkv::machine::{At, Gate, StateMachine};
-use raftkv::net::Announced;
-use raftkv::node::steps::{Clock, Estranged, Surroundings, Task, Waiter as ToAnswer};
-use raftkv::node::{Outcome, ProbeEnd, Shares, Transport};
+use raftkv::net::Advertised;
+use raftkv::node::steps::{Clock, Environment, Exclusion, Task, Waiter as ToAnswer};
+use raftkv::node::{ApplyBudgets, Outcome, ProbeCallback, Transport};
 use raftkv::raft::{Contact, Envelope, Index, NodeId};
 use raftkv::users::Users;
 use raftkv::wire::client::Answer;
@@ -33,11 +33,11 @@ pub(super) struct Outside {
     contacts: Mutex<Vec<Contact>>,
     /// What it tells clients and other nodes of the members.
     list: Mutex<Option<MemberList>>,
-    announced: OnceLock<Arc<Announced>>,
+    announced: OnceLock<Arc<Advertised>>,
     /// What another node has said of it last.
-    estranged: Mutex<Option<Estranged>>,
+    estranged: Mutex<Option<Exclusion>>,
     /// The addresses of which it wants to know who is there.
-    probes: Mutex<Vec<ProbeEnd>>,
+    probes: Mutex<Vec<ProbeCallback>>,
     /// What became of changes that it was asked for.
     told: Mutex<Vec<Answer>>,
 }
@@ -55,16 +55,16 @@ impl Transport for Outside {
         *self.list.lock() = Some(list);
     }
 
-    fn probe(&self, _: NodeId, _: &str, then: ProbeEnd) {
+    fn probe(&self, _: NodeId, _: &str, then: ProbeCallback) {
         self.probes.lock().push(then);
     }
 }
 
 impl Outside {
     /// The surroundings of a node whose output comes here, on the virtual clock.
-    pub fn surroundings(self: &Arc<Self>, shares: Shares) -> Surroundings {
+    pub fn surroundings(self: &Arc<Self>, shares: ApplyBudgets) -> Environment {
         let outside = self.clone();
-        Surroundings {
+        Environment {
             transport: self.clone(),
             wake: Box::new(move |task| outside.woken.lock().push(task)),
             on_stop: Box::new(|| {}),
@@ -95,19 +95,19 @@ impl Outside {
     }
 
     /// Begins to announce that the node founds its cluster with ids of this digest.
-    pub fn announce(&self, founding: u64) -> Arc<Announced> {
+    pub fn announce(&self, founding: u64) -> Arc<Advertised> {
         let announced = self
             .announced
-            .get_or_init(|| Arc::new(Announced::new(founding)));
+            .get_or_init(|| Arc::new(Advertised::new(founding)));
         announced.clone()
     }
 
     /// Another node has said that this one is outside of the cluster.
-    pub fn estranged(&self, estranged: &Estranged) {
+    pub fn estranged(&self, estranged: &Exclusion) {
         *self.estranged.lock() = Some(estranged.clone());
     }
 
-    pub fn take_estranged(&self) -> Option<Estranged> {
+    pub fn take_estranged(&self) -> Option<Exclusion> {
         self.estranged.lock().take()
     }
 
@@ -121,7 +121,7 @@ impl Outside {
         list.as_ref().filter(|list| list.index > known).cloned()
     }
 
-    pub fn take_probes(&self) -> Vec<ProbeEnd> {
+    pub fn take_probes(&self) -> Vec<ProbeCallback> {
         std::mem::take(&mut self.probes.lock())
     }
 

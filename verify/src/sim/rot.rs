@@ -29,7 +29,7 @@ use super::trace::trace;
 use super::world::{Event, World};
 use super::{Failure, Time};
 use raftkv::node::NodeError;
-use raftkv::node::steps::{Hub, Task};
+use raftkv::node::steps::{Shared, Task};
 use raftkv::raft::{EntryId, Envelope, Index, Message};
 use raftkv::storage::{Disk, StorageError, Unreadable, inspect};
 
@@ -156,7 +156,7 @@ impl World {
     /// A node verifies a little more of its files.
     pub(super) fn scrub(&mut self, n: usize) -> Result<(), NodeError> {
         let running = self.running(n);
-        let found = |hub: &Hub<Watched>| hub.damage().is_some();
+        let found = |hub: &Shared<Watched>| hub.damage().is_some();
         let before = found(&running.hub);
         let wait = running.scrubber.step(&running.hub)?;
         let after = found(&running.hub);

@@ -11,7 +11,7 @@ use crate::kv::Kv;
 use crate::machine::{At, StateMachine};
 use crate::raft::Index;
 use crate::storage::{StorageError, open_backup};
-use crate::users::By;
+use crate::users::Principal;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 
@@ -21,7 +21,7 @@ pub struct Contents {
     /// The cluster time of the last applied command. Time does not advance in a backup.
     now_ms: u64,
     /// The principal for reads: an administrator, since the file's owner has all its data anyway.
-    by: By,
+    by: Principal,
 }
 
 impl Contents {
@@ -37,7 +37,7 @@ impl Contents {
         let now_ms = store.last().time_ms;
         let users = store.users();
         let admin = users.iter().find(|user| user.is_admin());
-        let by = admin.map_or(By::Nobody, |admin| By::User(admin.id));
+        let by = admin.map_or(Principal::Nobody, |admin| Principal::User(admin.id));
         Ok(Arc::new(Self { store, now_ms, by }))
     }
 
@@ -112,7 +112,7 @@ mod tests {
             Kv::write_snapshot(&store.snapshot(), &mut bytes).unwrap();
             store.restore(&mut &bytes[..]).unwrap()
         });
-        let (now_ms, by) = (store.last().time_ms + HOUR_MS, By::Nobody);
+        let (now_ms, by) = (store.last().time_ms + HOUR_MS, Principal::Nobody);
         let backup = Arc::new(Contents { store, now_ms, by }).clerk(Options::default());
         clerk
             .txn()

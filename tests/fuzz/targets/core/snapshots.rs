@@ -1,6 +1,6 @@
 //! The node's snapshots: those that it takes, sends and gets.
 
-use raftkv::raft::{EntryId, Index, Part, Room, SnapshotMeta, StoredSnapshot};
+use raftkv::raft::{Capacity, EntryId, Index, SnapshotChunk, SnapshotMeta, StoredSnapshot};
 
 use super::Node;
 use super::reached;
@@ -50,9 +50,9 @@ impl Node {
 
     /// Takes what is to be done with the files of snapshots.
     fn take_errands(&mut self) {
-        let mut output = self.output(Room {
+        let mut output = self.output(Capacity {
             parts: true,
-            ..Room::NOTHING
+            ..Capacity::NOTHING
         });
         self.to_store.append(&mut output.to_store);
         self.to_send.extend(output.to_send);
@@ -109,7 +109,7 @@ impl Node {
     }
 
     /// The whole snapshot, or how much of it there is.
-    fn store(&mut self, part: Part) -> Result<StoredSnapshot, u64> {
+    fn store(&mut self, part: SnapshotChunk) -> Result<StoredSnapshot, u64> {
         let begun = self.incoming.take().filter(|begun| begun.meta == part.meta);
         let mut incoming = begun.unwrap_or(Incoming {
             meta: part.meta,

@@ -16,7 +16,7 @@ use raftkv::kv::{
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
 use raftkv::testkit::Model;
-use raftkv::users::By;
+use raftkv::users::Principal;
 use raftkv::wire::codec;
 
 /// What is over must be gone when so much more cluster time has passed. To remove it takes the
@@ -76,7 +76,7 @@ impl<'a> Twin<'a> {
     pub fn execute(&mut self, at: At, command: &[u8], reply: &Reply) -> Result<(), Failure> {
         self.reads_before(at.index)?;
         self.last = at;
-        if command == By::Node.sign(&Maintenance::Checkpoint.to_bytes()) {
+        if command == Principal::Node.sign(&Maintenance::Checkpoint.to_bytes()) {
             return Ok(());
         }
         let command: Command = codec::decode(command).expect("the store has executed it");

@@ -1,14 +1,14 @@
-//! Clients that keep running through every incident, on the product's [`Errands`], and the check
+//! Clients that keep running through every incident, on the product's [`Dispatcher`], and the check
 //! that every acknowledged append was executed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftkv::client::{Answered, Attempt, CallError, Errands, Routes, Step, Wish};
+use raftkv::client::{Answered, Attempt, CallError, Dispatcher, RequestKind, Routes, Step};
 use raftkv::kv::{Kv, Op, Query, Reply};
 use raftkv::machine::StateMachine;
-use raftkv::users::By;
+use raftkv::users::Principal;
 use raftkv::wire::client::Answer;
 
 use super::ledger::Position;
@@ -38,12 +38,12 @@ enum Role {
 pub(super) struct Client {
     role: Role,
     /// The principal with which nodes sign its requests.
-    pub by: By,
+    pub by: Principal,
     /// Its place in the queue for the lock.
     pub claim: Option<Claim>,
     /// If not, only the server can protect the client from another history.
     checks_lineage: bool,
-    errands: Errands<(Wish, Time)>,
+    errands: Dispatcher<(RequestKind, Time)>,
     attempts: BTreeMap<u64, Attempt>,
     /// The position of the replica that answered last.
     answered_at: Position,
@@ -53,7 +53,7 @@ pub(super) struct Client {
 #[derive(Debug)]
 pub(super) struct Acknowledged {
     pub client: usize,
-    pub wish: Wish,
+    pub wish: RequestKind,
     pub called: Time,
     pub reply: Reply,
     /// The position of the replica when it answered.
@@ -74,7 +74,7 @@ impl Client {
         let client = |role| Self {
             role,
             // Has every right, with users and without.
-            by: By::Node,
+            by: Principal::Node,
             claim: None,
             checks_lineage: random.chance(0.25),
             errands: connect(nodes, random),
@@ -85,16 +85,16 @@ impl Client {
     }
 }
 
-fn connect<T>(nodes: usize, random: &mut Random) -> Errands<T> {
+fn connect<T>(nodes: usize, random: &mut Random) -> Dispatcher<T> {
     let mut servers: Vec<String> = (0..nodes).map(address).collect();
     random.shuffle(&mut servers);
     let routes = Routes::new(servers, random.number()).expect("the addresses are valid");
-    Errands::new(routes, Duration::from_secs(2), ATTEMPT)
+    Dispatcher::new(routes, Duration::from_secs(2), ATTEMPT)
 }
 
 pub(super) fn value_of(state: &Kv, key: &Bytes) -> Option<Bytes> {
     let get = Query::Get { key: key.clone() }.to_bytes();
-    match state.query(0, &By::Node.sign(&get)) {
+    match state.query(0, &Principal::Node.sign(&get)) {
         Reply::Value(value) => value,
         other => panic!("a get is answered with {other:?}"),
     }
@@ -124,12 +124,12 @@ impl Site {
         self.clients[c].attempts.clear();
     }
 
-    fn draw_append(&mut self, c: usize) -> Wish {
+    fn draw_append(&mut self, c: usize) -> RequestKind {
         // Many short sessions make it likely that a reused id meets a reused sequence number.
         if self.random.chance(0.4) {
             self.reconnect(c);
         }
-        Wish::Write(Op::Append {
+        RequestKind::Write(Op::Append {
             key: format!("log/{c}").into(),
             value: format!("<{}>", self.last_id).into(),
         })
@@ -262,7 +262,7 @@ impl Site {
     /// The history that acknowledged an append holds it once. The ledger sees to it that this
     /// history never loses it.
     fn check_append(&mut self, done: &Acknowledged) -> Result<(), Failure> {
-        let Wish::Write(Op::Append { key, value }) = &done.wish else {
+        let RequestKind::Write(Op::Append { key, value }) = &done.wish else {
             unreachable!("writers only append");
         };
         let stored = value_of(self.ledger.lock().state(done.at), key).unwrap_or_default();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raftkv::kv::{Kv, Reply, Revision, SessionId};
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
-use raftkv::users::By;
+use raftkv::users::Principal;
 
 use crate::sim::history::number_of;
 use crate::sim::{Failure, Time};
@@ -143,7 +143,9 @@ impl Ledger {
         let mut state = history.state(last.step).clone();
         let reply = state.apply(at, command);
         state.take_checkpoint();
-        let number = By::read(command).ok().and_then(|(_, it)| number_of(it));
+        let number = Principal::read(command)
+            .ok()
+            .and_then(|(_, it)| number_of(it));
         match (reply, number) {
             (Reply::Opened(session), _) => drop(history.sessions.insert(session)),
             (Reply::NoSession(_) | Reply::Denied(_), _) => {}

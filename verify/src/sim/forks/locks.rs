@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raftkv::client::Wish;
+use raftkv::client::RequestKind;
 use raftkv::kv::{
     Comparison, Condition, Life, Op, Outcome, Query, Reply, Revision, Step, Test, Transaction,
     Versioned,
@@ -72,8 +72,8 @@ fn put(key: Bytes, life: Life) -> Step {
 }
 
 impl Site {
-    pub(super) fn draw_lock_step(&mut self, c: usize) -> Wish {
-        let write = |steps| Wish::Write(Op::Transact(transaction(steps)));
+    pub(super) fn draw_lock_step(&mut self, c: usize) -> RequestKind {
+        let write = |steps| RequestKind::Write(Op::Transact(transaction(steps)));
         let Some(claim) = self.clients[c].claim.clone() else {
             let key = format!("lock/{}", self.last_id).into();
             return write(vec![
@@ -84,17 +84,19 @@ impl Site {
         let lease = claim.token;
         match self.random.below(10) {
             0..3 => write(vec![Step::Renew { lease }]),
-            _ if !claim.is_first => Wish::Read(Query::Transact(transaction(vec![Step::Range {
-                start: "lock/".into(),
-                end: Some("lock0".into()),
-                limit: 1000,
-                keys_only: true,
-            }]))),
+            _ if !claim.is_first => {
+                RequestKind::Read(Query::Transact(transaction(vec![Step::Range {
+                    start: "lock/".into(),
+                    end: Some("lock0".into()),
+                    limit: 1000,
+                    keys_only: true,
+                }])))
+            }
             3..5 => {
                 self.clients[c].claim = None;
                 write(vec![Step::Revoke { lease }])
             }
-            _ => Wish::Write(Op::Transact(Transaction {
+            _ => RequestKind::Write(Op::Transact(Transaction {
                 conditions: vec![Condition {
                     key: claim.key,
                     is: Comparison::Equal,
@@ -113,7 +115,7 @@ impl Site {
             ))
         };
         let (
-            Wish::Write(Op::Transact(asked)) | Wish::Read(Query::Transact(asked)),
+            RequestKind::Write(Op::Transact(asked)) | RequestKind::Read(Query::Transact(asked)),
             Reply::Transacted(told),
         ) = (&done.wish, &done.reply)
         else {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raftkv::kv::Query;
 use raftkv::machine::StateMachine;
-use raftkv::node::steps::{LeaderRead, Patience, Stale};
-use raftkv::users::{User, Users, Who};
+use raftkv::node::steps::{ConfirmTimeout, LeaderRead, Stale};
+use raftkv::users::{ConnectionIdentity, User, Users};
 use raftkv::wire::client::{Answer, Ask};
 use raftkv::wire::handshake::Login;
 
@@ -34,7 +34,7 @@ enum Decision {
     /// The node has tried to confirm its users, and the password is checked next.
     Confirmed(Result<(), Stale>),
     /// The node has judged a request of a provisional login.
-    Authorized(Option<Who>),
+    Authorized(Option<ConnectionIdentity>),
 }
 
 /// The logins in flight at one node.
@@ -64,7 +64,7 @@ impl Site {
             self.count("revoked password at a stale node");
         }
         let decided = self.process(n).logins.decided.clone();
-        hub.confirm(Patience::Brief, move |result| {
+        hub.confirm(ConfirmTimeout::Brief, move |result| {
             decided
                 .lock()
                 .push((connection, Decision::Confirmed(result)))
@@ -77,7 +77,7 @@ impl Site {
         &mut self,
         n: usize,
         connection: Connection,
-        who: Who,
+        who: ConnectionIdentity,
     ) -> Result<(), Failure> {
         let process = self.process(n);
         let (decided, ask) = (

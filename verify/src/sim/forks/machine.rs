@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use raftkv::kv::{self, Command, Kv, Limits, Op, Reply};
 use raftkv::machine::{At, Gate, StateMachine};
 use raftkv::raft::Index;
-use raftkv::users::{By, Users};
+use raftkv::users::{Principal, Users};
 use raftkv::wire::codec;
 
 use super::ledger::{Cut, Ledger, Position};
@@ -47,7 +47,7 @@ impl Tracked {
 
 /// The same append with another value of the same length; `None` for other commands.
 fn garbled(command: &[u8]) -> Option<Bytes> {
-    let (by, command) = By::read(command).ok()?;
+    let (by, command) = Principal::read(command).ok()?;
     let mut command: Command = codec::decode(command).ok()?;
     let Command::Execute {
         op: Op::Append { value, .. },

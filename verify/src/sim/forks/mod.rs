@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use raftkv::client::CallError;
 use raftkv::raft::Envelope;
 use raftkv::storage::SimDisk;
-use raftkv::users::Who;
+use raftkv::users::ConnectionIdentity;
 use raftkv::wire::client::{Answer, Ask};
 
 use super::network::{Kind, Network, Quality};
@@ -57,7 +57,7 @@ enum Event {
     /// An attempt ends, with the answer of a replica at this position or without one.
     Answer(Waiter, Result<(Answer, Position), CallError>),
     /// A provisional login sends a request to this life of a node.
-    UseLogin(usize, u64, logins::Connection, Who),
+    UseLogin(usize, u64, logins::Connection, ConnectionIdentity),
     /// A client begins its next operation.
     Begin(usize),
     /// A client's pause between two attempts may be over.

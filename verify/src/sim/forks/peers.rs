@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv::node::NodeError;
-use raftkv::node::steps::{Asking, Hub, Verdict};
+use raftkv::node::steps::{RejoinCheck, Shared, Verdict};
 use raftkv::raft::{Configuration, MemberRole, Raft};
 use raftkv::storage::DamagedFolder;
 use raftkv::wire::handshake::{Standing, Welcome};
@@ -35,7 +35,7 @@ pub(super) fn committed_role(raft: &Raft) -> Option<MemberRole> {
 }
 
 impl Site {
-    pub(super) fn reach(&mut self, from: usize, to: usize) -> Option<Arc<Hub<Tracked>>> {
+    pub(super) fn reach(&mut self, from: usize, to: usize) -> Option<Arc<Shared<Tracked>>> {
         let is_cut = self.network.is_cut(from, to, self.now);
         self.servers[to].hub().filter(|_| !is_cut)
     }
@@ -137,7 +137,7 @@ impl Site {
             .map_err(|error| failed(error.to_string()))?
             .ok_or_else(|| failed("its data directory counts as sound".into()))?;
         let config = self.config(n);
-        let mut asking = Asking::of(&config, &damaged);
+        let mut asking = RejoinCheck::of(&config, &damaged);
         let others = asking
             .addresses()
             .iter()

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use raftkv::client::CallError;
 use raftkv::machine::StateMachine;
-use raftkv::node::steps::{self, Hub, Intake, Parts, Task, Verifier, Written};
-use raftkv::node::{Config, NodeError, Shares, StartError};
+use raftkv::node::steps::{self, Intake, Parts, Shared, Task, Verifier, Written};
+use raftkv::node::{ApplyBudgets, Config, NodeError, StartError};
 use raftkv::raft::{Envelope, Message, NodeId};
 use raftkv::storage::{
     self, Disk, DiskFile, Identity, QuarantineCause, SimDisk, Storage, StorageError,
 };
-use raftkv::users::By;
+use raftkv::users::Principal;
 use raftkv::wire::client::Ask;
 
 use super::ledger::{Cut, EQUAL_REPLICAS, Position};
@@ -94,7 +94,7 @@ impl Server {
         self.process.is_some() && self.life == life
     }
 
-    pub fn hub(&self) -> Option<Arc<Hub<Tracked>>> {
+    pub fn hub(&self) -> Option<Arc<Shared<Tracked>>> {
         Some(self.process.as_ref()?.parts.hub.clone())
     }
 }
@@ -107,7 +107,7 @@ pub(super) fn identity(n: usize) -> Identity {
     }
 }
 
-pub(super) fn position(hub: &Hub<Tracked>) -> Position {
+pub(super) fn position(hub: &Shared<Tracked>) -> Position {
     hub.with_machine(|machine| machine.position)
 }
 
@@ -175,7 +175,7 @@ impl Site {
         let mut core = config.raft(self.random.number())?;
         core.admitted = greeter.is_admitted();
         let machine = Tracked::new(&self.ledger, self.servers[n].cut);
-        let surroundings = outside.surroundings(Shares::default());
+        let surroundings = outside.surroundings(ApplyBudgets::default());
         let now = Board::new(0, TICK).at(self.now);
         let parts = steps::assemble(
             config,
@@ -290,7 +290,7 @@ impl Site {
         let (waiter, by) = (
             process.outside.to_answer(from),
             self.client_of(from)
-                .map_or(By::Nobody, |c| self.clients[c].by),
+                .map_or(Principal::Nobody, |c| self.clients[c].by),
         );
         match ask {
             Ask::Submit(command) => intake.submit(by.sign(&command), ATTEMPT, waiter),

@@ -4,10 +4,10 @@
 //! Each history is judged by its own users: a restore brings back those of the backup.
 
 use bytes::Bytes;
-use raftkv::client::Wish;
+use raftkv::client::RequestKind;
 use raftkv::kv::{Op, Query};
 use raftkv::machine::StateMachine;
-use raftkv::users::{By, Change, Grant, Right, User, Users};
+use raftkv::users::{Change, Grant, Principal, Right, User, Users};
 
 use super::Site;
 use super::clients::Acknowledged;
@@ -28,7 +28,7 @@ impl Site {
     }
 
     /// Passwords stand for their own hashes: Argon2 would take most of a run's time.
-    pub(super) fn draw_user_change(&mut self) -> Wish {
+    pub(super) fn draw_user_change(&mut self) -> RequestKind {
         let (name, password) = (USER.to_string(), format!("password {}", self.last_id));
         let grant = Grant {
             right: Right::Write,
@@ -54,23 +54,23 @@ impl Site {
             (Some(user), _) if user.grants.is_empty() => Change::Grant { name, grant },
             _ => Change::Revoke { name, grant },
         };
-        Wish::Write(Op::ChangeUsers(change))
+        RequestKind::Write(Op::ChangeUsers(change))
     }
 
-    pub(super) fn draw_access(&mut self, c: usize) -> Result<Wish, Failure> {
+    pub(super) fn draw_access(&mut self, c: usize) -> Result<RequestKind, Failure> {
         self.log_in()?;
         // Mostly the connection stays open, whatever has become of its user.
-        if self.clients[c].by == By::Node || self.random.chance(0.3) {
+        if self.clients[c].by == Principal::Node || self.random.chance(0.3) {
             let users = self.some_users();
             self.clients[c].by = users
                 .named(USER)
-                .map_or(By::Nobody, |user| By::User(user.id));
+                .map_or(Principal::Nobody, |user| Principal::User(user.id));
             self.reconnect(c);
         }
         Ok(if self.random.chance(0.5) {
-            Wish::Read(Query::Get { key: KEY })
+            RequestKind::Read(Query::Get { key: KEY })
         } else {
-            Wish::Write(Op::Put {
+            RequestKind::Write(Op::Put {
                 key: KEY,
                 value: "x".into(),
             })
@@ -92,7 +92,7 @@ impl Site {
 
     pub(super) fn check_access(&mut self, done: &Acknowledged) -> Result<(), Failure> {
         let by = self.clients[done.client].by;
-        let is_entitled = |user: &User| by == By::User(user.id) && !user.grants.is_empty();
+        let is_entitled = |user: &User| by == Principal::User(user.id) && !user.grants.is_empty();
         let allows = |users: &Users| users.is_empty() || users.named(USER).is_some_and(is_entitled);
         if !self.was_allowed(done.at, done.called, allows) {
             return Err(Failure::new(REVOKED, format!("{by:?} is served: {done:?}")));

@@ -45,15 +45,15 @@ impl Store {
         (self.kv.gate())(&command.to_bytes())
     }
 
-    fn answer(&mut self, request: Wish) -> Result<Reply, Error> {
+    fn answer(&mut self, request: RequestKind) -> Result<Reply, Error> {
         let reply = match request {
-            Wish::Read(query) => self.kv.query(0, &query.to_bytes()),
-            Wish::Submit(command) => self.apply(&command),
-            Wish::Write(op) if let Err(reason) = self.admit(&op) => {
+            RequestKind::Read(query) => self.kv.query(0, &query.to_bytes()),
+            RequestKind::Submit(command) => self.apply(&command),
+            RequestKind::Write(op) if let Err(reason) = self.admit(&op) => {
                 let server = "the gate".into();
                 return Err(Error::No { server, reason });
             }
-            Wish::Write(op) => {
+            RequestKind::Write(op) => {
                 let seq = self.entries;
                 let command = Command::Execute {
                     session: 2,
