@@ -11,38 +11,15 @@
 //! faults end, and a quorum must make progress. The checks are in `check`. `docs/simulator.md` says
 //! how to run the simulator, how to read its output, and what it does not prove.
 
-mod anew;
-mod carrying;
 mod check;
 mod client;
-mod clock;
-mod disk;
-mod durable;
 mod faults;
-mod folders;
 mod forks;
-mod greeting;
-mod hanging;
-mod healing;
-mod history;
 pub mod lab;
-mod looking;
-mod members;
+mod membership;
 pub mod moments;
 mod network;
-mod newcomer;
 mod node;
-mod outside;
-mod phases;
-mod plan;
-mod queue;
-mod random;
-mod rot;
-mod snapshots;
-mod trace;
-mod verifying;
-mod watching;
-mod workload;
 mod world;
 
 use std::collections::BTreeMap;
@@ -50,11 +27,11 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use check::seen;
-pub use history::{Action, End, Record};
-pub use trace::Trace;
+pub use client::history::{Action, End, Record};
 pub use world::Stats;
+pub use world::trace::Trace;
 
-pub(crate) use random::Random;
+pub(crate) use world::random::Random;
 
 use world::World;
 
@@ -127,7 +104,7 @@ pub fn run(options: Options) -> Report {
     let mut world = World::new(options);
     let failure = caught(|| world.run()).err();
     if let Some(failure) = &failure {
-        trace::trace!(world, "FAILED: {failure}");
+        world::trace::trace!(world, "FAILED: {failure}");
     }
     Report {
         seed: options.seed,

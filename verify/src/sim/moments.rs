@@ -12,13 +12,13 @@
 
 use std::fmt;
 
-use super::members::{Talk, Wish};
+use super::membership::{Talk, Wish};
 use super::network::Quality;
 use super::node::{Node, address};
-use super::plan::{Plan, Snapshots};
-use super::random::Random;
-use super::trace::trace;
 use super::world::World;
+use super::world::plan::{Plan, Snapshots};
+use super::world::random::Random;
+use super::world::trace::trace;
 use super::{Failure, Options, Time, Trace, caught};
 use raftkv::raft::{Member, MemberRole, NodeId};
 use raftkv::wire::members::ChangeRequest;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::deciding::Look;
+use super::decisions::Look;
 use super::members::Members;
 use crate::sim::{Failure, Time};
 use raftkv::kv::Kv;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::replay::Replay;
 use crate::sim::Failure;
+use crate::sim::client::history::{Action, Record};
 use crate::sim::client::{APPEND_KEYS, text};
-use crate::sim::history::{Action, Record};
 use raftkv::kv::{Kv, Op, Query, Reply};
 use raftkv::machine::StateMachine;
 

@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::replay::Replay;
+use crate::sim::client::history::{Action, Record};
 use crate::sim::client::text;
-use crate::sim::history::{Action, Record};
 use crate::sim::{Failure, Time};
 use raftkv::kv::{Item, Op, Reply, Scan};
 use raftkv::raft::Index;

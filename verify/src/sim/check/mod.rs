@@ -1,10 +1,12 @@
 //! The checks of a run: what must be true of the nodes after every event, and of the clients'
 //! history at the end.
 
+pub(crate) mod after_step;
 mod cluster;
-mod deciding;
-mod early;
+mod decisions;
+pub(crate) mod durable;
 mod exactly_once;
+mod expiry;
 mod linear;
 mod members;
 mod model;
@@ -12,11 +14,11 @@ mod promised;
 mod replay;
 
 pub(super) use cluster::Checks;
-pub(super) use deciding::{Folders, Look, member};
+pub(super) use decisions::{Folders, Look, member};
 pub(super) use promised::Promised;
 
 use super::Failure;
-use super::history::Record;
+use super::client::history::Record;
 use super::world::World;
 use raftkv::kv::{Kv, Limits};
 
@@ -30,7 +32,7 @@ pub fn seen(records: &[Record]) -> Result<(), Failure> {
 pub(super) fn history(world: &World, machine: &Kv, now_ms: u64) -> Result<(), Failure> {
     let (checks, records, limits) = (&world.checks, &world.history, &world.plan.limits);
     let replay = replay::Replay::of(checks, records, limits)?;
-    early::check(checks, records, &replay, world.plan.fastest_clock())?;
+    expiry::check(checks, records, &replay, world.plan.fastest_clock())?;
     replay.answers(records)?;
     model::sums(records)?;
     let keeps_all = limits.history_bytes == Limits::default().history_bytes;

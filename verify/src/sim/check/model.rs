@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::Checks;
-use crate::sim::history::{Action, Record};
-use crate::sim::watching::{Told, Watcher};
-use crate::sim::workload::ACCOUNTS;
+use crate::sim::client::history::{Action, Record};
+use crate::sim::client::watch::{Told, Watcher};
+use crate::sim::client::workload::ACCOUNTS;
 use crate::sim::{Failure, Time};
 use raftkv::kv::{
     Change, Changed, Command, Expiry, Kv, Maintenance, Outcome, Query, Reply, Revision, SessionId,

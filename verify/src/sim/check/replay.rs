@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::Checks;
 use super::model::Twin;
-use crate::sim::history::{Action, End, Record, number_of};
+use crate::sim::client::history::{Action, End, Record, number_of};
 use crate::sim::{Failure, Time};
 use raftkv::kv::{Kv, Limits, Op, Reply, SessionId};
 use raftkv::machine::{At, StateMachine};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::sim::history::Action;
+use super::history::Action;
 use raftkv::kv::{LeaseId, Op, Outcome, Reply, Step, Transacted, Transaction};
 
 #[derive(Default)]

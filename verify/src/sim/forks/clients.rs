@@ -16,10 +16,10 @@ use super::locks::Claim;
 use super::server::ATTEMPT;
 use super::{Event, MS, SECOND, Site};
 use crate::sim::client::text;
-use crate::sim::members::place_of;
+use crate::sim::membership::place_of;
 use crate::sim::node::{Waiter, address};
-use crate::sim::random::Random;
-use crate::sim::trace::trace;
+use crate::sim::world::random::Random;
+use crate::sim::world::trace::trace;
 use crate::sim::{Failure, Time};
 
 pub(super) const EXECUTED: &str = "every ok is executed";

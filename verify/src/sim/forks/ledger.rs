@@ -12,7 +12,7 @@ use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
 use raftkv::users::Principal;
 
-use crate::sim::history::number_of;
+use crate::sim::client::history::number_of;
 use crate::sim::{Failure, Time};
 
 pub(super) const EQUAL_REPLICAS: &str = "replicas are equal";

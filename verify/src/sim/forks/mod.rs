@@ -34,10 +34,11 @@ use raftkv::wire::client::{Answer, Ask};
 
 use super::network::{Kind, Network, Quality};
 use super::node::Waiter;
-use super::queue::Queue;
-use super::random::Random;
-use super::trace::{Tracer, trace};
-use super::{Failure, Options, Report, Stats, Time, caught, clock};
+use super::node::clock;
+use super::world::queue::Queue;
+use super::world::random::Random;
+use super::world::trace::{Tracer, trace};
+use super::{Failure, Options, Report, Stats, Time, caught};
 use clients::Client;
 use ledger::{Ledger, Position};
 use server::{Job, Server};

@@ -16,9 +16,9 @@ use super::machine::Tracked;
 use super::peers::committed_role;
 use super::server::{STORAGE, Server, position};
 use super::{Event, MS, SECOND, Site};
-use crate::sim::disk::{CLUSTER, DATA, data_folder};
 use crate::sim::node::address;
-use crate::sim::trace::trace;
+use crate::sim::node::disk::{CLUSTER, DATA, data_folder};
+use crate::sim::world::trace::trace;
 use crate::sim::{Failure, Time};
 
 const INCIDENTS: usize = 3;

@@ -15,11 +15,11 @@ use super::ledger::Cut;
 use super::machine::Tracked;
 use super::server::{STORAGE, identity};
 use super::{Event, MS, Site};
-use crate::sim::disk::DATA;
-use crate::sim::greeting::{DIALS, DIALS_ANEW};
-use crate::sim::members::place_of;
+use crate::sim::membership::place_of;
+use crate::sim::network::handshake::{DIALS, DIALS_ANEW};
 use crate::sim::node::address;
-use crate::sim::trace::trace;
+use crate::sim::node::disk::DATA;
+use crate::sim::world::trace::trace;
 use crate::sim::{Failure, Time};
 
 /// The pause between two attempts to rebuild a node.

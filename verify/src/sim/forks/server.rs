@@ -22,14 +22,14 @@ use super::logins::Logins;
 use super::machine::{Tracked, empty_store};
 use super::{Event, MS, Site};
 use crate::sim::Failure;
-use crate::sim::clock::{self, Board};
-use crate::sim::disk::{CLUSTER, data_folder};
-use crate::sim::greeting::Greeter;
+use crate::sim::network::handshake::Greeter;
+use crate::sim::node::clock::{self, Board};
+use crate::sim::node::disk::{CLUSTER, data_folder};
+use crate::sim::node::environment::Outside;
+use crate::sim::node::verifier::POLL;
 use crate::sim::node::{Waiter, address};
-use crate::sim::outside::Outside;
-use crate::sim::trace::trace;
-use crate::sim::verifying::POLL;
 use crate::sim::world::TICK;
+use crate::sim::world::trace::trace;
 
 /// How long a client waits for one answer.
 pub(super) const ATTEMPT: Duration = Duration::from_millis(300);

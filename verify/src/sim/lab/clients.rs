@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Lab;
 use crate::sim::Time;
 use crate::sim::check;
-use crate::sim::history::{Action, Record};
+use crate::sim::client::history::{Action, Record};
 use raftkv::machine::StateMachine;
 use raftkv::raft::Raft;
 

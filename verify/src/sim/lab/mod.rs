@@ -10,27 +10,27 @@
 //! run in virtual time as well as on threads, are in `verify/src/course`.
 
 mod clients;
-mod desk;
 pub mod distances;
-mod law;
+mod network;
 mod servers;
 mod snapshots;
+mod submissions;
 
 use std::time::Duration;
 
 pub use clients::Call;
-pub use desk::{Ended, Ticket};
 pub use servers::{Numbering, Submitted};
 pub use snapshots::Every;
+pub use submissions::{Ended, Ticket};
 
-pub(super) use desk::{DESK, Desk};
-pub(crate) use law::is_request;
-pub(super) use law::{Law, kind_of};
+pub(crate) use network::is_request;
+pub(super) use network::{Law, kind_of};
 pub(crate) use snapshots::FRAME;
+pub(super) use submissions::{DESK, Desk};
 
-use super::plan::Plan;
-use super::random::Random;
 use super::world::World;
+use super::world::plan::Plan;
+use super::world::random::Random;
 use super::{Options, Stats, Time, Trace};
 use raftkv::raft::Index;
 

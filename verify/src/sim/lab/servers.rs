@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{DESK, Ended, Lab, Ticket};
 use crate::sim::Time;
-use crate::sim::history::number_of;
+use crate::sim::client::history::number_of;
 use crate::sim::node::Waiter;
 use raftkv::kv::{Kv, Query, Reply};
 use raftkv::machine::StateMachine;

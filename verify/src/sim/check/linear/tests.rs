@@ -2,7 +2,7 @@
 //! apart.
 
 use super::*;
-use crate::sim::history::End;
+use crate::sim::client::history::End;
 
 /// What a client asks for, and the reply.
 type Done = (Action, Reply);

@@ -1,0 +1,335 @@
+//! Simulated clients. What a client has under way is in the product's [`Dispatcher`], as it is at a
+//! node for its clients of Redis; the simulator only carries out the steps.
+
+pub(crate) mod history;
+mod seen;
+mod side_actions;
+pub(crate) mod watch;
+pub(crate) mod workload;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub(super) use seen::Seen;
+
+use super::membership::place_of;
+use super::network::Kind;
+use super::node::{Packet, Waiter, address};
+use super::world::plan::Plan;
+use super::world::random::Random;
+use super::world::trace::trace;
+use super::world::{Event, World};
+use history::{Action, End, Record, number_of};
+use raftkv::client::{
+    Answered, Attempt, CallError, Dispatcher, Error, Kind as ErrorKind, RequestKind, Routes, Step,
+};
+use raftkv::kv::{Query, Reply};
+use raftkv::wire::client::{Answer, Ask};
+use raftkv::wire::members::MemberList;
+
+/// Keys that begin like this are only ever appended to and read.
+pub(super) const APPEND_KEYS: &[u8] = b"a";
+
+/// A client process.
+pub(super) struct Client {
+    /// Counts its deaths; what belongs to an earlier life is dropped.
+    pub life: u64,
+    /// What it has under way, each with its place in the history.
+    errands: Dispatcher<usize>,
+    /// The requests under way, with the nodes that they went to.
+    attempts: BTreeMap<u64, (Attempt, usize)>,
+    /// When it next looks after errands that pause.
+    goes_on: Option<Duration>,
+    /// What it remembers of its answers.
+    pub seen: Seen,
+    /// How many operations have had their reply since the faults ended.
+    pub done: u64,
+}
+
+/// What happens at a client by itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Wake {
+    /// The next operation begins.
+    Begin,
+    /// Errands go on after a pause, or their deadline has passed.
+    GoOn,
+    /// An attempt has waited long enough.
+    Timeout(u64),
+}
+
+impl Client {
+    /// A client that knows some of those that the cluster was founded with, in any order; all of
+    /// them, where members do not change.
+    pub fn drawn(plan: &Plan, random: &mut Random) -> Self {
+        let mut servers: Vec<String> = (0..plan.nodes).map(address).collect();
+        if plan.members_change() {
+            random.shuffle(&mut servers);
+            servers.truncate(random.between(1, plan.nodes as u64) as usize);
+        }
+        let routes = Routes::new(servers, random.number());
+        let routes = routes.expect("the addresses have their form");
+        let micros = Duration::from_micros;
+        let (deadline, attempt) = (micros(plan.deadline), micros(plan.attempt_timeout));
+        Self {
+            life: 0,
+            errands: Dispatcher::new(routes, deadline, attempt),
+            attempts: BTreeMap::new(),
+            goes_on: None,
+            seen: Seen::default(),
+            done: 0,
+        }
+    }
+
+    /// The nodes that it knows.
+    pub fn servers(&self) -> impl Iterator<Item = usize> {
+        let servers = self.errands.routes().servers().iter();
+        servers.filter_map(|server| place_of(server))
+    }
+
+    /// Its user names another server.
+    pub fn told_of(&mut self, address: &str) {
+        self.errands.learn(address);
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.errands.is_idle()
+    }
+}
+
+impl World {
+    pub(super) fn wake_client(&mut self, c: usize, life: u64, wake: Wake) {
+        if self.clients[c].life != life {
+            return;
+        }
+        match wake {
+            Wake::Begin => self.begin_operation(c),
+            Wake::GoOn => {
+                let now = self.time();
+                let client = &mut self.clients[c];
+                if client.goes_on.is_some_and(|at| at <= now) {
+                    client.goes_on = None;
+                    client.errands.wake(now);
+                    self.carry_out(c);
+                }
+            }
+            Wake::Timeout(attempt) => {
+                let lost = Err(CallError::Lost("no answer in time".into()));
+                self.heard(c, attempt, lost);
+            }
+        }
+    }
+
+    fn at_client(&mut self, c: usize, delay: Duration, wake: Wake) {
+        let life = self.clients[c].life;
+        let at = self.now + delay.as_micros() as u64;
+        self.queue.add(at, Event::Client(c, life, wake));
+    }
+
+    /// Some time later the client begins another operation.
+    pub(super) fn think(&mut self, c: usize) {
+        let pause = 1 + self.random.exponential(self.plan.think);
+        self.at_client(c, Duration::from_micros(pause), Wake::Begin);
+    }
+
+    fn begin_operation(&mut self, c: usize) {
+        if !self.may_begin(c) {
+            return;
+        }
+        let action = self.draw_action(c);
+        self.begin(c, action);
+    }
+
+    /// A client begins an operation. Returns its place in the history.
+    pub(super) fn begin(&mut self, c: usize, action: Action) -> usize {
+        trace!(self, "client {c} begins {action:?}");
+        let record = self.history.len();
+        self.history.push(Record {
+            client: c,
+            action: action.clone(),
+            called: self.now,
+            number: None,
+            end: None,
+        });
+        self.stats.operations += 1;
+        let wish = match action {
+            Action::Execute(op) => RequestKind::Write(op),
+            Action::Get(key) => RequestKind::Read(Query::Get { key }),
+            Action::Scan(scan) => RequestKind::Read(Query::Scan(scan)),
+            Action::Read(transaction) => RequestKind::Read(Query::Transact(transaction)),
+        };
+        let now = self.time();
+        self.clients[c].errands.begin(now, wish, record);
+        self.carry_out(c);
+        record
+    }
+
+    fn time(&self) -> Duration {
+        Duration::from_micros(self.now)
+    }
+
+    /// Takes the next steps of a client's errands. Returns the operations that have ended, and
+    /// whether each of them may have been executed.
+    fn carry_out(&mut self, c: usize) -> Vec<(usize, bool)> {
+        let mut ended = Vec::new();
+        while let Some(step) = self.clients[c].errands.step() {
+            match step {
+                Step::Ask(attempt) => self.ask(c, attempt),
+                Step::Done(record, result) => {
+                    let end = result.map_or_else(|error| failed(&error), End::Reply);
+                    ended.push((record, !matches!(end, End::NotExecuted(_))));
+                    self.finish(c, record, end);
+                }
+            }
+        }
+        let client = &mut self.clients[c];
+        if let Some(due) = client.errands.due()
+            && client.goes_on.is_none_or(|at| due < at)
+        {
+            client.goes_on = Some(due);
+            self.at_client(c, due.saturating_sub(self.time()), Wake::GoOn);
+        }
+        ended
+    }
+
+    fn ask(&mut self, c: usize, attempt: Attempt) {
+        self.last_id += 1;
+        let id = self.last_id;
+        let node = place_of(&attempt.address).expect("clients know no other addresses");
+        let owner = self.clients[c].errands.look_up(attempt.errand);
+        if let (Some((Some(record), _)), Ask::Submit(command)) = (owner, &attempt.ask) {
+            self.history[*record].number = number_of(command);
+        }
+        self.stats.attempts += 1;
+        let from = Waiter {
+            client: c,
+            attempt: id,
+        };
+        let (timeout, ask) = (attempt.timeout, attempt.ask.clone());
+        self.clients[c].attempts.insert(id, (attempt, node));
+        self.request(from, node, 0, timeout, ask);
+        self.at_client(c, timeout, Wake::Timeout(id));
+    }
+
+    /// Puts a request on the network.
+    pub(super) fn request(
+        &mut self,
+        from: Waiter,
+        server: usize,
+        delay: u64,
+        timeout: Duration,
+        ask: Ask,
+    ) {
+        let place = self.nodes.len() + from.client;
+        let (now, way) = (self.now, (place, server, Kind::Request));
+        let arrival = match delay {
+            0 => {
+                let arrivals = self.network.arrivals(way, now, &mut self.random);
+                arrivals.first().copied()
+            }
+            _ => {
+                let link = (place, server);
+                self.network.stray(link, now + delay, &mut self.random)
+            }
+        };
+        match arrival {
+            Some(at) => {
+                let timeout = timeout.as_micros() as u64;
+                let packet = Packet::Request { from, timeout, ask };
+                self.queue.add(at, Event::Packet(server, packet));
+            }
+            None => self.lost(from, server),
+        }
+    }
+
+    /// Sends what was sent before once more, to anybody, now or later; nobody waits for an answer.
+    /// Only where an early copy may have been executed: else the client could not be sure of a
+    /// refusal.
+    fn repeat(&mut self, c: usize, ask: &Ask) {
+        while self.random.chance(self.plan.repeat) {
+            let server = self.random.below(self.nodes.len() as u64) as usize;
+            let delay = self.random.exponential(500_000);
+            let nobody = Waiter {
+                client: c,
+                attempt: 0,
+            };
+            self.request(nobody, server, delay, Duration::from_secs(1), ask.clone());
+            self.stats.repeats += 1;
+        }
+    }
+
+    /// Something came of an attempt.
+    pub(super) fn heard(&mut self, c: usize, attempt: u64, result: Result<Answer, CallError>) {
+        let Some((attempt, node)) = self.clients[c].attempts.remove(&attempt) else {
+            return;
+        };
+        trace!(self, "client {c} hears of node {}: {result:?}", node + 1);
+        let (now, members) = (self.time(), self.news(c, node));
+        let errands = &mut self.clients[c].errands;
+        let owner = errands.look_up(attempt.errand);
+        let record = owner.and_then(|(record, _)| record.copied());
+        let result = result.map(|answer| Answered { answer, members });
+        errands.heard(now, (attempt.errand, attempt.server), result);
+        let in_doubt = errands
+            .look_up(attempt.errand)
+            .is_some_and(|(_, doubt)| doubt);
+        let ended = self.carry_out(c);
+        let executed = record.is_some_and(|record| ended.contains(&(record, true)));
+        let is_numbered = matches!(&attempt.ask, Ask::Submit(bytes) if number_of(bytes).is_some());
+        if is_numbered && (in_doubt || executed) {
+            self.repeat(c, &attempt.ask);
+        }
+    }
+
+    /// An answer says who the members are, if the node knows a later list than the client.
+    fn news(&self, c: usize, node: usize) -> Option<Box<MemberList>> {
+        let running = self.nodes[node].running.as_ref()?;
+        let known = self.clients[c].errands.routes().known();
+        running.outside.list_after(known).map(Box::new)
+    }
+
+    /// An operation has ended.
+    fn finish(&mut self, c: usize, record: usize, end: End) {
+        let client = &mut self.clients[c];
+        let record = &mut self.history[record];
+        if let End::Reply(reply) = &end {
+            self.stats.replies += 1;
+            self.stats.transactions += u64::from(matches!(reply, Reply::Transacted(_)));
+            client.done += u64::from(record.called >= self.healed_at);
+            client.seen.note(&record.action, reply);
+        }
+        trace!(self, "client {c} ends {:?}: {end:?}", record.action);
+        record.end = Some((self.now, end));
+        self.think(c);
+    }
+
+    /// The connections of clients to a node that goes down break, and some of them notice.
+    pub(super) fn connections_lost(&mut self, n: usize) {
+        for c in 0..self.clients.len() {
+            let attempts = self.clients[c].attempts.iter();
+            let to_node = attempts.filter(|(_, (_, node))| *node == n);
+            let attempts: Vec<u64> = to_node.map(|(attempt, _)| *attempt).collect();
+            for attempt in attempts {
+                if self.random.chance(0.5) {
+                    let lost = Err(CallError::Lost("the connection broke".into()));
+                    self.carry_answer(n, Waiter { client: c, attempt }, lost);
+                }
+            }
+        }
+    }
+}
+
+/// The end of an operation that has no reply.
+fn failed(error: &Error) -> End {
+    let sentence = error.to_string();
+    match error.kind() {
+        ErrorKind::Unknown => End::Unknown(sentence),
+        ErrorKind::No | ErrorKind::Refused | ErrorKind::Unavailable | ErrorKind::Usage => {
+            End::NotExecuted(sentence)
+        }
+    }
+}
+
+/// Bytes as people read them.
+pub(super) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,193 @@
+//! Simulated clients that watch. Each one asks one node after the other what has changed, and goes
+//! on at the next node from where the last answer ended, as `client::Watching` does: also if the
+//! node that it asked is down, cut off, behind the others, or has begun anew from a snapshot.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::sim::node::Waiter;
+use crate::sim::world::plan::Plan;
+use crate::sim::world::random::Random;
+use crate::sim::world::trace::trace;
+use crate::sim::world::{Event, World};
+use crate::sim::{Failure, Time};
+use raftkv::client::CallError;
+use raftkv::kv::{Change, Position, Reply, Revision, Values, Watch};
+use raftkv::machine::{Events, StateMachine};
+use raftkv::wire::client::{Answer, Ask};
+
+/// How long a question waits for an answer.
+const LEAST_TIMEOUT: Time = 100_000;
+const MOST_TIMEOUT: Time = 800_000;
+/// The mean time between an answer and the next question.
+const PAUSE: Time = 50_000;
+
+/// A client that watches.
+pub(crate) struct Watcher {
+    /// Its next question.
+    watch: Watch,
+    /// The node that it asked last.
+    node: usize,
+    /// The question that it waits for.
+    asked: Option<u64>,
+    /// What it was told: a new part begins where changes were forgotten that it asked for.
+    pub told: Vec<Told>,
+}
+
+/// What a watcher was told, without a gap.
+pub(crate) struct Told {
+    /// Its first question.
+    pub watch: Watch,
+    pub changes: Vec<Change>,
+    /// Up to where it was told all.
+    pub next: Position,
+}
+
+impl Watcher {
+    /// Watches everything or a few keys, from the beginning on.
+    pub fn drawn(random: &mut Random) -> Self {
+        let watch = match random.below(4) {
+            0 => Watch::key("t0", 1),
+            1 => Watch::prefix("x", 1),
+            _ => Watch::prefix("", 1),
+        };
+        Self {
+            watch: Watch {
+                values: *random.pick(&[Values::None, Values::New, Values::NewAndPrevious]),
+                limit_bytes: *random.pick(&[0, 0, 1, 500]),
+                ..watch
+            },
+            node: 0,
+            asked: None,
+            told: Vec::new(),
+        }
+    }
+
+    /// It is told all from this revision on.
+    fn begin(&mut self, first: Revision) {
+        self.watch.from = Position::before(first);
+        self.told.push(Told {
+            watch: self.watch.clone(),
+            changes: Vec::new(),
+            next: self.watch.from,
+        });
+    }
+}
+
+impl Told {
+    pub fn is_about(&self, key: &Bytes) -> bool {
+        is_about(&self.watch, key)
+    }
+}
+
+fn is_about(watch: &Watch, key: &[u8]) -> bool {
+    *watch.start <= *key && watch.end.as_ref().is_none_or(|end| *key < **end)
+}
+
+impl World {
+    pub(crate) fn draw_watchers(plan: &Plan, random: &mut Random) -> Vec<Watcher> {
+        let watchers = 0..plan.watchers;
+        watchers.map(|_| Watcher::drawn(random)).collect()
+    }
+
+    pub(crate) fn start_watchers(&mut self) {
+        for w in 0..self.watchers.len() {
+            let first = self.random.below(MOST_TIMEOUT);
+            self.queue.add(first, Event::Watcher(w, None));
+        }
+    }
+
+    /// A watcher asks again, if it still waits for the answer to that question.
+    pub(crate) fn watch(&mut self, w: usize, asked: Option<u64>) {
+        if self.watchers[w].asked != asked {
+            return;
+        }
+        if self.random.chance(0.5) {
+            let all: Vec<usize> = match self.faults_go_on {
+                true => (0..self.nodes.len()).collect(),
+                false => self.at_work.clone(),
+            };
+            self.watchers[w].node = *self.random.pick(&all);
+        }
+        self.last_id += 1;
+        let attempt = self.last_id;
+        let watcher = &mut self.watchers[w];
+        if !self.faults_go_on {
+            // Hundreds of changes, each in an answer of its own, take longer than there is time.
+            watcher.watch.limit_bytes = 0;
+        }
+        watcher.asked = Some(attempt);
+        let (node, question) = (watcher.node, watcher.watch.to_bytes());
+        let timeout = self.random.between(LEAST_TIMEOUT, MOST_TIMEOUT);
+        let client = w % self.clients.len();
+        let from = Waiter { client, attempt };
+        let patience = Duration::from_micros(timeout);
+        self.request(from, node, 0, patience, Ask::Watch(question));
+        let late = Event::Watcher(w, Some(attempt));
+        self.queue.add(self.now + timeout, late);
+    }
+
+    /// An answer arrives. If a watcher waits for it, returns which.
+    pub(crate) fn watcher_of(&self, attempt: u64) -> Option<usize> {
+        let waits = |watcher: &Watcher| watcher.asked == Some(attempt);
+        self.watchers.iter().position(waits)
+    }
+
+    pub(crate) fn told(
+        &mut self,
+        w: usize,
+        result: Result<Answer, CallError>,
+    ) -> Result<(), Failure> {
+        let committed = self.checks.last().index;
+        let watcher = &mut self.watchers[w];
+        watcher.asked = None;
+        let reply = match result {
+            Ok(Answer::Reply(bytes)) => Reply::decode(&bytes).ok(),
+            _ => None,
+        };
+        trace!(
+            self,
+            "watcher {w} hears of node {}: {reply:?}",
+            self.watchers[w].node + 1
+        );
+        let watcher = &mut self.watchers[w];
+        match reply {
+            Some(Reply::Changes(told)) => {
+                let last = told.changes.last().map_or(0, |change| change.revision);
+                if last > committed {
+                    let sentence =
+                        format!("a change of revision {last} was told after {committed}");
+                    return Err(Failure::new("a watch tells what is committed", sentence));
+                }
+                if watcher.told.is_empty() {
+                    watcher.begin(watcher.watch.from.revision);
+                }
+                watcher.watch.from = told.next;
+                let part = watcher.told.last_mut().expect("it has begun");
+                part.changes.extend(told.changes);
+                part.next = told.next;
+                self.stats.watched += 1;
+            }
+            Some(Reply::Forgotten(first)) => watcher.begin(first),
+            _ => {}
+        }
+        let pause = 1 + self.random.exponential(PAUSE);
+        self.queue.add(self.now + pause, Event::Watcher(w, None));
+        Ok(())
+    }
+
+    /// Whether all that watch were told all that there is.
+    pub(crate) fn all_are_told(&self) -> bool {
+        let latest = self.checks.latest();
+        let events = latest.events();
+        let is_told = |watcher: &Watcher| {
+            let mut is_news = false;
+            let known = watcher.watch.from.revision - 1;
+            let mut tell = |key: &[u8]| is_news |= is_about(&watcher.watch, key);
+            let reaches_back = Events::<Reply>::since(&events, known, &mut tell);
+            reaches_back && !is_news
+        };
+        latest.level() == 1 || self.watchers.iter().all(is_told)
+    }
+}
