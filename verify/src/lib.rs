@@ -1,4 +1,4 @@
-//! What tests raftkv as a whole. Nothing of it ships.
+//! Whole-system tests of raftkv. This crate is not shipped.
 //!
 //! | module | what |
 //! | --- | --- |

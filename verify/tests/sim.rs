@@ -116,7 +116,7 @@ fn thousands_of_clusters_keep_every_promise_under_every_fault() {
     assert!(per_hundred(|report| report.stats.rotted) > 100);
     assert!(per_hundred(|report| report.stats.failed_reads) > 100);
     assert!(per_hundred(|report| report.stats.wiped) > 10);
-    assert!(sum(|report| report.stats.begun_anew) > 0);
+    assert!(sum(|report| report.stats.self_repairs) > 0);
     assert!(per_hundred(|report| report.stats.admitted) > 100);
     assert!(sum(|report| report.stats.refused) > 0);
     assert!(per_hundred(|report| report.stats.changes) > 100);

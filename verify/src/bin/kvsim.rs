@@ -1,4 +1,4 @@
-//! Runs seeds of the simulator and says what became of them. See `docs/simulator.md`.
+//! Runs simulator seeds and reports the results. See `docs/simulator.md`.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -21,8 +21,8 @@ Usage: kvsim [--members | --forks] [--seeds N] [--start SEED] [--threads T]
        kvsim --distances [--seeds N]      how long writes and elections take between continents
 
 With --members the members change all the time in each run, else in some. With --moments one member
-is replaced, added or removed, and each node goes down in turn at each moment of that. With --forks an
-operator restores and recovers the cluster, with mistakes, and users change.";
+is replaced, added or removed, and each node goes down in turn at each moment of that. With --forks
+an operator restores and recovers the cluster, with mistakes, and users change.";
 
 /// After so many failures the rest of the seeds is left out.
 const MOST_FAILURES: usize = 10;
@@ -233,9 +233,9 @@ struct Total {
     installs: u64,
     cuts: u64,
     wiped: u64,
-    begun_anew: u64,
+    self_repairs: u64,
     refused: u64,
-    wishes: u64,
+    change_requests: u64,
     changes: u64,
     led_after_us: u64,
     occurred: BTreeMap<&'static str, u64>,
@@ -261,9 +261,9 @@ impl Total {
         self.installs += stats.installs;
         self.cuts += stats.cuts;
         self.wiped += stats.wiped;
-        self.begun_anew += stats.begun_anew;
+        self.self_repairs += stats.self_repairs;
         self.refused += stats.refused;
-        self.wishes += stats.wishes;
+        self.change_requests += stats.change_requests;
         self.changes += stats.changes;
         self.led_after_us = self.led_after_us.max(stats.led_after_us);
     }
@@ -353,10 +353,10 @@ fn details(total: &Total) -> String {
         total.installs,
         total.cuts,
         total.wiped,
-        total.begun_anew,
+        total.self_repairs,
         total.refused,
         total.changes,
-        total.wishes,
+        total.change_requests,
         total.led_after_us / 1000
     )
 }

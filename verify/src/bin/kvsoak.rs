@@ -1,4 +1,4 @@
-//! Runs real processes under real faults and says what became of them. See `docs/soak.md`.
+//! Runs the soak test and reports the results. See `docs/soak.md`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

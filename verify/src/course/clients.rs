@@ -1,4 +1,4 @@
-//! Clients of the key/value service: what a scenario has them do.
+//! The key/value client operations available to a scenario.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub trait Service: Arena {
     /// A client begins an operation.
     fn begin(&mut self, client: usize, action: Action) -> Call;
 
-    /// A client's patience is over: what it has under way ends without a reply, at its deadline at
+    /// A client's patience is over: what it has in flight ends without a reply, at its deadline at
     /// the latest.
     fn give_up(&mut self, client: usize);
 

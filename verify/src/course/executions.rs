@@ -1,4 +1,4 @@
-//! A store that says what it executes, so that a scenario can compare its replicas all the time.
+//! A store that records the commands it applies, so that replicas can be compared continuously.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ use raftkv::users::Users;
 /// What the replicas of a cluster have executed. Clones share it.
 ///
 /// The first replica that executes a command at an index writes it down. Every other replica, and
-/// every replica that starts anew, must execute the same command there and leave none out.
+/// every replica that restarts, must execute the same command there and leave none out.
 #[derive(Clone, Default)]
 pub struct Executions {
     shared: Arc<Mutex<SharedExecutions>>,
@@ -28,8 +28,8 @@ struct SharedExecutions {
 
 impl Executions {
     /// An empty replica that writes down here what it executes. Where clients put with a version,
-    /// the store needs its newest level; to put that in force takes an entry, which the course's
-    /// limits on requests do not know.
+    /// the store needs its newest cluster version; to put that in force takes an entry, which the
+    /// course's limits on requests do not know.
     pub fn machine(&self, has_versions: bool) -> Watched {
         // The course limits the size of the state, and nobody watches what changes.
         let limits = Limits {

@@ -45,8 +45,8 @@ fn start_all(arena: &mut impl Arena) {
 /// Leaders crash soon after they have taken a command, again and again.
 ///
 /// In virtual time this does not reliably notice a leader that counts replicas of entries of
-/// earlier terms: that wrong variant passes forty seeds. The simulator draws runs of this kind with
-/// limits so small that an entry of an earlier term travels alone, and notices within ten.
+/// earlier terms: that mutant passes forty seeds. The simulator draws runs of this kind with limits
+/// so small that an entry of an earlier term travels alone, and notices within ten.
 pub fn figure_8(arena: &mut impl Arena) {
     arena.agree(1);
     let mut commands = Vec::new();
@@ -196,7 +196,7 @@ struct Client {
     due: Time,
     stops: bool,
     /// The number of its command, what became of it, and how often it was looked for.
-    under_way: Option<(u64, Submitted, usize)>,
+    in_flight: Option<(u64, Submitted, usize)>,
     noted: Vec<u64>,
 }
 
@@ -209,7 +209,7 @@ impl Client {
             id,
             due: arena.now(),
             stops: false,
-            under_way: None,
+            in_flight: None,
             noted: Vec::new(),
         }
     }
@@ -222,7 +222,7 @@ impl Client {
         let number = arena.next_fresh();
         match submit_to_all(arena) {
             Some((_, submitted)) => {
-                self.under_way = Some((number, submitted, 0));
+                self.in_flight = Some((number, submitted, 0));
                 self.due = arena.after(MS * LOOKS[0]);
             }
             None => self.due = arena.after(MS * (79 + 17 * self.id)),
@@ -236,14 +236,14 @@ impl<A: Arena> Actor<A> for Client {
     }
 
     fn act(&mut self, arena: &mut A) {
-        let Some((number, submitted, looks)) = self.under_way.take() else {
+        let Some((number, submitted, looks)) = self.in_flight.take() else {
             return self.begin(arena);
         };
         if arena.executed_entry(submitted.entry) > 0 {
             self.noted.push(number);
             self.begin(arena);
         } else if let Some(wait) = LOOKS.get(looks + 1) {
-            self.under_way = Some((number, submitted, looks + 1));
+            self.in_flight = Some((number, submitted, looks + 1));
             self.due = arena.after(MS * *wait);
         } else {
             self.begin(arena);

@@ -141,7 +141,7 @@ impl Generic {
         }
         let ended = service.run_until(ENDING, |service| {
             workers.iter_mut().for_each(|worker| worker.go_on(service));
-            workers.iter().all(|worker| worker.under_way.is_none())
+            workers.iter().all(|worker| worker.in_flight.is_none())
         });
         assert!(ended, "operations do not end though all is well");
         self.check(service, workers);
@@ -196,9 +196,9 @@ fn work(service: &mut impl Service, time: Duration, workers: &mut [Worker]) {
 /// A client at work.
 struct Worker {
     client: usize,
-    /// What to do after what is under way; if not, nothing.
+    /// What to do after what is in flight; if not, nothing.
     load: Option<Load>,
-    under_way: Option<(Call, Purpose)>,
+    in_flight: Option<(Call, Purpose)>,
     /// A key that was read, and its version.
     seen: Option<(String, u64)>,
     /// Its gets and puts with a version.
@@ -211,7 +211,7 @@ struct Worker {
     puts: u64,
 }
 
-/// What a client has under way.
+/// What a client has in flight.
 enum Purpose {
     /// The reply says nothing that the client could know.
     Blind,
@@ -228,7 +228,7 @@ impl Worker {
         Self {
             client,
             load: None,
-            under_way: None,
+            in_flight: None,
             seen: None,
             versioned: Vec::new(),
             appended: String::new(),
@@ -239,7 +239,7 @@ impl Worker {
 
     /// Does the next thing once the one before is done.
     fn go_on(&mut self, service: &mut impl Service) {
-        if let Some((call, purpose)) = &self.under_way {
+        if let Some((call, purpose)) = &self.in_flight {
             let Some(reply) = service.reply(*call) else {
                 return;
             };
@@ -259,7 +259,7 @@ impl Worker {
                     self.versioned.push(*call);
                 }
             }
-            (self.under_way, self.done) = (None, self.done + 1);
+            (self.in_flight, self.done) = (None, self.done + 1);
         }
         if let Some(load) = self.load {
             let (action, purpose) = match load {
@@ -267,7 +267,7 @@ impl Worker {
                 Load::AnyKey => self.any_key(service),
                 Load::Versioned(keys) => self.put_after_get(service, keys),
             };
-            self.under_way = Some((service.begin(self.client, action), purpose));
+            self.in_flight = Some((service.begin(self.client, action), purpose));
         }
     }
 

@@ -1,4 +1,4 @@
-//! The course's tests of a key/value service, but for those of snapshots.
+//! The course's key/value tests without snapshots.
 
 use std::time::Duration;
 

@@ -51,7 +51,7 @@ fn run(service: &mut impl Service) {
         clients
             .iter_mut()
             .for_each(|client| client.go_on(service, false));
-        clients.iter().all(|client| client.under_way.is_none())
+        clients.iter().all(|client| client.in_flight.is_none())
     });
     assert!(ended, "a client does not come to its end");
     let taken: u64 = clients.iter().map(|client| client.taken).sum();
@@ -85,7 +85,7 @@ struct Client {
     name: String,
     client: usize,
     step: Step,
-    under_way: Option<Call>,
+    in_flight: Option<Call>,
     /// The version of the lock since this client has it.
     lock: u64,
     calls: Vec<Call>,
@@ -99,17 +99,17 @@ impl Client {
             name: format!("client {client}"),
             client,
             step: Step::Look,
-            under_way: None,
+            in_flight: None,
             lock: 0,
             calls: Vec::new(),
             taken: 0,
         }
     }
 
-    /// Does the next step once the one before is done. A client that is not to begin anew still
+    /// Does the next step once the one before is done. A client that is not to start over still
     /// releases the lock.
-    fn go_on(&mut self, service: &mut impl Service, anew: bool) {
-        if let Some(call) = self.under_way {
+    fn go_on(&mut self, service: &mut impl Service, start_over: bool) {
+        if let Some(call) = self.in_flight {
             let Some(reply) = service.reply(call) else {
                 return;
             };
@@ -118,11 +118,11 @@ impl Client {
                 _ => self.has_put(&versions::put_reply(reply)),
             };
             self.calls.push(call);
-            self.under_way = None;
+            self.in_flight = None;
         }
-        if anew || !matches!(self.step, Step::Look | Step::Take(_)) {
+        if start_over || !matches!(self.step, Step::Look | Step::Take(_)) {
             let action = self.action();
-            self.under_way = Some(service.begin(self.client, action));
+            self.in_flight = Some(service.begin(self.client, action));
         }
     }
 

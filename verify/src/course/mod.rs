@@ -1,5 +1,5 @@
-//! The tests of the distributed-systems course (MIT 6.5840): each is one text, which drives a
-//! cluster in virtual time and one on threads alike.
+//! The tests of the distributed-systems course (MIT 6.5840). Each is written once and runs both in
+//! virtual time and on threads.
 //!
 //! A scenario is a function of an [`Arena`]: a cluster whose servers it cuts off, crashes and
 //! starts, and to whose leader it submits commands. A scenario of the key/value service is a

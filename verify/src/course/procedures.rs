@@ -266,7 +266,7 @@ pub trait Procedures: Arena {
     }
 
     /// Asserts that these servers come to hold a log of at most so many bytes, which the course
-    /// says of the saved Raft state. A snapshot that is under way may end first.
+    /// says of the saved Raft state. A snapshot in progress may end first.
     ///
     /// # Panics
     /// If they do not.
@@ -276,8 +276,7 @@ pub trait Procedures: Arena {
         assert!(are_small, "a log has more than {most} bytes");
     }
 
-    /// Asserts that every server has a snapshot, or that none has. One that is under way may end
-    /// first.
+    /// Asserts that every server has a snapshot, or that none has. One in progress may end first.
     ///
     /// # Panics
     /// If not.

@@ -1,4 +1,4 @@
-//! What a scenario does to any [`Arena`] with the arena's own operations: commands and servers.
+//! Helpers that submit commands and control servers in any [`Arena`].
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::sim::lab::{Ended, Submitted};
 use raftkv::kv::{Command, Op, Reply};
 use raftkv::raft::Term;
 
-/// How far the numbers of commands under way may be apart; less than a session allows.
+/// How far the numbers of commands in flight may be apart; less than a session allows.
 const WINDOW: u64 = 1000;
 
 /// The key that all commands of [`Scripted::fresh`] append to.

@@ -23,9 +23,9 @@ const INCREMENT: &str = "+";
 /// What changes the counter in a way that cannot be mistaken for an increment.
 const DECREMENT: &str = "----------------";
 
-/// How a command ends that was under way when its leader lost the lead.
+/// How a command ends that was in flight when its leader lost the lead.
 const LOST: Ended = Ended::Unknown(Doubt::LeadershipLost);
-/// How a command ends that was under way when its server stopped.
+/// How a command ends that was in flight when its server stopped.
 const STOPPED: Ended = Ended::Unknown(Doubt::ShuttingDown);
 
 /// So many commands that change the counter.
@@ -197,9 +197,9 @@ fn count_through_a_restart(arena: &mut impl Arena) {
     check_value(arena, 3, 101);
 }
 
-/// Stops all servers with a hundred commands under way, and returns how many of these are known
-/// to have been executed. `cut_off`: the leader reaches nobody from before the first command on, so
-/// that all hundred are under way when it stops. Else the end comes at any of the course's 20 ms,
+/// Stops all servers with a hundred commands in flight, and returns how many of these are known to
+/// have been executed. `cut_off`: the leader reaches nobody from before the first command on, so
+/// that all hundred are in flight when it stops. Else the end comes at any of the course's 20 ms,
 /// before which all may be executed.
 fn shut_down(arena: &mut impl Arena, cut_off: bool) -> u64 {
     let leader = arena.check_one_leader();
@@ -238,7 +238,7 @@ pub fn snapshot(arena: &mut impl Arena) {
     arena.check_snapshots(true);
 }
 
-/// Every command that is under way when the servers stop ends.
+/// Every command that is in flight when the servers stop ends.
 pub fn shutdown(arena: &mut impl Arena) {
     increment(arena);
     for cut_off in [false, true] {
@@ -247,7 +247,7 @@ pub fn shutdown(arena: &mut impl Arena) {
     }
 }
 
-/// Commands that were under way when the servers stopped are not confused with later ones.
+/// Commands that were in flight when the servers stopped are not confused with later ones.
 pub fn restart_submit(arena: &mut impl Arena) {
     count_through_a_restart(arena);
     let executed = shut_down(arena, false);

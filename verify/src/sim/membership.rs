@@ -1,11 +1,9 @@
-//! Members that change: an operator who asks for changes of every kind, sensible or not, and nodes
-//! that ask for a place themselves, because they are new or have lost their folder.
+//! Membership changes: an operator's requests, valid or not, and join requests from nodes that are
+//! new or have lost their data directory.
 //!
-//! Whoever wants a change asks a node, and the product does the rest: if the node leads, it looks
-//! who answers at the address that the change names, and then gives the change to its core
-//! ([`Hub::change`](raftkv::node::steps::Shared::change)). Here the look at an address is a packet to
-//! the node there and one back. When a node asks for a place is decided by the product's thread
-//! `join`, which waits and asks in turn; [`Joining`] is the same, step by step.
+//! The leader probes the address in the request, then passes the change to its core
+//! ([`Shared::change`](raftkv::node::steps::Shared::change)). Here a probe is one packet each way.
+//! [`Joining`] reproduces the production `join` thread step by step.
 
 use super::Time;
 use super::network::Kind;
@@ -28,7 +26,7 @@ const PATIENCE: Time = 2_000_000;
 
 /// What somebody wants of the members.
 #[derive(Clone, Debug)]
-pub(super) enum Wish {
+pub(super) enum MemberRequest {
     Change(ChangeRequest, bool),
     Join(JoinRequest),
 }
@@ -37,12 +35,12 @@ pub(super) enum Wish {
 #[derive(Clone, Debug)]
 pub(super) enum Talk {
     /// Somebody wants a change.
-    Want(Wish),
+    Want(MemberRequest),
     /// A leader asks who is there: which node, and under which number.
     Probe(usize, u64),
     /// The answer.
     Probed(u64, Box<PeerWelcome>),
-    /// A node with a damaged folder asks how the members are: which node, in which round.
+    /// A node with a damaged directory asks how the members are: which node, in which round.
     HowAreYou(usize, u64),
     /// The answer; none if nobody listens.
     Report(u64, Option<Box<MembersReport>>),
@@ -53,7 +51,7 @@ pub(super) struct Probing {
     /// The leader, in this life.
     by: (usize, u64),
     until: Time,
-    wish: Wish,
+    intent: MemberRequest,
     then: ProbeCallback,
 }
 
@@ -63,13 +61,13 @@ pub(super) enum Joining {
     Not,
     /// Only once it hears that the cluster exists without it.
     Waits,
-    /// It asks for its former place, which the others have given to another folder.
+    /// It asks for its former place, which the others have given to another directory.
     Back,
     As(MemberRole),
 }
 
-impl Wish {
-    /// The change that the product will give to the core, if this folder answers at the address.
+impl MemberRequest {
+    /// The change that the product will give to the core, if this directory answers at the address.
     fn change(&self, found: FolderId, now: &Configuration) -> Option<Change> {
         let known = |id| now.contact(id).map(|member| member.address.clone());
         let add = |id, role, address: &String| {
@@ -86,19 +84,21 @@ impl Wish {
             address,
         };
         Some(match self {
-            Wish::Change(ChangeRequest::Add { id, address, role }, _) => add(*id, *role, address),
-            Wish::Change(ChangeRequest::Promote(id), _) => Change::Promote(*id),
-            Wish::Change(ChangeRequest::Demote(id), _) => Change::Demote(*id),
-            Wish::Change(ChangeRequest::Remove(id), _) => Change::Remove(*id),
-            Wish::Change(ChangeRequest::Replace { id, address }, _) => {
+            MemberRequest::Change(ChangeRequest::Add { id, address, role }, _) => {
+                add(*id, *role, address)
+            }
+            MemberRequest::Change(ChangeRequest::Promote(id), _) => Change::Promote(*id),
+            MemberRequest::Change(ChangeRequest::Demote(id), _) => Change::Demote(*id),
+            MemberRequest::Change(ChangeRequest::Remove(id), _) => Change::Remove(*id),
+            MemberRequest::Change(ChangeRequest::Replace { id, address }, _) => {
                 replace(*id, address.clone().or_else(|| known(*id))?)
             }
-            Wish::Change(ChangeRequest::Move { id, address }, _) => Change::Move {
+            MemberRequest::Change(ChangeRequest::Move { id, address }, _) => Change::Move {
                 id: *id,
                 folder: found,
                 address: address.clone(),
             },
-            Wish::Join(join) => match known(join.id) {
+            MemberRequest::Join(join) => match known(join.id) {
                 Some(_) => replace(join.id, join.address.clone()),
                 None if join.only_back => return None,
                 None => add(join.id, join.role, &join.address),
@@ -109,13 +109,13 @@ impl Wish {
     /// The node that has to answer before the change is made.
     fn place(&self) -> Option<usize> {
         match self {
-            Wish::Change(ChangeRequest::Promote(_), _)
-            | Wish::Change(ChangeRequest::Demote(_), _)
-            | Wish::Change(ChangeRequest::Remove(_), _) => None,
-            Wish::Change(ChangeRequest::Add { id, .. }, _)
-            | Wish::Change(ChangeRequest::Replace { id, .. }, _)
-            | Wish::Change(ChangeRequest::Move { id, .. }, _) => Some(*id as usize - 1),
-            Wish::Join(join) => Some(join.id as usize - 1),
+            MemberRequest::Change(ChangeRequest::Promote(_), _)
+            | MemberRequest::Change(ChangeRequest::Demote(_), _)
+            | MemberRequest::Change(ChangeRequest::Remove(_), _) => None,
+            MemberRequest::Change(ChangeRequest::Add { id, .. }, _)
+            | MemberRequest::Change(ChangeRequest::Replace { id, .. }, _)
+            | MemberRequest::Change(ChangeRequest::Move { id, .. }, _) => Some(*id as usize - 1),
+            MemberRequest::Join(join) => Some(join.id as usize - 1),
         }
     }
 }
@@ -130,18 +130,18 @@ pub(super) fn place_of(address: &str) -> Option<usize> {
 impl World {
     /// The operator asks for a change.
     pub(super) fn operate(&mut self) {
-        let request = self.draw_wish();
-        let wish = Wish::Change(request, self.random.chance(FORCE));
+        let request = self.draw_request();
+        let intent = MemberRequest::Change(request, self.random.chance(FORCE));
         let anybody = self.random.below(self.nodes.len() as u64) as usize;
         let server = self.a_leader().filter(|_| self.random.chance(0.9));
         let server = server.unwrap_or(anybody);
-        trace!(self, "node {} is asked for {wish:?}", server + 1);
-        self.stats.wishes += 1;
+        trace!(self, "node {} is asked for {intent:?}", server + 1);
+        self.stats.change_requests += 1;
         let operator = self.nodes.len();
-        self.say(operator, server, Talk::Want(wish.clone()));
+        self.say(operator, server, Talk::Want(intent.clone()));
         if self.random.chance(AGAIN) {
             let at = self.now + self.random.exponential(300_000);
-            let again = Packet::Members(Talk::Want(wish));
+            let again = Packet::Members(Talk::Want(intent));
             self.queue.add(at, Event::Packet(server, again));
         }
     }
@@ -155,7 +155,7 @@ impl World {
     }
 
     /// Mostly what makes sense for the node as it stands, often for the one that leads.
-    fn draw_wish(&mut self) -> ChangeRequest {
+    fn draw_request(&mut self) -> ChangeRequest {
         let leader = self.a_leader();
         let n = match leader {
             Some(leader) if self.random.chance(0.2) => leader,
@@ -169,7 +169,7 @@ impl World {
                     .contact(id)
                     .map(|m| m.role)
             };
-            self.nodes[leader].running.as_ref()?.hub.with_raft(role)
+            self.nodes[leader].running.as_ref()?.shared.with_raft(role)
         });
         let kind = match role {
             _ if self.random.chance(0.2) => self.random.below(7),
@@ -201,18 +201,18 @@ impl World {
         let is_founder = n < self.plan.nodes;
         let rejoins = self.plan.rejoins;
         let running = self.running(n);
-        let Some(greeter) = &running.greeter else {
+        let Some(handshakes) = &running.handshakes else {
             return;
         };
-        if greeter.begins_anew && rejoins {
+        if handshakes.is_rejoining && rejoins {
             running.joining = Joining::Back;
             return;
         }
         let logged = &running.configuration;
         let its = logged.configuration.contact(n as NodeId + 1);
-        let me = running.hub.with_raft(Raft::member);
+        let me = running.shared.with_raft(Raft::member);
         let has_other = its.is_some_and(|member| !logged.configuration.seats(member, me));
-        let may_be_outside = has_other && !greeter.is_admitted() && !greeter.was_seated;
+        let may_be_outside = has_other && !handshakes.is_admitted() && !handshakes.was_seated;
         if logged.index > 0 && !may_be_outside {
             return;
         }
@@ -223,12 +223,15 @@ impl World {
         };
     }
 
-    /// A node that stands in no committed configuration with its folder asks for a place, now and
-    /// then.
+    /// A node that stands in no committed configuration with its directory asks for a place, now
+    /// and then.
     pub(super) fn ask_for_a_place(&mut self, n: usize) {
         let running = self.running(n);
-        let can_only_join = running.greeter.as_ref().is_some_and(|g| g.can_only_join());
-        let (is_member, folder) = running.hub.with_raft(|raft| {
+        let can_only_join = running
+            .handshakes
+            .as_ref()
+            .is_some_and(|g| g.can_only_join());
+        let (is_member, folder) = running.shared.with_raft(|raft| {
             let (committed, me) = (raft.committed_configuration(), raft.member());
             let configuration = &committed.configuration;
             let its = |member: &Member| configuration.seats(member, me);
@@ -257,18 +260,18 @@ impl World {
                 role,
                 only_back,
             };
-            self.say(n, to, Talk::Want(Wish::Join(request)));
+            self.say(n, to, Talk::Want(MemberRequest::Join(request)));
         }
     }
 
     /// Something about members has arrived at a node that runs.
     pub(super) fn hear_of_members(&mut self, n: usize, talk: Talk) {
         match talk {
-            Talk::Want(wish) => self.want(n, wish),
+            Talk::Want(intent) => self.want(n, intent),
             Talk::Probe(from, number) => {
-                let hub = self.running(n).hub.clone();
+                let shared = self.running(n).shared.clone();
                 let standing = Standing::Member;
-                let welcome = Box::new(hub.introduction(standing));
+                let welcome = Box::new(shared.introduction(standing));
                 let counts = self.nodes[n].admitted || welcome.lineage != 0;
                 if !counts && !welcome.is_blank {
                     // It is refused, and the leader says what to do: a new leader may have sent its
@@ -279,7 +282,7 @@ impl World {
                 self.say(n, from, Talk::Probed(number, welcome));
             }
             Talk::HowAreYou(from, round) => {
-                let report = Box::new(self.running(n).hub.members_report());
+                let report = Box::new(self.running(n).shared.members_report());
                 self.say(n, from, Talk::Report(round, Some(report)));
             }
             // It runs by now.
@@ -290,7 +293,7 @@ impl World {
                     return;
                 };
                 let found = welcome.folder;
-                if probing.by == (n, life) && self.may_change(n, &probing.wish, found) {
+                if probing.by == (n, life) && self.may_change(n, &probing.intent, found) {
                     (probing.then)(Ok(*welcome));
                 }
             }
@@ -298,21 +301,21 @@ impl World {
     }
 
     /// A node is asked for a change.
-    fn want(&mut self, n: usize, wish: Wish) {
+    fn want(&mut self, n: usize, intent: MemberRequest) {
         // The operator stops when the faults end.
-        let is_operator = matches!(wish, Wish::Change(..));
+        let is_operator = matches!(intent, MemberRequest::Change(..));
         if is_operator && self.healed_at <= self.now
-            || self.leads(n) && !self.may_change(n, &wish, 0)
+            || self.leads(n) && !self.may_change(n, &intent, 0)
         {
             return;
         }
         let running = self.running(n);
-        let (hub, outside) = (running.hub.clone(), running.outside.clone());
+        let (shared, outside) = (running.shared.clone(), running.outside.clone());
         let tell = Box::new(move |answer| outside.tell(answer));
-        let place = wish.place();
-        match wish.clone() {
-            Wish::Change(request, force) => hub.change(request, force, tell),
-            Wish::Join(request) => hub.join(request, tell),
+        let place = intent.place();
+        match intent.clone() {
+            MemberRequest::Change(request, force) => shared.change(request, force, tell),
+            MemberRequest::Join(request) => shared.join(request, tell),
         }
         let (now, by) = (self.now, (n, self.nodes[n].life));
         self.probings.retain(|_, probing| probing.until > now);
@@ -322,7 +325,7 @@ impl World {
             let probing = Probing {
                 by,
                 until: now + PATIENCE,
-                wish: wish.clone(),
+                intent: intent.clone(),
                 then,
             };
             self.probings.insert(number, probing);
@@ -333,11 +336,11 @@ impl World {
         }
     }
 
-    /// Whether a leader may make a change, if this folder answers at the address that it names. Not
-    /// one after which the folders of too many voters would be lost: the leader may not have
-    /// noticed yet, and such a change cannot be finished.
-    fn may_change(&mut self, n: usize, wish: &Wish, found: FolderId) -> bool {
-        let (now, index) = self.running(n).hub.with_raft(|raft| {
+    /// Whether a leader may make a change, if this directory answers at the address that it names.
+    /// Not one after which the directories of too many voters would be lost: the leader may not
+    /// have noticed yet, and such a change cannot be finished.
+    fn may_change(&mut self, n: usize, intent: &MemberRequest, found: FolderId) -> bool {
+        let (now, index) = self.running(n).shared.with_raft(|raft| {
             let newest = raft.configuration();
             (newest.configuration.left(), newest.index)
         });
@@ -347,17 +350,17 @@ impl World {
             }
             self.settles = Some((n, self.nodes[n].life));
         }
-        let change = wish.change(found, &now);
+        let change = intent.change(found, &now);
         let next = change.and_then(|change| change.applied_to(&now).ok());
         let waits = next.is_some_and(|next| !self.survives(&next, None));
         if waits && found != 0 {
-            trace!(self, "{wish:?} waits: too many folders are lost");
+            trace!(self, "{intent:?} waits: too many folders are lost");
         }
-        !waits || found == 0 && wish.place().is_some()
+        !waits || found == 0 && intent.place().is_some()
     }
 
     pub(super) fn leads(&self, n: usize) -> bool {
         let running = self.nodes[n].running.as_ref();
-        running.is_some_and(|running| running.hub.with_raft(Raft::role) == RoleName::Leader)
+        running.is_some_and(|running| running.shared.with_raft(Raft::role) == RoleName::Leader)
     }
 }

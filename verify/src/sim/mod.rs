@@ -1,15 +1,13 @@
-//! A whole cluster in one thread, on virtual time, from one seed.
+//! Deterministic simulation of a whole cluster: one thread, virtual time, one seed.
 //!
-//! The simulator drives the code that production runs: whole nodes, put together and carried on by
-//! the same functions as in production ([`steps`](raftkv::node::steps)); the store; the encoding of
-//! messages; and the parts of a client that decide ([`Call`](raftkv::client::Call),
-//! [`Session`](raftkv::client::Session), [`Routes`](raftkv::client::Routes)). It replaces threads,
-//! sockets, the clock and the disk: the simulator takes each step that a thread would take, at a
-//! virtual time that it draws. `client.rs` does what a Clerk does.
+//! The simulator runs production code: the node's tasks ([`steps`](raftkv::node::steps)), the
+//! store, the wire encoding and the client's [`Dispatcher`](raftkv::client::Dispatcher). It
+//! replaces threads, sockets, clocks and disks, and takes each step of a task at a random virtual
+//! time.
 //!
-//! A run has two phases (`phases.rs`): first faults, under which nothing may go wrong; then most
-//! faults end, and a quorum must make progress. The checks are in `check`. `docs/simulator.md` says
-//! how to run the simulator, how to read its output, and what it does not prove.
+//! `world` is the event loop. It drives `node`, `network`, `client` and `membership`, injects
+//! `faults` and runs `check`. `forks`, `moments` and `lab` are scripted scenarios. See
+//! `docs/simulator.md` for usage and limits.
 
 mod check;
 mod client;

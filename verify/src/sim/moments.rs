@@ -1,18 +1,14 @@
-//! One change of members in a cluster of whole nodes, again and again: each time one of the nodes
-//! loses its power at another moment of the change.
+//! Repeats one membership change with a power failure at every possible crash point.
 //!
-//! A first run counts what each node does from the request for the change to its end: operations
-//! that change its disk, and messages that it sends. Then the run is repeated for each of these.
-//! All is the same up to there; then the power of the node fails, before that operation, or before
-//! that message leaves. It starts again a while later, the operator repeats the request as `kvcli`
-//! does, and the change must come to its end. Clients write and read meanwhile, and all checks are
-//! on.
+//! A first run counts each node's disk writes and sent messages during the change. The run is then
+//! repeated with a power failure just before each of them. The node restarts, the operator retries
+//! as `kvcli` does, and the change must complete, under client load and with all checks on.
 //!
-//! Random runs crash nodes in the middle of changes, too, but nobody knows which moments they miss.
+//! Random runs also crash nodes during changes, but may miss some points.
 
 use std::fmt;
 
-use super::membership::{Talk, Wish};
+use super::membership::{MemberRequest, Talk};
 use super::network::Quality;
 use super::node::{Node, address};
 use super::world::World;
@@ -32,7 +28,7 @@ const AGAIN: Time = 300_000;
 /// A change of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Changed {
-    /// A node that has lost its folder gets its place again with an empty one.
+    /// A node that has lost its directory gets its place again with an empty one.
     Replaced,
     /// A new node becomes a voter.
     Added,
@@ -197,7 +193,7 @@ impl World {
             self.start(n)?;
         }
         (0..self.clients.len()).for_each(|c| self.think(c));
-        // The first change of any kind has the folders of the founders entered into the log.
+        // The first change of any kind has the directories of the founders entered into the log.
         let (id, address) = (1, "node1:7001".to_string());
         let request = ChangeRequest::Move { id, address };
         self.ask_until(&request, |world| {
@@ -260,11 +256,11 @@ impl World {
             }
             if self.now >= next {
                 next = self.now + AGAIN;
-                let wish = Talk::Want(Wish::Change(request.clone(), false));
+                let intent = Talk::Want(MemberRequest::Change(request.clone(), false));
                 let leader = self.a_leader();
                 leader
                     .into_iter()
-                    .for_each(|n| self.say(self.nodes.len(), n, wish.clone()));
+                    .for_each(|n| self.say(self.nodes.len(), n, intent.clone()));
             }
             self.next()?;
         }

@@ -209,7 +209,7 @@ fn failed(ask: &Ask, error: &Error) -> Outcome {
     }
 }
 
-/// A `kvcli` that gets commands one line at a time, and is started anew when it ends.
+/// A `kvcli` that gets commands one line at a time, and is restarted when it ends.
 pub struct CliCaller<'a> {
     program: PathBuf,
     servers: String,

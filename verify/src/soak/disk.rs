@@ -1,5 +1,4 @@
-//! A small disk for one node, where the system lets this program mount one: a file system in
-//! memory.
+//! A small in-memory file system for one node, where mounting is permitted.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -10,7 +9,7 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts one of so many megabytes at a folder that exists; `None` if that is not permitted.
+    /// Mounts one of so many megabytes at a directory that exists; `None` if that is not permitted.
     pub fn mount(folder: &Path, megabytes: u64) -> Option<Self> {
         let size = format!("size={megabytes}m");
         let mut command = Command::new("mount");

@@ -1,4 +1,4 @@
-//! Whether a history holds: linearizable, appends exactly once, and enough of it.
+//! Checks a history: linearizability, exactly-once appends, and enough completed operations.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The end of a run: all nodes hold the same, as they say themselves and as their folders show.
+//! The final convergence check: all nodes hold the same state, by their status and on disk.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use raftkv::raft::{Index, Payload};
 use raftkv::storage::{Identity, Options, ReadOnlyDisk, RealDisk, Storage, inspect};
 use raftkv::wire::client::Status;
 
-/// The index up to which all nodes have applied the log, if they are level.
+/// The index up to which all nodes have applied the log, if they have converged.
 pub fn of(statuses: &[Status], nodes: usize) -> Option<Index> {
     let reached: BTreeSet<_> = statuses
         .iter()
@@ -21,9 +21,9 @@ pub fn of(statuses: &[Status], nodes: usize) -> Option<Index> {
     (level && applied == commit && commit == last).then_some(applied)
 }
 
-/// The digest of the whole state, sessions included, after the entry at an index: from the folder
-/// of a node that has stopped. `None` if the folder ends before: a node executes what a majority
-/// holds, even if its own disk is late with it. The error is a sentence.
+/// The digest of the whole state, sessions included, after the entry at an index: from the
+/// directory of a node that has stopped. `None` if the directory ends before: a node executes what
+/// a majority holds, even if its own disk is late with it. The error is a sentence.
 pub fn digest(folder: &Path, index: Index) -> Result<Option<u64>, String> {
     let sentence = |error: &dyn ToString| format!("{}: {}", folder.display(), error.to_string());
     let inspection =

@@ -1,10 +1,10 @@
-//! Real processes under real faults: `kvnode` binaries behind proxies, clients with real sockets,
-//! and what the clients saw held against the checker of the simulator.
+//! The soak test: injects faults into `kvnode` processes behind proxies, and checks the clients'
+//! history with the simulator's checker.
 //!
 //! A run follows a plan that is drawn from its seed; what the threads of the system make of it is
-//! not repeatable. It ends with everything healed: then the work must go on, all nodes must become
-//! level, and their folders must hold the same state. What the clients saw is kept in a file that
-//! can be checked again at any time. `docs/soak.md` says how to run it and how to read its
+//! not repeatable. It ends with everything healed: then the work must go on, all nodes must
+//! converge, and their directories must hold the same state. What the clients saw is kept in a file
+//! that can be checked again at any time. `docs/soak.md` says how to run it and how to read its
 //! report.
 
 mod clients;
@@ -43,7 +43,7 @@ use transactions::{Note, Team};
 pub use unsynced_disk::UnsyncedDisk;
 use workload::Keys;
 
-/// The name of the file with what the clients saw, in the folder of a run.
+/// The name of the file with what the clients saw, in the directory of a run.
 const HISTORY: &str = "history.jsonl";
 /// The name of the file with the report.
 const REPORT: &str = "report.md";
@@ -79,7 +79,7 @@ pub struct Options {
 pub struct Ended {
     /// Whether everything held; else what did not, in a sentence.
     pub verdict: Result<(), String>,
-    /// The report, in Markdown; it is in the folder as well.
+    /// The report, in Markdown; it is in the directory as well.
     pub report: String,
 }
 
@@ -132,7 +132,7 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<Ended, String>
     run.end(held)
 }
 
-/// Judges the history in the folder of an earlier run; returns how many operations there are.
+/// Judges the history in the directory of an earlier run; returns how many operations there are.
 ///
 /// # Errors
 /// A sentence: what did not hold, or why it cannot be read.
@@ -249,8 +249,8 @@ impl Run<'_> {
         }
     }
 
-    /// The folders of all nodes hold the same state. A node whose disk was late when it was killed
-    /// lacks the end of the log; then all start once more, and level out.
+    /// The directories of all nodes hold the same state. A node whose disk was late when it was
+    /// killed lacks the end of the log; then all start once more, and converge.
     fn compare(&mut self) -> Result<(), String> {
         for _ in 0..LATE {
             if self.folders_hold_the_same()? {
@@ -266,8 +266,8 @@ impl Run<'_> {
         ))
     }
 
-    /// False if a folder ends before the entry at which all nodes were level. They are killed, for
-    /// a node that is told to stop hands over, and the new leader's log would go on.
+    /// False if a directory ends before the entry at which all nodes had converged. They are
+    /// killed, for a node that is told to stop hands over, and the new leader's log would go on.
     fn folders_hold_the_same(&mut self) -> Result<bool, String> {
         let ids = self.testbed.nodes.ids();
         let killed = self.testbed.nodes.kill(ids.iter().copied());

@@ -1,5 +1,5 @@
-//! What goes wrong in a run, one fault after the other, each with its end; and that the work goes
-//! on: under every fault that leaves a majority together, and after every one.
+//! Injects and heals one fault at a time. Checks progress after each fault, and during those that
+//! leave a majority connected.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -194,7 +194,7 @@ impl Nemesis<'_> {
         Ok(format!("node {id}, of leader {leader}"))
     }
 
-    /// The folder is gone, as with a disk that was not mounted; the node must be kept out. Then
+    /// The directory is gone, as with a disk that was not mounted; the node must be kept out. Then
     /// the operator mounts the disk.
     fn wipe(&mut self, id: NodeId, fault: &Fault) -> Verdict<String> {
         self.testbed.nodes.kill([id]).map_err(sentence)?;
@@ -204,7 +204,7 @@ impl Nemesis<'_> {
         self.testbed.nodes.launch([id]).map_err(sentence)?;
         self.hold(fault)?;
         let new = |this: &Self| this.testbed.log(id)[seen..].to_string();
-        // Others refuse the new folder; if a leader comes first that knows what the old one has
+        // Others refuse the new directory; if a leader comes first that knows what the old one has
         // acknowledged, the node finds out by itself, and ends.
         let (refused, found_out) = ("with another data ", "its disk lost writes");
         let noticed = |this: &Self| {
@@ -421,7 +421,7 @@ impl Nemesis<'_> {
         Ok(self.testbed.leader().unwrap_or(1))
     }
 
-    /// Waits until something is so, but not for ever.
+    /// Waits until something is so, but not forever.
     pub fn until(&mut self, else_what: &str, is_so: &dyn Fn(&Self) -> bool) -> Verdict<()> {
         self.step()?;
         let begun_us = self.ran_us - self.stood_still_us;

@@ -1,4 +1,4 @@
-//! What a run consists of, drawn from its seed.
+//! The plan of a run, drawn from its seed.
 
 use std::fmt;
 use std::time::Duration;
@@ -50,17 +50,17 @@ pub enum Kind {
     ClientNetwork,
     /// A follower that was down so long that it needs a snapshot, over a slow link.
     LateFollower,
-    /// A follower comes back with an empty folder and must be refused; then its own is found.
+    /// A follower comes back with an empty directory and must be refused; then its own is found.
     WipedFolder,
     /// No room is left on the disk of one node.
     FullDisk,
     /// The leader is asked to hand over.
     Transfer,
-    /// A node of the older version is replaced by one of this version, on the same folder.
+    /// A node of the older version is replaced by one of this version, on the same directory.
     Upgrade,
     /// And back.
     Downgrade,
-    /// The older version is started on a folder that it must not open any more.
+    /// The older version is started on a directory that it must not open any more.
     TooLate,
 }
 

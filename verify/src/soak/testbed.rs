@@ -1,4 +1,4 @@
-//! The nodes of a run, what can be made to go wrong with them, and who asks how they are.
+//! The nodes of a run, with fault controls and status queries.
 //!
 //! The nodes reach each other, and are reached by some clients, through proxies only.
 
@@ -167,7 +167,7 @@ impl Testbed {
         let _ = self.monitor.take_snapshot(&address);
     }
 
-    /// Moves a node's data folder away, or back.
+    /// Moves a node's data directory away, or back.
     pub fn move_data(&self, id: NodeId, away: bool) -> io::Result<()> {
         let data = self.nodes.data(id);
         let aside = data.with_extension("aside");

@@ -10,8 +10,8 @@
 //!   pieces of chance size and in an order of chance, so a kill in the middle of it leaves a torn
 //!   write.
 //! - What was created, renamed or removed is so for this process only, until `sync_dir`. Some of it
-//!   may be carried out before, in any order that the names permit. A new file lives in a folder
-//!   beside the data folder until its name is carried out; what a killed process leaves there is
+//!   may be carried out before, in any order that the names permit. A new file lives in a directory
+//!   beside the data directory until its name is carried out; what a killed process leaves there is
 //!   removed by the next one.
 //!
 //! The real syncs are called as well, so that a sync takes as long as it does on the real disk.
@@ -33,37 +33,37 @@ use raftkv::storage::{Disk, DiskFile, RealDisk, StorageError};
 
 use file::{Chance, EARLY, Kept, UnsyncedFile};
 
-/// A data folder whose changes are real once they are synced.
+/// A data directory whose changes are real once they are synced.
 pub struct UnsyncedDisk {
     real: RealDisk,
-    /// The folder of the files whose names are not carried out yet.
+    /// The directory of the files whose names are not carried out yet.
     nameless: RealDisk,
     names: Mutex<Names>,
 }
 
 struct Names {
-    /// The folder as this process sees it.
+    /// The directory as this process sees it.
     files: BTreeMap<String, Arc<Kept>>,
-    /// What the real folder lacks of that, oldest first.
+    /// What the real directory lacks of that, oldest first.
     pending: VecDeque<Change>,
     /// How many files were created: each has a number for a name until it has its own.
     created: u64,
-    /// A change could not be carried out, so nothing is known about the folder any more.
+    /// A change could not be carried out, so nothing is known about the directory any more.
     failed: bool,
     chance: Chance,
 }
 
-/// A change of the folder that was not carried out yet.
+/// A change of the directory that was not carried out yet.
 enum Change {
-    /// The file of this number, from the other folder, gets its name.
+    /// The file of this number, from the other directory, gets its name.
     Create(u64, String),
     Rename(String, String),
     Remove(String),
 }
 
 impl UnsyncedDisk {
-    /// Opens a data folder, and creates it if it is missing. The folder beside it has the same name
-    /// with `.unsynced` behind it.
+    /// Opens a data directory, and creates it if it is missing. The directory beside it has the
+    /// same name with `.unsynced` behind it.
     ///
     /// # Errors
     /// As [`RealDisk::open`].
@@ -143,7 +143,7 @@ impl UnsyncedDisk {
 }
 
 impl Change {
-    /// The names in the folder that it changes.
+    /// The names in the directory that it changes.
     fn names(&self) -> impl Iterator<Item = &String> {
         let (first, second) = match self {
             Change::Create(_, name) | Change::Remove(name) => (name, None),

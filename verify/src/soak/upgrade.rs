@@ -1,4 +1,4 @@
-//! Nodes that change their version while the others go on.
+//! Rolling upgrades and rollbacks.
 
 use super::Programs;
 use super::nemesis::{Nemesis, Verdict, sentence};
@@ -23,7 +23,7 @@ pub fn has_transactions(programs: &Programs) -> Verdict<bool> {
 }
 
 impl Nemesis<'_> {
-    /// Stops a node, and starts another version of the program on its folder.
+    /// Stops a node, and starts another version of the program on its directory.
     pub fn change_version(&mut self, fault: &Fault) -> Verdict<String> {
         let (present, Some(older)) = self.programs else {
             return Err("there is no older version".into());

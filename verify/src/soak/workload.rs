@@ -1,5 +1,4 @@
-//! What clients ask for: all that the store offers, on few keys, with values that nobody else
-//! writes.
+//! Generates client operations of every kind, on few keys and with unique values.
 //!
 //! A write whose end is unknown may take effect at any time, so that each one doubles what a
 //! checker has to think of from there on. Hence a key that has had a few is left alone, and another
@@ -25,7 +24,7 @@ const PLACES: [(&str, usize); 4] = [(APPENDED, 3), (MIXED, 3), (COUNTER, 1), (LA
 const MAX_UNKNOWN: usize = 2;
 /// How many writes of any end; so that values stay short.
 const MAX_WRITES: usize = 300;
-/// How many writes to a key may be under way at once.
+/// How many writes to a key may be in flight at once.
 const MAX_WRITERS: usize = 3;
 
 const LARGE_BYTES: u64 = 16 << 10;
@@ -271,15 +270,15 @@ mod tests {
     #[test]
     fn few_write_to_a_key_at_the_same_time() {
         let keys = Keys::new();
-        let mut under_way: BTreeMap<String, usize> = BTreeMap::new();
+        let mut in_flight: BTreeMap<String, usize> = BTreeMap::new();
         for client in 0..100 {
             let mut workload = Workload::new(&keys, client, client as u64);
             let ask = workload.next();
             if !ask.is_read() {
-                *under_way.entry(ask.key().to_string()).or_default() += 1;
+                *in_flight.entry(ask.key().to_string()).or_default() += 1;
             }
         }
-        assert!(under_way.values().all(|count| *count <= MAX_WRITERS));
+        assert!(in_flight.values().all(|count| *count <= MAX_WRITERS));
     }
 
     #[test]

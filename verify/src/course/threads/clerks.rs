@@ -1,5 +1,5 @@
-//! The clients of an arena on threads: each is a thread with a Clerk, which does one thing at a
-//! time, over a way to the servers that the scenario can cut and make lossy.
+//! Clients of the threaded arena. Each is a thread with a Clerk and one request in flight, over a
+//! transport that the scenario can cut or make lossy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

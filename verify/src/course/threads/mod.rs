@@ -401,7 +401,7 @@ impl Arena for Threads {
         }
     }
 
-    /// Starts the cluster anew, for its settings differ.
+    /// Restarts the cluster, because its settings differ.
     fn snapshot(&mut self, every: Every) {
         let is_fresh = self.starts.is_empty() && self.clerks.history().is_empty();
         assert!(is_fresh, "something happened before");

@@ -1,5 +1,4 @@
-//! Looks at a node after each of its steps: runs the checks on its core, and handles a node that
-//! has stopped because of a failure.
+//! Checks a node's core after each step, and handles a node that stopped with an error.
 
 use raftkv::node::NodeError;
 use raftkv::raft::{Fault, RoleName};
@@ -18,7 +17,7 @@ impl World {
             nodes: &self.nodes,
             lost: &self.lost,
         };
-        let (role, term, leader, commit, newest) = running.hub.with_raft(|raft| {
+        let (role, term, leader, commit, newest) = running.shared.with_raft(|raft| {
             let before = &running.configuration;
             checks.node(&Look {
                 n,
@@ -59,10 +58,10 @@ impl World {
 
     /// If a node has stopped by itself, its process ends.
     pub(crate) fn stopped(&mut self, n: usize) -> Result<(), Failure> {
-        if !self.running(n).hub.is_stopping() {
+        if !self.running(n).shared.is_stopping() {
             return Ok(());
         }
-        match self.running(n).hub.failure() {
+        match self.running(n).shared.failure() {
             // Somebody has stopped it, and goes on with it.
             None => Ok(()),
             Some(NodeError::Storage(error)) => self.stops_for(n, &error),
@@ -81,7 +80,7 @@ impl World {
                 Ok(())
             }
             Some(error @ NodeError::Replaced { .. }) => {
-                // No former folder ever comes back here.
+                // No former directory ever comes back here.
                 let sentence = format!("node {}: {error}", n + 1);
                 Err(Failure::new("only a former folder is replaced", sentence))
             }

@@ -1,4 +1,4 @@
-//! Looks at a node's core after each step for what the checks of the members need to know.
+//! Extracts a core's decisions after each step, for the membership checks.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use raftkv::raft::{
     RoleName,
 };
 
-/// The disks of all folders, those that were lost included.
+/// The disks of all directories, those that were lost included.
 #[derive(Clone, Copy)]
 pub struct Folders<'a> {
     pub nodes: &'a [Node],
@@ -150,7 +150,7 @@ impl Checks {
     }
 }
 
-/// The node of this place with the folder that it has.
+/// The node of this place with the directory that it has.
 pub fn member(n: usize, node: &Node) -> Option<MemberId> {
     let id = n as NodeId + 1;
     node.folder.map(|folder| MemberId { id, folder })

@@ -12,7 +12,7 @@ use raftkv::storage::Recovered;
 #[derive(Clone)]
 pub(crate) struct Durable {
     hard_state: HardState,
-    /// The entry behind which the log began anew last. What was cut since is still kept here.
+    /// The entry behind which the log was last reset. What was cut since is still kept here.
     base: EntryId,
     entries: Vec<Entry>,
     /// Whether the log may as well reach back further than `base`: what was found at the last start
@@ -62,9 +62,9 @@ impl Durable {
         }
     }
 
-    /// What is on disk after a node has replaced its damaged folder with a new one: no log entries,
-    /// and the snapshot of the damaged folder, if there was a whole one.
-    pub fn begun_anew(hard_state: HardState, snapshot: Option<EntryId>) -> Self {
+    /// What is on disk after a node has replaced its damaged directory with a new one: no log
+    /// entries, and the snapshot of the damaged directory, if there was a whole one.
+    pub fn after_self_repair(hard_state: HardState, snapshot: Option<EntryId>) -> Self {
         Self {
             hard_state,
             snapshots: Vec::from_iter(snapshot),
@@ -77,7 +77,7 @@ impl Durable {
     pub fn apply(&mut self, write: Write) {
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);
         if let Some(base) = write.restart {
-            self.begin_anew(base);
+            self.reset_log(base);
         }
         if let Some(first) = write.entries.first() {
             let kept = first.id.index - self.base.index - 1;
@@ -86,7 +86,7 @@ impl Durable {
         self.entries.extend(write.entries);
     }
 
-    fn begin_anew(&mut self, base: EntryId) {
+    fn reset_log(&mut self, base: EntryId) {
         self.base = base;
         self.entries.clear();
         self.perhaps_longer = false;
@@ -208,7 +208,7 @@ impl Durable {
             return self.if_damaged(*newest, found);
         }
         // A node may have set aside each snapshot up to which its log was cut, or behind which it
-        // began anew, and may have gone down before the next one was in its place.
+        // was reset, and may have gone down before the next one was in its place.
         match self.cut.max(self.base.index) <= newest.map_or(0, |newest| newest.index) {
             true => Damage::Harmless,
             false => Damage::Unclear,
@@ -230,7 +230,7 @@ impl Durable {
     }
 
     /// The log behind a snapshot: `None` if it does not reach back to it. If the snapshot and the
-    /// log contradict each other, or the log ends before, it begins anew.
+    /// log contradict each other, or the log ends before, it is reset.
     fn behind(&self, snapshot: EntryId) -> Option<&[Entry]> {
         if self.base.index > snapshot.index {
             return None;
@@ -283,7 +283,7 @@ impl Durable {
         }
         if self.id_at(found.base.index) != Some(found.base) {
             promised.replaced(Some(found.base));
-            self.begin_anew(found.base);
+            self.reset_log(found.base);
             self.perhaps_longer = perhaps_longer;
         }
         Ok(())
@@ -304,7 +304,7 @@ impl Durable {
 
     /// Whether the write that was not reported, if it is there, brings the log up to the very entry
     /// of the snapshot from which the node started. Nothing follows that entry then, and the same
-    /// is found as without the write: then the log starts anew behind the snapshot.
+    /// is found as without the write: then the log restarts behind the snapshot.
     fn may_hold_more_than(&self, found: &Recovered) -> bool {
         let with_write = self.unfinished.clone().map(|write| {
             let mut durable = self.clone();
@@ -321,7 +321,7 @@ impl Durable {
         let readable = self.snapshots.iter().filter(|last| !unread.contains(last));
         let readable: Vec<EntryId> = readable.copied().collect();
         let (last, newest) = (found.base, self.newest(&readable));
-        // One that was removed may come back, unless the folder was synced since.
+        // One that was removed may come back, unless the directory was synced since.
         let known = self.ever.contains(&last.index);
         if last.index < newest.index
             || self.is_damaged(last.index)
@@ -387,7 +387,7 @@ mod tests {
 
     /// A node with entry 1 on disk takes a snapshot of entry 2 while the disk writes entry 2, and
     /// is killed in the middle of that. It starts behind the snapshot in either case: if the entry
-    /// is there, the log goes on and reaches back to its start; if not, it starts anew.
+    /// is there, the log goes on and reaches back to its start; if not, it restarts.
     fn node_whose_snapshot_overtook_its_log() -> Durable {
         let mut durable = Durable::new();
         durable.apply(write(1));

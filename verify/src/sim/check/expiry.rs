@@ -1,6 +1,5 @@
-//! Checks that nothing ends early by the clocks of clients. The model shows that nothing ends
-//! before its cluster time; here it is shown that cluster time never gains on the clocks of
-//! clients.
+//! Checks that nothing expires early by a client's clock. The model checks expiry against cluster
+//! time; this checks that cluster time never gains on the clients' clocks.
 
 use super::Checks;
 use super::replay::Replay;
@@ -9,8 +8,8 @@ use crate::sim::client::history::Record;
 
 /// What a leader reads from its clock within one step may be so much later than the step: a step is
 /// held up for 3 ms now and then, and each look at the clock takes up to 50 us, of which a long
-/// step makes a hundred (`clock.rs`). The next leader goes on from there. Besides, times are cut to
-/// milliseconds.
+/// step makes a hundred (`node/clock.rs`). The next leader goes on from there. Besides, times are
+/// cut to milliseconds.
 const HELD_UP_US: i64 = 10_000;
 
 /// `pace` is how fast the clocks of nodes run at the most, in tenths of the clients'. Whatever a

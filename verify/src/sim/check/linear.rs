@@ -2,9 +2,9 @@
 //!
 //! The algorithm is that of Wing and Gong, in the just-in-time form of Lowe ("Testing for
 //! Linearizability"). It takes calls and returns in the order of time, and keeps the set of all
-//! configurations that explain the past. A configuration is a state, and which of the operations
-//! under way have taken effect in it. When an operation returns, each configuration in which it has
-//! not taken effect is extended by all orders of operations under way that end with that operation.
+//! configurations that explain the past. A configuration is a state, and which of the operations in
+//! flight have taken effect in it. When an operation returns, each configuration in which it has
+//! not taken effect is extended by all orders of operations in flight that end with that operation.
 //! If no configuration is left, nothing explains the history. Equal configurations are kept once,
 //! which keeps the search small.
 //!
@@ -44,8 +44,8 @@ type State = Option<(u64, u64)>;
 
 const MISSING: State = None;
 
-/// Which of the operations under way have taken effect: a bit for each. A client that gives up and
-/// asks something else leaves another one under way, until the log executes it.
+/// Which of the operations in flight have taken effect: a bit for each. A client that gives up and
+/// asks something else leaves another one in flight, until the log executes it.
 type Marks = u128;
 
 const PRIME: u128 = (1 << 61) - 1;
@@ -365,7 +365,7 @@ fn after_return(
     Some(after)
 }
 
-/// Whether a write under way comes before this one in the log and has not taken effect.
+/// Whether a write in flight comes before this one in the log and has not taken effect.
 fn waits_for_another(
     operations: &[Operation],
     open: &[Option<usize>],

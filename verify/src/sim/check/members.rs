@@ -1,9 +1,7 @@
-//! Checks of the members: who counted in each decision, and which configuration each node goes by.
+//! Membership checks: the quorum behind each decision, and the configuration each node uses.
 //!
-//! The checks know the members by what the nodes' messages and disks say, and count majorities in
-//! the plainest way: a set of voters, and how many of these are among those that said yes. The
-//! product's own count is what is judged. A folder is told from a later one of the same node
-//! everywhere.
+//! The checks learn the members from messages and disks, and recount majorities independently of
+//! the production code. They distinguish successive data directories of one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,15 +30,15 @@ struct Known {
 /// What has been seen of the members so far.
 #[derive(Default)]
 pub struct Members {
-    /// Whom each folder voted for in each term.
+    /// Whom each directory voted for in each term.
     votes: BTreeMap<(Term, MemberId), MemberId>,
     /// The committed configurations of the log, in order.
     committed: Vec<Known>,
-    /// Every folder that stands in one of them, or stood.
+    /// Every directory that stands in one of them, or stood.
     standing: BTreeSet<MemberId>,
-    /// Every folder that was admitted while the cluster was founded.
+    /// Every directory that was admitted while the cluster was founded.
     admitted: BTreeSet<MemberId>,
-    /// The folder of each founder that counted while the log had none.
+    /// The directory of each founder that counted while the log had none.
     founders: BTreeMap<NodeId, FolderId>,
     /// The configurations that leaders have made and that may still become committed, or already
     /// are in a log where nobody knows that they are committed.
@@ -96,7 +94,7 @@ pub fn decide(configuration: &Configuration, these: &BTreeSet<MemberId>) -> bool
     majority(configuration.members()) && (outgoing.is_empty() || majority(outgoing))
 }
 
-/// Who votes in a half of a configuration: ids with folders.
+/// Who votes in a half of a configuration: ids with directories.
 fn voters(half: &[Member]) -> BTreeMap<NodeId, Option<FolderId>> {
     let voters = half.iter().filter(|m| m.role == MemberRole::Voter);
     voters.map(|voter| (voter.id, voter.folder)).collect()
@@ -121,12 +119,12 @@ impl Members {
         }
     }
 
-    /// A folder has voted, durably.
+    /// A directory has voted, durably.
     pub fn voted(&mut self, voter: MemberId, term: Term, candidate: MemberId) {
         self.votes.insert((term, voter), candidate);
     }
 
-    /// A folder was admitted by its witnesses.
+    /// A directory was admitted by its witnesses.
     pub fn admitted(&mut self, who: MemberId) {
         self.admitted.insert(who);
     }
@@ -167,7 +165,7 @@ impl Members {
         self.made.values()
     }
 
-    /// Whether the folder stands in a committed configuration, or stood in one.
+    /// Whether the directory stands in a committed configuration, or stood in one.
     pub fn has_stood(&self, who: MemberId) -> bool {
         self.standing.contains(&who)
     }
@@ -178,8 +176,8 @@ impl Members {
         self.committed.get(behind.checked_sub(1)?)
     }
 
-    /// A node has been elected. `holds` tells whether a folder has an entry, or a snapshot of it,
-    /// on its disk.
+    /// A node has been elected. `holds` tells whether a directory has an entry, or a snapshot of
+    /// it, on its disk.
     pub fn elected(
         &mut self,
         elected: &Elected<'_>,
@@ -217,8 +215,8 @@ impl Members {
         }
     }
 
-    /// Until the log names the folders of the members, at most one folder of each id may be
-    /// counted, in any election and for any commit: a node whose second folder counted as well
+    /// Until the log names the directories of the members, at most one directory of each id may be
+    /// counted, in any election and for any commit: a node whose second directory counted as well
     /// could vote twice in a term.
     fn founders_count(
         &mut self,
@@ -354,7 +352,7 @@ impl Members {
     }
 }
 
-/// The members of a configuration whose folders are known.
+/// The members of a configuration whose directories are known.
 fn folders(configuration: &Configuration) -> impl Iterator<Item = MemberId> {
     configuration.members().iter().filter_map(|member| {
         let (id, folder) = (member.id, member.folder?);
@@ -367,7 +365,7 @@ fn folders(configuration: &Configuration) -> impl Iterator<Item = MemberId> {
 fn follows(former: Option<&Configuration>, next: &Configuration) -> bool {
     let after = voters(next.members());
     let Some(former) = former else {
-        // The founders' folders are entered, and nothing else.
+        // The founders' directories are entered, and nothing else.
         return !next.is_joint();
     };
     let before = voters(former.members());

@@ -1,6 +1,5 @@
-//! Executes the committed log on the [model](raftkv::testkit::Model) too, which has nothing in
-//! common with the store. Whatever the store answered, what clients read of several keys at one
-//! moment, what watches told and what is there in the end must be what the model says.
+//! Replays the committed log on an independent [model](raftkv::testkit::Model). Replies, multi-key
+//! reads, watch events and the final state must match it.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +75,7 @@ impl<'a> Twin<'a> {
     pub fn execute(&mut self, at: At, command: &[u8], reply: &Reply) -> Result<(), Failure> {
         self.reads_before(at.index)?;
         self.last = at;
-        if command == Principal::Node.sign(&Maintenance::Checkpoint.to_bytes()) {
+        if command == Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()) {
             return Ok(());
         }
         let command: Command = codec::decode(command).expect("the store has executed it");

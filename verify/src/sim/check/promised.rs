@@ -23,7 +23,7 @@ impl Promised {
         self.term = self.term.max(envelope.term);
         match &envelope.message {
             Message::VoteReply { granted: true } => {
-                // An answer is for the folder that asked.
+                // An answer is for the directory that asked.
                 let candidate = envelope.to_folder.map(|folder| MemberId {
                     id: envelope.to,
                     folder,

@@ -1,6 +1,5 @@
-//! Executes the committed log once more on a fresh state machine, and on the model beside it. That
-//! tells what each command must have answered, and whether the page of each scan was true as a
-//! whole after some entry.
+//! Replays the committed log on a fresh state machine and on the model. This gives each command's
+//! expected reply, and shows whether each scan page matches the state at some index.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Simulated clients. What a client has under way is in the product's [`Dispatcher`], as it is at a
-//! node for its clients of Redis; the simulator only carries out the steps.
+//! Simulated clients, with their `workload` and recorded `history`. The production [`Dispatcher`]
+//! tracks and retries their requests; the simulator only performs the I/O.
 
 pub(crate) mod history;
 mod seen;
@@ -34,11 +34,11 @@ pub(super) const APPEND_KEYS: &[u8] = b"a";
 pub(super) struct Client {
     /// Counts its deaths; what belongs to an earlier life is dropped.
     pub life: u64,
-    /// What it has under way, each with its place in the history.
-    errands: Dispatcher<usize>,
-    /// The requests under way, with the nodes that they went to.
+    /// What it has in flight, each with its place in the history.
+    dispatcher: Dispatcher<usize>,
+    /// The requests in flight, with the nodes that they went to.
     attempts: BTreeMap<u64, (Attempt, usize)>,
-    /// When it next looks after errands that pause.
+    /// When it next looks after requests that pause.
     goes_on: Option<Duration>,
     /// What it remembers of its answers.
     pub seen: Seen,
@@ -51,7 +51,7 @@ pub(super) struct Client {
 pub(super) enum Wake {
     /// The next operation begins.
     Begin,
-    /// Errands go on after a pause, or their deadline has passed.
+    /// Requests go on after a pause, or their deadline has passed.
     GoOn,
     /// An attempt has waited long enough.
     Timeout(u64),
@@ -72,7 +72,7 @@ impl Client {
         let (deadline, attempt) = (micros(plan.deadline), micros(plan.attempt_timeout));
         Self {
             life: 0,
-            errands: Dispatcher::new(routes, deadline, attempt),
+            dispatcher: Dispatcher::new(routes, deadline, attempt),
             attempts: BTreeMap::new(),
             goes_on: None,
             seen: Seen::default(),
@@ -82,17 +82,17 @@ impl Client {
 
     /// The nodes that it knows.
     pub fn servers(&self) -> impl Iterator<Item = usize> {
-        let servers = self.errands.routes().servers().iter();
+        let servers = self.dispatcher.routes().servers().iter();
         servers.filter_map(|server| place_of(server))
     }
 
     /// Its user names another server.
     pub fn told_of(&mut self, address: &str) {
-        self.errands.learn(address);
+        self.dispatcher.learn(address);
     }
 
     pub fn is_idle(&self) -> bool {
-        self.errands.is_idle()
+        self.dispatcher.is_idle()
     }
 }
 
@@ -108,7 +108,7 @@ impl World {
                 let client = &mut self.clients[c];
                 if client.goes_on.is_some_and(|at| at <= now) {
                     client.goes_on = None;
-                    client.errands.wake(now);
+                    client.dispatcher.wake(now);
                     self.carry_out(c);
                 }
             }
@@ -151,14 +151,14 @@ impl World {
             end: None,
         });
         self.stats.operations += 1;
-        let wish = match action {
+        let intent = match action {
             Action::Execute(op) => RequestKind::Write(op),
             Action::Get(key) => RequestKind::Read(Query::Get { key }),
             Action::Scan(scan) => RequestKind::Read(Query::Scan(scan)),
             Action::Read(transaction) => RequestKind::Read(Query::Transact(transaction)),
         };
         let now = self.time();
-        self.clients[c].errands.begin(now, wish, record);
+        self.clients[c].dispatcher.begin(now, intent, record);
         self.carry_out(c);
         record
     }
@@ -167,11 +167,11 @@ impl World {
         Duration::from_micros(self.now)
     }
 
-    /// Takes the next steps of a client's errands. Returns the operations that have ended, and
+    /// Takes the next steps of a client's requests. Returns the operations that have ended, and
     /// whether each of them may have been executed.
     fn carry_out(&mut self, c: usize) -> Vec<(usize, bool)> {
         let mut ended = Vec::new();
-        while let Some(step) = self.clients[c].errands.step() {
+        while let Some(step) = self.clients[c].dispatcher.step() {
             match step {
                 Step::Ask(attempt) => self.ask(c, attempt),
                 Step::Done(record, result) => {
@@ -182,7 +182,7 @@ impl World {
             }
         }
         let client = &mut self.clients[c];
-        if let Some(due) = client.errands.due()
+        if let Some(due) = client.dispatcher.due()
             && client.goes_on.is_none_or(|at| due < at)
         {
             client.goes_on = Some(due);
@@ -195,7 +195,7 @@ impl World {
         self.last_id += 1;
         let id = self.last_id;
         let node = place_of(&attempt.address).expect("clients know no other addresses");
-        let owner = self.clients[c].errands.look_up(attempt.errand);
+        let owner = self.clients[c].dispatcher.look_up(attempt.errand);
         if let (Some((Some(record), _)), Ask::Submit(command)) = (owner, &attempt.ask) {
             self.history[*record].number = number_of(command);
         }
@@ -264,12 +264,12 @@ impl World {
         };
         trace!(self, "client {c} hears of node {}: {result:?}", node + 1);
         let (now, members) = (self.time(), self.news(c, node));
-        let errands = &mut self.clients[c].errands;
-        let owner = errands.look_up(attempt.errand);
+        let dispatcher = &mut self.clients[c].dispatcher;
+        let owner = dispatcher.look_up(attempt.errand);
         let record = owner.and_then(|(record, _)| record.copied());
         let result = result.map(|answer| Answered { answer, members });
-        errands.heard(now, (attempt.errand, attempt.server), result);
-        let in_doubt = errands
+        dispatcher.heard(now, (attempt.errand, attempt.server), result);
+        let in_doubt = dispatcher
             .look_up(attempt.errand)
             .is_some_and(|(_, doubt)| doubt);
         let ended = self.carry_out(c);
@@ -283,7 +283,7 @@ impl World {
     /// An answer says who the members are, if the node knows a later list than the client.
     fn news(&self, c: usize, node: usize) -> Option<Box<MemberList>> {
         let running = self.nodes[node].running.as_ref()?;
-        let known = self.clients[c].errands.routes().known();
+        let known = self.clients[c].dispatcher.routes().known();
         running.outside.list_after(known).map(Box::new)
     }
 

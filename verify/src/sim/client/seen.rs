@@ -1,4 +1,4 @@
-//! What a client remembers of its answers, so that its next operations can name it.
+//! What a client remembers from replies, for use in later operations.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What clients do besides their operations: they die, and ask nodes for snapshots and transfers.
+//! Other client actions: crashing, and requesting snapshots and leadership transfers.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use raftkv::wire::client::Ask;
 
 impl World {
     /// A client dies in the middle of what it does. Another one takes its place, with a session of
-    /// its own; what the first had under way may still be executed.
+    /// its own; what the first had in flight may still be executed.
     pub(in crate::sim) fn client_dies(&mut self, c: usize) {
         trace!(self, "client {c} dies");
         let fresh = Client::drawn(&self.plan, &mut self.random);
         let old = std::mem::replace(&mut self.clients[c], fresh);
         self.clients[c].life = old.life + 1;
-        // If nothing was under way, it was able to say goodbye.
-        for session in old.errands.sessions().filter(|_| old.is_idle()) {
+        // If nothing was in flight, it was able to say goodbye.
+        for session in old.dispatcher.sessions().filter(|_| old.is_idle()) {
             let ask = Ask::Submit(Command::CloseSession { session }.to_bytes());
             self.repeat(c, &ask);
         }

@@ -1,6 +1,5 @@
-//! Simulated clients that watch. Each one asks one node after the other what has changed, and goes
-//! on at the next node from where the last answer ended, as `client::Watching` does: also if the
-//! node that it asked is down, cut off, behind the others, or has begun anew from a snapshot.
+//! Simulated watch clients. Like `client::Watching`, each resumes at the next node from its last
+//! position, also if a node is down, partitioned, lagging or has installed a snapshot.
 
 use std::time::Duration;
 

@@ -1,21 +1,17 @@
-//! Disks that go bad under nodes that run: bits flip in files that were written long ago, and reads
-//! fail.
+//! Bit rot and read errors on the disks of running nodes.
 //!
-//! A node that runs reads its log only to verify it, a little at a time, and so its snapshots, if
-//! it does not have to send them. So a flipped bit may stay unnoticed for a while. What is found is
-//! repaired from memory, unless the node goes down before that. What becomes of the node is known
-//! only when it is down and its disk does not change any more: see [`World::judge`].
+//! A running node reads its files only to scrub them or to send a snapshot, so a flipped bit may go
+//! unnoticed for a while. Damage is repaired from memory unless the node crashes first. The outcome
+//! is known only once the node is down: see [`World::judge`].
 //!
-//! # How many disks go bad
+//! # Limits
 //!
-//! Never so many folders are lost, or may be lost by the next start, that the others are no quorum.
-//! A node is at risk from the first bit that flips under it until it has started again or has lost
-//! its folder, and [`World::may_lose_a_folder`] counts it as if the folder was lost already. So in
-//! clusters of 3, 4, 5 and 7 nodes at most 1, 1, 2 and 3 folders are lost or at risk, and 2, 3, 3
-//! and 4 nodes are left, a quorum each time: what was acknowledged is on one of them, and they can
-//! go on without the others. In clusters of one or two nodes no bit flips that could cost a folder.
+//! A node is at risk from its first flipped bit until it restarts or loses its data directory.
+//! [`World::may_lose_a_folder`] counts it as already lost. At most a minority is lost or at risk,
+//! so the rest hold every acknowledged write and can make progress. In clusters of one or two
+//! nodes, no bit flips that could cost a directory.
 //!
-//! Reads that fail are not counted: nothing is lost by them, and when the faults end they are over.
+//! Read errors do not count: they lose nothing, and end with the fault phase.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +31,7 @@ use raftkv::storage::{Disk, StorageError, Unreadable, inspect};
 
 /// A start reads about so often from the disk.
 const READS: u64 = 30;
-/// How likely a bit of a snapshot that is being received flips with each step of its courier.
+/// How likely a bit of a snapshot that is being received flips with each step of its I/O worker.
 const ROTS_ON_THE_WAY: f64 = 0.1;
 
 /// What one process has sent of the snapshots on its disk, and which of them it must not send any
@@ -119,8 +115,9 @@ impl World {
         self.nodes[n].at_risk = true;
     }
 
-    /// The courier of a node has taken a step: if it receives a snapshot, a bit may flip in what it
-    /// has of it. The node verifies that file before it uses it, so the folder is not at risk.
+    /// The I/O worker of a node has taken a step: if it receives a snapshot, a bit may flip in what
+    /// it has of it. The node verifies that file before it uses it, so the directory is not at
+    /// risk.
     pub(crate) fn rot_on_the_way(&mut self, n: usize) {
         let rots = |(fault, _): &(Fault, Time)| *fault == Fault::RotRunningSnapshot;
         if !self.faults_go_on || !self.plan.faults.iter().any(rots) {
@@ -144,7 +141,7 @@ impl World {
     fn incoming_file(&self, n: usize) -> Option<String> {
         let node = &self.nodes[n];
         let running = node.running.as_ref()?;
-        if running.courier.placing().is_some() {
+        if running.io_worker.placing().is_some() {
             return None;
         }
         let names = self.names(n);
@@ -156,10 +153,10 @@ impl World {
     /// A node verifies a little more of its files.
     pub(crate) fn scrub(&mut self, n: usize) -> Result<(), NodeError> {
         let running = self.running(n);
-        let found = |hub: &Shared<Watched>| hub.damage().is_some();
-        let before = found(&running.hub);
-        let wait = running.scrubber.step(&running.hub)?;
-        let after = found(&running.hub);
+        let found = |shared: &Shared<Watched>| shared.damage().is_some();
+        let before = found(&running.shared);
+        let wait = running.scrubber.step(&running.shared)?;
+        let after = found(&running.shared);
         self.stats.rot_found += u64::from(!before && after);
         self.stats.rot_repaired += u64::from(before && !after);
         if let Some(wait) = wait {
@@ -211,8 +208,8 @@ impl World {
         failed
     }
 
-    /// The courier of a node has taken a step. Of snapshots it reads those that it sends: one that
-    /// it could not read is out of use.
+    /// The I/O worker of a node has taken a step. Of snapshots it reads those that it sends: one
+    /// that it could not read is out of use.
     pub(crate) fn pass_over_unread(&mut self, n: usize) {
         for name in self.failed_reads(n) {
             if let Some(last) = snapshot_of(&name) {
@@ -233,8 +230,8 @@ impl World {
 
     /// Finds out what has become of a node under which bits have flipped, now that it is down.
     /// Either it must start and lack nothing, or it must refuse to start, or it is not known here.
-    /// In the last case it gets an empty folder: its disk is replaced. A node that is not at risk
-    /// counts as one that must start, also if it is known already that it must not.
+    /// In the last case it gets an empty directory: its disk is replaced. A node that is not at
+    /// risk counts as one that must start, also if it is known already that it must not.
     pub(crate) fn judge(&mut self, n: usize) -> Damage {
         self.note_rot(n);
         if !self.nodes[n].at_risk || self.nodes[n].damaged {
@@ -284,7 +281,7 @@ impl World {
         let Some(running) = &node.running else {
             return false;
         };
-        let executed = running.hub.executed().index;
+        let executed = running.shared.executed().index;
         let snapshots = self.snapshots_on_disk(n).into_iter();
         let mut not_taken_over = snapshots.filter(|last| last.index > executed);
         not_taken_over.any(|last| node.durable.is_damaged(last.index))

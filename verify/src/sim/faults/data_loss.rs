@@ -1,10 +1,8 @@
-//! Folders that are lost, and how many may be.
+//! Loss of data directories, limited to what the cluster can survive.
 //!
-//! As long as the cluster is being founded, as many folders as the largest minority may be lost,
-//! one after the other (`storage/peers.rs`). From then on a lost folder is made up for by a change
-//! of members, so any number may be lost in the end; but in each configuration that may be in force
-//! anywhere, now or once its leader goes on, a majority of the voters of each half must still have
-//! their folders. What a majority has lost nobody can bring back.
+//! During bootstrap, at most a minority may be lost in total (`storage/voter/peers.rs`). Later,
+//! membership changes replace lost directories, so the total is unlimited. But in every
+//! configuration that is or may become active, a majority of each half must keep its data.
 
 use crate::sim::check::durable::Durable;
 use crate::sim::check::{Promised, member};
@@ -21,7 +19,7 @@ impl World {
         (0..self.plan.nodes).map(|n| (n as NodeId + 1, address(n)))
     }
 
-    /// Whether the folder of a node is there, and will be when the node starts again.
+    /// Whether the directory of a node is there, and will be when the node starts again.
     fn has_folder(&self, voter: &Member) -> bool {
         let n = voter.id as usize - 1;
         let node = &self.nodes[n];
@@ -52,7 +50,7 @@ impl World {
             && majority(configuration.outgoing(), false)
     }
 
-    /// Whether a configuration has such majorities of folders, even without that of `losing`.
+    /// Whether a configuration has such majorities of directories, even without that of `losing`.
     pub(crate) fn survives(&self, configuration: &Configuration, losing: Option<usize>) -> bool {
         Self::has_majorities(configuration, |voter| {
             Some(voter.id as usize - 1) != losing && self.has_folder(voter)
@@ -68,20 +66,22 @@ impl World {
         [newest].into_iter().chain(pending).collect()
     }
 
-    /// Whether a node has a folder that does not count, in place of one that perhaps did. A leader
-    /// may know what that one acknowledged; the node is right to say that it does not have that.
+    /// Whether a node has a directory that does not count, in place of one that perhaps did. A
+    /// leader may know what that one acknowledged; the node is right to say that it does not have
+    /// that.
     pub(crate) fn lacks_a_past(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         !node.has_first_folder && !node.admitted && !self.has_stood(n)
     }
 
-    /// Whether the present folder of a node stands in a committed configuration, or stood in one.
+    /// Whether the present directory of a node stands in a committed configuration, or stood in
+    /// one.
     pub(crate) fn has_stood(&self, n: usize) -> bool {
         let who = member(n, &self.nodes[n]);
         who.is_some_and(|who| self.checks.members.has_stood(who))
     }
 
-    /// Whether the folder of a node may be lost, besides those that are lost or at risk.
+    /// Whether the directory of a node may be lost, besides those that are lost or at risk.
     pub(crate) fn may_lose_a_folder(&self, n: usize) -> bool {
         let founders = 0..self.plan.nodes;
         let is_at_risk = |other: &usize| *other != n && self.nodes[*other].at_risk;
@@ -91,7 +91,7 @@ impl World {
         let among_founders = match self.checks.members.newest() {
             None => self.lost_folders + at_risk + is_founder,
             Some(_) => {
-                // Those with a folder that is new and stands nowhere yet.
+                // Those with a directory that is new and stands nowhere yet.
                 let is_blank = |other: &usize| {
                     let node = &self.nodes[*other];
                     let is_new = !node.has_first_folder && !self.has_stood(*other);
@@ -105,14 +105,14 @@ impl World {
         among_founders <= most && !is_settling && possible.all(|it| self.survives(&it, Some(n)))
     }
 
-    /// Whether a leader may be asked for the first change, upon which it enters the folders of the
-    /// founders that have answered it: none of these may be lost by now.
+    /// Whether a leader may be asked for the first change, upon which it enters the directories of
+    /// the founders that have answered it: none of these may be lost by now.
     pub(crate) fn may_settle(&self, n: usize) -> bool {
         let at_risk = self.nodes.iter().any(|node| node.at_risk);
         !at_risk && self.lost_at < self.nodes[n].leads_since
     }
 
-    /// Whether a leader was asked for the first change and has not entered the folders yet.
+    /// Whether a leader was asked for the first change and has not entered the directories yet.
     fn is_about_to_settle(&self) -> bool {
         let Some((n, life)) = self.settles else {
             return false;
@@ -122,7 +122,7 @@ impl World {
         self.leads(n) && running.is_some_and(|running| running.configuration.index == 0)
     }
 
-    /// A node's folder is lost for good, as far as what it promised goes.
+    /// A node's directory is lost permanently, as far as what it promised goes.
     pub(crate) fn lose_folder(&mut self, n: usize) {
         if n < self.plan.nodes {
             self.lost_folders += 1;

@@ -1,6 +1,5 @@
-//! How the faults of a run end: some nodes work from then on, the others stay down, and some disks
-//! stay damaged. The checks of liveness need such an end: they ask that the cluster serves its
-//! clients once enough nodes work.
+//! Ends the fault phase, so that liveness can be checked. Enough nodes become healthy; the others
+//! stay down, and some disks stay damaged.
 
 use crate::sim::node::address;
 use crate::sim::world::trace::trace;
@@ -9,9 +8,9 @@ use raftkv::raft::{Configuration, Member, MemberRole, NodeId};
 
 impl World {
     /// Ends the faults but for those of [`leave_some`](Self::leave_some). Drawn are some nodes that
-    /// are at work from now on; the others stay down, or cut off from everybody, for good. In each
-    /// configuration that may be in force those at work are a majority of each half. A node whose
-    /// folder is lost may be at work as well: it must have a place again in the end.
+    /// are at work from now on; the others stay down, or cut off from everybody, permanently. In
+    /// each configuration that may be in force those at work are a majority of each half. A node
+    /// whose directory is lost may be at work as well: it must have a place again in the end.
     ///
     /// A node at work may have flipped bits on its disk. If it is down, it can start from what is
     /// left. If it runs, it goes on: it reads its log never, and of its snapshots it needs none but
@@ -19,8 +18,8 @@ impl World {
     ///
     /// If the cluster is still being founded, and so few are admitted yet that they are no quorum,
     /// more than a quorum have to be up, for that is the price of a first start
-    /// (`storage/peers.rs`). Then all start, those that are damaged with an empty folder, and all
-    /// that never lost theirs must go on.
+    /// (`storage/voter/peers.rs`). Then all start, those that are damaged with an empty directory,
+    /// and all that never lost theirs must go on.
     pub(crate) fn heal(&mut self) {
         self.faults_go_on = false;
         self.healed_at = self.now;
@@ -51,7 +50,7 @@ impl World {
                 }
                 self.queue.add(self.now + 1, Event::Start(n));
             } else if self.hanging == Some(n) {
-                self.hang_for_good(n);
+                self.hang_permanently(n);
             } else if self.random.chance(0.5) {
                 self.network.sever(n);
             } else {
@@ -116,14 +115,14 @@ impl World {
         }
     }
 
-    /// Whether a node has a damaged folder, and cannot begin anew by itself: the others would not
-    /// know it, or it would know nobody to ask.
+    /// Whether a node has a damaged directory, and cannot repair itself: the others would not know
+    /// it, or it would know nobody to ask.
     fn is_given_up(&self, n: usize) -> bool {
-        let begins_anew = n < self.plan.nodes && self.has_stood(n);
-        self.nodes[n].damaged && !begins_anew
+        let repairs_itself = n < self.plan.nodes && self.has_stood(n);
+        self.nodes[n].damaged && !repairs_itself
     }
 
-    /// Whether a node has the folder by which it counts, if it counts, and can use it.
+    /// Whether a node has the directory by which it counts, if it counts, and can use it.
     fn is_well(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         let founding = self.checks.members.newest().is_none();
@@ -176,8 +175,8 @@ impl World {
     }
 
     /// Leaves one disk slow, or one link lossy, or both, in about half of the runs: what a cluster
-    /// has to live with for good. Not where a disk hangs: a leader that hands over because of that
-    /// tries once a minute, and a lossy link may lose the one message that counts.
+    /// has to live with permanently. Not where a disk hangs: a leader that hands over because of
+    /// that tries once a minute, and a lossy link may lose the one message that counts.
     fn leave_some(&mut self) {
         if !self.plan.lasting || self.hanging.is_some() {
             return;

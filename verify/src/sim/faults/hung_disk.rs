@@ -1,13 +1,11 @@
-//! Disks that hang: what a node does on its disk does not return for seconds, or not before the
-//! machine is started again.
+//! Hung disks: I/O blocks for seconds, or until the machine restarts.
 //!
-//! The rest of the node goes on: it ticks, hears, speaks and executes. Only the steps that use the
-//! disk are held back, as the threads are that wait for it in production. Such a node writes down
-//! neither entries nor votes. If it leads, it has to hand over where the others are enough without
-//! it.
+//! Only the tasks that use the disk block. The node still ticks, exchanges messages and applies
+//! entries, but persists neither entries nor votes. A leader must transfer leadership if the others
+//! are a quorum without it.
 //!
-//! In some runs one disk goes on hanging when the other faults end. The cluster has to serve its
-//! clients all the same, and that node must not go on leading.
+//! In some runs one disk stays hung after the fault phase. The cluster must still serve clients,
+//! under another leader.
 
 use crate::sim::node::{Running, Step};
 use crate::sim::world::trace::trace;
@@ -55,10 +53,10 @@ impl World {
     pub(crate) fn waits_for_disk(&mut self, n: usize, step: Step) -> bool {
         let running = self.running(n);
         let uses_disk = match step {
-            Step::Run(Task::Replicate) => running.replicator.under_way().is_some(),
-            Step::Run(Task::Carry) => running.courier.is_busy(),
-            Step::Run(Task::TakeSnapshot) => running.taker.is_busy(),
-            Step::Run(Task::Apply) => running.hub.installing().is_some(),
+            Step::Run(Task::Replicate) => running.log_writer.under_way().is_some(),
+            Step::Run(Task::Carry) => running.io_worker.is_busy(),
+            Step::Run(Task::TakeSnapshot) => running.snapshotter.is_busy(),
+            Step::Run(Task::Apply) => running.shared.installing().is_some(),
             Step::Run(Task::Scrub) | Step::Register => true,
             Step::Run(Task::Tick | Task::Watch) | Step::Rpc => false,
         };
@@ -102,8 +100,8 @@ impl World {
         }
     }
 
-    /// The disk that was drawn for it hangs for good.
-    pub(crate) fn hang_for_good(&mut self, n: usize) {
+    /// The disk that was drawn for it hangs permanently.
+    pub(crate) fn hang_permanently(&mut self, n: usize) {
         trace!(self, "the disk of node {} hangs for good", n + 1);
         self.wake(n);
         self.hold_disk(n);
@@ -134,6 +132,6 @@ impl World {
         let leads_on = |raft: &Raft| {
             raft.role() == RoleName::Leader && raft.last().index > raft.durable_index()
         };
-        running.held_by_disk.is_some() && running.hub.with_raft(leads_on)
+        running.held_by_disk.is_some() && running.shared.with_raft(leads_on)
     }
 }

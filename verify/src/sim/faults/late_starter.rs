@@ -1,12 +1,12 @@
 //! A scenario that independent random faults seldom reach: a node that starts late, the newcomer,
-//! acknowledges entries and loses its data folder before most nodes have met that folder. If the
-//! leader counted those acknowledgements, committed entries could be lost.
+//! acknowledges entries and loses its data directory before most nodes have met that directory. If
+//! the leader counted those acknowledgements, committed entries could be lost.
 //!
 //! At first the newcomer reaches only the leader. The leader reaches so few others that they are a
 //! quorum only together with the newcomer. If an entry is committed nevertheless, the newcomer
-//! loses its folder, and the leader loses its power. The other nodes admit the newcomer's next
-//! folder, because they have never met the first one. So the newcomer and the nodes that lag are a
-//! quorum, which may lack the entry.
+//! loses its directory, and the leader loses its power. The other nodes admit the newcomer's next
+//! directory, because they have never met the first one. So the newcomer and the nodes that lag are
+//! a quorum, which may lack the entry.
 
 use crate::sim::Time;
 use crate::sim::world::trace::trace;

@@ -1,4 +1,5 @@
-//! Makes the faults of a run happen, and ends them again.
+//! Fault injection. Crashes and partitions are here, disk faults in the submodules; `heal` ends the
+//! fault phase.
 
 pub(crate) mod bit_rot;
 pub(crate) mod data_loss;
@@ -27,7 +28,7 @@ const SLOW: Time = 50;
 const LAME: Time = 10;
 /// For how long a leader that is to fail is heard by few.
 const CUT_OFF: Time = 300_000;
-/// The size of a block of the folder, in bytes; the log's records begin behind the first.
+/// The size of a block of the directory, in bytes; the log's records begin behind the first.
 pub(super) const BLOCK: usize = 4096;
 
 impl World {
@@ -103,7 +104,7 @@ impl World {
     pub(super) fn a_leader(&self) -> Option<usize> {
         let leads = |node: &super::node::Node| {
             let running = node.running.as_ref();
-            running.is_some_and(|running| running.hub.with_raft(Raft::role) == RoleName::Leader)
+            running.is_some_and(|running| running.shared.with_raft(Raft::role) == RoleName::Leader)
         };
         self.nodes.iter().position(leads)
     }
@@ -161,8 +162,8 @@ impl World {
     }
 
     pub(super) fn doom(&mut self, n: usize) {
-        let for_good = self.plan.figure_eight || self.plan.newcomer;
-        if for_good || self.random.chance(0.5) {
+        let permanent = self.plan.figure_eight || self.plan.newcomer;
+        if permanent || self.random.chance(0.5) {
             self.crash(n, true);
             return;
         }
@@ -205,7 +206,7 @@ impl World {
         }
     }
 
-    /// A node to crash: ten times likelier one whose write is under way.
+    /// A node to crash: ten times likelier one whose write is in flight.
     fn victim(&mut self) -> usize {
         let weigh = |node: &super::node::Node| match &node.running {
             Some(running) if running.is_writing() => 10,
@@ -255,8 +256,8 @@ impl World {
         self.queue.bring_forward(latest, on_disk);
     }
 
-    /// Who gets an empty folder: a node that cannot start any more and does not begin anew by
-    /// itself, if there is one.
+    /// Who gets an empty directory: a node that cannot start any more and does not repair itself,
+    /// if there is one.
     fn worst_folder(&self, n: usize) -> usize {
         let damaged = self.nodes.iter().position(|node| node.damaged);
         damaged.filter(|_| !self.plan.rejoins).unwrap_or(n)

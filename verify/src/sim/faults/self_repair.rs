@@ -1,13 +1,10 @@
-//! Nodes whose data folder is damaged, and that begin anew without an operator.
+//! Self-repair: a node replaces its damaged data directory without an operator.
 //!
-//! As `kvnode` does: the start fails, and says that something is damaged. The node asks the others
-//! whether they can let it in with a new folder. If so, it sets the damaged folder aside, takes the
-//! newest snapshot over that is whole, and starts as another member, which asks for its place. All
-//! of this is decided and done by the product ([`RejoinCheck`], [`DamagedFolder`]); only the questions
-//! travel over the simulated network. A crash may come at any operation of it.
+//! As in `kvnode`, a node that finds damage at startup asks its peers whether it could rejoin. If
+//! so, it sets the directory aside, keeps the newest valid snapshot and joins as a new member. This
+//! is production code ([`RejoinCheck`], [`DamagedFolder`]), and may crash at any operation.
 //!
-//! Where nodes do not ask by themselves, a damaged node stays down until an operator gives it an
-//! empty folder (`folders.rs`).
+//! Without automatic rejoin, the node stays down until it gets an empty directory (`data_loss.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,13 +27,13 @@ use raftkv::wire::members::MembersReport;
 const PATIENCE: Time = 10_000_000;
 const ROUND: Time = 2_000_000;
 const PAUSE: Time = 200_000;
-/// How many operations it takes to set a folder aside, or some more.
+/// How many operations it takes to set a directory aside, or some more.
 const MAX_OPERATIONS: u64 = 60;
 
 /// A report as an answer carries it.
 type Report = Box<MembersReport>;
 
-/// A node that does not run, because its folder is damaged, and asks the others.
+/// A node that does not run, because its directory is damaged, and asks the others.
 pub(crate) struct Inquiry {
     damaged: DamagedFolder,
     asking: RejoinCheck,
@@ -51,7 +48,7 @@ pub(crate) struct Inquiry {
 }
 
 impl World {
-    /// A node does not start, because its folder is damaged: it begins to ask.
+    /// A node does not start, because its directory is damaged: it begins to ask.
     pub(crate) fn found_damaged(&mut self, n: usize, error: &StorageError) -> Result<(), Failure> {
         trace!(self, "node {} does not start: {error}", n + 1);
         if !self.plan.greets || !self.plan.rejoins {
@@ -155,9 +152,9 @@ impl World {
         }
     }
 
-    /// A node may give up what is left of its folder only if a majority of the others was there, or
-    /// was heard, since it began to ask: in one of the configurations at least, for the leader need
-    /// not know the newest.
+    /// A node may give up what is left of its directory only if a majority of the others was there,
+    /// or was heard, since it began to ask: in one of the configurations at least, for the leader
+    /// need not know the newest.
     fn others_are_there(&self, n: usize, since: Time) -> Result<(), Failure> {
         let is_there = |voter: &Member| {
             let at = voter.id as usize - 1;
@@ -174,7 +171,7 @@ impl World {
         Err(Failure::new(check, sentence))
     }
 
-    /// The node sets its folder aside, and starts with the new one soon after. It may go down
+    /// The node sets its directory aside, and starts with the new one soon after. It may go down
     /// before that is done.
     fn set_aside(&mut self, n: usize) -> Result<(), Failure> {
         let Some(inquiry) = self.nodes[n].inquiry.take() else {
@@ -226,9 +223,9 @@ impl World {
         newest.filter(|last| self.checks.members.are_logged_at(last.index))
     }
 
-    /// A node starts with another folder than it had: with the one that took the place of its
-    /// damaged folder. It must hold nothing that the damaged one had promised.
-    pub(crate) fn begins_anew(
+    /// A node starts with another directory than it had: with the one that took the place of its
+    /// damaged directory. It must hold nothing that the damaged one had promised.
+    pub(crate) fn check_self_repair(
         &mut self,
         n: usize,
         storage: &Storage,
@@ -257,12 +254,12 @@ impl World {
         let snapshot = found.snapshot.as_ref().map(|info| info.meta.last);
         let node = &mut self.nodes[n];
         let former = member(n, node);
-        let begun = Durable::begun_anew(forgotten, snapshot);
+        let begun = Durable::after_self_repair(forgotten, snapshot);
         let durable = std::mem::replace(&mut node.durable, begun);
         self.lost.extend(former.map(|who| (who, durable)));
         (node.promised, node.admitted) = (Promised::default(), false);
         (node.damaged, node.at_risk) = (false, false);
-        self.stats.begun_anew += 1;
+        self.stats.self_repairs += 1;
         Ok(())
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct Client {
     pub claim: Option<Claim>,
     /// If not, only the server can protect the client from another history.
     checks_lineage: bool,
-    errands: Dispatcher<(RequestKind, Time)>,
+    dispatcher: Dispatcher<(RequestKind, Time)>,
     attempts: BTreeMap<u64, Attempt>,
     /// The position of the replica that answered last.
     answered_at: Position,
@@ -53,7 +53,7 @@ pub(super) struct Client {
 #[derive(Debug)]
 pub(super) struct Acknowledged {
     pub client: usize,
-    pub wish: RequestKind,
+    pub intent: RequestKind,
     pub called: Time,
     pub reply: Reply,
     /// The position of the replica when it answered.
@@ -77,7 +77,7 @@ impl Client {
             by: Principal::Node,
             claim: None,
             checks_lineage: random.chance(0.25),
-            errands: connect(nodes, random),
+            dispatcher: connect(nodes, random),
             attempts: BTreeMap::new(),
             answered_at: Position::default(),
         };
@@ -94,7 +94,7 @@ fn connect<T>(nodes: usize, random: &mut Random) -> Dispatcher<T> {
 
 pub(super) fn value_of(state: &Kv, key: &Bytes) -> Option<Bytes> {
     let get = Query::Get { key: key.clone() }.to_bytes();
-    match state.query(0, &Principal::Node.sign(&get)) {
+    match state.query(0, &Principal::Node.with_header(&get)) {
         Reply::Value(value) => value,
         other => panic!("a get is answered with {other:?}"),
     }
@@ -103,24 +103,24 @@ pub(super) fn value_of(state: &Kv, key: &Bytes) -> Option<Bytes> {
 impl Site {
     pub(super) fn begin(&mut self, c: usize) -> Result<(), Failure> {
         self.last_id += 1;
-        let wish = match self.clients[c].role {
+        let intent = match self.clients[c].role {
             Role::Writer | Role::Sleeper => self.draw_append(c),
             Role::Locker => self.draw_lock_step(c),
             Role::Admin => self.draw_user_change(),
             Role::User => self.draw_access(c)?,
         };
-        trace!(self, "client {c} begins {wish:?}");
+        trace!(self, "client {c} begins {intent:?}");
         self.stats.operations += 1;
         let now = Duration::from_micros(self.now);
         self.clients[c]
-            .errands
-            .begin(now, wish.clone(), (wish, self.now));
+            .dispatcher
+            .begin(now, intent.clone(), (intent, self.now));
         self.carry_out(c)
     }
 
     /// Replaces a client by one that has no session and knows no lineage.
     pub(super) fn reconnect(&mut self, c: usize) {
-        self.clients[c].errands = connect(self.servers.len(), &mut self.random);
+        self.clients[c].dispatcher = connect(self.servers.len(), &mut self.random);
         self.clients[c].attempts.clear();
     }
 
@@ -136,14 +136,14 @@ impl Site {
     }
 
     pub(super) fn retry(&mut self, c: usize) -> Result<(), Failure> {
-        let (now, errands) = (
+        let (now, dispatcher) = (
             Duration::from_micros(self.now),
-            &mut self.clients[c].errands,
+            &mut self.clients[c].dispatcher,
         );
-        if errands.due().is_none_or(|due| due > now) {
+        if dispatcher.due().is_none_or(|due| due > now) {
             return Ok(());
         }
-        errands.wake(now);
+        dispatcher.wake(now);
         self.carry_out(c)
     }
 
@@ -160,17 +160,17 @@ impl Site {
         let before = client.answered_at.history;
         let result = result.map(|(answer, at)| {
             client.answered_at = at;
-            let hub = place_of(&attempt.address).and_then(|n| self.servers[n].hub());
-            let members = hub
+            let shared = place_of(&attempt.address).and_then(|n| self.servers[n].shared());
+            let members = shared
                 .filter(|_| client.checks_lineage)
-                .and_then(|hub| hub.members_after(attempt.known));
+                .and_then(|shared| shared.members_after(attempt.known));
             Answered { answer, members }
         });
         let has_crossed =
-            before != client.answered_at.history && client.errands.sessions().next().is_some();
+            before != client.answered_at.history && client.dispatcher.sessions().next().is_some();
         let now = Duration::from_micros(self.now);
         client
-            .errands
+            .dispatcher
             .heard(now, (attempt.errand, attempt.server), result);
         if has_crossed {
             self.count("session meets another history");
@@ -179,14 +179,14 @@ impl Site {
     }
 
     fn carry_out(&mut self, c: usize) -> Result<(), Failure> {
-        while let Some(step) = self.clients[c].errands.step() {
+        while let Some(step) = self.clients[c].dispatcher.step() {
             match step {
                 Step::Ask(attempt) => self.ask(c, attempt),
-                Step::Done((wish, called), Ok(reply)) => {
+                Step::Done((intent, called), Ok(reply)) => {
                     let at = self.clients[c].answered_at;
                     self.check(&Acknowledged {
                         client: c,
-                        wish,
+                        intent,
                         called,
                         reply,
                         at,
@@ -205,7 +205,7 @@ impl Site {
                 }
             }
         }
-        if let Some(due) = self.clients[c].errands.due() {
+        if let Some(due) = self.clients[c].dispatcher.due() {
             self.queue
                 .add(self.now.max(due.as_micros() as Time + 1), Event::Retry(c));
         }
@@ -262,7 +262,7 @@ impl Site {
     /// The history that acknowledged an append holds it once. The ledger sees to it that this
     /// history never loses it.
     fn check_append(&mut self, done: &Acknowledged) -> Result<(), Failure> {
-        let RequestKind::Write(Op::Append { key, value }) = &done.wish else {
+        let RequestKind::Write(Op::Append { key, value }) = &done.intent else {
             unreachable!("writers only append");
         };
         let stored = value_of(self.ledger.lock().state(done.at), key).unwrap_or_default();

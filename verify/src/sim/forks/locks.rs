@@ -21,7 +21,7 @@ use crate::sim::{Failure, Time};
 const ONE_HOLDER: &str = "a lock has one holder";
 const TTL_MS: u64 = 1500;
 /// How long a client relies on its lease. Cluster time may gain a little with each new leader; see
-/// `check/early.rs`.
+/// `check/expiry.rs`.
 const RELIABLE: Time = (TTL_MS - 50) * MS;
 
 /// A client's place in the queue.
@@ -117,7 +117,7 @@ impl Site {
         let (
             RequestKind::Write(Op::Transact(asked)) | RequestKind::Read(Query::Transact(asked)),
             Reply::Transacted(told),
-        ) = (&done.wish, &done.reply)
+        ) = (&done.intent, &done.reply)
         else {
             return mismatch();
         };

@@ -48,23 +48,27 @@ impl Site {
     /// Logs in at any node, with the password that this node has.
     pub(super) fn log_in(&mut self) -> Result<(), Failure> {
         let n = self.any_node();
-        let Some(hub) = self.servers[n].hub() else {
+        let Some(shared) = self.servers[n].shared() else {
             return Ok(());
         };
-        let Some(user) = hub.with_machine(StateMachine::users).named(USER).cloned() else {
+        let Some(user) = shared
+            .with_machine(StateMachine::users)
+            .named(USER)
+            .cloned()
+        else {
             return Ok(());
         };
         let connection = Connection {
             password: user.password,
             opened: self.now,
         };
-        if !self.was_allowed(position(&hub), self.now, |users| {
+        if !self.was_allowed(position(&shared), self.now, |users| {
             connection.proves(users.named(USER))
         }) {
             self.count("revoked password at a stale node");
         }
         let decided = self.process(n).logins.decided.clone();
-        hub.confirm(ConfirmTimeout::Brief, move |result| {
+        shared.confirm(ConfirmTimeout::Brief, move |result| {
             decided
                 .lock()
                 .push((connection, Decision::Confirmed(result)))
@@ -128,14 +132,14 @@ impl Site {
     pub(super) fn check_logins(&mut self, n: usize) -> Result<(), Failure> {
         let decided = std::mem::take(&mut *self.process(n).logins.decided.lock());
         for (connection, decision) in decided {
-            let hub = self.process(n).parts.hub.clone();
+            let shared = self.process(n).parts.hub.clone();
             let login = Login {
                 user: USER.into(),
                 password: connection.password.clone(),
             };
             let who = match decision {
                 Decision::Confirmed(result) => {
-                    hub.identify(&login, result, |user| connection.proves(user))
+                    shared.identify(&login, result, |user| connection.proves(user))
                 }
                 Decision::Authorized(who) => who,
             };
@@ -149,7 +153,7 @@ impl Site {
                         Event::UseLogin(n, self.servers[n].life, connection, who),
                     );
                 }
-                Some(_) if self.was_allowed(position(&hub), connection.opened, is_valid) => {
+                Some(_) if self.was_allowed(position(&shared), connection.opened, is_valid) => {
                     self.count("login")
                 }
                 Some(who) => {

@@ -57,7 +57,7 @@ fn garbled(command: &[u8]) -> Option<Bytes> {
         return None;
     };
     *value = vec![b'?'; value.len()].into();
-    Some(by.sign(&command.to_bytes()))
+    Some(by.with_header(&command.to_bytes()))
 }
 
 impl StateMachine for Tracked {

@@ -71,17 +71,17 @@ impl Site {
     /// Asks any node for a snapshot and fetches it, as `kvcli backup` does. A crash may prevent it.
     fn back_up(&mut self) -> Result<(), Failure> {
         let n = self.any_node();
-        let Some(hub) = self.servers[n].hub() else {
+        let Some(shared) = self.servers[n].shared() else {
             return Ok(());
         };
-        let Answer::Snapshot { up_to, .. } = steps::snapshot(&hub) else {
+        let Answer::Snapshot { up_to, .. } = steps::snapshot(&shared) else {
             return Err(failed("a snapshot is refused"));
         };
         let outside = self.process(n).outside.clone();
         self.run_for(50 * MS)?;
-        let (newest, told) = (hub.status().snapshot_index, outside.clone());
+        let (newest, told) = (shared.status().snapshot_index, outside.clone());
         if newest >= up_to {
-            hub.lend(newest, 0, Box::new(move |answer| told.tell(answer)));
+            shared.lend(newest, 0, Box::new(move |answer| told.tell(answer)));
             self.run_for(30 * MS)?;
         }
         if let Some(Answer::Piece { bytes, .. }) = outside.take_told().pop() {
@@ -283,8 +283,8 @@ impl Site {
         self.converge()?;
         let follows = |n: &usize| {
             self.servers[*n]
-                .hub()
-                .is_some_and(|hub| hub.with_raft(Raft::role) == RoleName::Follower)
+                .shared()
+                .is_some_and(|shared| shared.with_raft(Raft::role) == RoleName::Follower)
         };
         let n = (0..self.servers.len())
             .find(follows)
@@ -306,13 +306,13 @@ impl Site {
     fn diverge(&mut self) -> Result<(), Failure> {
         self.converge()?;
         self.wait_for("a copied state is confirmed", |site| {
-            let mut hubs = site.servers.iter().filter_map(Server::hub);
-            hubs.all(|hub| hub.status().gauge(gauge::VERIFY_COPIED) == Some(0))
+            let mut running_nodes = site.servers.iter().filter_map(Server::shared);
+            running_nodes.all(|shared| shared.status().gauge(gauge::VERIFY_COPIED) == Some(0))
         })?;
         let n = self.any_node();
         self.count("diverged replica");
-        let hub = &self.process(n).parts.hub;
-        hub.with_machine(|machine| machine.is_faulty.store(true, Ordering::Relaxed));
+        let shared = &self.process(n).parts.hub;
+        shared.with_machine(|machine| machine.is_faulty.store(true, Ordering::Relaxed));
         self.servers[n].defect = Some(QuarantineCause::Diverged);
         self.wait_for("a diverged replica is rebuilt", |site| {
             site.servers[n].defect.is_none()
@@ -329,8 +329,8 @@ impl Site {
             site.stats.replies > replies + 10 && site.is_whole()
         })?;
         for n in 0..self.servers.len() {
-            let hub = &self.process(n).parts.hub;
-            let (at, digest) = (position(hub), hub.with_machine(Tracked::digest));
+            let shared = &self.process(n).parts.hub;
+            let (at, digest) = (position(shared), shared.with_machine(Tracked::digest));
             if digest != self.ledger.lock().state(at).digest() {
                 let sentence = format!("node {} has a wrong state at {at:?}", n + 1);
                 return Err(Failure::new(EQUAL_REPLICAS, sentence));
@@ -342,13 +342,13 @@ impl Site {
     /// Whether all nodes are voters with the same leader and the same position.
     fn is_whole(&self) -> bool {
         let view = |server: &Server| {
-            let hub = server.hub()?;
-            let leader = hub.with_raft(|raft| {
+            let shared = server.shared()?;
+            let leader = shared.with_raft(|raft| {
                 let is_stable = !raft.configuration().configuration.is_joint();
                 raft.leader()
                     .filter(|_| is_stable && committed_role(raft) == Some(MemberRole::Voter))
             })?;
-            Some((leader, position(&hub)))
+            Some((leader, position(&shared)))
         };
         let first = view(&self.servers[0]);
         first.is_some() && self.servers.iter().all(|server| view(server) == first)
@@ -372,11 +372,11 @@ impl Site {
 }
 
 fn describe(server: &Server) -> String {
-    let Some(hub) = server.hub() else {
+    let Some(shared) = server.shared() else {
         return "down".into();
     };
-    let at = position(&hub);
-    hub.with_raft(|raft| {
+    let at = position(&shared);
+    shared.with_raft(|raft| {
         let (id, role, members) = (raft.id(), raft.role(), &raft.configuration().configuration);
         format!("node {id} is {role} at {at:?} with members {members}")
     })

@@ -1,4 +1,4 @@
-//! A node's requests to other nodes: handshakes, joins, digests, and leave to rebuild. Each is
+//! A node's requests to other nodes: handshakes, joins, digests, and permission to rebuild. Each is
 //! answered at once if the other node can be reached. Only Raft messages are delayed.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::machine::Tracked;
 use super::server::{STORAGE, identity};
 use super::{Event, MS, Site};
 use crate::sim::membership::place_of;
-use crate::sim::network::handshake::{DIALS, DIALS_ANEW};
+use crate::sim::network::handshake::{DIALS, REDIALS};
 use crate::sim::node::address;
 use crate::sim::node::disk::DATA;
 use crate::sim::world::trace::trace;
@@ -37,15 +37,15 @@ pub(super) fn committed_role(raft: &Raft) -> Option<MemberRole> {
 impl Site {
     pub(super) fn reach(&mut self, from: usize, to: usize) -> Option<Arc<Shared<Tracked>>> {
         let is_cut = self.network.is_cut(from, to, self.now);
-        self.servers[to].hub().filter(|_| !is_cut)
+        self.servers[to].shared().filter(|_| !is_cut)
     }
 
     pub(super) fn is_connected(&mut self, n: usize, to: usize) -> bool {
         if self.reach(n, to).is_none() {
-            self.process(n).greeter.connections.remove(&to);
+            self.process(n).handshakes.connections.remove(&to);
         }
         let life = self.servers[to].life;
-        self.process(n).greeter.connections.get(&to) == Some(&life)
+        self.process(n).handshakes.connections.get(&to) == Some(&life)
     }
 
     pub(super) fn dial(&mut self, n: usize) -> Result<(), Failure> {
@@ -54,20 +54,20 @@ impl Site {
         }
         let process = self.servers[n].process.as_ref().expect("the node runs");
         let lives = |other: usize, life| self.servers[other].lives(life);
-        let targets = process.greeter.targets(n, &process.outside, lives);
-        let redials = self.random.chance(DIALS_ANEW / DIALS);
-        self.process(n).greeter.hang_up(&targets, redials);
+        let targets = process.handshakes.targets(n, &process.outside, lives);
+        let redials = self.random.chance(REDIALS / DIALS);
+        self.process(n).handshakes.hang_up(&targets, redials);
         for (to, folder) in targets {
             let Some(other) = self.reach(n, to).filter(|_| !self.is_connected(n, to)) else {
                 continue;
             };
-            let hello = self.process(n).greeter.hello(n, to, folder);
+            let hello = self.process(n).handshakes.hello(n, to, folder);
             let (caller, callee) = ((n, self.servers[n].life), (to, self.servers[to].life));
-            match self.process(to).greeter.answer(&other, caller, &hello) {
+            match self.process(to).handshakes.answer(&other, caller, &hello) {
                 Some(Welcome::Peer(welcome)) => {
                     trace!(self, "{hello:?} gets {:?}", welcome.standing);
                     let process = self.process(n);
-                    process.greeter.welcomed(
+                    process.handshakes.welcomed(
                         &process.parts.hub,
                         &process.outside,
                         callee,
@@ -89,16 +89,16 @@ impl Site {
     pub(super) fn ask_to_join(&mut self, n: usize) -> Result<(), Failure> {
         let joins = self.servers[n].joins;
         let process = self.process(n);
-        let hub = process.parts.hub.clone();
-        let asks = joins || process.greeter.begins_anew || process.greeter.can_only_join();
-        if !asks || hub.with_raft(committed_role).is_some() || !self.random.chance(0.3) {
+        let shared = process.parts.hub.clone();
+        let asks = joins || process.handshakes.is_rejoining || process.handshakes.can_only_join();
+        if !asks || shared.with_raft(committed_role).is_some() || !self.random.chance(0.3) {
             return Ok(());
         }
         let to = self.any_node();
         let Some(other) = self.reach(n, to).filter(|_| to != n) else {
             return Ok(());
         };
-        let me = hub.with_raft(Raft::member);
+        let me = shared.with_raft(Raft::member);
         let request = JoinRequest {
             id: me.id,
             folder: me.folder,
@@ -108,18 +108,20 @@ impl Site {
         };
         other.join(request, Box::new(drop));
         for probed in self.process(to).outside.take_probes() {
-            probed(Ok(hub.introduction(Standing::Member)));
+            probed(Ok(shared.introduction(Standing::Member)));
         }
         self.settle(to)
     }
 
     pub(super) fn verify(&mut self, n: usize) -> Result<(), NodeError> {
         let process = self.process(n);
-        let (hub, mut verifier) = (
+        let (shared, mut verifier) = (
             process.parts.hub.clone(),
             std::mem::take(&mut process.verifier),
         );
-        verifier.step(&hub, |_, at| Some(self.reach(n, place_of(at)?)?.status()))?;
+        verifier.step(&shared, |_, at| {
+            Some(self.reach(n, place_of(at)?)?.status())
+        })?;
         self.process(n).verifier = verifier;
         Ok(())
     }
@@ -142,7 +144,9 @@ impl Site {
             .addresses()
             .iter()
             .filter_map(|at| self.reach(n, place_of(at)?));
-        let reports: Vec<_> = others.map(|hub| Box::new(hub.members_report())).collect();
+        let reports: Vec<_> = others
+            .map(|shared| Box::new(shared.members_report()))
+            .collect();
         // Voters count if the leader has heard them within the time since the last round.
         let verdict = asking.decide(&reports, &[], Duration::from_micros(ROUND));
         trace!(self, "node {} has asked the others: {verdict:?}", n + 1);

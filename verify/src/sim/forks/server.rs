@@ -1,5 +1,4 @@
-//! A machine and the node on it: starts the node, takes the steps of its tasks, and carries on what
-//! comes out of them.
+//! A machine and its node: starts the node, steps its tasks and delivers their output.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +21,7 @@ use super::logins::Logins;
 use super::machine::{Tracked, empty_store};
 use super::{Event, MS, Site};
 use crate::sim::Failure;
-use crate::sim::network::handshake::Greeter;
+use crate::sim::network::handshake::Handshakes;
 use crate::sim::node::clock::{self, Board};
 use crate::sim::node::disk::{CLUSTER, data_folder};
 use crate::sim::node::environment::Outside;
@@ -68,7 +67,7 @@ pub(super) struct Server {
 
 pub(super) struct Process {
     pub parts: Parts<Tracked>,
-    pub greeter: Greeter,
+    pub handshakes: Handshakes,
     pub outside: Arc<Outside>,
     pub verifier: Verifier,
     pub logins: Logins,
@@ -94,7 +93,7 @@ impl Server {
         self.process.is_some() && self.life == life
     }
 
-    pub fn hub(&self) -> Option<Arc<Shared<Tracked>>> {
+    pub fn shared(&self) -> Option<Arc<Shared<Tracked>>> {
         Some(self.process.as_ref()?.parts.hub.clone())
     }
 }
@@ -107,8 +106,8 @@ pub(super) fn identity(n: usize) -> Identity {
     }
 }
 
-pub(super) fn position(hub: &Shared<Tracked>) -> Position {
-    hub.with_machine(|machine| machine.position)
+pub(super) fn position(shared: &Shared<Tracked>) -> Position {
+    shared.with_machine(|machine| machine.position)
 }
 
 impl Site {
@@ -171,24 +170,24 @@ impl Site {
         let outside = Arc::new(Outside::default());
         let founders: Vec<NodeId> = config.members.keys().copied().collect();
         let stored = (storage.peers()?, &storage.address_book()?, storage.origin());
-        let greeter = Greeter::new(stored, (n, &founders), &identity.machine, &outside);
+        let handshakes = Handshakes::new(stored, (n, &founders), &identity.machine, &outside);
         let mut core = config.raft(self.random.number())?;
-        core.admitted = greeter.is_admitted();
+        core.admitted = handshakes.is_admitted();
         let machine = Tracked::new(&self.ledger, self.servers[n].cut);
-        let surroundings = outside.surroundings(ApplyBudgets::default());
+        let environment = outside.environment(ApplyBudgets::default());
         let now = Board::new(0, TICK).at(self.now);
         let parts = steps::assemble(
             config,
             core,
             machine,
             (storage, recovered),
-            surroundings,
+            environment,
             now,
         )?;
-        parts.hub.with_raft(|raft| greeter.judge.notice(raft));
+        parts.hub.with_raft(|raft| handshakes.judge.notice(raft));
         Ok(Process {
             parts,
-            greeter,
+            handshakes,
             outside,
             verifier: Verifier::default(),
             logins: Logins::default(),
@@ -235,19 +234,21 @@ impl Site {
     /// Returns whether the job has another step to take.
     fn step(&mut self, n: usize, job: Job) -> Result<bool, NodeError> {
         let now = Board::new(0, TICK).at(self.now);
-        let Process { parts, greeter, .. } = self.process(n);
-        let hub = &parts.hub;
+        let Process {
+            parts, handshakes, ..
+        } = self.process(n);
+        let shared = &parts.hub;
         match job {
             Job::Task(Task::Tick) => {
-                parts.ticker.step(hub, now);
+                parts.ticker.step(shared, now);
                 Ok(true)
             }
-            Job::Task(Task::Replicate) => parts.replicator.step(hub),
-            Job::Task(Task::Carry) => parts.courier.step(hub),
-            Job::Task(Task::TakeSnapshot) => Ok(parts.taker.step(hub)),
-            Job::Task(Task::Apply) if hub.begin_apply() => hub.finish_apply().map(|()| true),
+            Job::Task(Task::Replicate) => parts.replicator.step(shared),
+            Job::Task(Task::Carry) => parts.courier.step(shared),
+            Job::Task(Task::TakeSnapshot) => Ok(parts.taker.step(shared)),
+            Job::Task(Task::Apply) if shared.begin_apply() => shared.finish_apply().map(|()| true),
             Job::Task(Task::Apply | Task::Watch | Task::Scrub) => Ok(false),
-            Job::Register => Ok(greeter.registrar.step(hub)? != Written::Nothing),
+            Job::Register => Ok(handshakes.registry_writer.step(shared)? != Written::Nothing),
             Job::Verify => self.verify(n).map(|()| true),
         }
     }
@@ -259,17 +260,17 @@ impl Site {
         envelope: Envelope,
         sender: Position,
     ) -> Result<(), Failure> {
-        let hub = self.process(n).parts.hub.clone();
+        let shared = self.process(n).parts.hub.clone();
         let (from, term) = (envelope.from, envelope.term);
         let is_heartbeat = matches!(envelope.message, Message::Heartbeat { .. });
         let is_for_us = envelope
             .to_folder
-            .is_none_or(|it| it == hub.with_raft(|raft| raft.member().folder));
-        let mut intake = Intake::new(hub.clone());
+            .is_none_or(|it| it == shared.with_raft(|raft| raft.member().folder));
+        let mut intake = Intake::new(shared.clone());
         intake.message(envelope);
         intake.flush();
-        let follows = hub.with_raft(|raft| raft.leader() == Some(from) && raft.term() == term);
-        let own = position(&hub);
+        let follows = shared.with_raft(|raft| raft.leader() == Some(from) && raft.term() == term);
+        let own = position(&shared);
         if is_heartbeat && is_for_us && follows && !self.ledger.lock().are_compatible(own, sender) {
             let sentence = format!(
                 "node {} at {own:?} follows node {from} at {sender:?}",
@@ -293,8 +294,8 @@ impl Site {
                 .map_or(Principal::Nobody, |c| self.clients[c].by),
         );
         match ask {
-            Ask::Submit(command) => intake.submit(by.sign(&command), ATTEMPT, waiter),
-            Ask::Query(query) => intake.query(by.sign(&query), ATTEMPT, waiter),
+            Ask::Submit(command) => intake.submit(by.with_header(&command), ATTEMPT, waiter),
+            Ask::Query(query) => intake.query(by.with_header(&query), ATTEMPT, waiter),
             other => unreachable!("no simulated client sends {other:?}"),
         }
         intake.flush();
@@ -304,8 +305,8 @@ impl Site {
     /// Carries on what has come out of a node.
     pub(super) fn settle(&mut self, n: usize) -> Result<(), Failure> {
         let process = self.process(n);
-        let (hub, outside) = (process.parts.hub.clone(), process.outside.clone());
-        let position = position(&hub);
+        let (shared, outside) = (process.parts.hub.clone(), process.outside.clone());
+        let position = position(&shared);
         for envelope in outside.take_messages() {
             let Envelope { from, to, term, .. } = envelope;
             let other = to as usize - 1;
@@ -319,18 +320,18 @@ impl Site {
             }
         }
         for (waiter, outcome) in outside.take_answers() {
-            let answer = Event::Answer(waiter, Ok((hub.answer(outcome), position)));
+            let answer = Event::Answer(waiter, Ok((shared.answer(outcome), position)));
             self.send(n, waiter.client, &answer);
         }
         for task in outside.take_woken() {
             self.wake(n, Job::Task(task));
         }
-        if outside.take_registrar_woken() {
+        if outside.take_registry_writer_woken() {
             self.wake(n, Job::Register);
         }
         self.check_logins(n)?;
-        match hub.failure() {
-            Some(error) => self.stopped(n, &error, hub.quarantined()),
+        match shared.failure() {
+            Some(error) => self.stopped(n, &error, shared.quarantined()),
             None => Ok(()),
         }
     }

@@ -22,8 +22,9 @@ impl Site {
     /// The users as some node has them, stale or not.
     pub(super) fn some_users(&mut self) -> Users {
         let n = self.any_node();
-        let hub = self.servers[n].hub();
-        hub.map(|hub| hub.with_machine(StateMachine::users))
+        let shared = self.servers[n].shared();
+        shared
+            .map(|shared| shared.with_machine(StateMachine::users))
             .unwrap_or_default()
     }
 

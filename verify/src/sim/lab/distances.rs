@@ -1,5 +1,4 @@
-//! How long writes and elections take when the nodes are continents apart: clusters with the delays
-//! between real places, for the page that says how to size a cluster.
+//! Measures write and election latency with multi-region delays, for `docs/deployment.md`.
 
 use std::time::Duration;
 
@@ -98,14 +97,14 @@ impl Lab {
     /// Waits until some leader executes a command. Returns which one, and how long that took.
     fn write(&mut self) -> (usize, f64) {
         let command = Command::OpenSession.to_bytes();
-        let mut under_way = None;
+        let mut in_flight = None;
         let has_written = self.run_until(PATIENCE, |lab| {
-            if let Some((server, _, ticket)) = under_way
+            if let Some((server, _, ticket)) = in_flight
                 && lab.is_up(server)
             {
                 match lab.ended(ticket) {
                     Some(Ended::Reply(_)) => return true,
-                    Some(_) => under_way = None,
+                    Some(_) => in_flight = None,
                     None => return false,
                 }
             }
@@ -118,12 +117,12 @@ impl Lab {
                 .max_by_key(|n| lab.term(*n))
                 && let Some(submitted) = lab.submit(server, command.clone())
             {
-                under_way = Some((server, lab.now(), submitted.ticket));
+                in_flight = Some((server, lab.now(), submitted.ticket));
             }
             false
         });
         assert!(has_written, "nothing is written within {PATIENCE:?}");
-        let (server, began, _) = under_way.expect("it was written");
+        let (server, began, _) = in_flight.expect("it was written");
         (server, (self.now() - began) as f64 / 1e3)
     }
 }

@@ -1,13 +1,12 @@
-//! A simulated cluster whose faults a test writes down instead of drawing them: who is cut off,
-//! crashed and started, which command is submitted to which server, and how much virtual time
-//! passes.
+//! A simulated cluster with scripted faults. The test partitions, crashes and starts servers,
+//! submits commands and advances virtual time.
 //!
 //! Everything else comes from the simulator: the product's code on simulated disks, the clients,
 //! and the checks of all nodes after each event. A check that fails panics with its message. A test
 //! panics, too, if it takes longer than the course allows.
 //!
-//! The network behaves as the course's network does ([`law`]). The procedures of the course, which
-//! run in virtual time as well as on threads, are in `verify/src/course`.
+//! The network behaves as the course's network does ([`network`]). The procedures of the course,
+//! which run in virtual time as well as on threads, are in `verify/src/course`.
 
 mod clients;
 pub mod distances;

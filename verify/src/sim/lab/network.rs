@@ -115,7 +115,7 @@ pub(crate) fn is_request(message: &Message) -> bool {
 }
 
 impl World {
-    /// A client's request to a server, or the answer, is lost: under the law of the course it
+    /// A client's request to a server, or the answer, is lost: under the course's network rules it
     /// hears of that.
     pub(in crate::sim) fn lost(&mut self, to: Waiter, server: usize) {
         let Some(law) = &self.network.law else {

@@ -124,9 +124,9 @@ impl Lab {
             client: DESK,
             attempt,
         };
-        let submitted = self.world.input(server, |hub, outside| {
+        let submitted = self.world.input(server, |shared, outside| {
             let waiter = outside.to_answer(waiter);
-            hub.input(|replica| replica.submit(command, TICKS, waiter))
+            shared.update(|replica| replica.submit(command, TICKS, waiter))
         });
         let entry = match submitted {
             Ok(entry) => entry?,
@@ -147,7 +147,7 @@ impl Lab {
     /// The core of a server that is up.
     pub fn with_raft<T>(&self, server: usize, look: impl FnOnce(&Raft) -> T) -> Option<T> {
         let running = self.world.nodes[server].running.as_ref()?;
-        Some(running.hub.with_raft(look))
+        Some(running.shared.with_raft(look))
     }
 
     /// How many servers have executed the entry of this id.

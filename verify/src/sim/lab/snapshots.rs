@@ -48,8 +48,8 @@ impl Lab {
                 self.looked[server] = applied;
                 continue;
             }
-            let wanted = self.world.input(server, |hub, _| {
-                hub.input(|replica| {
+            let wanted = self.world.input(server, |shared, _| {
+                shared.update(|replica| {
                     if !replica.snapshot_pending() {
                         replica.want_snapshot();
                     }

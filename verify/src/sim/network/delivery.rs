@@ -1,5 +1,4 @@
-//! Carries the messages and answers of simulated nodes over the simulated network, and hands them
-//! to their receivers.
+//! Sends the nodes' messages and replies over the simulated network, and delivers them.
 
 use bytes::Bytes;
 
@@ -48,7 +47,7 @@ impl World {
 
     /// A message as it arrives. If a bit of its frame flipped on the way, the receiver notices by
     /// the frame's checksums and closes the connection: this message is lost, and so is what is
-    /// sent before the sender has dialled anew.
+    /// sent before the sender has redialled.
     fn after_transit(&mut self, from: Place, to: Place, bytes: &Bytes) -> Option<Bytes> {
         if !self.network.corrupts(from, to, &mut self.random) {
             return Some(bytes.clone());

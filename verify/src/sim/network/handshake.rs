@@ -1,12 +1,10 @@
-//! The greetings between simulated nodes, by which a node is noticed that comes back with an empty
-//! folder.
+//! Peer handshakes, which detect a node that returns with an empty data directory.
 //!
-//! A message travels over a connection that its sender has dialled. A node dials those that its
-//! core speaks to, and those that have dialled it, to be able to answer. A connection begins with a
-//! greeting, in which the sender names its folder, and the folder that it takes the receiver's for.
-//! What the receiver answers, what both learn from it and what is written down is decided by the
-//! product ([`steps::Greeter`], [`PeerRegistry`], [`RegistryWriter`]). Only the sockets are simulated. A
-//! connection ends when one of its two processes ends, or when its link is cut.
+//! A message travels over a connection that its sender dialled. A node dials its core's peers, and
+//! dials back its callers to respond. The hello names the sender's directory and the one it expects
+//! at the receiver. Production code decides and records the result ([`steps::HandshakeHandler`],
+//! [`PeerRegistry`], [`RegistryWriter`]). A connection closes when either process ends or its link
+//! is cut.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,9 +33,9 @@ use crate::sim::world::{Event, World};
 /// How likely a node dials, within a tick, another one that it has no connection to.
 pub(crate) const DIALS: f64 = 0.3;
 
-/// How likely a node dials all others anew, within a tick, if one of them could not tell where the
+/// How likely a node redials all others, within a tick, if one of them could not tell where the
 /// node stands: that one knew of no committed members yet.
-pub(crate) const DIALS_ANEW: f64 = 0.01;
+pub(crate) const REDIALS: f64 = 0.01;
 
 /// What a node says first to another one.
 #[derive(Clone, Debug)]
@@ -60,33 +58,33 @@ pub(crate) struct Welcomed {
 }
 
 /// Whom a process knows and who knows it.
-pub(crate) struct Greeter {
-    pub judge: steps::Greeter,
-    register: Arc<PeerRegistry>,
-    pub registrar: RegistryWriter,
+pub(crate) struct Handshakes {
+    pub judge: steps::HandshakeHandler,
+    registry: Arc<PeerRegistry>,
+    pub registry_writer: RegistryWriter,
     announced: Arc<Advertised>,
     folder: FolderId,
     machine: String,
-    /// Those whose folder is not on disk yet: they are answered when it is.
+    /// Those whose directory is not on disk yet: they are answered when it is.
     waiting: Vec<Called>,
     /// The processes that have welcomed this one, each node with its life.
     pub connections: BTreeMap<usize, u64>,
-    /// The processes that this one has welcomed, each node with its life and its folder.
+    /// The processes that this one has welcomed, each node with its life and its directory.
     callers: BTreeMap<usize, (u64, FolderId)>,
-    /// Whether the registrar has a step ahead of it.
+    /// Whether the registry writer has a step ahead of it.
     pub writes: bool,
     /// The node has to ask for its place since its start.
-    pub begins_anew: bool,
-    /// Whether a committed configuration is known to have had its folder before its start.
+    pub is_rejoining: bool,
+    /// Whether a committed configuration is known to have had its directory before its start.
     pub was_seated: bool,
-    /// Another node has said that the cluster exists without this folder.
-    pub is_stranger: bool,
+    /// Another node has said that the cluster exists without this directory.
+    pub is_unknown: bool,
     /// Another node could not tell where this one stands.
     is_unsure: bool,
 }
 
-impl Greeter {
-    /// A greeter of node `n` that knows what is on disk. `founders` are those that the node was
+impl Handshakes {
+    /// The handshake state of node `n`, loaded from disk. `founders` are those that the node was
     /// told of.
     pub fn new(
         (peers, book, origin): (Peers, &AddressBook, Option<Origin>),
@@ -95,10 +93,10 @@ impl Greeter {
         outside: &Arc<Outside>,
     ) -> Self {
         let woken = outside.clone();
-        let wake = Box::new(move || woken.wake_registrar());
-        let register = PeerRegistry::new(&peers, founders.iter().copied(), wake);
+        let wake = Box::new(move || woken.wake_registry_writer());
+        let registry = PeerRegistry::new(&peers, founders.iter().copied(), wake);
         let founds = founders.iter().copied();
-        let founding = founding_digest(founds.filter(|_| register.is_founding()));
+        let founding = founding_digest(founds.filter(|_| registry.is_founding()));
         let given = HandshakeConfig {
             cluster: CLUSTER.into(),
             machine: machine.into(),
@@ -111,37 +109,38 @@ impl Greeter {
         let origin = origin.map_or(0, |origin| origin.checksum);
         let announced = outside.announce(Founding::pack(origin, founding));
         let told = outside.clone();
-        let on_estranged = Box::new(move |estranged: &_| told.estranged(estranged));
-        let judge = steps::Greeter::new(given, register.clone(), announced.clone(), on_estranged);
+        let on_exclusion = Box::new(move |exclusion: &_| told.set_exclusion(exclusion));
+        let judge =
+            steps::HandshakeHandler::new(given, registry.clone(), announced.clone(), on_exclusion);
         Self {
             judge,
             folder: peers.own_folder(),
             machine: machine.into(),
-            registrar: RegistryWriter::new(register.clone(), peers),
-            register,
+            registry_writer: RegistryWriter::new(registry.clone(), peers),
+            registry,
             announced,
             waiting: Vec::new(),
             connections: BTreeMap::new(),
             callers: BTreeMap::new(),
             writes: false,
-            begins_anew: book.begins_anew(),
+            is_rejoining: book.begins_anew(),
             was_seated: book.seated() > 0,
-            is_stranger: false,
+            is_unknown: false,
             is_unsure: false,
         }
     }
 
     pub fn is_admitted(&self) -> bool {
-        self.register.is_admitted()
+        self.registry.is_admitted()
     }
 
     /// Whether the node may only come in by a change of members, because the cluster exists.
     pub fn can_only_join(&self) -> bool {
-        self.is_stranger && !self.register.is_founding()
+        self.is_unknown && !self.registry.is_founding()
     }
 
     /// Somebody says hello.
-    pub fn greeted(&mut self, called: Called) {
+    pub fn receive_hello(&mut self, called: Called) {
         self.waiting.retain(|other| other.from != called.from);
         self.waiting.push(called);
     }
@@ -160,14 +159,15 @@ impl Greeter {
                 targets.extend(to.map(|to| (to, contact.folder)));
             }
         });
-        // A caller may have another folder than the contact of its id: it is answered all the same.
+        // A caller may have another directory than the contact of its id: it is answered all the
+        // same.
         let callers = self.callers.iter();
         let live = callers.filter(|(from, (life, _))| lives(**from, *life));
         targets.extend(live.map(|(from, (_, folder))| (*from, Some(*folder))));
         targets
     }
 
-    /// Closes the connections to all but `targets`; see [`DIALS_ANEW`] for `redials`.
+    /// Closes the connections to all but `targets`; see [`REDIALS`] for `redials`.
     pub fn hang_up(&mut self, targets: &BTreeMap<usize, Option<FolderId>>, redials: bool) {
         self.connections.retain(|to, _| targets.contains_key(to));
         if redials && std::mem::take(&mut self.is_unsure) {
@@ -175,14 +175,14 @@ impl Greeter {
         }
     }
 
-    /// Answers the hello of a process; `None` until its folder is recorded on disk.
+    /// Answers the hello of a process; `None` until its directory is recorded on disk.
     pub fn answer<S: StateMachine>(
         &mut self,
-        hub: &Shared<S>,
+        shared: &Shared<S>,
         (from, life): (usize, u64),
         hello: &Hello,
     ) -> Option<Welcome> {
-        let welcome = self.judge.answer(hub.judge_hello(&self.judge, hello))?;
+        let welcome = self.judge.answer(shared.judge_hello(&self.judge, hello))?;
         if let (Welcome::Peer(_), Caller::Peer(peer)) = (&welcome, &hello.caller) {
             self.callers.insert(from, (life, peer.folder));
         }
@@ -192,7 +192,7 @@ impl Greeter {
     /// Takes the welcome of a process. Returns its word that this node is no member, if it said so.
     pub fn welcomed<S: StateMachine>(
         &mut self,
-        hub: &Shared<S>,
+        shared: &Shared<S>,
         outside: &Outside,
         (from, life): (usize, u64),
         welcome: &PeerWelcome,
@@ -205,12 +205,12 @@ impl Greeter {
                 ..
             }
         );
-        let learned = hub.with_raft(|raft| self.judge.learn(welcome, raft));
+        let learned = shared.with_raft(|raft| self.judge.learn(welcome, raft));
         self.judge.conclude(learned, welcome, &address(from));
-        let estranged = outside.take_estranged()?;
-        self.is_stranger |= !estranged.was_member && estranged.known.is_some();
-        hub.estranged(&estranged);
-        Some(estranged)
+        let exclusion = outside.take_exclusion()?;
+        self.is_unknown |= !exclusion.was_member && exclusion.known.is_some();
+        shared.estranged(&exclusion);
+        Some(exclusion)
     }
 
     pub fn hello(&self, from: usize, to: usize, to_folder: Option<FolderId>) -> Hello {
@@ -235,8 +235,8 @@ impl Greeter {
 }
 
 impl World {
-    pub(crate) fn greeter(&mut self, n: usize) -> Option<&mut Greeter> {
-        self.nodes[n].running.as_mut()?.greeter.as_mut()
+    pub(crate) fn handshakes(&mut self, n: usize) -> Option<&mut Handshakes> {
+        self.nodes[n].running.as_mut()?.handshakes.as_mut()
     }
 
     /// Whether a node can send to another one.
@@ -245,13 +245,13 @@ impl World {
             self.nodes[to].life,
             self.network.is_cut(n, to, self.now) || self.nodes[to].running.is_none(),
         );
-        let Some(greeter) = self.greeter(n) else {
+        let Some(handshakes) = self.handshakes(n) else {
             return true;
         };
         if is_cut {
-            greeter.connections.remove(&to);
+            handshakes.connections.remove(&to);
         }
-        greeter.connections.get(&to) == Some(&life)
+        handshakes.connections.get(&to) == Some(&life)
     }
 
     /// Dials those that a node speaks to and has no connection to. One that it speaks to no more is
@@ -262,20 +262,21 @@ impl World {
         let Some(running) = &nodes[n].running else {
             return;
         };
-        let Some(greeter) = &running.greeter else {
+        let Some(handshakes) = &running.handshakes else {
             return;
         };
-        let targets = greeter.targets(n, &running.outside, |from, life| nodes[from].life == life);
-        let dials_anew = self.random.chance(DIALS_ANEW);
-        if let Some(greeter) = self.greeter(n) {
-            greeter.hang_up(&targets, dials_anew);
+        let targets =
+            handshakes.targets(n, &running.outside, |from, life| nodes[from].life == life);
+        let redials = self.random.chance(REDIALS);
+        if let Some(handshakes) = self.handshakes(n) {
+            handshakes.hang_up(&targets, redials);
         }
         for (to, to_folder) in targets {
             if self.is_connected(n, to) || !self.random.chance(DIALS) {
                 continue;
             }
-            if let Some(greeter) = self.greeter(n) {
-                let hello = Arc::new(greeter.hello(n, to, to_folder));
+            if let Some(handshakes) = self.handshakes(n) {
+                let hello = Arc::new(handshakes.hello(n, to, to_folder));
                 let from = n;
                 self.put_on_the_way(n, to, Packet::Hello(Called { from, life, hello }));
             }
@@ -289,19 +290,19 @@ impl World {
         }
     }
 
-    /// Answers those who have greeted a node and of whom it knows by now what to answer.
-    pub(crate) fn answer_greetings(&mut self, n: usize) {
+    /// Answers the pending hellos that a node can now decide.
+    pub(crate) fn answer_hellos(&mut self, n: usize) {
         let life = self.nodes[n].life;
-        let Some(greeter) = self.greeter(n) else {
+        let Some(handshakes) = self.handshakes(n) else {
             return;
         };
-        for called in std::mem::take(&mut greeter.waiting) {
+        for called in std::mem::take(&mut handshakes.waiting) {
             let running = self.running(n);
-            let hub = running.hub.clone();
-            let Some(greeter) = &mut running.greeter else {
+            let shared = running.shared.clone();
+            let Some(handshakes) = &mut running.handshakes else {
                 return;
             };
-            match greeter.answer(&hub, (called.from, called.life), &called.hello) {
+            match handshakes.answer(&shared, (called.from, called.life), &called.hello) {
                 Some(Welcome::Peer(welcome)) => {
                     let welcomed = Welcomed {
                         from: n,
@@ -315,7 +316,7 @@ impl World {
                     self.stats.refused += 1;
                     trace!(self, "node {} refuses node {}", n + 1, called.from + 1);
                 }
-                None => greeter.waiting.push(called),
+                None => handshakes.waiting.push(called),
             }
         }
     }
@@ -324,15 +325,15 @@ impl World {
     pub(crate) fn welcomed(&mut self, n: usize, welcomed: &Welcomed) {
         let life = self.nodes[n].life;
         let running = self.running(n);
-        let hub = running.hub.clone();
-        let Some(greeter) = &mut running.greeter else {
+        let shared = running.shared.clone();
+        let Some(handshakes) = &mut running.handshakes else {
             return;
         };
         if welcomed.of != life {
             return;
         }
         let by = (welcomed.from, welcomed.life);
-        let estranged = greeter.welcomed(&hub, &running.outside, by, &welcomed.welcome);
+        let exclusion = handshakes.welcomed(&shared, &running.outside, by, &welcomed.welcome);
         let standing = &welcomed.welcome.standing;
         trace!(
             self,
@@ -340,23 +341,26 @@ impl World {
             n + 1,
             welcomed.from + 1
         );
-        if let Some(estranged) = estranged {
-            trace!(self, "node {}: {estranged:?}", n + 1);
+        if let Some(exclusion) = exclusion {
+            trace!(self, "node {}: {exclusion:?}", n + 1);
         }
     }
 
-    /// The registrar of a node writes the next entry that it is asked for, if there is one.
-    pub(crate) fn register(&mut self, n: usize) -> Result<(), NodeError> {
-        if self.greeter(n).is_some_and(|g| g.registrar.is_busy()) {
+    /// The registry writer of a node writes the next entry that it is asked for, if there is one.
+    pub(crate) fn write_registry(&mut self, n: usize) -> Result<(), NodeError> {
+        if self
+            .handshakes(n)
+            .is_some_and(|g| g.registry_writer.is_busy())
+        {
             self.let_disk_fail(n);
         }
         let running = self.running(n);
-        let hub = running.hub.clone();
-        let Some(greeter) = &mut running.greeter else {
+        let shared = running.shared.clone();
+        let Some(handshakes) = &mut running.handshakes else {
             return Ok(());
         };
-        let written = greeter.registrar.step(&hub);
-        greeter.writes = written.as_ref().is_ok_and(|w| *w != Written::Nothing);
+        let written = handshakes.registry_writer.step(&shared);
+        handshakes.writes = written.as_ref().is_ok_and(|w| *w != Written::Nothing);
         self.nodes[n].disk.heal();
         match written? {
             Written::Nothing => return Ok(()),
@@ -376,16 +380,16 @@ impl World {
     }
 
     /// The process of a node ends while it writes down whom it has met.
-    pub(crate) fn interrupt_registrar(&mut self, n: usize, operation: u64) {
+    pub(crate) fn interrupt_registry_writer(&mut self, n: usize, operation: u64) {
         let disk = self.nodes[n].disk.clone();
         let running = self.running(n);
-        let hub = running.hub.clone();
-        if let Some(greeter) = &mut running.greeter
-            && greeter.registrar.is_busy()
+        let shared = running.shared.clone();
+        if let Some(handshakes) = &mut running.handshakes
+            && handshakes.registry_writer.is_busy()
         {
             disk.stop_at(disk.operations() + operation);
             // Nobody hears of it.
-            let _ = greeter.registrar.step(&hub);
+            let _ = handshakes.registry_writer.step(&shared);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The network between nodes and clients: when a packet arrives, how often, or never.
+//! The simulated network: delays, duplicates and drops packets between nodes and clients.
 //!
 //! The quality of each direction of each link is drawn separately, so that a run may have one bad
 //! direction. A link that is cut loses every packet. A link that is clogged keeps all packets, and
@@ -16,7 +16,7 @@ use super::world::random::Random;
 /// A place on the network: nodes from 0 on, clients behind them.
 pub(super) type Place = usize;
 
-/// What a packet is, for a law that tells them apart.
+/// What a packet is, for network rules that tell them apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Request,
@@ -65,7 +65,7 @@ struct Link {
 pub(super) struct Network {
     places: usize,
     links: Vec<Link>,
-    /// Links that stay cut for good, once faults have ended.
+    /// Links that stay cut permanently, once faults have ended.
     severed: BTreeSet<Place>,
     /// What holds for every link in place of its quality.
     pub law: Option<Law>,
@@ -130,7 +130,7 @@ impl Network {
         }
     }
 
-    /// Lets a link lose packets for good.
+    /// Lets a link lose packets permanently.
     pub fn make_lossy(&mut self, from: Place, to: Place) {
         self.link(from, to).quality.loss = LOSSY;
     }
@@ -150,7 +150,7 @@ impl Network {
         corruption > 0.0 && random.chance(corruption)
     }
 
-    /// Cuts a place off from everybody, for good.
+    /// Cuts a place off from everybody, permanently.
     pub fn sever(&mut self, place: Place) {
         self.severed.insert(place);
     }

@@ -1,5 +1,4 @@
-//! The clock of a simulated node: virtual time in the form in which the product's code reads the
-//! time.
+//! A simulated node's clock, which presents virtual time to the production code.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -11,8 +10,8 @@ use crate::sim::world::TICK;
 /// The moment at which virtual time begins. Only differences from it matter.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// What a thread reads from the clock while a step is under way is a little later each time; once
-/// in so many times a lot later, as if the step had been held up, but once in a step at the most.
+/// What a thread reads from the clock while a step runs is a little later each time; once in so
+/// many times a lot later, as if the step had been held up, but once in a step at the most.
 const HELD_UP_ONCE_IN: u64 = 16;
 const HELD_UP_NS: u64 = 3_000_000;
 

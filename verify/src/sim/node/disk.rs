@@ -1,5 +1,4 @@
-//! How a simulated node uses its disk: it starts from the disk, writes to it, and may go down in
-//! the middle of a write.
+//! A simulated node's disk I/O: startup, log writes, and crashes during a write.
 //!
 //! A write takes virtual time, and is carried out as a whole when that time is over. If the node
 //! goes down earlier, only the first operations of the write are carried out; how many is drawn. If
@@ -17,7 +16,7 @@ use crate::sim::Failure;
 use crate::sim::check::durable::{Damage, Durable};
 use crate::sim::check::{Promised, member};
 use crate::sim::faults::snapshot_of;
-use crate::sim::network::handshake::Greeter;
+use crate::sim::network::handshake::Handshakes;
 use crate::sim::world::trace::trace;
 use crate::sim::world::{Event, TICK, World};
 use raftkv::kv::Kv;
@@ -29,7 +28,7 @@ use raftkv::storage::{self, Identity, Parent, Recovered, SimDisk, Storage, Stora
 
 /// No write takes more operations than this.
 const MAX_OPERATIONS: u64 = 14;
-/// The name of the data folder on the disk of its machine.
+/// The name of the data directory on the disk of its machine.
 pub(crate) const DATA: &str = "data";
 /// How much a node executes at a time: less than in production, so that it happens that a batch
 /// ends in the middle, and that answers are large.
@@ -86,7 +85,7 @@ impl Node {
     }
 }
 
-/// The data folder on the disk of a machine. If one was being put in its place when the power
+/// The data directory on the disk of a machine. If one was being put in its place when the power
 /// failed, that is finished, as at each start.
 pub(crate) fn data_folder(machine: &SimDisk) -> SimDisk {
     let opened = Parent::open(machine, DATA);
@@ -103,7 +102,7 @@ impl World {
             return Ok(());
         }
         if self.judge(n) == Damage::Unclear {
-            // It got an empty folder, and starts later.
+            // It got an empty directory, and starts later.
             return Ok(());
         }
         let machine = self.empty_machine();
@@ -147,7 +146,7 @@ impl World {
         Watched::new(machine, plan.compare_every, plan.newest_level)
     }
 
-    /// Whose folder a node's is.
+    /// Whose directory a node's is.
     pub(crate) fn identity(&self, n: usize) -> Identity {
         Identity {
             cluster: CLUSTER.into(),
@@ -176,7 +175,7 @@ impl World {
             .folder
             .is_some_and(|it| it != storage.own_folder());
         if has_another {
-            self.begins_anew(n, &storage, &recovered)?;
+            self.check_self_repair(n, &storage, &recovered)?;
         }
         let node = &mut self.nodes[n];
         if node.damaged {
@@ -225,11 +224,11 @@ impl World {
         clock::begin_step(self.now, self.nodes[n].life);
         let snapshot = opened.1.snapshot.as_ref().map(|info| info.meta.last);
         let outside = Arc::new(Outside::default());
-        let surroundings = outside.surroundings(SHARES);
+        let environment = outside.environment(SHARES);
         let board = Board::new(self.now, TICK);
         let config = self.node_config(n);
         let mut core = self.raft_config(&config);
-        let mut greeter = None;
+        let mut handshakes = None;
         if self.plan.greets {
             let (peers, book) = match (opened.0.peers(), opened.0.address_book()) {
                 (Ok(peers), Ok(book)) => (peers, book),
@@ -239,7 +238,7 @@ impl World {
             let told = (n, &founders[..]);
             let machine = machine.identity();
             let stored = (peers, &book, opened.0.origin());
-            let knows = greeter.insert(Greeter::new(stored, told, &machine, &outside));
+            let knows = handshakes.insert(Handshakes::new(stored, told, &machine, &outside));
             core.admitted = knows.is_admitted();
         }
         self.nodes[n].admitted = core.admitted;
@@ -249,7 +248,7 @@ impl World {
                 .for_each(|who| self.checks.members.admitted(who));
         }
         let now = board.at(self.now);
-        let parts = steps::assemble(config, core, machine, opened, surroundings, now);
+        let parts = steps::assemble(config, core, machine, opened, environment, now);
         let parts = match parts {
             Ok(parts) => parts,
             Err(error) => return self.does_not_start(n, &error),
@@ -259,14 +258,14 @@ impl World {
             self.checks.snapshot(n, last, &machine)?;
             parts.hub.with_machine(Watched::take_states);
         }
-        self.nodes[n].running = Some(Running::new(parts, greeter, outside, board));
+        self.nodes[n].running = Some(Running::new(parts, handshakes, outside, board));
         self.begin_to_join(n);
         self.stats.starts += 1;
         self.set_off(n)
     }
 
-    /// A node whose folder was found in order does not start: that is right only if its disk cannot
-    /// be read any more.
+    /// A node whose directory was found in order does not start: that is right only if its disk
+    /// cannot be read any more.
     fn does_not_start(&mut self, n: usize, error: &dyn std::error::Error) -> Result<(), Failure> {
         if self.failed_reads(n).is_empty() {
             let sentence = format!("node {}: {error}", n + 1);
@@ -285,7 +284,7 @@ impl World {
             cluster: CLUSTER.into(),
             snapshot_log_bytes: self.plan.snapshots.log_bytes,
             max_waiting: self.plan.max_waiting,
-            // A step each 20 ms at most: a folder is read within a second or two.
+            // A step each 20 ms at most: a directory is read within a second or two.
             scrub: Some(Duration::from_secs(20)),
             timing: Timing {
                 election: Duration::from_millis(self.plan.election_ms),
@@ -319,15 +318,15 @@ impl World {
         self.stop_in_time(n);
     }
 
-    /// The replicator ends a write and takes the next one. Whether there is one.
+    /// The log writer ends a write and takes the next one. Whether there is one.
     pub(crate) fn replicate(&mut self, n: usize) -> Result<Result<bool, NodeError>, Failure> {
         let node = &mut self.nodes[n];
         let running = node.running.as_mut().expect("it runs");
-        let write = running.replicator.under_way().cloned();
-        node.durable.cut = node.durable.cut.max(running.hub.cut_to());
-        let stepped = running.replicator.step(&running.hub);
+        let write = running.log_writer.under_way().cloned();
+        node.durable.cut = node.durable.cut.max(running.shared.cut_to());
+        let stepped = running.log_writer.step(&running.shared);
         if let Some(write) = write {
-            if running.replicator.waits_for_space() {
+            if running.log_writer.waits_for_space() {
                 // Its term and vote are there, and no entry.
                 node.durable.unfinished = Some(write);
                 self.stats.waits_for_space += 1;
@@ -348,7 +347,7 @@ impl World {
     /// After a write has failed, the next one must, too, though the disk is well again.
     fn writes_no_more(&mut self, n: usize, error: &NodeError) -> Result<(), Failure> {
         self.nodes[n].disk.heal();
-        let again = self.running(n).replicator.storage().write(&Write {
+        let again = self.running(n).log_writer.storage().write(&Write {
             id: 0,
             hard_state: None,
             entries: Vec::new(),
@@ -370,7 +369,7 @@ impl World {
 
     /// A node is told to stop: those who wait are told so.
     pub(crate) fn abandon(&mut self, n: usize) -> Result<(), Failure> {
-        self.input(n, |hub, _| hub.stop(None))
+        self.input(n, |shared, _| shared.stop(None))
     }
 
     /// The process of a node ends, in the middle of whatever it does; `power`: and what was not
@@ -396,24 +395,24 @@ impl World {
         let mut stop = || disk.stop_at(disk.operations() + reached());
         // Each task that uses the disk gets to some operation of the step that it is in. Whether it
         // got to its end makes no difference: nobody hears of it.
-        if let Some(write) = running.replicator.under_way().cloned() {
+        if let Some(write) = running.log_writer.under_way().cloned() {
             stop();
-            let _ = running.replicator.step(&running.hub);
+            let _ = running.log_writer.step(&running.shared);
             node.durable.unfinished = Some(write);
         }
-        let (own, received) = (running.taker.placing(), running.courier.placing());
-        if running.taker.is_busy() {
+        let (own, received) = (running.snapshotter.placing(), running.io_worker.placing());
+        if running.snapshotter.is_busy() {
             stop();
-            running.taker.step(&running.hub);
+            running.snapshotter.step(&running.shared);
         }
         // Two snapshots cannot be put in their places at once: the second waits for the first.
         let waits = own.is_some() && received.is_some();
-        if running.courier.is_busy() && !waits {
+        if running.io_worker.is_busy() && !waits {
             stop();
-            let _ = running.courier.step(&running.hub);
+            let _ = running.io_worker.step(&running.shared);
         }
         let operation = self.random.below(most);
-        self.interrupt_registrar(n, operation);
+        self.interrupt_registry_writer(n, operation);
         let node = &mut self.nodes[n];
         let placed = own.or(received);
         if let Some(last) = placed {
@@ -439,7 +438,7 @@ impl World {
     }
 
     /// Starts a node that has ended. While faults go on, that takes a while. Afterwards it must
-    /// not: the time in which the nodes have to become level would be over before.
+    /// not: the time in which the nodes have to converge would be over before.
     pub(crate) fn restart_later(&mut self, n: usize) {
         let outage = match self.faults_go_on {
             true => self.random.exponential(self.plan.mean_outage),

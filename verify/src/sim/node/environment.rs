@@ -1,6 +1,5 @@
-//! What surrounds a simulated node. It collects the messages, answers and signals that the node
-//! puts out, until the world carries them on. This file also wraps the store, to note the states
-//! that the checks compare.
+//! A simulated node's environment. It buffers outgoing messages, replies and wake-ups for the event
+//! loop, and wraps the store to record the states that the checks compare.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,15 +26,15 @@ pub(crate) struct Outside {
     messages: Mutex<Vec<Envelope>>,
     answers: Mutex<Vec<(Waiter, Outcome<Reply>)>>,
     woken: Mutex<Vec<Task>>,
-    /// Whether there is something to be written down of whom the node has met.
-    registrar_woken: AtomicBool,
+    /// Whether there is something to be persisted of whom the node has met.
+    registry_writer_woken: AtomicBool,
     /// Whom the node speaks to.
     contacts: Mutex<Vec<Contact>>,
     /// What it tells clients and other nodes of the members.
     list: Mutex<Option<MemberList>>,
     announced: OnceLock<Arc<Advertised>>,
     /// What another node has said of it last.
-    estranged: Mutex<Option<Exclusion>>,
+    exclusion: Mutex<Option<Exclusion>>,
     /// The addresses of which it wants to know who is there.
     probes: Mutex<Vec<ProbeCallback>>,
     /// What became of changes that it was asked for.
@@ -61,8 +60,8 @@ impl Transport for Outside {
 }
 
 impl Outside {
-    /// The surroundings of a node whose output comes here, on the virtual clock.
-    pub fn surroundings(self: &Arc<Self>, shares: ApplyBudgets) -> Environment {
+    /// The environment of a node whose output comes here, on the virtual clock.
+    pub fn environment(self: &Arc<Self>, shares: ApplyBudgets) -> Environment {
         let outside = self.clone();
         Environment {
             transport: self.clone(),
@@ -76,14 +75,14 @@ impl Outside {
         }
     }
 
-    /// The registrar is to look whether there is something to be written down.
-    pub fn wake_registrar(&self) {
-        self.registrar_woken.store(true, Ordering::Relaxed);
+    /// The registry writer is to look whether there is something to be persisted.
+    pub fn wake_registry_writer(&self) {
+        self.registry_writer_woken.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the registrar was woken since the last call.
-    pub fn take_registrar_woken(&self) -> bool {
-        self.registrar_woken.swap(false, Ordering::Relaxed)
+    /// Whether the registry writer was woken since the last call.
+    pub fn take_registry_writer_woken(&self) -> bool {
+        self.registry_writer_woken.swap(false, Ordering::Relaxed)
     }
 
     /// What a node answers to, so that its answer comes here.
@@ -103,12 +102,12 @@ impl Outside {
     }
 
     /// Another node has said that this one is outside of the cluster.
-    pub fn estranged(&self, estranged: &Exclusion) {
-        *self.estranged.lock() = Some(estranged.clone());
+    pub fn set_exclusion(&self, exclusion: &Exclusion) {
+        *self.exclusion.lock() = Some(exclusion.clone());
     }
 
-    pub fn take_estranged(&self) -> Option<Exclusion> {
-        self.estranged.lock().take()
+    pub fn take_exclusion(&self) -> Option<Exclusion> {
+        self.exclusion.lock().take()
     }
 
     pub fn with_contacts(&self, look: impl FnOnce(&[Contact])) {
@@ -160,7 +159,7 @@ pub(crate) struct Watched {
     states: Arc<Mutex<Vec<State>>>,
     /// The states at every so manieth index are noted.
     every: u64,
-    /// The newest level that this node can execute.
+    /// The newest cluster version that this node can execute.
     newest_level: u32,
 }
 

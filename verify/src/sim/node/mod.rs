@@ -30,7 +30,7 @@ use super::check::durable::Durable;
 use super::faults::bit_rot::SentParts;
 use super::faults::self_repair::Inquiry;
 use super::membership::{Joining, Talk};
-use super::network::handshake::{Called, Greeter, Welcomed};
+use super::network::handshake::{Called, Handshakes, Welcomed};
 use super::world::trace::trace;
 use super::world::{Event, TICK, World};
 use super::{Failure, Time};
@@ -68,17 +68,17 @@ pub(super) enum Step {
     Rpc,
     /// A task goes on.
     Run(Task),
-    /// What is known of other nodes is written down.
+    /// What is known of other nodes is persisted.
     Register,
 }
 
 /// A node, running or not.
 pub(super) struct Node {
-    /// The disk of its machine, on which its folder is.
+    /// The disk of its machine, on which its directory is.
     pub machine: SimDisk,
-    /// Its data folder.
+    /// Its data directory.
     pub disk: SimDisk,
-    /// The number of its folder; none before the folder was complete.
+    /// The number of its directory; none before the directory was complete.
     pub folder: Option<FolderId>,
     /// Counts the starts; steps of an earlier life are dropped.
     pub life: u64,
@@ -86,21 +86,21 @@ pub(super) struct Node {
     /// When it went down last, or when the last of its messages arrives at another node: a copy of
     /// a message may be so late that its sender is down by then.
     pub heard_until: Time,
-    /// What it has heard, if it does not run and asks whether it can begin anew.
+    /// What it has heard, if it does not run and asks whether it can rejoin.
     pub inquiry: Option<Inquiry>,
-    /// Its folder is damaged, so it must refuse to start with it.
+    /// Its directory is damaged, so it must refuse to start with it.
     pub damaged: bool,
     /// Bits have flipped since its last start, and what comes of that is not known yet.
     pub at_risk: bool,
-    /// It is down for good, though nothing is wrong with it.
+    /// It is down permanently, though nothing is wrong with it.
     pub retired: bool,
-    /// Whether its folder is admitted, as far as is known here.
+    /// Whether its directory is admitted, as far as is known here.
     pub admitted: bool,
-    /// Whether no folder of this node was ever lost.
+    /// Whether no directory of this node was ever lost.
     pub has_first_folder: bool,
     /// How long it takes a tick to be.
     pub tick: Time,
-    /// Whether it has ever been up: only then its folder is complete.
+    /// Whether it has ever been up: only then its directory is complete.
     pub was_up: bool,
     /// Whether a copy of its vote has been damaged since it was last up.
     pub has_one_vote: bool,
@@ -120,11 +120,11 @@ pub(super) struct Node {
 
 /// What is lost when the process ends.
 pub(super) struct Running {
-    pub hub: Arc<Shared<Watched>>,
+    pub shared: Arc<Shared<Watched>>,
     intake: Intake<Watched>,
-    pub replicator: LogWriter,
-    pub courier: IoWorker,
-    pub taker: Snapshotter<Watched>,
+    pub log_writer: LogWriter,
+    pub io_worker: IoWorker,
+    pub snapshotter: Snapshotter<Watched>,
     watcher: Watcher<Watched>,
     ticker: Ticker,
     pub scrubber: Scrubber,
@@ -136,7 +136,7 @@ pub(super) struct Running {
     /// Whether it asks for a place.
     pub joining: Joining,
     /// None where all know each other from the start.
-    pub greeter: Option<Greeter>,
+    pub handshakes: Option<Handshakes>,
     pub outside: Arc<Outside>,
     board: Board,
     inbox: Vec<Packet>,
@@ -163,28 +163,28 @@ pub(super) struct Running {
 impl Running {
     pub fn new(
         parts: Parts<Watched>,
-        greeter: Option<Greeter>,
+        handshakes: Option<Handshakes>,
         outside: Arc<Outside>,
         board: Board,
     ) -> Self {
         let Parts {
-            hub,
-            replicator,
-            courier,
-            taker,
+            hub: shared,
+            replicator: log_writer,
+            courier: io_worker,
+            taker: snapshotter,
             watcher,
             ticker,
             scrubber,
         } = parts;
         Self {
-            checked: hub.executed().index,
-            configuration: hub.with_raft(|raft| raft.configuration().clone()),
+            checked: shared.executed().index,
+            configuration: shared.with_raft(|raft| raft.configuration().clone()),
             seen: (RoleName::Follower, 0, None),
-            intake: Intake::new(hub.clone()),
-            hub,
-            replicator,
-            courier,
-            taker,
+            intake: Intake::new(shared.clone()),
+            shared,
+            log_writer,
+            io_worker,
+            snapshotter,
             watcher,
             ticker,
             scrubber,
@@ -192,7 +192,7 @@ impl Running {
             verifies_at: 0,
             sent: SentParts::default(),
             joining: Joining::Not,
-            greeter,
+            handshakes,
             outside,
             board,
             inbox: Vec::new(),
@@ -208,7 +208,7 @@ impl Running {
     /// Whether something is being done to the disk.
     pub fn is_writing(&self) -> bool {
         let on_disk = [Task::Carry, Task::TakeSnapshot];
-        self.replicator.under_way().is_some()
+        self.log_writer.under_way().is_some()
             || on_disk.iter().any(|task| self.awake.contains(task))
     }
 
@@ -219,7 +219,7 @@ impl Running {
 
     /// The state of its machine.
     pub fn state(&self) -> Kv {
-        self.hub.with_machine(|machine| machine.kv.clone())
+        self.shared.with_machine(|machine| machine.kv.clone())
     }
 }
 
@@ -274,11 +274,11 @@ impl World {
             Step::Run(Task::Apply) => self.apply(n)?,
             Step::Run(Task::Watch) => {
                 let running = self.running(n);
-                running.watcher.step(&running.hub);
+                running.watcher.step(&running.shared);
                 self.fall_asleep(n, Task::Watch);
                 Ok(())
             }
-            Step::Register => self.register(n),
+            Step::Register => self.write_registry(n),
             Step::Run(task) => self.use_disk(n, task)?,
         };
         if self.has_stopped(n) {
@@ -287,7 +287,7 @@ impl World {
         }
         if let Err(error) = result {
             // As the thread does that carries out the task.
-            self.running(n).hub.stop(Some(error));
+            self.running(n).shared.stop(Some(error));
         }
         self.settle(n)
     }
@@ -318,7 +318,7 @@ impl World {
         let has_bad_disk = self.nodes[n].has_bad_disk;
         let running = self.running(n);
         running.had_bad_disk |= has_bad_disk;
-        let next = running.ticker.step(&running.hub, running.board.at(now));
+        let next = running.ticker.step(&running.shared, running.board.at(now));
         let wait = running.board.until(now, next);
         if let Some(peer) = absent {
             running.intake.absent(peer);
@@ -365,8 +365,8 @@ impl World {
                     }
                 }
                 Packet::Hello(hello) => {
-                    if let Some(greeter) = &mut running.greeter {
-                        greeter.greeted(hello);
+                    if let Some(handshakes) = &mut running.handshakes {
+                        handshakes.receive_hello(hello);
                     }
                 }
                 Packet::Welcome(welcome) => welcomes.push(welcome),
@@ -377,9 +377,9 @@ impl World {
                     match ask {
                         Ask::Submit(command) => running.intake.submit(command, timeout, waiter),
                         Ask::Query(query) => running.intake.query(query, timeout, waiter),
-                        Ask::Watch(question) => running.hub.watch(question, timeout, waiter),
+                        Ask::Watch(question) => running.shared.watch(question, timeout, waiter),
                         Ask::Transfer(to) => transfers.push(to),
-                        Ask::Snapshot => drop(steps::snapshot(&running.hub)),
+                        Ask::Snapshot => drop(steps::snapshot(&running.shared)),
                         // What no simulated client asks for.
                         _ => {}
                     }
@@ -388,22 +388,22 @@ impl World {
         }
         running.intake.flush();
         for to in transfers {
-            steps::transfer(&running.hub, to);
+            steps::transfer(&running.shared, to);
         }
         welcomes.iter().for_each(|it| self.welcomed(n, it));
         for talk in talks {
             self.hear_of_members(n, talk);
         }
-        self.answer_greetings(n);
+        self.answer_hellos(n);
     }
 
     /// A task goes on that works on the disk, which may fail.
     fn use_disk(&mut self, n: usize, task: Task) -> Result<Result<(), NodeError>, Failure> {
         let running = self.running(n);
         let is_busy = match task {
-            Task::Replicate => running.replicator.under_way().is_some(),
-            Task::Carry => running.courier.is_busy(),
-            _ => running.taker.is_busy(),
+            Task::Replicate => running.log_writer.under_way().is_some(),
+            Task::Carry => running.io_worker.is_busy(),
+            _ => running.snapshotter.is_busy(),
         };
         if is_busy {
             self.let_disk_fail(n);
@@ -435,7 +435,7 @@ impl World {
         put: impl FnOnce(&Shared<Watched>, &Arc<Outside>) -> T,
     ) -> Result<T, Failure> {
         let running = self.running(n);
-        let result = put(&running.hub, &running.outside);
+        let result = put(&running.shared, &running.outside);
         self.settle(n)?;
         Ok(result)
     }
@@ -454,19 +454,19 @@ impl World {
             let running = node.running.as_ref().expect("it runs");
             let (promised, checks) = (&mut node.promised, &mut self.checks);
             running
-                .hub
+                .shared
                 .with_raft(|raft| promised.note(&envelope, raft, checks));
             checks.members.leaves(&envelope);
             self.check_part(n, &envelope)?;
             self.carry_message(n, envelope);
         }
-        for state in self.running(n).hub.with_machine(Watched::take_states) {
+        for state in self.running(n).shared.with_machine(Watched::take_states) {
             if let State::After(index, kv) = state {
                 self.checks.state(n, index, &kv)?;
             }
         }
         for (waiter, outcome) in outside.take_answers() {
-            let answer = self.running(n).hub.answer(outcome);
+            let answer = self.running(n).shared.answer(outcome);
             self.carry_answer(n, waiter, Ok(answer));
         }
         for answer in outside.take_told() {
@@ -479,9 +479,9 @@ impl World {
                 self.soon(n, Step::Run(task));
             }
         }
-        if outside.take_registrar_woken()
-            && let Some(greeter) = &mut self.running(n).greeter
-            && !std::mem::replace(&mut greeter.writes, true)
+        if outside.take_registry_writer_woken()
+            && let Some(handshakes) = &mut self.running(n).handshakes
+            && !std::mem::replace(&mut handshakes.writes, true)
         {
             let took = self.disk_time(n);
             self.later(n, took, Step::Register);

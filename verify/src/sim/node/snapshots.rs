@@ -1,7 +1,6 @@
-//! The steps of a simulated node's taker and courier, which write, move and remove files, and of
-//! its apply thread, which executes entries and takes over snapshots.
+//! Steps a simulated node's snapshotter, I/O worker and apply loop.
 //!
-//! Checks that snapshots hold the right state, on the disk and when they are taken over.
+//! Checks that snapshots hold the right state, on disk and when installed.
 
 use raftkv::node::NodeError;
 use raftkv::node::steps::{self, Task};
@@ -17,11 +16,11 @@ use crate::sim::world::trace::trace;
 impl World {
     /// The thread that writes snapshots takes its next step. Whether it goes on.
     pub(crate) fn take_snapshot(&mut self, n: usize) -> Result<bool, Failure> {
-        let placing = self.running(n).taker.placing();
+        let placing = self.running(n).snapshotter.placing();
         self.perhaps(n, placing);
         let running = self.running(n);
-        let was_busy = running.taker.is_busy();
-        let goes_on = running.taker.step(&running.hub);
+        let was_busy = running.snapshotter.is_busy();
+        let goes_on = running.snapshotter.step(&running.shared);
         if self.was_placed(n, placing)? {
             self.stats.snapshots += 1;
         } else if was_busy && !goes_on {
@@ -31,13 +30,13 @@ impl World {
         Ok(goes_on)
     }
 
-    /// The courier ends an errand and begins the next one. Whether there is one.
+    /// The I/O worker ends a job and begins the next one. Whether there is one.
     pub(crate) fn carry(&mut self, n: usize) -> Result<Result<bool, NodeError>, Failure> {
-        let placing = self.running(n).courier.placing();
+        let placing = self.running(n).io_worker.placing();
         self.perhaps(n, placing);
         let running = self.running(n);
-        let removes = running.courier.is_removing();
-        let stepped = running.courier.step(&running.hub);
+        let removes = running.io_worker.is_removing();
+        let stepped = running.io_worker.step(&running.shared);
         self.stats.cuts += u64::from(removes && stepped.is_ok());
         self.pass_over_unread(n);
         self.was_placed(n, placing)?;
@@ -49,8 +48,8 @@ impl World {
     pub(crate) fn apply(&mut self, n: usize) -> Result<Result<(), NodeError>, Failure> {
         let running = self.running(n);
         if std::mem::take(&mut running.applying) {
-            let (before, installing) = (running.hub.executed(), running.hub.installing());
-            if let Err(error) = running.hub.finish_apply() {
+            let (before, installing) = (running.shared.executed(), running.shared.installing());
+            if let Err(error) = running.shared.finish_apply() {
                 return Ok(Err(error));
             }
             if let Some(meta) = installing {
@@ -58,9 +57,9 @@ impl World {
             }
         }
         let running = self.running(n);
-        running.applying = running.hub.begin_apply();
+        running.applying = running.shared.begin_apply();
         if running.applying {
-            let installs = running.hub.installing().is_some();
+            let installs = running.shared.installing().is_some();
             let mut took = 5 + self.random.exponential(100);
             if installs {
                 // To read a snapshot takes its time.
@@ -86,7 +85,7 @@ impl World {
             return Err(Failure::new("no install goes back", sentence));
         }
         self.stats.installs += 1;
-        let states = self.running(n).hub.with_machine(Watched::take_states);
+        let states = self.running(n).shared.with_machine(Watched::take_states);
         for state in states {
             match state {
                 State::Restored(kv) => self.checks.snapshot(n, last, &kv)?,
@@ -106,7 +105,7 @@ impl World {
     /// Whether a snapshot has got its place, by the step that was to bring it there. Then it must
     /// hold the state of its entry.
     fn was_placed(&mut self, n: usize, placing: Option<EntryId>) -> Result<bool, Failure> {
-        let newest = self.running(n).hub.snapshots().newest();
+        let newest = self.running(n).shared.snapshots().newest();
         let Some(info) = newest.filter(|newest| Some(newest.meta.last) == placing) else {
             return Ok(false);
         };
@@ -122,10 +121,10 @@ impl World {
         let members = &self.checks.members;
         members.snapshot(n, meta.last, &meta.configuration)?;
         let running = self.running(n);
-        let (hub, state) = (running.hub.clone(), running.state());
+        let (shared, state) = (running.shared.clone(), running.state());
         let disk = &self.nodes[n].disk;
         let unreadable = disk.fail_reads(Unreadable::Nothing);
-        let restored = steps::restore(&state, hub.snapshots(), meta);
+        let restored = steps::restore(&state, shared.snapshots(), meta);
         disk.fail_reads(unreadable);
         match restored {
             Ok(restored) => self.checks.snapshot(n, meta.last, &restored),

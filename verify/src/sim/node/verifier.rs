@@ -18,13 +18,16 @@ impl World {
             return Ok(());
         }
         running.verifies_at = now + POLL;
-        let (hub, mut verifier) = (running.hub.clone(), std::mem::take(&mut running.verifier));
+        let (shared, mut verifier) = (
+            running.shared.clone(),
+            std::mem::take(&mut running.verifier),
+        );
         let mut digests = Vec::new();
-        let stepped = verifier.step(&hub, |id, _| {
+        let stepped = verifier.step(&shared, |id, _| {
             let to = id as usize - 1;
             let other = self.nodes[to].running.as_ref()?;
             let answers = other.paused.is_none() && !self.network.is_cut(n, to, now);
-            let status = answers.then(|| other.hub.status())?;
+            let status = answers.then(|| other.shared.status())?;
             digests.extend(StateDigest::of(&status));
             Some(status)
         });
@@ -32,7 +35,7 @@ impl World {
         if digests.is_empty() && stepped.is_ok() {
             return Ok(());
         }
-        let status = hub.status();
+        let status = shared.status();
         let own = StateDigest::of(&status);
         self.stats.verified += digests.iter().filter(|it| Some(**it) == own).count() as u64;
         if stepped.is_err() || status.gauge(gauge::VERIFY_MISMATCHES) != Some(0) {

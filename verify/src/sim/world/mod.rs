@@ -1,5 +1,5 @@
-//! The world of one run: nodes, clients, network and checks, and the loop that takes the next event
-//! and carries it out.
+//! The state and event loop of one run. The seed determines a `plan`, and `phases` takes events
+//! from the `queue` until the run ends.
 
 pub(crate) mod phases;
 pub(crate) mod plan;
@@ -57,11 +57,11 @@ pub(super) enum Event {
     Start(usize),
     /// The last node starts for the first time.
     Newcomer,
-    /// A node loses its folder, if that life of it is still on.
+    /// A node loses its directory, if that life of it is still on.
     Wipe(usize, u64),
-    /// An operator gives a node an empty folder, if that life of it is still on.
+    /// An operator gives a node an empty directory, if that life of it is still on.
     Refill(usize, u64),
-    /// A node with a damaged folder has asked the others in this round.
+    /// A node with a damaged directory has asked the others in this round.
     Asked(usize, u64),
     /// A node that stood still goes on, if that life of it is still on.
     Wake(usize, u64),
@@ -122,23 +122,23 @@ pub struct Stats {
     pub went_back: u64,
     /// Messages between nodes in which a bit flipped on the way.
     pub corrupted: u64,
-    /// Folders that were lost, with a new one in their place.
+    /// Directories that were lost, with a new one in their place.
     pub wiped: u64,
-    /// Nodes with a damaged folder that began anew with another one.
-    pub begun_anew: u64,
-    /// Folders that their witnesses have admitted.
+    /// Nodes with a damaged directory that replaced it.
+    pub self_repairs: u64,
+    /// Directories that their witnesses have admitted.
     pub admitted: u64,
     /// Changes of members that the operator asked for.
-    pub wishes: u64,
+    pub change_requests: u64,
     /// Changes of members that leaders have made.
     pub changes: u64,
-    /// Greetings of a folder that was not the one known.
+    /// Handshakes of a directory that was not the one known.
     pub refused: u64,
-    /// Nodes that stopped because a leader knew of what a lost folder had acknowledged.
+    /// Nodes that stopped because a leader knew of what a lost directory had acknowledged.
     pub denied: u64,
     /// Bits that flipped on disks.
     pub rotted: u64,
-    /// Files, and folders, of which a read failed.
+    /// Files, and directories, of which a read failed.
     pub failed_reads: u64,
     /// How long after the end of the faults the nodes had a leader.
     pub led_after_us: Time,
@@ -175,17 +175,17 @@ pub(super) struct World {
     pub at_work: Vec<usize>,
     /// The one among them whose disk stays slow when the other faults end.
     pub lame: Option<usize>,
-    /// A node beside them whose disk hangs for good then.
+    /// A node beside them whose disk hangs permanently then.
     pub hanging: Option<usize>,
-    /// The folders that were lost as a whole, with what was on their disks.
+    /// The directories that were lost as a whole, with what was on their disks.
     pub lost: Vec<(MemberId, Durable)>,
-    /// How many folders were lost, by damage or as a whole.
+    /// How many directories were lost, by damage or as a whole.
     pub lost_folders: usize,
     /// When one was lost last.
     pub lost_at: Time,
     /// The leader, in its present life, that was asked for the first change of members.
     pub settles: Option<(usize, u64)>,
-    /// A node whose folder few know, while that is so.
+    /// A node whose directory few know, while that is so.
     pub newcomer: Option<Newcomer>,
     /// The leaders that wait to hear who is at an address.
     pub probings: BTreeMap<u64, Probing>,

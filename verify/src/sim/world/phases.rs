@@ -1,4 +1,4 @@
-//! The two phases of a run: first faults, under which nothing may go wrong; then most faults end,
+//! The two phases of a run. The first checks safety under faults. In the second, most faults end
 //! and the cluster must make progress within a bounded time.
 
 use super::trace::trace;
@@ -18,7 +18,7 @@ const MOST_TIME_TO_LEAD_WITH_SLOW_DISK: Time = 8_000_000;
 /// From then on, so long until every client has had
 /// [`PROOFS`] replies to operations that it began since.
 const MOST_TIME_TO_PROGRESS: Time = 30_000_000;
-/// From then on, so long until all requests have ended and all nodes are level.
+/// From then on, so long until all requests have ended and all nodes have converged.
 const MOST_TIME_TO_SETTLE: Time = 20_000_000;
 /// What proves to a client that the cluster works.
 const PROOFS: u64 = 3;
@@ -51,14 +51,14 @@ impl World {
         self.until_settled()
     }
 
-    /// The clients begin nothing more. What is under way must end, and what they saw must be right.
+    /// The clients begin nothing more. What is in flight must end, and what they saw must be right.
     pub(crate) fn until_settled(&mut self) -> Result<(), Failure> {
         self.closing = true;
         self.until(MOST_TIME_TO_SETTLE, "settle", Self::has_settled)?;
         let level = self.at_work.iter().find(|n| self.is_level(**n));
         let node = &self.nodes[*level.expect("a quorum is level")];
         let running = node.running.as_ref().expect("it has settled");
-        let now_ms = running.hub.with_raft(Raft::time_ms);
+        let now_ms = running.shared.with_raft(Raft::time_ms);
         check::history(self, &running.state(), now_ms)
     }
 
@@ -77,7 +77,7 @@ impl World {
         let running = self.at_work.iter().chain(&self.hanging);
         let running = running.filter_map(|n| self.nodes[*n].running.as_ref());
         let state = |raft: &Raft| (raft.term(), raft.role() == RoleName::Leader);
-        let states = running.map(|running| running.hub.with_raft(state));
+        let states = running.map(|running| running.shared.with_raft(state));
         states.max().is_some_and(|(_, leads)| leads)
     }
 
@@ -110,13 +110,13 @@ impl World {
         let running = self.nodes[n].running.as_ref();
         running.is_some_and(|running| {
             let ends = |raft: &Raft| (raft.applied_index(), raft.last().index);
-            running.hub.with_raft(ends) == (last, last)
+            running.shared.with_raft(ends) == (last, last)
         })
     }
 
-    /// Whether all requests have ended, all that watch were told all, and all members at work are
-    /// level and have their places. As long as the folders of the founders are not in the log,
-    /// those must be level that count.
+    /// Whether all requests have ended, all that watch were told all, and all members at work have
+    /// converged and have their places. As long as the directories of the founders are not in the
+    /// log, those that count must converge.
     fn has_settled(&self) -> bool {
         let level = |n: &&usize| self.is_level(**n);
         let enough = self.at_work.iter().filter(level).count() >= self.fewest_level();
@@ -141,7 +141,7 @@ impl World {
         }
     }
 
-    /// Whether the node counts with the folder that it has, or learns, and is not joining.
+    /// Whether the node counts with the directory that it has, or learns, and is not joining.
     fn has_its_place(&self, n: usize, member: &Member) -> bool {
         member.folder == self.nodes[n].folder && member.role != MemberRole::Joining
     }
@@ -156,7 +156,7 @@ impl World {
             };
             match &node.running {
                 None => format!("{} ({in_core}) is down", address(n)),
-                Some(running) => running.hub.with_raft(|raft| {
+                Some(running) => running.shared.with_raft(|raft| {
                     format!(
                         "{} ({in_core}) {} in term {}{}, log {}, commit {}, applied {}, members {} \
                          of entry {}",

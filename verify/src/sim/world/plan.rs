@@ -60,7 +60,7 @@ pub(crate) enum Fault {
     /// Bits flip in a snapshot of a node that is down; if it has another one that the log follows,
     /// it must start nevertheless, else it must not.
     RotSnapshot,
-    /// A node loses its folder and comes back with an empty one under its id.
+    /// A node loses its directory and comes back with an empty one under its id.
     Wipe,
     /// Bits flip in the log of a node that runs; unless that part of the log is removed before, the
     /// node must not start again.
@@ -110,19 +110,20 @@ pub(crate) struct Plan {
     pub nodes: usize,
     /// The nodes besides these, which are no members at first.
     pub spare: usize,
-    /// Whether a node that has lost its folder asks for a place by itself.
+    /// Whether a node that has lost its directory asks for a place by itself.
     pub rejoins: bool,
     pub clients: usize,
-    /// How many operations a client has under way at the most.
+    /// How many operations a client has in flight at the most.
     pub concurrency: usize,
     /// Whether the clocks of some nodes run fast and those of others slow.
     pub clocks_differ: bool,
     /// Keys that are only appended to, and keys that see everything.
     pub append_keys: u64,
     pub mixed_keys: u64,
-    /// The newest level of the store that nodes can execute; from 2 on, clients send transactions.
+    /// The newest cluster version of the store that nodes can execute; from 2 on, clients send
+    /// transactions.
     pub newest_level: u32,
-    /// How often replicas compare their state, from level 3 on.
+    /// How often replicas compare their state, from cluster version 3 on.
     pub verify_interval: Option<Time>,
     /// How many clients watch.
     pub watchers: usize,
@@ -146,7 +147,7 @@ pub(crate) struct Plan {
     pub doom: f64,
     /// Whether leaders fail as they do in figure 8 of the paper.
     pub figure_eight: bool,
-    /// Whether nodes must greet each other before they talk, and be admitted before they count.
+    /// Whether nodes must complete a handshake before they talk, and be admitted before they count.
     pub greets: bool,
     /// How long it takes a node to start for the first time, on average.
     pub starts: Time,
@@ -260,7 +261,7 @@ impl Plan {
             clocks_differ: false,
             append_keys: 1,
             mixed_keys: 1,
-            // To put a level in force takes an entry, which the course's limits do not know.
+            // To raise the cluster version takes an entry, which the course's limits do not know.
             newest_level: if clients > 0 { 3 } else { 1 },
             verify_interval: None,
             watchers: 0,
@@ -330,7 +331,7 @@ impl Plan {
         self.faults.clear();
     }
 
-    /// A cluster of five or seven, in which one node comes late; see `newcomer.rs`.
+    /// A cluster of five or seven, in which one node comes late; see `faults/late_starter.rs`.
     fn play_newcomer(&mut self, random: &mut Random) {
         self.newcomer = true;
         self.lasting = false;
@@ -374,8 +375,8 @@ impl Plan {
     }
 
     /// Members change all the time, under those faults that are hardest on a change: leaders that
-    /// fail, folders that are lost, nodes that are cut off. What swarms of independent draws seldom
-    /// come to.
+    /// fail, directories that are lost, nodes that are cut off. What swarms of independent draws
+    /// seldom come to.
     pub fn play_members(&mut self, random: &mut Random) {
         self.figure_eight = false;
         self.newcomer = false;

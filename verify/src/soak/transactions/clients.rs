@@ -1,4 +1,4 @@
-//! What the clients of transactions do, from the start of a run to its end.
+//! The client loops of the transaction workloads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -29,7 +29,7 @@ const CERTAIN: Duration = Duration::from_millis(1980);
 /// A holder looks at its key so often at the most before it leaves the lease to its end.
 const LOOKS: u64 = 30;
 
-/// Between two operations of a client: the others of the run need the processor, too.
+/// Between two operations of a client: the others of the run need the CPU, too.
 const PAUSE: Duration = Duration::from_millis(10);
 /// How long a watcher waits before it looks whether all is over.
 const QUIET: Duration = Duration::from_millis(500);
@@ -136,8 +136,8 @@ impl Member<'_> {
         self.team.notes.lock().push(note);
     }
 
-    /// Notes what an error leaves open. A refusal for good is wrong: nothing that these clients ask
-    /// for passes a limit.
+    /// Notes what an error leaves open. A permanent refusal is wrong: nothing that these clients
+    /// ask for passes a limit.
     fn failed(&self, called_us: u64, error: &Error, maybe: Option<Fact>) {
         match error.kind() {
             Kind::No | Kind::Usage => self.note(called_us, Fact::Wrong(error.to_string())),

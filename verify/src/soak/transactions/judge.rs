@@ -1,5 +1,4 @@
-//! Whether the notes hold. Each rule looks at one kind of fact, and is simple enough to be checked
-//! by reading it.
+//! Checks the records of the transaction workloads, with one simple rule for each property.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
-//! Clients that do what takes more than one key, or more than a moment: they move money between
-//! accounts, add to one counter, put what others watch, and hold leases.
+//! Transaction workloads: bank transfers, a shared counter, watches and leases.
 //!
 //! The checker of the [single keys](super::judge) knows none of that. So these clients use keys of
 //! their own, and note facts that have rules of their own ([`judge`]): the accounts always hold the
@@ -19,7 +18,7 @@ pub use clients::Team;
 pub use judge::judge;
 use raftkv::kv::Revision;
 
-/// The name of the file with the notes, in the folder of a run.
+/// The name of the file with the notes, in the directory of a run.
 pub const NOTES: &str = "transactions.jsonl";
 
 /// What one client has learned from one question.
@@ -83,7 +82,7 @@ const LATEST: &str = "watched/latest";
 /// while nobody leads, and a renewal of unknown end may have come late.
 const LATE_US: u64 = 40_000_000;
 
-/// Writes the notes into the folder of a run.
+/// Writes the notes into the directory of a run.
 ///
 /// # Errors
 /// What the system says.

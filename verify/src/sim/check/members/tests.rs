@@ -1,5 +1,4 @@
-//! Each check notices a trace that is wrong in the one point that the check is about, and accepts
-//! the same trace without that.
+//! Each check rejects a trace with the one violation it targets, and accepts the trace without it.
 
 use super::*;
 
@@ -10,7 +9,7 @@ fn folder(id: NodeId) -> MemberId {
     }
 }
 
-/// The next folder of the same node.
+/// The next directory of the same node.
 fn later(id: NodeId) -> MemberId {
     MemberId {
         id,
