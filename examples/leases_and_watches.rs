@@ -17,7 +17,9 @@ use std::error::Error;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use raftkv::client::{Completion, Dispatcher, Multiplexer, RequestKind, Routes, Step as Errand};
+use raftkv::client::{
+    Completion, Dispatcher, Multiplexer, RequestKind, Routes, Step as DispatchStep,
+};
 use raftkv::kv::{LeaseId, Life, Op, Outcome, Position, Reply, Step, Transaction, Watch};
 use raftkv::wire::client::{Answer, Ask};
 
@@ -55,8 +57,8 @@ fn main() -> Result<(), Failure> {
 
 /// Many requests at a time, from this thread.
 struct Client {
-    carrier: Multiplexer,
-    errands: Dispatcher<usize>,
+    multiplexer: Multiplexer,
+    dispatcher: Dispatcher<usize>,
     told: Vec<Completion>,
 }
 
@@ -72,8 +74,8 @@ impl Client {
     fn new(servers: &str, lanes: usize) -> Result<Self, Failure> {
         let routes = Routes::new(servers.split(','), 1)?;
         Ok(Self {
-            carrier: Multiplexer::new(lanes, "")?,
-            errands: Dispatcher::new(routes, PATIENCE, PATIENCE),
+            multiplexer: Multiplexer::new(lanes, "")?,
+            dispatcher: Dispatcher::new(routes, PATIENCE, PATIENCE),
             told: Vec::new(),
         })
     }
@@ -84,19 +86,20 @@ impl Client {
             then,
             ..Transaction::default()
         };
-        let wish = RequestKind::Write(Op::Transact(transaction));
-        self.errands.begin(self.carrier.now(), wish, client);
+        let request = RequestKind::Write(Op::Transact(transaction));
+        self.dispatcher
+            .begin(self.multiplexer.now(), request, client);
     }
 
     /// Asks what has changed. Clients are spread over the servers.
     fn ask(&mut self, client: usize, watch: &Watch) {
-        let routes = self.errands.routes();
+        let routes = self.dispatcher.routes();
         let server = client % routes.servers().len();
         let (address, known) = (routes.address(server).to_string(), routes.known());
         let ask = (Ask::Watch(watch.to_bytes()), known);
         let tag = QUESTIONS + client;
         let lane = client / routes.servers().len();
-        self.carrier
+        self.multiplexer
             .ask(lane, (server, &address), tag, ask, PATIENCE);
     }
 
@@ -104,31 +107,31 @@ impl Client {
     fn wait(&mut self, until: Duration) -> Result<Vec<Ended>, Failure> {
         let mut ended = Vec::new();
         loop {
-            while let Some(step) = self.errands.step() {
+            while let Some(step) = self.dispatcher.step() {
                 match step {
-                    Errand::Ask(it) => {
+                    DispatchStep::Ask(it) => {
                         let way = (it.server, &*it.address);
                         let ask = (it.ask, it.known);
                         let lane = it.errand;
-                        self.carrier.ask(lane, way, it.errand, ask, it.timeout);
+                        self.multiplexer.ask(lane, way, it.errand, ask, it.timeout);
                     }
-                    Errand::Done(client, result) => ended.push(Ended {
+                    DispatchStep::Done(client, result) => ended.push(Ended {
                         client,
-                        at: self.carrier.now(),
+                        at: self.multiplexer.now(),
                         reply: result?,
                     }),
                 }
             }
-            if !ended.is_empty() || self.carrier.now() >= until {
+            if !ended.is_empty() || self.multiplexer.now() >= until {
                 return Ok(ended);
             }
-            let due = self.errands.due().unwrap_or(until).min(until);
+            let due = self.dispatcher.due().unwrap_or(until).min(until);
             let mut told = std::mem::take(&mut self.told);
-            self.carrier.wait(due, &mut told)?;
+            self.multiplexer.wait(due, &mut told)?;
             for one in told.drain(..) {
                 if one.tag < QUESTIONS {
-                    let errand = (one.tag, one.server);
-                    self.errands.heard(one.at, errand, one.result);
+                    let attempt = (one.tag, one.server);
+                    self.dispatcher.heard(one.at, attempt, one.result);
                     continue;
                 }
                 let reply = match one.result?.answer {
@@ -140,7 +143,7 @@ impl Client {
                 ended.push(Ended { client, at, reply });
             }
             self.told = told;
-            self.errands.wake(self.carrier.now());
+            self.dispatcher.wake(self.multiplexer.now());
         }
     }
 
@@ -169,7 +172,7 @@ fn outcome(reply: &Reply) -> Result<&Outcome, Failure> {
 
 fn renew(client: &mut Client, clients: usize, seconds: usize) -> Result<(), Failure> {
     let leases = client.grant(clients)?;
-    let begun = client.carrier.now();
+    let begun = client.multiplexer.now();
     let end = begun + Duration::from_secs(seconds as u64);
     let mut since = vec![begun; clients];
     let mut times = Histogram::<u64>::new(3)?;
@@ -186,7 +189,7 @@ fn renew(client: &mut Client, clients: usize, seconds: usize) -> Result<(), Fail
             since[n] = ended.at;
             client.write(n, vec![Step::Renew { lease: leases[n] }]);
         }
-        if client.carrier.now() >= end {
+        if client.multiplexer.now() >= end {
             report(&times, seconds);
             return Ok(());
         }
@@ -209,9 +212,9 @@ fn watch(client: &mut Client, clients: usize, seconds: usize) -> Result<(), Fail
         client.ask(n, watch);
     }
     let mut times = Histogram::<u64>::new(3)?;
-    let end = client.carrier.now() + Duration::from_secs(seconds as u64);
-    while client.carrier.now() < end {
-        let rest = client.carrier.now() + PAUSE;
+    let end = client.multiplexer.now() + Duration::from_secs(seconds as u64);
+    while client.multiplexer.now() < end {
+        let rest = client.multiplexer.now() + PAUSE;
         if !client.wait(rest)?.is_empty() {
             return Err("somebody else puts the key that is watched".into());
         }

@@ -167,9 +167,9 @@ impl<S: StateMachine> Shared<S> {
 
     pub(super) fn next_snapshot_jobs(&self) -> SnapshotJobs {
         let ((), mut ready) = self.collect_and_send(sync::now(), ReadyFilter::ERRANDS, |_| ());
-        let errands = std::mem::take(&mut ready.errands);
+        let jobs = std::mem::take(&mut ready.errands);
         self.dispatch(ready);
-        errands
+        jobs
     }
 
     /// Takes the next write, and sends the messages that may precede it.

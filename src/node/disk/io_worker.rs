@@ -85,9 +85,9 @@ impl IoWorker {
             return Some(Job::Remove(unneeded));
         }
         if self.waiting.is_empty() {
-            let errands = shared.next_snapshot_jobs();
-            let to_send = errands.to_send.into_iter().map(Job::Send);
-            let to_store = errands.to_store.into_iter().map(Job::Store);
+            let jobs = shared.next_snapshot_jobs();
+            let to_send = jobs.to_send.into_iter().map(Job::Send);
+            let to_store = jobs.to_store.into_iter().map(Job::Store);
             self.waiting = to_send.chain(to_store).collect();
         }
         // Chunks come before preallocation: a follower is waiting, while the log writer can create
