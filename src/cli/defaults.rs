@@ -17,10 +17,10 @@ pub fn are_used(clerk: &Clerk) -> bool {
     clerk.servers().join(",") == SERVERS
 }
 
-/// Whether `status` is from a one-node cluster that was found at the first default address.
+/// Whether `status` is from `kvnode --dev` at the first default address.
 pub fn is_dev_node(clerk: &Clerk, status: &Status) -> bool {
     let members = status.members.iter().map(|(_, address)| address.as_str());
-    are_used(clerk) && members.eq(SERVERS.split(',').take(1))
+    status.cluster == "raftkv-dev" && are_used(clerk) && members.eq(SERVERS.split(',').take(1))
 }
 
 /// Appends [`HINT`] if the command failed because no default address was reachable.

@@ -389,10 +389,7 @@ impl StateMachine for Kv {
         }
         match query {
             Query::Get { key } => match self.limits.check_key(&key) {
-                Ok(()) => {
-                    let value = self.store.get_within(&key, room);
-                    value.map(Reply::Value)
-                }
+                Ok(()) => self.store.get_within(&key, room).map(Reply::Value),
                 Err(reason) => Some(Reply::Refused(reason)),
             },
             Query::Scan(scan) => {

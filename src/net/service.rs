@@ -20,8 +20,8 @@ pub trait Service: Send {
     fn hello(&mut self, hello: &Hello, from: SocketAddr) -> Option<Welcome>;
 
     /// Authenticates a client and calls `tell` from any thread, possibly with a
-    /// [provisional](ConnectionIdentity::is_provisional) identity. A login without a password has already
-    /// presented the user's certificate. By default there are no users.
+    /// [provisional](ConnectionIdentity::is_provisional) identity. A login without a password
+    /// has already presented the user's certificate. By default there are no users.
     fn log_in(&mut self, login: Login, from: SocketAddr, tell: LoginCallback) {
         let _ = (login, from);
         tell(Err(LoginError::Wrong("there are no users here".into())));

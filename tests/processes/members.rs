@@ -204,7 +204,7 @@ fn a_change_that_cannot_be_made_is_refused_with_the_reason() {
     // Without the live follower, the leader and the dead one would be left.
     cluster.kill([dead]).unwrap();
     cluster.await_silence(dead);
-    refused(&cluster, ["remove", &live.to_string()], "only 1 answer");
+    refused(&cluster, ["remove", &live.to_string()], "only 1 of the 2");
     await_voters(&cluster, leader, &[1, 2, 3]);
     cluster.clerk().put("key", "value").unwrap();
 }

@@ -144,7 +144,7 @@ fn the_periodic_comparison_finds_a_diverged_replica_which_is_rebuilt() {
     corrupt(&mut cluster, 3);
     let said = cluster.node(3).line("is set aside");
     assert!(
-        said.contains("with nothing"),
+        said.contains("keeps nothing"),
         "the wrong snapshot is kept: {said}"
     );
     await_rebuilt(&cluster, 3, former);

@@ -30,7 +30,7 @@ fn a_wiped_node_does_not_vote_until_the_others_have_let_it_in_again() {
     cluster.lose_data(2).unwrap();
 
     cluster.restart([1, 2]).unwrap();
-    cluster.node(2).line("with another data directory");
+    cluster.node(2).line("another data directory");
     let clerk = cluster.clerk_for(Duration::from_secs(2));
     let error = clerk.put("lost", "value").unwrap_err();
     assert_eq!(error.kind(), Kind::Unavailable, "{error}");

@@ -213,6 +213,10 @@ const MARKERS: &[&str] = &[
 pub fn markers(file: &File, findings: &mut Vec<Finding>) {
     for marker in MARKERS {
         for at in occurrences(&file.text, marker) {
+            // scripts/test.sh runs such a test wherever it can.
+            if file.text[at + marker.len()..].starts_with(" = \"needs ") {
+                continue;
+            }
             let rule = format!(
                 "`{marker}` is left over; finish it, or say what is not done where \
                                 users look for it"

@@ -72,6 +72,9 @@ fn has_test(file: &File, name: &str) -> bool {
         let mut lines = file.text.lines().map(str::trim_start);
         return lines.any(|line| line.starts_with(&entry) && line.ends_with(';'));
     }
+    if !file.text.contains(name) {
+        return false;
+    }
     let lines: Vec<&str> = file.text.lines().map(str::trim_start).collect();
     let start = format!("fn {name}(");
     let mut functions = (0..lines.len()).filter(|at| lines[*at].starts_with(&start));

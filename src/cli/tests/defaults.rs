@@ -23,6 +23,7 @@ impl Transport for Members {
             return Err(CallError::NotSent("connection refused".into()));
         }
         let mut status = status(1, RoleName::Leader, 1);
+        status.cluster = "raftkv-dev".into();
         status.members.truncate(self.0);
         Ok(Answer::Status(Box::new(status)).into())
     }

@@ -269,12 +269,10 @@ impl Call {
                 Ok(reply) => self.replied(now, server, reply, routes),
                 // A reply means that the command was executed, but this reply cannot be decoded.
                 // The session still has the reply, so another attempt may bring it intact.
-                Err(error) => self.unknown_outcome(
-                    now,
-                    server,
-                    AttemptError::Garbled(error.to_string()),
-                    routes,
-                ),
+                Err(error) => {
+                    let error = AttemptError::Garbled(error.to_string());
+                    self.unknown_outcome(now, server, error, routes)
+                }
             },
             Ok(Answer::Transferring) => AttemptOutcome::Transferring,
             // Only a leader sends this answer.

@@ -142,16 +142,20 @@ fn receive(server: &dyn ProtocolServer, turn: &Turn<'_>) -> Box<dyn Protocol> {
     Box::new(Refused)
 }
 
+fn describe(caller: &Caller) -> String {
+    match caller {
+        Caller::Client => "a client".to_string(),
+        Caller::User(login) => format!("user \"{}\"", login.user.escape_debug()),
+        Caller::Node { address } => format!("the node at {address}"),
+        Caller::Peer(peer) => format!("node {}", peer.from),
+        Caller::Probe { .. } => "a probe".to_string(),
+    }
+}
+
 impl Handshake {
     /// Chooses the protocol that follows the hello; `None` while the decision is pending.
     fn decide(&mut self, hello: &Hello, turn: &mut Turn<'_>) -> Option<Box<dyn Protocol>> {
-        let who = match &hello.caller {
-            Caller::Client => "a client".to_string(),
-            Caller::User(login) => format!("user \"{}\"", login.user.escape_debug()),
-            Caller::Node { address } => format!("the node at {address}"),
-            Caller::Peer(peer) => format!("node {}", peer.from),
-            Caller::Probe { .. } => "a probe".to_string(),
-        };
+        let who = describe(&hello.caller);
         if hello.caller.is_client() && !turn.room_for_client {
             let limit = turn.local.limits.max_clients;
             let why = format!("{limit} clients are connected already, which is this node's limit");

@@ -1,8 +1,8 @@
 //! The users that this node knows, and the identities of provisional logins.
 //!
-//! A [provisional](ConnectionIdentity::is_provisional) identity is a keyed hash of the credential that was
-//! verified. The node can thus check later whether that credential is current, and keeps neither
-//! the password nor a table of such logins.
+//! A [provisional](ConnectionIdentity::is_provisional) identity is a keyed hash of the credential
+//! that was verified. The node can thus check later whether that credential is current, and keeps
+//! neither the password nor a table of such logins.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;

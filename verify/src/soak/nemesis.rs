@@ -206,7 +206,7 @@ impl Nemesis<'_> {
         let new = |this: &Self| this.testbed.log(id)[seen..].to_string();
         // Others refuse the new directory; if a leader comes first that knows what the old one has
         // acknowledged, the node finds out by itself, and ends.
-        let (refused, found_out) = ("with another data ", "its disk lost writes");
+        let (refused, found_out) = ("another data ", "its disk lost writes");
         let noticed = |this: &Self| {
             [refused, found_out]
                 .iter()

@@ -348,83 +348,42 @@ fn learned_with(
 
 #[test]
 fn a_node_draws_conclusions_only_from_what_is_committed_later_than_what_it_has() {
+    use WelcomeVerdict::*;
     let (founds, log) = (founding(), logged(5, &[(1, 10), (2, 20)]));
     let stranger = |configuration, known: Option<FolderId>| Standing::Stranger {
         configuration,
         known: known.map(|folder| (Some(folder), "host2:1".into())),
     };
-    assert_eq!(
-        learned(Standing::Witness, &founds, false),
-        WelcomeVerdict::Witness
-    );
-    assert_eq!(
-        learned(Standing::Member, &founds, false),
-        WelcomeVerdict::Nothing
-    );
+    assert_eq!(learned(Standing::Witness, &founds, false), Witness);
+    assert_eq!(learned(Standing::Member, &founds, false), Nothing);
     // It founds, and the other one knows another directory of it, or has the log already.
-    assert_eq!(
-        learned(stranger(0, None), &founds, false),
-        WelcomeVerdict::Nothing
-    );
-    assert_eq!(
-        learned(stranger(0, Some(21)), &founds, false),
-        WelcomeVerdict::OtherFolder
-    );
-    assert_eq!(
-        learned(stranger(0, Some(21)), &founds, true),
-        WelcomeVerdict::Nothing
-    );
-    assert_eq!(
-        learned(stranger(5, None), &founds, false),
-        WelcomeVerdict::Outside
-    );
-    assert_eq!(
-        learned(stranger(5, Some(21)), &founds, false),
-        WelcomeVerdict::Outside
-    );
+    assert_eq!(learned(stranger(0, None), &founds, false), Nothing);
+    assert_eq!(learned(stranger(0, Some(21)), &founds, false), OtherFolder);
+    assert_eq!(learned(stranger(0, Some(21)), &founds, true), Nothing);
+    assert_eq!(learned(stranger(5, None), &founds, false), Outside);
+    assert_eq!(learned(stranger(5, Some(21)), &founds, false), Outside);
     // It is admitted: its seat may be empty, or somebody else's.
-    assert_eq!(
-        learned(stranger(5, None), &founds, true),
-        WelcomeVerdict::Nothing
-    );
-    assert_eq!(
-        learned(stranger(5, Some(21)), &founds, true),
-        WelcomeVerdict::Removed
-    );
+    assert_eq!(learned(stranger(5, None), &founds, true), Nothing);
+    assert_eq!(learned(stranger(5, Some(21)), &founds, true), Removed);
     // It has the log. The other one has less of it, or more.
-    assert_eq!(
-        learned(stranger(0, None), &log, false),
-        WelcomeVerdict::Nothing
-    );
-    assert_eq!(
-        learned(stranger(4, None), &log, false),
-        WelcomeVerdict::Nothing
-    );
-    assert_eq!(
-        learned(stranger(6, None), &log, true),
-        WelcomeVerdict::Removed
-    );
-    assert_eq!(
-        learned(stranger(6, Some(21)), &log, false),
-        WelcomeVerdict::Removed
-    );
+    assert_eq!(learned(stranger(0, None), &log, false), Nothing);
+    assert_eq!(learned(stranger(4, None), &log, false), Nothing);
+    assert_eq!(learned(stranger(6, None), &log, true), Removed);
+    assert_eq!(learned(stranger(6, Some(21)), &log, false), Removed);
     // It has started again, and does not know yet that its log is committed.
     let restarted = |standing| learned_with(standing, (&log, &founds), (5, false));
-    assert_eq!(restarted(stranger(0, Some(21))), WelcomeVerdict::Nothing);
-    assert_eq!(restarted(stranger(5, Some(21))), WelcomeVerdict::Nothing);
-    assert_eq!(restarted(stranger(6, Some(21))), WelcomeVerdict::Removed);
+    assert_eq!(restarted(stranger(0, Some(21))), Nothing);
+    assert_eq!(restarted(stranger(5, Some(21))), Nothing);
+    assert_eq!(restarted(stranger(6, Some(21))), Removed);
     // Nobody ever knew that what is in its log is committed: it may have been lost, and others may
     // have been committed since, or nothing.
     let unsure = |standing| learned_with(standing, (&log, &founds), (0, false));
-    assert_eq!(unsure(stranger(5, Some(21))), WelcomeVerdict::Nothing);
-    assert_eq!(unsure(stranger(6, Some(21))), WelcomeVerdict::Outside);
-    assert_eq!(unsure(stranger(6, None)), WelcomeVerdict::Outside);
+    assert_eq!(unsure(stranger(5, Some(21))), Nothing);
+    assert_eq!(unsure(stranger(6, Some(21))), Outside);
+    assert_eq!(unsure(stranger(6, None)), Outside);
     // A joining node replays configurations that lack it.
     let before = logged(5, &[(1, 10)]);
-    assert_eq!(
-        learned(stranger(6, None), &before, false),
-        WelcomeVerdict::Outside
-    );
+    assert_eq!(learned(stranger(6, None), &before, false), Outside);
 }
 
 /// A leader that knows the node's id alone has sent it the log.
