@@ -5,11 +5,17 @@ usage: api.py record|check LIST library RUSTDOC_JSON
 """
 
 import json
+import re
 import sys
 from pathlib import Path
 
 import programs
 from library import Library
+
+
+def normalized(line: str) -> str:
+    """Sorts trait bounds: their order means nothing, and rustdoc varies it for auto traits."""
+    return re.sub(r"[\w:]+( \+ [\w:]+)+", lambda it: " + ".join(sorted(it[0].split(" + "))), line)
 
 
 def main() -> None:
@@ -24,6 +30,7 @@ def main() -> None:
         return
     if not released:
         sys.exit(f"{file} is empty; restore it from git")
+    released, present = set(map(normalized, released)), set(map(normalized, present))
     lost, added = sorted(released - present), sorted(present - released)
     for line in lost:
         print(f"released, but changed or gone: {line}")

@@ -14,8 +14,8 @@
 //! Every route but `/livez` requires a [known host name](hosts). If the cluster has users, all but
 //! the page and the plain probes require `Authorization: Basic`. Other origins cannot change keys.
 //!
-//! Requests are bounded in size and time, and each [`connection`] has one in flight. The event loop
-//! only parses them and serves `/livez`. The [`worker`] thread does the rest, once for all waiting
+//! Requests are bounded in size and time, and each `connection` has one in flight. The event loop
+//! only parses them and serves `/livez`. The `worker` thread does the rest, once for all waiting
 //! clients, so scraping costs at most one thread.
 
 mod connection;

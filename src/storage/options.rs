@@ -12,7 +12,7 @@ pub struct Options {
     pub segment_bytes: u64,
     /// How many bytes of zeros the log writes at a time after its last record, to have space for
     /// the next records. Each time costs one more sync. Only the first segment needs this, and
-    /// segments whose file was not prepared in full by [`Spares`].
+    /// segments whose file was not prepared in full by `Spares`.
     pub allocate_bytes: u64,
     /// How many bytes of the state one piece of a new snapshot holds: 1 to 65536. Each piece is
     /// compressed and has a checksum of its own.

@@ -289,14 +289,14 @@ pub enum UserCommand {
         /// The permissions.
         grants: Vec<Grant>,
         /// How the user logs in.
-        credential: Credential,
+        proof: Credential,
     },
     /// Change how a user logs in.
     Password {
         /// The name; `None`: the current user.
         name: Option<String>,
         /// How the user logs in from now on.
-        credential: Credential,
+        proof: Credential,
     },
     /// Another change.
     Change(Change),

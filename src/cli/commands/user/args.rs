@@ -69,11 +69,11 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
     if !granted.is_empty() && *word != *b"add" {
         return Err("--admin, --read and --write are for add only".into());
     }
-    let credential = credential(arguments)?;
-    if credential.is_some() && !matches!(&*word, b"add" | b"passwd") {
+    let proof = proof(arguments)?;
+    if proof.is_some() && !matches!(&*word, b"add" | b"passwd") {
         return Err("--certificate and --new-password-file are for add and passwd only".into());
     }
-    let credential = credential.unwrap_or(Credential::Password(None));
+    let proof = proof.unwrap_or(Credential::Password(None));
     let right = arguments.operand();
     if right.is_some() && !matches!(&*word, b"grant" | b"revoke") {
         return Err("unexpected argument after NAME".into());
@@ -85,9 +85,9 @@ fn build(arguments: &mut Arguments) -> Result<Command, String> {
         b"add" => UserCommand::Add {
             name: known()?,
             grants: granted,
-            credential,
+            proof,
         },
-        b"passwd" => UserCommand::Password { name, credential },
+        b"passwd" => UserCommand::Password { name, proof },
         b"grant" | b"revoke" => {
             let (name, grant) = (known()?, grant(right, arguments.operand())?);
             UserCommand::Change(match &*word {
@@ -119,7 +119,7 @@ fn options(arguments: &mut Arguments) -> Vec<Grant> {
     all
 }
 
-fn credential(arguments: &mut Arguments) -> Result<Option<Credential>, String> {
+fn proof(arguments: &mut Arguments) -> Result<Option<Credential>, String> {
     let file = arguments.take("--new-password-file");
     match (arguments.flag("--certificate"), file) {
         (true, Some(_)) => {
@@ -173,10 +173,10 @@ mod tests {
     #[test]
     fn each_word_is_the_change_that_it_names() {
         let name = || "ann".to_string();
-        let add = |grants: &[Grant], credential| UserCommand::Add {
+        let add = |grants: &[Grant], proof| UserCommand::Add {
             name: name(),
             grants: grants.to_vec(),
-            credential,
+            proof,
         };
         let change = UserCommand::Change;
         let asked = || Credential::Password(None);
@@ -201,14 +201,14 @@ mod tests {
                 "passwd",
                 UserCommand::Password {
                     name: None,
-                    credential: asked(),
+                    proof: asked(),
                 },
             ),
             (
                 "passwd ann --new-password-file -",
                 UserCommand::Password {
                     name: Some(name()),
-                    credential: Credential::Password(Some("-".into())),
+                    proof: Credential::Password(Some("-".into())),
                 },
             ),
             (

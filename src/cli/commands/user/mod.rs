@@ -21,22 +21,22 @@ pub fn execute(clerk: &Clerk, command: &UserCommand, is_piped: bool) -> Result<A
         UserCommand::Add {
             name,
             grants,
-            credential,
+            proof,
         } => {
             let users = clerk.users()?;
             if users.iter().any(|user| user.name == *name) {
                 return Err(refusal(format!("user \"{name}\" already exists")));
             }
             if users.is_empty() {
-                check_first_user(clerk, name, grants, credential)?;
+                check_first_user(clerk, name, grants, proof)?;
             }
             Change::Add {
                 name: name.clone(),
-                password: hashed(name, credential, is_piped)?,
+                password: hashed(name, proof, is_piped)?,
                 grants: grants.clone(),
             }
         }
-        UserCommand::Password { name, credential } => {
+        UserCommand::Password { name, proof } => {
             let name = name.clone().or_else(|| own_name(clerk));
             let name = name
                 .ok_or_else(|| Failure::Input("NAME is missing: you are not logged in".into()))?;
@@ -46,7 +46,7 @@ pub fn execute(clerk: &Clerk, command: &UserCommand, is_piped: bool) -> Result<A
                     "there is no user \"{name}\" that you may change"
                 )));
             }
-            let password = hashed(&name, credential, is_piped)?;
+            let password = hashed(&name, proof, is_piped)?;
             Change::Password { name, password }
         }
         UserCommand::Change(change) => change.clone(),
@@ -76,7 +76,7 @@ fn check_first_user(
     clerk: &Clerk,
     name: &str,
     grants: &[Grant],
-    credential: &Credential,
+    proof: &Credential,
 ) -> Result<(), Failure> {
     if !grants.iter().any(|grant| grant.right == Right::Admin) {
         return Err(refusal(format!(
@@ -87,7 +87,7 @@ fn check_first_user(
     let tls = clerk.options().tls.as_ref();
     let files = tls.and_then(|tls| tls.settings());
     let has_certificate = files.is_some_and(|files| files.own.is_some());
-    if *credential == Credential::Certificate && !has_certificate {
+    if *proof == Credential::Certificate && !has_certificate {
         return Err(refusal(
             "the first user would be locked out without a matching certificate: pass one with \
              --tls-cert, or give the user a password"
@@ -105,8 +105,8 @@ fn refusal(sentence: String) -> Failure {
 }
 
 /// The password hash to store; empty for certificate authentication.
-fn hashed(name: &str, credential: &Credential, is_piped: bool) -> Result<String, Failure> {
-    let Credential::Password(file) = credential else {
+fn hashed(name: &str, proof: &Credential, is_piped: bool) -> Result<String, Failure> {
+    let Credential::Password(file) = proof else {
         return Ok(String::new());
     };
     if is_piped && file.as_deref() == Some(Path::new("-")) {
