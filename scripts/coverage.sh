@@ -56,7 +56,8 @@ run_all() { # NAME...
     while IFS= read -r program; do
         # The programs themselves are run by the tests.
         [[ $program == */deps/* ]] || continue
-        (cd "$ROOT" && LLVM_PROFILE_FILE=$WORK/all/%p-%m.profraw "$program" -q --include-ignored "$@") </dev/null ||
+        (cd "$ROOT" && LLVM_PROFILE_FILE=$WORK/all/%p-%m.profraw "$program" -q --include-ignored \
+            "$@") </dev/null ||
             say "${program##*/} failed: its counts are in all the same"
         # Some tests start many processes.
         merge all
