@@ -112,6 +112,7 @@ fn who_waits_for_a_snapshot_at_a_terminal_sees_a_bar() {
     let mut terminal = Command::new("script");
     terminal
         .args(["-qec", &line, "/dev/null"])
+        .env("TERM", "xterm")
         .stdin(Stdio::null());
     let output = terminal.output().unwrap();
     let seen = text(&output.stdout);
