@@ -8,10 +8,10 @@
 //! | `/readyz` | whether the leader confirms a read and this node has applied up to it |
 //! | `/metrics` | Prometheus [metrics] |
 //! | `/user` | the authenticated user and its permissions |
-//! | `/keys`, `/keys/KEY` | list, get, put and delete [keys] through the leader |
+//! | `/keys`, `/keys/KEY` | list, get, put and delete keys through the leader |
 //! | `/status` | the node's `kvcli -o json status`, and replication progress |
 //!
-//! Every route but `/livez` requires a [known host name](hosts). If the cluster has users, all but
+//! Every route but `/livez` requires a known host name. If the cluster has users, all but
 //! the page and the plain probes require `Authorization: Basic`. Other origins cannot change keys.
 //!
 //! Requests are bounded in size and time, and each `connection` has one in flight. The event loop
