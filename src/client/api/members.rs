@@ -7,7 +7,7 @@ use super::maintenance::{self, NodeRequestError};
 use crate::client::error::{AttemptError, EndpointError, Error, denied};
 use crate::client::inner::ClerkInner;
 use crate::client::retry::call::{AttemptOutcome, Idempotency};
-use crate::client::transport::CallError;
+use crate::client::transport::{CallError, Stop};
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::{ChangeRequest, MembersReport};
@@ -43,6 +43,21 @@ pub(crate) fn of_one(
 /// Follows leader hints until the leader reports. Without one, returns the most up-to-date report.
 pub(crate) fn report(shared: &ClerkInner) -> Result<MembersReport, Error> {
     let (started, stop) = (shared.now(), shared.stop());
+    let (timeout, deadline) = (shared.options.attempt_timeout, shared.options.deadline);
+    loop {
+        let round = shared.now();
+        let result = ask_each(shared, started, &stop);
+        // Servers that time out may only be busy. Refused connections are reported at once.
+        let took = shared.now() - round;
+        let may_retry = took >= timeout && round + 2 * took - started < deadline;
+        if !may_retry || !matches!(result, Err(Error::Unavailable { .. })) {
+            return result;
+        }
+    }
+}
+
+/// One round of [`report`], which asks no server twice.
+fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<MembersReport, Error> {
     let mut to_ask = in_order(shared);
     let (mut asked, mut failures) = (Vec::new(), Vec::new());
     let mut best: Option<MembersReport> = None;

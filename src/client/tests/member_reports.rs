@@ -61,16 +61,23 @@ impl Transport for Servers {
         server: &str,
         ask: &Ask,
         _: Index,
-        _: Duration,
+        timeout: Duration,
         _: &Stop,
     ) -> Result<Answered, CallError> {
         assert!(matches!(ask, Ask::Members | Ask::Change { .. }));
         self.asked.lock().push(server.to_string());
         let mut answers = self.answers.lock();
         let next = answers.get_mut(server).and_then(VecDeque::pop_front);
+        if next == Some(timed_out()) {
+            let _ = crossbeam::channel::after(timeout).recv();
+        }
         let refused = || Err(CallError::NotSent("connection refused".into()));
         next.unwrap_or_else(refused).map(Answered::from)
     }
+}
+
+fn timed_out() -> Result<Answer, CallError> {
+    Err(CallError::Lost("timed out".into()))
 }
 
 fn address(id: NodeId) -> String {
@@ -143,6 +150,13 @@ fn if_nobody_answers_the_error_says_how_each_server_was_asked_in_vain() {
         text.contains("n1:1: not reached") && text.contains("n2:1: not reached"),
         "{text}"
     );
+}
+
+#[test]
+fn a_server_that_times_out_is_asked_again_within_the_deadline() {
+    let leader = report(1, Some(1), 7, &[1]);
+    let servers = Servers::of([(1, vec![timed_out(), says(&leader)])]);
+    assert_eq!(servers.clerk(&[1]).members(), Ok(leader));
 }
 
 fn changed(is_new: bool) -> Result<Answer, CallError> {
