@@ -26,9 +26,15 @@ fn the_debian_package_installs_the_service_its_settings_and_what_watches_over_it
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let made = run(Command::new(root.join("scripts/package.sh"))
-        .arg(folder.path())
-        .env("RAFTKV_BIN_DIR", &programs));
+    let mut script = Command::new(root.join("scripts/package.sh"));
+    // The script runs cargo. Build scripts watch these variables, so everything would be rebuilt.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            script.env_remove(&name);
+        }
+    }
+    let made = run(script.arg(folder.path()).env("RAFTKV_BIN_DIR", &programs));
     let package = text(&made.stdout).trim();
     run(Command::new("dpkg-deb").args(["-x", package]).arg(&tree));
     for (file, source) in [
