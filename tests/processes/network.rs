@@ -238,6 +238,13 @@ fn a_client_that_was_frozen_goes_on_where_it_was_and_nobody_else_notices() {
     client.signal("STOP").unwrap();
     load.await_more(500);
     client.signal("CONT").unwrap();
+    // The appends are serial and slow on a busy machine, so the timeout applies to each hundred.
+    for lines in (0..LINES).step_by(100) {
+        cluster.await_that("the client makes progress", || {
+            let value = reader.get("frozen").unwrap().unwrap();
+            text(&value).matches(';').count() >= lines
+        });
+    }
     assert_eq!(client.end().unwrap().status.code(), Some(0));
     let value = reader.get("frozen").unwrap().unwrap();
     let expected: String = (0..LINES).map(|number| format!("{number};")).collect();
