@@ -34,10 +34,10 @@
 //!   that asked, if the node has lost that one. It counts for nothing there: the other directory is
 //!   not admitted, so it neither stands for election nor leads.
 //! - A request of a node of 0.1.0 names no directory of this node, and is answered only if this
-//!   node's directory is admitted ([`Common::may_answer`]).
+//!   node's directory is admitted ([`Common::may_respond`]).
 //!
 //! [`welcomes_needed`]: crate::storage::welcomes_needed
-//! [`Common::may_answer`]: crate::raft
+//! [`Common::may_respond`]: crate::raft
 
 use std::collections::BTreeSet;
 

@@ -3,7 +3,7 @@
 //!
 //! A whole cluster hides most of it: an election that comes too early, a file that is never
 //! removed or a request that waits too long costs something, but breaks no promise. Each test here
-//! is the check for a wrong variant of the product in `verify/canaries`.
+//! is the check for a mutant in `verify/canaries`.
 
 mod files;
 mod probe;

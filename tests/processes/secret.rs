@@ -59,7 +59,7 @@ fn redis(cluster: &Cluster, id: NodeId, words: &[&str]) -> Output {
     command.args(words).output().unwrap()
 }
 
-/// Whoever is on the way between the nodes sees what clients of Redis ask for, unless the nodes
+/// An eavesdropper between the nodes sees the requests of Redis clients, unless the nodes
 /// have a secret: those that do not lead ask the leader.
 #[test]
 #[ignore = "needs redis-cli"]

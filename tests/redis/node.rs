@@ -1,4 +1,4 @@
-//! Nodes in this process that receive clients of Redis.
+//! Nodes in this process that serve Redis clients.
 
 use std::net::SocketAddr;
 

@@ -2,10 +2,10 @@
 //! instead of waiting for one.
 //!
 //! `cargo test --profile verify --no-default-features --features shuttle --test schedules`, a part
-//! of `scripts/test.sh`; without the default features, so that no kvnode is built that waits for an
-//! explorer. The feature puts shuttle's locks, condition variables, atomics and threads in the
-//! stead of the real ones in `src/node/sync.rs`; everything else is what runs in production:
-//! the hub and the tasks of a node, the replica, the log files on a simulated disk. Time stands
+//! of `scripts/test.sh --long`; without the default features, so that no kvnode is built that waits
+//! for an explorer. The feature replaces the locks, condition variables, atomics and threads of
+//! `src/node/runtime/sync/mod.rs` with shuttle's. Everything else is production code: a node's
+//! shared state and tasks, the replica, and the log files on a simulated disk. Time stands
 //! still, so no timeout hides a wake-up that was lost: its thread waits for ever, and shuttle
 //! reports a deadlock with the schedule that leads there, for `shuttle::replay`.
 //!

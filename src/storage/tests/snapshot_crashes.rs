@@ -79,8 +79,8 @@ fn a_crash_while_old_segments_are_removed_after_further_writes_loses_nothing() {
             for last in [4, 5] {
                 take(&snapshots, id(1, last), 300)?;
             }
-            // The courier removes files later than the log lets go of them, and meanwhile the log
-            // grows.
+            // The I/O worker removes files some time after the log releases them, and meanwhile
+            // the log grows.
             let first = storage.let_go(4);
             assert!(!first.is_empty());
             storage.write(&writes[0])?;

@@ -18,7 +18,7 @@ fn try_open_large(disk: &SimDisk) -> Result<(Storage, Recovered), StorageError> 
 }
 
 /// How many writes of 30 KiB the tests make. Between the writes, files for the next segments are
-/// prepared as the courier does it. With `behind` above 0, that happens only after every few
+/// prepared as the I/O worker does it. With `behind` above 0, that happens only after every few
 /// writes.
 const WRITES: u64 = 7;
 

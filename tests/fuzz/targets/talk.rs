@@ -1,4 +1,4 @@
-//! What clients of Redis send, carried out on a store.
+//! Commands from Redis clients, executed on a store.
 //!
 //! The input is what one client sends. `LATER ms` in it is for this target: so much time passes.
 //! Whatever the client sends,
