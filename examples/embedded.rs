@@ -154,7 +154,7 @@ pub(crate) fn run(addresses: &[SocketAddr]) -> Result<u64, Box<dyn Error>> {
 
     // No leadership transfer takes place, so the others see a crash.
     nodes[client.leader].shutdown();
-    println!("killed the leader, node {}", client.leader + 1);
+    println!("stopped the leader, node {}", client.leader + 1);
 
     println!("retry add 5: {} (applied once)", client.call(&add(1, 5))?);
     println!("add 2: {}", client.call(&add(2, 2))?);

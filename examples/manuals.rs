@@ -1,5 +1,5 @@
 //! Writes the manual pages of `kvnode` and `kvcli`, and what shells need to complete their command
-//! lines, into a folder: `cargo run --example manuals -- FOLDER`.
+//! lines, into a directory: `cargo run --example manuals -- DIR`.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -8,7 +8,7 @@ use clap_complete::{Shell, generate_to};
 
 fn main() -> io::Result<()> {
     let Some(folder) = env::args_os().nth(1).map(PathBuf::from) else {
-        eprintln!("usage: cargo run --example manuals -- FOLDER");
+        eprintln!("usage: cargo run --example manuals -- DIR");
         std::process::exit(2);
     };
     write(&folder)

@@ -1,8 +1,10 @@
-//! A replicated key/value store on its own Raft: linearizable, durable, exactly once.
+//! A replicated key/value store on its own Raft: linearizable and durable.
 //!
 //! Three or five nodes each keep a copy of all data. A client sees one store that survives the loss
-//! of a minority of the nodes, loses no acknowledged write, and executes each write exactly once,
-//! even if the network makes the client send it several times.
+//! of a minority of the nodes and loses no acknowledged write. Writes from `kvcli` and the Rust
+//! client execute exactly once: retries are deduplicated. For Redis and HTTP clients this holds
+//! only while their connection lasts. A write resent after a reconnect can run twice, unless it
+//! uses `ONCE` or `If-Match`.
 //!
 //! | to | use |
 //! | --- | --- |

@@ -256,7 +256,7 @@ tests:
             exp_annotations:
               summary: "Replicas of raftkv had different data at the same revision"
               action: "Run `kvcli verify`. A replica that differs from a majority is rebuilt; check its memory and disk."
-  - name: Ten writes a second are refused because too much is under way.
+  - name: Ten writes a second are refused because too many requests are in flight.
     interval: 15s
     input_series:
       - series: 'raftkv_requests_total{kind="write",outcome="busy",job="raftkv",instance="n1"}'

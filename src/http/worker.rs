@@ -237,7 +237,7 @@ impl Worker {
         } else {
             Principal::Node
         };
-        let ask = Ask::Query(principal.sign(&codec::to_bytes(&query)));
+        let ask = Ask::Query(principal.with_header(&codec::to_bytes(&query)));
         multiplexer.ask(0, (0, address), tag, (ask, 0), PROBE_TIMEOUT);
     }
 }

@@ -236,7 +236,7 @@ impl Limits {
             }
             CommandOf::Raise { level } if *level > cluster_version::NEWEST => {
                 return Err(format!(
-                    "the command puts level {level} in force; this version knows levels up to {}",
+                    "the command sets cluster version {level}; this program supports up to {}",
                     cluster_version::NEWEST
                 ));
             }

@@ -49,8 +49,8 @@ pub enum ChangeError {
     },
     /// Another change is not done yet.
     #[error(
-        "a change of members is under way since entry {index}; `kvcli member list` shows what it \
-         waits for"
+        "a membership change is in progress since entry {index}; `kvcli member list` shows what \
+         it waits for"
     )]
     UnderWay {
         /// The index of the configuration in effect.
@@ -76,7 +76,7 @@ pub enum ChangeError {
         address: String,
     },
     /// No member has this id.
-    #[error("node {0} is no member")]
+    #[error("node {0} is not a member")]
     NotMember(NodeId),
     /// No voter would remain.
     #[error("node {0} is the only voter: add another one first")]

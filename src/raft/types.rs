@@ -33,7 +33,7 @@ impl MemberId {
 impl fmt::Display for MemberId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let short = (self.folder >> 96) as u32;
-        write!(f, "node {} (folder {short:08x})", self.id)
+        write!(f, "node {} (directory {short:08x})", self.id)
     }
 }
 

@@ -271,7 +271,7 @@ impl<S: StateMachine> Cluster<S> {
                 Answer::Changed { index, .. } => Some(index),
                 Answer::Busy | Answer::NotLeader(_) | Answer::Unknown(_) => None,
                 // The change before this one is not done yet.
-                Answer::Invalid(sentence) if sentence.contains("is under way") => None,
+                Answer::Invalid(sentence) if sentence.contains("is in progress") => None,
                 other => panic!("{change:?}: {other:?}"),
             }
         })

@@ -43,7 +43,7 @@ impl<S: StateMachine> PeerTransport<S> {
             passes(self.from, **to) && passes(**to, self.from)
         });
         let node = reached.map(|(_, node)| node.clone());
-        node.ok_or_else(|| format!("nobody answers at {at}"))
+        node.ok_or_else(|| format!("no answer from {at}"))
     }
 }
 

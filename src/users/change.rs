@@ -269,6 +269,7 @@ impl User {
             ));
         }
         if self.password.len() > MAX_HASH || !self.password.is_ascii() {
+            // Sessions may store this text, so it is replicated state: do not reword it.
             return Err("this is no hash of a password".into());
         }
         if self.grants.len() > MAX_GRANTS {

@@ -158,6 +158,7 @@ impl Users {
             if user.is_admin() {
                 Ok(())
             } else {
+                // Sessions store this text, so it is replicated state: do not reword it.
                 Err(format!("user \"{}\" is no administrator", user.name))
             }
         })

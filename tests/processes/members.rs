@@ -200,7 +200,7 @@ fn a_change_that_cannot_be_made_is_refused_with_the_reason() {
     refused(&cluster, ["add", &taken], &its);
     let silent = free_addresses(1).unwrap()[0].to_string();
     refused(&cluster, ["add", &format!("4={silent}")], &silent);
-    refused(&cluster, ["promote", "7"], "node 7 is no member");
+    refused(&cluster, ["promote", "7"], "node 7 is not a member");
     // Without the live follower, the leader and the dead one would be left.
     cluster.kill([dead]).unwrap();
     cluster.await_silence(dead);

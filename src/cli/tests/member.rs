@@ -395,7 +395,7 @@ fn a_refusal_is_passed_on_with_exit_code_1() {
     let table = [
         ("add 3=n4:7000", "node 3 is a member already, at n3:7000"),
         ("add 4=n3:7000", "n3:7000 is the address of node 3"),
-        ("promote 4", "node 4 is no member"),
+        ("promote 4", "node 4 is not a member"),
     ];
     for (words, part) in table {
         let model = Model::new(None);

@@ -167,7 +167,7 @@ fn what_the_store_refuses_changes_nothing_and_exits_with_1() {
         ("padded", "07"),
     ]);
     let before = cluster.all();
-    let no_lease = "there is no lease 7: it has expired, was revoked, or never was";
+    let no_lease = "there is no lease 7: it has expired, was revoked, or never existed";
     let table = [
         ("incr word", "the value is not a decimal integer of 64 bits"),
         (

@@ -237,7 +237,7 @@ impl<T> Dispatcher<T> {
         }
         let error = Error::No {
             server: self.routes.address(server).to_string(),
-            reason: "there is no such session: it has expired, was closed, or never was".into(),
+            reason: "there is no such session: it has expired, was closed, or never existed".into(),
         };
         self.end(now, id, Err(error));
     }

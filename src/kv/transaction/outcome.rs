@@ -104,8 +104,8 @@ pub enum Failure {
         /// How many it may have.
         limit: u64,
     },
-    /// There is no such lease: it has expired, was revoked, or never was.
-    #[error("there is no lease {0}: it has expired, was revoked, or never was")]
+    /// There is no such lease: it has expired, was revoked, or never existed.
+    #[error("there is no lease {0}: it has expired, was revoked, or never existed")]
     NoLease(LeaseId),
     /// The lease has as many keys as a lease can have.
     #[error("lease {0} has {MAX_LEASE_KEYS} keys already, the limit for one lease")]

@@ -234,16 +234,16 @@ pub(crate) fn check_rights<S: StateMachine>(
     let judged = match &ask {
         // Only nodes may set the principal header.
         Ask::Submit(bytes) | Ask::Query(bytes) | Ask::Watch(bytes)
-            if Principal::has_signed(bytes) =>
+            if Principal::has_header(bytes) =>
         {
             return denied("a client cannot set the principal of a request");
         }
         Ask::Submit(_) | Ask::Query(_) | Ask::Watch(_) if by == Principal::Nobody => {
             return Ok(ask);
         }
-        Ask::Submit(command) => return Ok(Ask::Submit(by.sign(command))),
-        Ask::Query(query) => return Ok(Ask::Query(by.sign(query))),
-        Ask::Watch(question) => return Ok(Ask::Watch(by.sign(question))),
+        Ask::Submit(command) => return Ok(Ask::Submit(by.with_header(command))),
+        Ask::Query(query) => return Ok(Ask::Query(by.with_header(query))),
+        Ask::Watch(question) => return Ok(Ask::Watch(by.with_header(question))),
         Ask::Status | Ask::Members => Ok(()),
         Ask::Transfer(_)
         | Ask::Snapshot

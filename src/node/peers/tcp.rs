@@ -214,8 +214,7 @@ impl Connection {
     ) -> Result<Self, String> {
         let session = tls.map(|tls| tls.call(address)).transpose()?.flatten();
         let deadline = Instant::now() + timeout;
-        let silent =
-            |error: &dyn std::fmt::Display| format!("nobody answers at {address}: {error}");
+        let silent = |error: &dyn std::fmt::Display| format!("no answer from {address}: {error}");
         let found = address.to_socket_addrs().map_err(|error| silent(&error))?;
         let mut why = "the host name has no address".to_string();
         for one in found {
@@ -294,10 +293,7 @@ impl Connection {
     }
 
     fn late(&self) -> String {
-        format!(
-            "nobody answers at {} within {:?}",
-            self.address, self.timeout
-        )
+        format!("no answer from {} within {:?}", self.address, self.timeout)
     }
 
     fn broken(&self, error: &io::Error) -> String {
@@ -306,7 +302,7 @@ impl Connection {
             ErrorKind::UnexpectedEof => {
                 format!("the server at {} closed the connection", self.address)
             }
-            _ => format!("nobody answers at {}: {error}", self.address),
+            _ => format!("no answer from {}: {error}", self.address),
         }
     }
 
@@ -382,6 +378,6 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);
         let why = probe("blue", None, 4, &address, LONG).expect_err("nobody listens");
-        assert!(why.starts_with("nobody answers at 127.0.0.1:"), "{why}");
+        assert!(why.starts_with("no answer from 127.0.0.1:"), "{why}");
     }
 }

@@ -26,7 +26,7 @@ fn ask_leader(cluster: &Cluster, ask: &Ask) -> Answer {
         let is_for_now = match &answer {
             Answer::Busy | Answer::NotLeader(_) => true,
             // The directories of the founders are being entered into the log.
-            Answer::Invalid(sentence) => sentence.contains("is under way since"),
+            Answer::Invalid(sentence) => sentence.contains("is in progress since"),
             _ => false,
         };
         (!is_for_now).then_some(answer)
@@ -226,14 +226,14 @@ fn an_address_at_which_the_wrong_node_answers_or_none_is_refused() {
         address: address.to_string(),
     };
     let cases = [
-        (add(4, "node-4:1"), "nobody answers at node-4:1"),
+        (add(4, "node-4:1"), "no answer from node-4:1"),
         (add(4, "node-2:17"), "at node-2:17 is node 2 of cluster"),
         (add(4, "node-2:1"), "is the address of node 2"),
         (add(2, "node-5:1"), "node 2 is a member already"),
-        (moved(2, "node-9:1"), "nobody answers at node-9:1"),
+        (moved(2, "node-9:1"), "no answer from node-9:1"),
         (moved(2, "node-3:17"), "at node-3:17 is node 3 of cluster"),
-        (moved(7, "node-7:1"), "node 7 is no member"),
-        (ChangeRequest::Promote(7), "node 7 is no member"),
+        (moved(7, "node-7:1"), "node 7 is not a member"),
+        (ChangeRequest::Promote(7), "node 7 is not a member"),
         (add(0, "node-4:1"), "0 is not a node id"),
         (add(4, "node-4"), "\"node-4\" has no port"),
     ];

@@ -141,7 +141,10 @@ impl Notifier {
                 } else {
                     Principal::Node
                 };
-                let ask = (Ask::Watch(principal.sign(&watch.to_bytes())), u64::MAX);
+                let ask = (
+                    Ask::Watch(principal.with_header(&watch.to_bytes())),
+                    u64::MAX,
+                );
                 multiplexer.ask(0, (0, &address), progress.poll_id, ask, POLL_TIMEOUT);
             }
             multiplexer.wait(progress.due(), &mut completions)?;

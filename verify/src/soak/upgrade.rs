@@ -6,10 +6,11 @@ use super::plan::{Fault, Kind};
 use raftkv::raft::NodeId;
 
 /// How an older version refuses a data directory: 0.1.0 for its format, 0.2.0 for the command that
-/// raised the cluster version, or for a snapshot taken since.
-const REFUSALS: [&str; 3] = [
+/// raised the cluster version, or for a snapshot taken since. Later versions reword the second.
+const REFUSALS: [&str; 4] = [
     "Run the version of kvnode that wrote it",
     "this version knows levels up to",
+    "this program supports up to",
     "this program reads versions",
 ];
 

@@ -77,7 +77,7 @@ impl Transport for Contents {
     ) -> Result<Answered, CallError> {
         let answer = match ask {
             Ask::Query(query) => {
-                let reply = self.store.query(self.now_ms, &self.by.sign(query));
+                let reply = self.store.query(self.now_ms, &self.by.with_header(query));
                 Answer::Reply(codec::to_bytes(&reply))
             }
             _ => Answer::Invalid("a backup is read-only".into()),

@@ -222,8 +222,8 @@ impl Listing {
             members().find(|one| configuration.is_empty_seat(one))
         {
             return Some(format!(
-                "start node {id} at {address}, or give its place to a node with an empty folder: \
-                 kvcli member replace {id}[=HOST:PORT]"
+                "start node {id} at {address}, or replace it with a node whose data directory is \
+                 empty: kvcli member replace {id}[=HOST:PORT]"
             ));
         }
         if let Some(Member {
@@ -235,7 +235,7 @@ impl Listing {
                 _ if !is_stable => start,
                 MemberRole::Joining => format!("{start} with --join, or kvcli member remove {id}"),
                 MemberRole::Voter | MemberRole::Learner => format!(
-                    "{start}; if its machine or its folder is lost: kvcli member replace \
+                    "{start}; if its machine or data directory is lost: kvcli member replace \
                      {id}[=HOST:PORT] or kvcli member remove {id}"
                 ),
             });
@@ -299,7 +299,7 @@ impl Row {
             behind: if leads { Some(0) } else { behind },
             silent_ms: known.map(|known| known.silent_ms),
             note: if report.configuration.configuration.is_empty_seat(member) {
-                Some("nobody counts here: its folder is not known".into())
+                Some("not counted: its directory id is unknown".into())
             } else {
                 known.and_then(|known| note(known, member.role))
             },
@@ -315,7 +315,7 @@ impl Row {
             becomes: None,
             behind: None,
             silent_ms: Some(known.silent_ms),
-            note: Some("is no member any more, and is told so".into()),
+            note: Some("removed; being notified".into()),
         }
     }
 

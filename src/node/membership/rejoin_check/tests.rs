@@ -56,7 +56,7 @@ fn asking() -> RejoinCheck {
 }
 
 fn decided(reports: &[Box<MembersReport>]) -> Verdict {
-    let silent = ["nobody answers at host:2".into()];
+    let silent = ["no answer from host:2".into()];
     asking().decide(reports, &silent, Duration::from_millis(200))
 }
 

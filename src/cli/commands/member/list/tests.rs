@@ -137,8 +137,8 @@ fn a_silent_voter_counts_as_failed_and_the_next_command_is_named() {
     let expected = [
         "no change is in progress since entry 57",
         "2 of 3 voters answer, a quorum needs 2: none may fail now",
-        "next: start node 3 at 10.0.0.3:7000; if its machine or its folder is lost: kvcli member \
-         replace 3[=HOST:PORT] or kvcli member remove 3",
+        "next: start node 3 at 10.0.0.3:7000; if its machine or data directory is lost: kvcli \
+         member replace 3[=HOST:PORT] or kvcli member remove 3",
     ];
     assert_eq!(below(report.clone()), expected);
     known(&mut report, 2).silent_ms = 65_000;
