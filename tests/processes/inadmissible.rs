@@ -12,7 +12,7 @@ use raftkv::storage::{Inspection, Options, ReadOnlyDisk, RealDisk, Storage, insp
 use raftkv::wire::handshake::{Caller, PeerHello, Welcome};
 
 use super::cluster::{Cluster, kvnode, text};
-use super::folders::{contents, stopped};
+use super::data_dirs::{contents, stopped};
 use super::raw::{Raw, frame_of, hello, opening};
 use super::settings::{refusal, sentence};
 

@@ -13,7 +13,7 @@ use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::codec;
 
 use super::cluster::{Cluster, PATIENCE, clerk_at, kvcli, kvnode, text};
-use super::folders::contents;
+use super::data_dirs::contents;
 use super::raw::Raw;
 
 fn recover(cluster: &Cluster, id: NodeId, words: &[&str], answer: &str) -> Output {

@@ -4,9 +4,9 @@ mod bounds;
 mod clients;
 mod contacts;
 mod damage;
-mod guests;
 mod logged;
 mod members;
+mod other_protocols;
 mod peers;
 mod tls;
 

@@ -1,12 +1,12 @@
 //! Tests on real threads: shared fixtures, and how a node stops.
 
 mod always_writing;
+mod cluster_versions;
 mod confirmations;
 pub(super) mod disk;
-mod greetings;
 mod handshakes;
-mod levels;
 mod members;
+mod peer_handshakes;
 mod shutdown;
 mod snapshots;
 mod watches;

@@ -25,8 +25,8 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use super::describe::describe;
 use super::harness::Cluster;
-use super::told::describe;
 use crate::raft::{Change, Member, MemberRole, NodeId};
 
 struct Story {

@@ -2,12 +2,12 @@
 
 mod admission;
 mod changes;
+mod describe;
 mod figure_eight;
 mod golden;
 mod harness;
 mod holding;
 mod hostile;
-mod own_disk;
 mod paper;
 mod rejoining;
 mod removed;
@@ -15,8 +15,8 @@ mod repair;
 mod replication;
 mod silent_followers;
 mod snapshots;
+mod successors;
 mod swarm;
 mod time;
 mod together;
-mod told;
 mod transfers;

@@ -3,7 +3,7 @@
 mod archives;
 mod crashes;
 mod damage;
-mod folders;
+mod data_dirs;
 mod in_place;
 mod inspections;
 mod origins;

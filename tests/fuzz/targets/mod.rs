@@ -11,9 +11,9 @@ mod core;
 pub mod depth;
 mod folder;
 mod redis;
+mod redis_commands;
 mod snapshot;
 mod store;
-mod talk;
 mod text;
 mod wire;
 
@@ -156,8 +156,8 @@ pub const TARGETS: &[Target] = &[
     ),
     target(
         "talk",
-        talk::sequence,
-        talk::seeds,
+        redis_commands::sequence,
+        redis_commands::seeds,
         400,
         &[
             "a transaction is executed",

@@ -8,7 +8,7 @@ use std::thread;
 
 use super::{parsed, refused, said};
 use crate::cluster::{Cluster, kvcli, kvnode, text};
-use crate::folders::{contents, stopped};
+use crate::data_dirs::{contents, stopped};
 
 fn backup(cluster: &Cluster, file: &Path) -> Command {
     let mut command = kvnode();

@@ -7,9 +7,9 @@ mod enumerated;
 mod founding;
 mod leading;
 mod leaving;
+mod non_members;
 mod restarts;
 mod stepwise;
-mod strangers;
 
 use super::harness::{Cluster, envelope, members, take_messages, take_write};
 use crate::raft::{

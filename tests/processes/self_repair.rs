@@ -10,7 +10,7 @@ use raftkv::client::Kind;
 use raftkv::raft::NodeId;
 
 use super::cluster::{Cluster, PATIENCE, kvnode, text};
-use super::folders::contents;
+use super::data_dirs::contents;
 
 /// Where the records of a segment and the pieces of a snapshot begin.
 const BLOCK: usize = 4096;
