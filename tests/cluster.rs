@@ -9,7 +9,7 @@ use raftkv::raft::NodeId;
 use raftkv::testkit::Cluster;
 
 #[test]
-fn what_is_written_is_read_by_everybody_and_every_replica_executes_it() {
+fn a_write_is_read_by_every_client_and_applied_by_every_replica() {
     let cluster = Cluster::of_stores(3);
     let clerk = cluster.clerk();
     clerk.put("a", "1").unwrap();

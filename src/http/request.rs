@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_is_refused_by_its_own_status() {
+    fn unsupported_requests_are_refused_with_their_own_status() {
         assert_eq!(refused("POST / HTTP/1.1\r\n\r\n"), Status::MethodNotAllowed);
         assert_eq!(
             refused("GET / HTTP/2.0\r\n\r\n"),

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn what_0_1_0_can_execute_has_level_1_and_nothing_else() {
+    fn only_commands_of_0_1_0_have_cluster_version_1() {
         let execute = |op| Command::Execute {
             session: u64::MAX,
             seq: 300,

@@ -99,7 +99,7 @@ mod tests {
     use crate::kv::{Command, Life, Op, Scan, Step, Transaction};
 
     #[test]
-    fn what_is_done_is_told_with_the_beginning_of_the_key_and_never_a_value() {
+    fn descriptions_show_the_start_of_the_key_and_never_a_value() {
         let put = |key: &str| Op::Put {
             key: key.to_string().into(),
             value: "secret".into(),

@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_refused_with_its_size_and_the_limit() {
+    fn oversized_input_is_refused_with_its_size_and_the_limit() {
         let key = |len| vec![b'k'; len].into();
         let value = |len| vec![b'v'; len].into();
         let put = |key, value| Op::Put { key, value };

@@ -418,7 +418,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_value_is_does_not_depend_on_how_it_was_pieced_together(
+        fn a_value_does_not_depend_on_how_it_was_assembled(
             parts in prop::collection::vec((any::<u8>(), 0..2 * CHUNK), 1..12),
         ) {
             let parts: Vec<Vec<u8>> =

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_left_out_is_told_when_the_program_ends() {
+    fn suppressed_lines_are_reported_at_exit() {
         let mut throttle = Throttle::default();
         let warning = || Warning {
             level: Level::Error,

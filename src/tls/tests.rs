@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::credentials::{certificates, provider, server};
 use super::*;
 
-/// An authority, and a folder for the files that it signs.
+/// An authority, and a directory for the files that it signs.
 pub(crate) struct Certificates {
     folder: TempDir,
     authority: Authority,
@@ -100,8 +100,8 @@ impl Line {
         Ok(len > 0)
     }
 
-    /// Goes on until nobody has anything to say, or one side ends the connection. Then says which
-    /// one, and why.
+    /// Runs until neither side has anything to send, or one side ends the connection. Then says
+    /// which one, and why.
     fn settle(&mut self) -> Result<(), (usize, String)> {
         loop {
             let mut is_over = true;
@@ -124,7 +124,7 @@ proptest! {
 
     /// Cut anywhere and merged in any way, the records mean what was sent, in its order.
     #[test]
-    fn what_is_sent_arrives_however_the_network_cuts_it(
+    fn data_arrives_however_the_network_splits_it(
         steps in prop::collection::vec((0..2usize, 0..40_000usize, 1..5_000usize), 1..40)
     ) {
         let certificates = Certificates::new();
@@ -144,9 +144,9 @@ proptest! {
     }
 
     /// Nothing that was changed on the way is taken for what was sent. A change of the version in
-    /// the header of a record changes nothing: by the standard nobody reads it.
+    /// the header of a record changes nothing: the standard says to ignore it.
     #[test]
-    fn what_is_changed_on_the_way_ends_the_session(at in 0..3000usize, bit in 0..8u32) {
+    fn tampering_ends_the_session(at in 0..3000usize, bit in 0..8u32) {
         let certificates = Certificates::new();
         let node = read(certificates.node("node"));
         let mut line = Line::new(call(&node, "node:1"), node.answer().unwrap());
@@ -161,8 +161,8 @@ proptest! {
         prop_assert!(heard.is_empty() || *heard == [7; 2000]);
     }
 
-    /// A caller that nobody knows yet may send any bytes. The node must not panic on them, and must
-    /// not take them for a request.
+    /// An unauthenticated caller may send any bytes. The node must not panic on them, and must not
+    /// take them for a request.
     #[test]
     fn nonsense_in_place_of_a_greeting_does_no_harm(
         mut bytes in prop::collection::vec(any::<u8>(), 0..300)

@@ -83,8 +83,8 @@ fn the_end_of_a_prefix_whose_last_byte_is_the_highest_is_found() {
     assert!(!Range::new(b"\xff\xff", None).is_within(b"\xff"));
 }
 
-/// Every range of short names over two letters: who may read it as a whole may read each name in
-/// it.
+/// Every range of short names over two letters: a user who may read it as a whole may read each
+/// name in it.
 #[test]
 fn a_range_is_allowed_only_if_each_name_in_it_is() {
     let letters = [b'a', b'b', 0xff];
@@ -110,7 +110,7 @@ fn a_range_is_allowed_only_if_each_name_in_it_is() {
 }
 
 #[test]
-fn who_is_no_administrator_changes_nothing_but_the_own_password() {
+fn a_non_administrator_can_change_only_their_own_password() {
     let mut users = with(&[grant(Right::Write, "")]);
     let password = |name: &str| Change::Password {
         name: name.into(),
@@ -178,7 +178,7 @@ fn a_user_who_comes_back_is_another_one() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_changes_are_refused() {
     let mut users = with(&[]);
     let add = |name: &str, grants: Vec<Grant>| Change::Add {
         name: name.into(),

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_encoded_decodes() {
+    fn encoded_values_decode() {
         let value = (7u64, "seven".to_string(), vec![1u8, 2, 3]);
         let bytes = to_bytes(&value);
         assert_eq!(decode::<(u64, String, Vec<u8>)>(&bytes), Ok(value));

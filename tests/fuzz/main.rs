@@ -1,11 +1,11 @@
 //! A short, deterministic run of every fuzz target: the same inputs each time, made by damaging
 //! and splicing the seeds and the inputs that are kept in `fuzz/corpus`.
 //!
-//! It is no search: nobody tells it which input led somewhere new. For that there is
+//! It is not a search: it gets no coverage feedback. For that there is
 //! `scripts/fuzz.sh [SECONDS] [TARGET]`, which runs the same functions under libFuzzer. What is
 //! kept of its finds, one input a line in hexadecimal digits, is the smallest set that reaches all
-//! that it reached, and whatever made a target fail. To look at one input:
-//! `RAFTKV_FUZZ_INPUT=FILE cargo test --test fuzz TARGET`.
+//! that it reached, and whatever made a target fail. To look at one input: `RAFTKV_FUZZ_INPUT=FILE
+//! cargo test --test fuzz TARGET`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
@@ -104,8 +104,8 @@ short_runs!(
     core
 );
 
-/// Writes what to start from to where `scripts/fuzz.sh` says, or else to a folder that goes again.
-/// What is there then is what the short run starts from, to the byte.
+/// Writes the seeds to the directory that `scripts/fuzz.sh` names, or else to a temporary one. They
+/// are exactly the inputs that the short run starts from.
 #[test]
 fn seeds_are_written_where_the_script_wants_them() {
     let own = tempfile::tempdir().expect("a temporary folder");

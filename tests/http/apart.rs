@@ -19,7 +19,7 @@ fn clerk(address: SocketAddr) -> Clerk {
     Clerk::with_options([address.to_string()], options).unwrap()
 }
 
-/// What a client of Redis is told at this address.
+/// What a Redis client is told at this address.
 fn redis(address: SocketAddr, words: &str) -> String {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.write_all(words.as_bytes()).unwrap();

@@ -23,7 +23,7 @@ fn put(nodes: &Nodes, key: &str, condition: &str, value: &str) -> Answer {
 }
 
 #[test]
-fn nobody_overwrites_what_somebody_else_has_changed_meanwhile() {
+fn a_conditional_write_does_not_overwrite_a_concurrent_change() {
     let nodes = Nodes::start(1);
     let at = nodes.address(0);
     assert_eq!(
@@ -179,7 +179,7 @@ fn a_long_value_is_taken_in_parts_and_a_longer_one_refused_at_once() {
 }
 
 #[test]
-fn a_strangers_value_is_refused_before_it_has_come() {
+fn an_unauthenticated_put_is_refused_before_its_body_arrives() {
     let nodes = Nodes::start_with(1, |config| config.requires_login = true);
     let mut client = Client::connect(nodes.address(0));
     client.write(b"PUT /keys/k HTTP/1.1\r\ncontent-length: 1000\r\n\r\n");

@@ -18,7 +18,7 @@ fn scrape(nodes: &Nodes, place: usize) -> BTreeMap<String, f64> {
 }
 
 #[test]
-fn what_a_client_does_shows_in_the_numbers_of_the_leader() {
+fn client_requests_show_in_the_leaders_metrics() {
     let nodes = Nodes::start(3);
     let addresses = [0, 1, 2].map(|place| nodes.address(place).to_string());
     let clerk = Clerk::connect(addresses).unwrap();

@@ -16,7 +16,7 @@ fn json(answer: &Answer) -> Value {
 }
 
 #[test]
-fn what_a_node_knows_is_for_users_and_that_it_serves_for_everybody() {
+fn node_details_need_a_login_and_health_checks_do_not() {
     let nodes = Nodes::start(3);
     add_users(&nodes);
     for place in 0..3 {
@@ -46,7 +46,7 @@ fn what_a_node_knows_is_for_users_and_that_it_serves_for_everybody() {
 }
 
 #[test]
-fn a_stranger_is_not_told_why_a_node_is_not_ready() {
+fn an_unauthenticated_client_is_not_told_why_a_node_is_not_ready() {
     let nodes = Nodes::start(3);
     add_users(&nodes);
     let at = nodes.address(0);
@@ -74,9 +74,9 @@ fn a_wrong_login_is_refused_and_a_name_without_a_password_is_one() {
     }
 }
 
-/// Strangers could take all places of clients, with any password.
+/// Unauthenticated clients could take all client slots, with any password.
 #[test]
-fn who_never_logs_in_loses_the_connection() {
+fn a_client_that_never_logs_in_is_disconnected() {
     let nodes = Nodes::start(1);
     add_users(&nodes);
     let at = nodes.address(0);

@@ -132,7 +132,7 @@ pub fn leader<S: StateMachine>(config: Config, machine: S, disk: Arc<dyn Disk>) 
     node
 }
 
-/// A member of a cluster of three that nobody votes for.
+/// A member of a cluster of three that gets no votes.
 pub fn follower(machine: Probe, disk: Arc<dyn Disk>) -> (Handle<Probe>, Arc<Sent>) {
     let sent = Arc::new(Sent::default());
     let mut config = config(3);

@@ -27,7 +27,7 @@ fn a_machine_that_was_slow_is_left_to_the_thread_that_nobody_else_waits_for() {
         execute(&node, "takes long");
     }
     let executed_by = executed_by.lock();
-    // With the first one nobody can know.
+    // The first command cannot be known to be slow.
     let known_slow = &executed_by[1..];
     assert!(
         known_slow.iter().all(|name| name == "apply"),

@@ -119,8 +119,8 @@ fn a_request_ends_within_the_longest_time_that_the_node_allows_whatever_it_asks_
     drop(go);
     node.shutdown();
     drop(executing);
-    // Had it still been under way, the end of the node would have ended it, or it would have been
-    // executed by now.
+    // Had it still been in flight, the shutdown would have ended it, or it would have been executed
+    // by now.
     let end = greedy.wait(Duration::ZERO);
     let in_time = ends_as(Doubt::Timeout);
     assert_eq!(end, in_time, "a request outlives the longest time allowed");

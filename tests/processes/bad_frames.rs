@@ -1,5 +1,5 @@
 //! Bytes that no client and no node would send: their connection is closed with one line in the
-//! log, and nobody else notices.
+//! log, and other connections are not affected.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ fn openings() -> Vec<Case> {
     ]
 }
 
-/// What node 2 with this folder says of itself to node 1.
+/// What node 2 with this directory says of itself to node 1.
 fn node_2(folder: FolderId) -> PeerHello {
     PeerHello {
         from: 2,
@@ -81,8 +81,8 @@ fn peer(cluster: &str, peer: PeerHello) -> Vec<u8> {
     opening(&hello(cluster, Caller::Peer(peer)))
 }
 
-/// What nodes of another cluster, or with other settings, would say. `folder` is the number of node
-/// 2's data folder.
+/// What nodes of another cluster, or with other settings, would say. `folder` is node 2's directory
+/// id.
 fn strangers(folder: FolderId) -> Vec<Case> {
     let good = node_2(folder);
     let twin = PeerHello {
@@ -163,7 +163,7 @@ fn bad_bytes_close_their_connection_with_one_line_and_nobody_else_notices() {
 /// A node that is no member may be a leader of which this node has not heard: so it is let in, and
 /// told what this node knows of it.
 #[test]
-fn a_node_that_is_no_member_or_has_another_folder_is_told_so_and_counts_for_nobody() {
+fn a_non_member_or_a_node_with_another_directory_is_told_so_and_does_not_count() {
     let cluster = Cluster::start_settled(3);
     let members = cluster.members(1).configuration;
     for (from, is_known) in [(2, true), (9, false)] {

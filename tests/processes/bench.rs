@@ -64,7 +64,7 @@ fn requests_that_are_due_are_begun_on_time_and_late_ones_are_counted() {
         serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()
     };
     assert_eq!(run("20")["requests"], 10);
-    // Nobody executes so many one after the other.
+    // No cluster executes that many sequentially.
     let report = run("1000000");
     let [begun, not_begun] = ["requests", "not_begun"].map(|name| report[name].as_u64().unwrap());
     assert!(not_begun > 10 * begun, "{begun} {not_begun}");

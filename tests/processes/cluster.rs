@@ -73,14 +73,14 @@ impl Cluster {
     }
 
     /// Starts a cluster of so many nodes, and waits until each of them knows that the log names the
-    /// members with their folders.
+    /// members with their directories.
     pub fn start_settled(size: u64) -> Self {
         let cluster = Self::start(size);
         cluster.settle();
         cluster
     }
 
-    /// Waits until each node knows that the log names the members with their folders.
+    /// Waits until each node knows that the log names the members with their directories.
     pub fn settle(&self) {
         let is_full = |member: &Member| member.folder.is_some();
         for id in self.ids() {
@@ -189,7 +189,7 @@ impl Cluster {
         });
     }
 
-    /// The folder of a member as a node knows it.
+    /// The directory of a member as a node knows it.
     pub fn folder_of(&self, member: NodeId, by: NodeId) -> Option<FolderId> {
         let known = self.members(by).configuration.configuration;
         known.contact(member).and_then(|member| member.folder)

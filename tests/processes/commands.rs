@@ -112,7 +112,7 @@ fn a_pipe_has_one_answer_for_each_line_and_the_exit_code_of_the_first_failure() 
 }
 
 #[test]
-fn what_is_too_large_is_refused_with_its_size_and_the_limit() {
+fn oversized_input_is_refused_with_its_size_and_the_limit() {
     let cluster = Cluster::start(1);
     let key = "k".repeat(65_537);
     let output = cluster.run(&["put", &key, "value"]);

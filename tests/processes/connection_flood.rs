@@ -1,5 +1,5 @@
-//! Ten thousand strangers at once: they connect and say nothing, or begin a greeting in TLS and
-//! stop, or send a byte each second. Those who are served do not notice, new clients get in, and
+//! Ten thousand unauthenticated connections at once: they send nothing, or begin a TLS handshake
+//! and stop, or send a byte each second. Existing clients do not notice, new clients get in, and
 //! the node's memory is bounded.
 //!
 //! With `--nocapture` the test prints latency and memory for each case.
@@ -18,20 +18,20 @@ use rustix::process::{Resource, getrlimit};
 use super::cluster::{Cluster, PATIENCE};
 use super::tls;
 
-/// How many connections the strangers keep open.
+/// How many connections the flood keeps open.
 const STRANGERS: usize = 10_000;
 
 /// For how long clients are measured.
 const SPAN: Duration = Duration::from_secs(4);
 
-/// How long strangers wait before they look after their connections again. Where the table is
-/// measured they do not; in a run of all tests they must leave something for the others.
+/// How long the flood waits before it services its connections again. It does not wait when the
+/// table is measured; in a run of all tests it must leave CPU time for the others.
 const PAUSE: Duration = match cfg!(debug_assertions) {
     true => Duration::from_secs(1),
     false => Duration::ZERO,
 };
 
-/// What strangers do.
+/// What the flooding connections do.
 #[derive(Clone, Copy, Debug)]
 enum Manner {
     Nothing,
@@ -42,8 +42,7 @@ enum Manner {
 /// The beginning of a greeting in TLS: the header of a record of 512 bytes, and some of them.
 const GREETING: [u8; 12] = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3, 7];
 
-/// Keeps the connections open until it is told to stop: one that the node has closed is opened
-/// anew.
+/// Keeps the connections open until it is told to stop: one that the node has closed is reopened.
 fn pester(address: SocketAddr, manner: Manner, open: &AtomicUsize, stop: &AtomicBool) {
     let connect = || {
         let mut socket = TcpStream::connect(address).ok()?;
@@ -139,7 +138,7 @@ fn print(what: &str, measured: &Measured) {
 }
 
 #[test]
-fn ten_thousand_strangers_keep_nobody_from_being_served() {
+fn ten_thousand_unauthenticated_connections_do_not_block_clients() {
     // A connection has one end here and one at the node.
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     assert!(files > STRANGERS as u64 + 500, "raise the limit: ulimit -n");

@@ -1,4 +1,5 @@
-//! Data folders that a node must not use: it says why and what to do, and leaves them as they are.
+//! Data directories that a node must not use: it says why and what to do, and leaves them as they
+//! are.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +16,7 @@ const SEGMENT: &str = "log-00000000000000000001";
 /// Where the records of a segment begin.
 const FIRST_RECORD: usize = 4096;
 
-/// Every file of a folder but the lock, which holds a process id.
+/// Every file of a directory but the lock, which holds a process id.
 pub fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap());
     files
@@ -27,7 +28,7 @@ pub fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// A stopped node with something in its folder.
+/// A stopped node with something in its directory.
 pub fn stopped() -> Cluster {
     let mut cluster = Cluster::start(1);
     let clerk = cluster.clerk();
@@ -38,7 +39,7 @@ pub fn stopped() -> Cluster {
     cluster
 }
 
-/// How `kvnode` ends that has these options and the folder of node 1.
+/// How `kvnode` ends that has these options and the directory of node 1.
 fn refused_folder(cluster: &Cluster, options: &[&str]) -> End {
     let mut command = kvnode();
     refusal(command.arg("--data").arg(cluster.data(1)).args(options))
@@ -54,7 +55,7 @@ fn still_works(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_folder_of_something_else_is_refused_and_left_as_it_is() {
+fn a_foreign_directory_is_refused_and_left_as_it_is() {
     let mut cluster = stopped();
     let before = contents(&cluster.data(1));
     let own = format!("1={}", cluster.address(1));
@@ -99,7 +100,7 @@ fn a_folder_of_something_else_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn a_folder_of_another_format_is_refused_and_left_as_it_is() {
+fn a_directory_of_another_format_is_refused_and_left_as_it_is() {
     let mut cluster = stopped();
     let path = cluster.data(1).join("identity");
     let original = fs::read(&path).unwrap();
@@ -165,7 +166,7 @@ fn a_vote_that_is_lost_is_not_made_up() {
 }
 
 #[test]
-fn a_folder_in_use_is_refused_and_its_node_does_not_notice() {
+fn a_directory_in_use_is_refused_and_its_node_does_not_notice() {
     let cluster = Cluster::start(1);
     let clerk = cluster.clerk();
     clerk.put("key", "value").unwrap();
@@ -179,7 +180,7 @@ fn a_folder_in_use_is_refused_and_its_node_does_not_notice() {
 }
 
 #[test]
-fn a_port_in_use_is_refused_and_the_folder_is_as_good_as_before() {
+fn a_port_in_use_is_refused_and_the_directory_is_as_good_as_before() {
     let mut cluster = stopped();
     let before = contents(&cluster.data(1));
     let listener = TcpListener::bind(cluster.address(1)).unwrap();
@@ -197,7 +198,7 @@ fn a_port_in_use_is_refused_and_the_folder_is_as_good_as_before() {
 }
 
 #[test]
-fn a_file_in_place_of_the_folder_is_refused_and_left_as_it_is() {
+fn a_file_in_place_of_the_directory_is_refused_and_left_as_it_is() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
     fs::write(&file, "something").unwrap();

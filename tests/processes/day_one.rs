@@ -1,7 +1,7 @@
 //! docs/day-one.md, command by command.
 //!
-//! The three machines are folders, and addresses of this machine. What would go there by `scp` and
-//! `ssh` is done in the folder, and systemd is a function that starts and stops the node.
+//! The three machines are directories, and addresses of this machine. What would go there by `scp`
+//! and `ssh` is done in the directory, and systemd is a function that starts and stops the node.
 
 mod recovery;
 

@@ -18,7 +18,7 @@ fn acknowledged_writes_outlive_a_crash_of_all_nodes_under_load() {
         load.await_more(20 + chance(200));
         cluster.kill(1..=3).unwrap();
         cluster.restart(1..=3).unwrap();
-        // The clients repeat what was under way, and go on.
+        // The clients retry the requests that were in flight, and continue.
         load.await_more(20);
         let expected = load.stop();
         cluster.kill(1..=3).unwrap();

@@ -1,9 +1,9 @@
 //! What a node had made durable when it said what it said: worked out from its system calls alone.
 //!
-//! The calls say which bytes went to which file, when a sync of the file and of the folder began
+//! The calls say which bytes went to which file, when a sync of the file and of the directory began
 //! and ended, and which bytes left on which socket. The bytes of the log and the vote, and those of
 //! the sockets, are read in the formats of `docs/formats.md`. A write is durable when a sync of its
-//! file has ended that began behind it, and findable when the folder was synced behind the last
+//! file has ended that began behind it, and findable when the directory was synced behind the last
 //! change of the file's name.
 
 mod files;
@@ -80,7 +80,7 @@ pub struct Trace {
 pub struct Command(usize, Vec<u8>);
 
 impl Trace {
-    /// Of a node that began with no data folder, which is this one.
+    /// The trace of a node that started without a data directory and created `folder`.
     pub fn new(id: NodeId, folder: &Path, calls: &[Call]) -> Self {
         let folder = folder.to_str().unwrap();
         let mut trace = Self {
@@ -125,7 +125,7 @@ impl Trace {
         }
     }
 
-    /// The changes of names in the folder.
+    /// The changes of names in the directory.
     pub fn changes(&self) -> &[Change] {
         &self.files.changes
     }

@@ -18,7 +18,7 @@ fn succeeds(program: &str, words: &[&Path]) -> bool {
 }
 
 impl Freezable {
-    /// Mounts it at the folder, with its contents in the file `image`.
+    /// Mounts it at the directory, with its contents in the file `image`.
     fn mount(image: &Path, folder: &Path) -> Option<Self> {
         File::create(image).unwrap().set_len(200 << 20).unwrap();
         let made = succeeds("mkfs.ext4", &[Path::new("-q"), image])

@@ -88,7 +88,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Whoever still has a file open on it keeps it; it is unmounted when they are gone.
+        // A process with an open file keeps it mounted; it is unmounted when the last one exits.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }

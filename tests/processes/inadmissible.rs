@@ -1,6 +1,6 @@
-//! Commands that no version of the store knows, from a leader and in a data folder: the node stops
-//! and says which entry it is, whose, and what to do; it does not panic, and its log stays as it
-//! was.
+//! Commands that no version of the store knows, from a leader and in a data directory: the node
+//! stops and says which entry it is, whose, and what to do; it does not panic, and its log stays as
+//! it was.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ fn inspected(folder: &Path) -> Inspection {
     inspect(Arc::new(ReadOnlyDisk::new(folder))).unwrap()
 }
 
-/// The last entry of the log in a folder.
+/// The last entry of the log in a directory.
 fn last(folder: &Path) -> EntryId {
     inspected(folder).start.unwrap().1
 }

@@ -22,10 +22,10 @@ fn change(cluster: &Cluster, words: &[&str]) {
     assert!(output.status.success(), "{words:?}: {output:?}");
 }
 
-/// A new node knows the others by what they say of themselves only. If they were started with
-/// nothing but their folders, what they say of themselves comes from there.
+/// A new node knows the others only by what they advertise. If they were started with nothing but
+/// their directories, that information comes from there.
 #[test]
-fn nodes_that_have_only_their_folders_let_one_in_that_waits_for_an_operator() {
+fn nodes_that_have_only_their_directories_let_one_in_that_waits_for_an_operator() {
     let mut cluster = Cluster::start(3);
     cluster.clerk().put("k", "v").unwrap();
     for id in [1, 2, 3] {
@@ -45,9 +45,9 @@ fn nodes_that_have_only_their_folders_let_one_in_that_waits_for_an_operator() {
 }
 
 /// It is told to found a cluster, as at its first start. The others tell it that the cluster exists
-/// and that its place is another folder's, so it asks for the place.
+/// and that its place is another directory's, so it asks for the place.
 #[test]
-fn a_founder_that_lost_its_folder_is_back_with_nothing_but_a_restart_and_its_old_folder_stops() {
+fn a_wiped_founder_rejoins_after_a_restart_and_its_old_directory_stops() {
     let mut cluster = Cluster::start(3);
     cluster.clerk().put("k", "v").unwrap();
     for id in [1, 2, 3] {

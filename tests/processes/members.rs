@@ -51,9 +51,9 @@ fn check(load: Load, cluster: &Cluster, what: &str) {
 }
 
 /// Of five nodes L, X, Y, Z and C, L leads. L, X and C hold a write, and only L knows that C does.
-/// C loses its folder, L is gone, and the votes of Y, Z and the new C would be a majority without
-/// the write. The folder of the new C counts only when a majority of the former folders has let it
-/// in, which takes X.
+/// C loses its directory, L is gone, and the votes of Y, Z and the new C would be a majority
+/// without the write. The directory of the new C counts only when a majority of the former
+/// directories has let it in, which takes X.
 #[test]
 fn a_wiped_node_comes_back_by_itself_and_no_acknowledged_write_is_lost() {
     let mut cluster = Cluster::start_settled(5);
@@ -81,7 +81,7 @@ fn a_wiped_node_comes_back_by_itself_and_no_acknowledged_write_is_lost() {
     };
     cluster.await_members(y, is_back);
     cluster.await_members(z, is_back);
-    // The new folder is one of the three that are left of five.
+    // The new directory is one of the three that are left of five.
     cluster.kill([x]).unwrap();
     let clerk = cluster.clerk();
     assert_eq!(clerk.get("kept").unwrap().as_deref(), Some(&b"value"[..]));
@@ -119,7 +119,7 @@ fn three_machines_are_replaced_one_after_the_other_under_load() {
     check(load, &cluster, "three machines replaced");
 }
 
-/// The clients know the first three addresses only, and nobody is left there in the end.
+/// The clients know the first three addresses only, and no node is left there in the end.
 #[test]
 fn clients_follow_when_every_node_that_they_knew_is_gone() {
     let mut cluster = Cluster::start_settled(3);
@@ -162,9 +162,9 @@ fn a_cluster_grows_from_one_node_to_nine_and_shrinks_again_under_load() {
     check(load, &cluster, "1 to 9 to 1");
 }
 
-/// A second node with the id of a living one is a mistake of whoever starts it.
+/// A second node with the id of a live one is an operator's mistake.
 #[test]
-fn whoever_comes_with_the_id_of_a_living_node_is_kept_out_and_both_addresses_are_named() {
+fn a_node_with_the_id_of_a_live_member_is_refused_and_both_addresses_are_named() {
     let cluster = Cluster::start_settled(3);
     let leader = cluster.leader();
     let twin = cluster.ids().into_iter().find(|id| *id != leader).unwrap();

@@ -89,8 +89,8 @@ fn clients_are_told_where_a_leader_listens_and_not_how_a_node_reaches_it() {
 
 #[test]
 fn clients_whose_bytes_are_changed_or_lost_have_each_write_executed_once() {
-    // Of one node whose address in the list of members is the cable's, so that nobody tells a
-    // client of another way than over the cable.
+    // One node whose member address is the cable's, so that a client is never redirected around the
+    // cable.
     let cable = Cable::default();
     let mut proxy = None;
     let cluster = Cluster::start_as(1, |cluster| {
@@ -171,7 +171,7 @@ fn another_takes_over(swallowed: impl Fn(NodeId, (NodeId, NodeId)) -> bool, why:
 
 #[test]
 fn a_leader_whose_messages_vanish_is_replaced_and_steps_down() {
-    // It does not know until it hears of a higher term, or notices that nobody answers.
+    // It does not know until it hears of a higher term, or notices that no peer answers.
     another_takes_over(|leader, (from, _)| from == leader, "follower in term");
 }
 

@@ -89,7 +89,7 @@ fn a_survivor_of_three_becomes_a_cluster_of_one_with_all_it_has_and_grows_again(
     raw.send(Ask::Submit(append.to_bytes()));
     raw.receive::<Response>();
     assert_eq!(clerk.get("once"), Ok(Some("x".into())));
-    // The others come in with empty folders.
+    // The others come in with empty directories.
     cluster.restart([1]).unwrap();
     let own = cluster.address(1).to_string();
     let added = at(&cluster, 3, &["member", "add", &format!("1={own}")]);
@@ -168,7 +168,7 @@ fn old_nodes_that_come_back_refuse_the_new_cluster_and_are_refused_by_it() {
 }
 
 #[test]
-fn what_cannot_be_recovered_is_refused_with_the_reason_and_left_as_it_is() {
+fn an_unrecoverable_directory_is_refused_with_the_reason_and_left_as_it_is() {
     let mut cluster = Cluster::start(1);
     cluster.clerk().put("key", "value").unwrap();
     cluster.kill([1]).unwrap();

@@ -14,7 +14,7 @@ use super::settings::refusal;
 
 const SECRET: &str = "kM0xJbO4Zr5dQm1cY7s0Wv3u8nTf2hLq";
 
-/// Writes a secret into the folder of the cluster. Returns the setting that names the file.
+/// Writes a secret into the directory of the cluster. Returns the setting that names the file.
 fn secret(cluster: &Cluster, name: &str, text: &str) -> String {
     let path = cluster.folder().join(name);
     fs::write(&path, text).unwrap();
@@ -146,7 +146,7 @@ fn a_new_node_joins_with_the_secret_only() {
     cluster.change(&["remove", "1"]);
 }
 
-/// As docs/tls.md has it: each node is started anew twice, and the cluster never stops.
+/// As docs/tls.md has it: each node is restarted twice, and the cluster never stops.
 #[test]
 fn a_running_cluster_gets_a_secret() {
     let mut cluster = with_files(3);

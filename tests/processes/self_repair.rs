@@ -1,5 +1,5 @@
-//! Nodes whose data folder is damaged: one begins anew, with what the others have; of two among
-//! three neither does.
+//! Nodes whose data directory is damaged: one is rebuilt from the others; if two of three are
+//! damaged, neither is.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use super::data_dirs::contents;
 /// Where the records of a segment and the pieces of a snapshot begin.
 const BLOCK: usize = 4096;
 
-/// A place in a data folder: the begin of a file's name, and an offset.
+/// A place in a data directory: the start of a file's name, and an offset.
 type Place = (String, usize);
 
 /// A cluster of three that has a snapshot everywhere, and a log behind it.
@@ -60,7 +60,7 @@ fn flip(folder: &Path, (prefix, offset): &Place, bit: u8) -> String {
     name
 }
 
-/// The folders that were set aside, with all that is in them.
+/// The directories that were set aside, with all that is in them.
 fn set_aside(cluster: &Cluster, id: NodeId) -> BTreeMap<PathBuf, BTreeMap<String, Vec<u8>>> {
     let data = cluster.data(id);
     let prefix = format!("{}.", data.file_name().unwrap().to_str().unwrap());
@@ -72,7 +72,7 @@ fn set_aside(cluster: &Cluster, id: NodeId) -> BTreeMap<PathBuf, BTreeMap<String
     beside.map(|path| (path.clone(), contents(&path))).collect()
 }
 
-/// Waits until the members are those of a quiet cluster in which the node votes with the folder
+/// Waits until the members are those of a quiet cluster in which the node votes with the directory
 /// that it has.
 #[track_caller]
 fn votes(cluster: &Cluster, id: NodeId) {
@@ -90,7 +90,7 @@ fn votes(cluster: &Cluster, id: NodeId) {
     loop {
         let output = cluster.run(&["-o", "raw", "member", "list"]);
         let listed = text(&output.stdout);
-        // While a change of voters is under way, the former folder is listed, too.
+        // While a change of voters is in progress, the former directory is listed, too.
         let is_stable = !listed.contains("becomes=");
         if is_stable && listed.contains(folder) && listed.matches("role=voter").count() == 3 {
             return;
@@ -99,7 +99,7 @@ fn votes(cluster: &Cluster, id: NodeId) {
     }
 }
 
-/// Stops a node, damages its folder, and starts it again.
+/// Stops a node, damages its directory, and starts it again.
 fn damage(cluster: &mut Cluster, id: NodeId, place: &Place, bit: u8) -> String {
     cluster.kill([id]).unwrap();
     let name = flip(&cluster.data(id), place, bit);
@@ -203,7 +203,7 @@ fn two_damaged_nodes_of_three_stay_as_they_are_and_say_what_to_do() {
 /// The write is on the leader and on the damaged node. If that one went on with what is left of its
 /// log, it could vote for the third one, which lacks the write.
 #[test]
-fn what_only_a_damaged_node_and_one_that_is_down_have_is_not_voted_away() {
+fn writes_held_only_by_a_damaged_node_and_a_stopped_one_are_not_lost() {
     let mut cluster = used();
     let leader = cluster.leader();
     let mut followers = cluster.ids();
@@ -230,7 +230,7 @@ fn what_only_a_damaged_node_and_one_that_is_down_have_is_not_voted_away() {
 }
 
 #[test]
-fn a_damaged_folder_is_left_alone_if_its_node_is_told_so_or_was_removed() {
+fn a_damaged_directory_is_left_alone_if_its_node_is_told_so_or_was_removed() {
     let mut cluster = used();
     cluster.kill([3]).unwrap();
     flip(&cluster.data(3), &("log-".to_string(), BLOCK + 20), 1);

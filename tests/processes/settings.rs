@@ -21,7 +21,7 @@ pub fn sentence(end: &End) -> &str {
 }
 
 #[test]
-fn a_cluster_list_that_cannot_be_is_refused_and_no_folder_is_made() {
+fn an_invalid_cluster_list_is_refused_and_no_directory_is_created() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let cases = [
@@ -139,7 +139,7 @@ fn unknown_and_missing_options_are_named() {
 
 /// A node that is neither told to found a cluster nor to join one does not make up its mind.
 #[test]
-fn a_new_folder_is_not_made_before_it_is_said_what_for() {
+fn a_new_directory_is_not_created_until_its_purpose_is_given() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
     let cases: [(&[&str], &str); 5] = [

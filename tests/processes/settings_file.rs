@@ -48,7 +48,7 @@ fn an_option_counts_before_its_variable_and_that_before_the_file() {
 }
 
 #[test]
-fn what_is_no_setting_is_refused_with_its_line() {
+fn an_invalid_setting_is_refused_with_its_line() {
     let end = |text: &str| -> End {
         let file = written(text);
         refusal(kvnode().arg("--config").arg(file.path()))

@@ -61,7 +61,7 @@ fn a_leader_that_was_frozen_wakes_up_without_a_stale_answer() {
         let readers = [0; 3].map(|_| scope.spawn(|| counter.read(&cluster)));
         let load = Load::start(&cluster, 1);
         load.await_more(20);
-        // These connections are served by the leader, and nobody sends them elsewhere.
+        // These connections are served by the leader, and are not redirected.
         let mut raw = [0; 5].map(|_| Raw::open(cluster.address(leader)));
         cluster.node(leader).signal("STOP").unwrap();
         let begun = Instant::now();
@@ -91,7 +91,7 @@ fn a_leader_that_was_frozen_wakes_up_without_a_stale_answer() {
             assert!(reader.join().unwrap() > 0);
         }
     });
-    // It follows again, whoever leads.
+    // It follows again, whichever node leads.
     cluster.node(leader).line("follower in term");
 }
 

@@ -70,7 +70,7 @@ fn a_request_that_waits_for_other_nodes_is_named() {
 }
 
 #[test]
-fn what_repeats_is_counted_and_not_repeated() {
+fn repeated_log_lines_are_counted_and_suppressed() {
     const CALLERS: usize = 100;
     let mut cluster = Cluster::start(1);
     let address = cluster.address(1);

@@ -1,5 +1,5 @@
-//! Snapshots by command, and what `kvnode` does with data folders when it runs no node: inspect,
-//! back up, restore.
+//! Snapshots by command, and what `kvnode` does with data directories when it runs no node:
+//! inspect, back up, restore.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,7 +27,7 @@ fn check(cluster: &Cluster, keys: u32) {
     }
 }
 
-/// Every file of a folder with all of its bytes.
+/// Every file of a directory with all of its bytes.
 fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let files = fs::read_dir(folder).unwrap().map(|file| file.unwrap());
     files
@@ -62,7 +62,7 @@ fn restore(cluster: &Cluster, id: u64, file: &Path, data: &Path) -> Output {
     command.args(["--cluster-name", "second"]).output().unwrap()
 }
 
-/// The name of the first file in the folder that starts like this.
+/// The name of the first file in the directory that starts like this.
 fn file_named(folder: &Path, start: &str) -> std::path::PathBuf {
     let names = contents(folder).into_keys();
     let mut names = names.filter(|name| name.starts_with(start));
@@ -102,7 +102,7 @@ fn a_snapshot_is_taken_when_it_is_asked_for_and_shown_in_the_status() {
 
 #[test]
 #[ignore = "needs script"]
-fn who_waits_for_a_snapshot_at_a_terminal_sees_a_bar() {
+fn waiting_for_a_snapshot_at_a_terminal_shows_a_progress_bar() {
     let cluster = Cluster::start_with(1, &["--snapshot-log-bytes", "-1"]);
     fill(&cluster, 50);
     let cli = cluster.cli();
@@ -191,7 +191,7 @@ fn neither_a_backup_nor_a_restore_replaces_anything() {
 }
 
 #[test]
-fn a_damaged_backup_makes_no_folder_and_a_damaged_snapshot_no_backup() {
+fn a_damaged_backup_makes_no_directory_and_a_damaged_snapshot_no_backup() {
     let cluster = stopped();
     let (data, folder) = (cluster.data(1), cluster.folder());
     let (file, other) = (folder.join("backup"), folder.join("other"));
@@ -219,7 +219,7 @@ fn a_damaged_backup_makes_no_folder_and_a_damaged_snapshot_no_backup() {
 }
 
 #[test]
-fn inspecting_a_sound_folder_tells_what_it_holds_also_while_its_node_runs() {
+fn inspecting_a_sound_directory_tells_what_it_holds_also_while_its_node_runs() {
     let mut cluster = stopped();
     let output = offline("inspect", &[&cluster.data(1)]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -240,7 +240,7 @@ fn inspecting_a_sound_folder_tells_what_it_holds_also_while_its_node_runs() {
 }
 
 #[test]
-fn inspecting_a_damaged_folder_finds_all_damage_and_changes_nothing() {
+fn inspecting_a_damaged_directory_finds_all_damage_and_changes_nothing() {
     let cluster = stopped();
     let data = cluster.data(1);
     fs::remove_file(data.join("lock")).unwrap();
@@ -264,7 +264,7 @@ fn inspecting_a_damaged_folder_finds_all_damage_and_changes_nothing() {
 }
 
 #[test]
-fn a_folder_that_is_none_is_no_folder_to_inspect() {
+fn inspecting_something_that_is_not_a_data_directory_fails() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("missing");
     let cases = [

@@ -101,7 +101,7 @@ fn no_answer_acknowledgement_or_vote_leaves_a_node_before_the_sync_behind_it() {
 
 #[test]
 #[ignore = "needs strace"]
-fn the_log_goes_on_in_new_files_and_loses_old_ones_only_after_syncs_of_the_folder() {
+fn the_log_uses_new_files_and_drops_old_ones_only_after_directory_syncs() {
     let mut cluster = Cluster::start_as(1, |cluster| {
         watch(cluster);
         cluster.give(1, &["--snapshot-log-bytes", "4000000"]);

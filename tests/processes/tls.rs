@@ -14,7 +14,7 @@ use raftkv::tls::{Credentials, Settings};
 
 use super::cluster::{Cluster, PATIENCE, kvcli, text};
 
-/// Makes the certificates for the nodes of a cluster, in its folder.
+/// Makes the certificates for the nodes of a cluster, in its directory.
 fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
     let folder = cluster.folder().join(name);
     let host = cluster.address(1).ip().to_string();
@@ -42,7 +42,7 @@ fn options(folder: &Path, name: &str) -> Vec<String> {
     options.concat()
 }
 
-/// A cluster that speaks TLS, and the folder with its certificates.
+/// A cluster that speaks TLS, and the directory with its certificates.
 pub fn start(size: u64, more: &[&str]) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::not_started(size);
     let folder = certificates(&cluster, "certs");
@@ -219,7 +219,7 @@ fn a_client_notices_that_a_node_has_closed_an_idle_connection() {
     assert_eq!(clerk.stats().repeats_in_doubt, 0);
 }
 
-/// As docs/tls.md has it: each node is started anew twice, and the cluster never stops.
+/// As docs/tls.md has it: each node is restarted twice, and the cluster never stops.
 #[test]
 fn a_running_cluster_is_changed_over_to_tls() {
     let mut cluster = Cluster::not_started(3);

@@ -57,7 +57,7 @@ fn start(size: u64) -> Cluster {
 }
 
 #[test]
-fn the_first_user_is_an_administrator_and_shuts_strangers_out() {
+fn the_first_user_is_an_administrator_and_ends_anonymous_access() {
     let cluster = Cluster::start(3);
     assert_done(&cluster.run(&["put", "a/1", "before"]));
     let listed = cluster.run(&["-o", "table", "user", "list"]);
@@ -178,7 +178,7 @@ fn users_change_their_own_passwords() {
     assert_done(&run(&cluster, "ann", "get a/1"));
 }
 
-/// Whoever has the file has all that is in it: nobody is asked for a password.
+/// The file gives access to all of its contents: no password is required.
 #[test]
 fn a_backup_of_a_cluster_with_users_is_read_and_restored() {
     let cluster = start(1);

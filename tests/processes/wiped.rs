@@ -1,4 +1,4 @@
-//! A node that lost its data folder and comes back under its old id.
+//! A node that lost its data directory and comes back under its old id.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -81,7 +81,7 @@ fn a_new_node_votes_once_it_has_met_all_that_could_know_it() {
     let clerk = cluster.clerk_for(Duration::from_secs(2));
     assert_eq!(clerk.put("k", "v").unwrap_err().kind(), Kind::Unavailable);
 
-    // All three are new now: nobody is left who could know better.
+    // All three are new now: no node remembers the former cluster.
     cluster.kill([1, 2]).unwrap();
     for id in [1, 2, 3] {
         fs::remove_dir_all(cluster.data(id)).unwrap();
@@ -104,12 +104,12 @@ fn a_node_that_was_admitted_votes_again_without_meeting_everybody() {
     );
 }
 
-/// Node 5 is new and only the leader knows its folder. The leader, one follower and node 5 would be
-/// a majority of five. If they acknowledged a write, and node 5 lost its folder and the leader
-/// failed, then the two nodes that were down and the new node 5, whose first folder none of them
-/// has met, could elect a leader that lacks the write.
+/// Node 5 is new and only the leader knows its directory. The leader, one follower and node 5 would
+/// be a majority of five. If they acknowledged a write, and node 5 lost its directory and the
+/// leader failed, then the two nodes that were down and the new node 5, whose first directory none
+/// of them has met, could elect a leader that lacks the write.
 #[test]
-fn no_write_is_acknowledged_on_a_folder_that_too_few_others_know() {
+fn no_write_is_acknowledged_on_a_directory_that_too_few_others_know() {
     let refusing = Quality {
         refused_permille: 1000,
         ..Quality::default()

@@ -1,4 +1,5 @@
-//! Clients of Redis at real nodes: against Redis itself, with nonsense, and while leaders die.
+//! Redis clients against real nodes: compared with Redis itself, with invalid input, and while
+//! leaders die.
 #![cfg(feature = "cli")]
 
 #[path = "../common/users.rs"]

@@ -205,7 +205,7 @@ fn the_pipeline_of_a_client_that_was_killed_does_not_go_on() {
     let at_kill = number(admin.ask("INCRBY n 0"));
     until_alone(&mut admin);
     let at_end = number(admin.ask("INCRBY n 0"));
-    // One transaction may have been under way.
+    // One transaction may have been in flight.
     assert!(
         at_end <= at_kill + 1,
         "it went on from {at_kill} to {at_end}"

@@ -114,7 +114,7 @@ fn a_client_that_listens_may_do_what_it_may_in_redis() {
 }
 
 #[test]
-fn a_client_that_listens_is_told_of_each_change_once_whoever_leads() {
+fn a_subscriber_is_notified_of_each_change_once_whichever_node_leads() {
     let nodes = Nodes::start(3);
     let leader = nodes.leader();
     let mut listener = nodes.client((leader + 1) % 3);

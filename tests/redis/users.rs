@@ -1,4 +1,4 @@
-//! Clients of Redis in a cluster that has users: at every node, whether it leads or not.
+//! Redis clients in a cluster that has users: at every node, whether it leads or not.
 
 use raftkv::client::Clerk;
 use raftkv::kv::{Op, Reply};
@@ -98,7 +98,7 @@ fn a_denied_command_with_a_condition_concerns_no_other_command() {
 }
 
 #[test]
-fn who_does_not_prove_who_he_is_gets_nothing() {
+fn an_unauthenticated_client_gets_nothing() {
     let nodes = Nodes::start(1);
     add_users(&nodes);
     let mut client = nodes.client(0);
@@ -170,9 +170,9 @@ fn a_numbered_write_of_one_user_cannot_be_repeated_by_another_one() {
     );
 }
 
-/// Strangers could take all places of clients, and as much memory as they like.
+/// Unauthenticated clients could take all client slots, and unlimited memory.
 #[test]
-fn who_does_not_log_in_keeps_neither_a_place_nor_memory() {
+fn a_client_that_does_not_log_in_holds_neither_a_slot_nor_memory() {
     let nodes = Nodes::start(1);
     add_users(&nodes);
     let mut large = nodes.client(0);

@@ -1,9 +1,9 @@
 //! Snapshots under the schedule explorer: one is written, sent or received while commands are
 //! executed, callers wait for it, and the node is stopped.
 //!
-//! The node's disk is slow here: other threads may go on in the middle of each write of a file. Who
-//! waits for a snapshot looks at the status again and again, as kvcli does; should it never end,
-//! the explorer reports that the test takes too many steps.
+//! The node's disk is slow here: other threads may go on in the middle of each write of a file. A
+//! thread that waits for a snapshot polls the status, as kvcli does; should it never end, the
+//! explorer reports that the test takes too many steps.
 
 use std::io::Write as _;
 use std::sync::{LazyLock, Weak};
@@ -17,7 +17,7 @@ use super::*;
 
 const LAST: EntryId = EntryId { term: 1, index: 5 };
 
-/// A folder of node 1 in term 1, empty or with a snapshot of five commands.
+/// A directory of node 1 in term 1, empty or with a snapshot of five commands.
 fn folder(with_snapshot: bool) -> SimDisk {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
@@ -110,7 +110,7 @@ fn every_command_gets_into_a_snapshot() {
     for outcome in [own, writer.join().unwrap()] {
         assert!(matches!(outcome, Outcome::Reply(1 | 2)), "{outcome:?}");
     }
-    // One may be under way that does not hold all of it.
+    // A snapshot that does not hold all of it may be in progress.
     assert!(
         ask_and_wait(&node, &AtomicBool::new(false)),
         "there is none"
@@ -124,8 +124,8 @@ fn one_who_asks_while_a_snapshot_is_written_gets_another_one_that_holds_everythi
     explore(every_command_gets_into_a_snapshot);
 }
 
-/// Asks for a snapshot and looks at the status until it is there, will never be, or nobody wants to
-/// know any more. Returns whether it is there.
+/// Requests a snapshot and polls the status until it exists, never will, or is no longer wanted.
+/// Returns whether it exists.
 fn ask_and_wait(node: &Handle<Counter>, give_up: &AtomicBool) -> bool {
     let Answer::Snapshot { up_to, .. } = node.ask(&Ask::Snapshot, A_WHILE) else {
         panic!("no answer");

@@ -1,5 +1,5 @@
-//! Snapshots in whole clusters within this process: the log stays bounded, and who fell behind it
-//! comes back.
+//! Snapshots in whole clusters within this process: the log stays bounded, and a node that fell
+//! behind it catches up.
 
 mod races;
 
@@ -299,8 +299,8 @@ fn fall_behind_a_large_state(cluster: &Cluster) -> NodeId {
     behind
 }
 
-/// It was intact when it was written. Nobody would notice that it no longer is until somebody needs
-/// it, and then it must not be refused again and again.
+/// It was intact when it was written. The damage goes unnoticed until the snapshot is needed, and
+/// then it must not be refused again and again.
 #[test]
 fn a_leaders_snapshot_that_has_gone_bad_is_set_aside_and_another_one_sent() {
     let cluster = cluster(3);

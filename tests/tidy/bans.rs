@@ -8,13 +8,13 @@ use crate::source::{File, Finding, line_of};
 enum Where {
     /// In all Rust code.
     Everywhere,
-    /// In all Rust code, but not in these folders.
+    /// In all Rust code, but not in these directories.
     EverywhereBut(&'static [&'static str]),
-    /// In what ships, but not in these folders or files.
+    /// In what ships, but not in these directories or files.
     ShippedBut(&'static [&'static str]),
-    /// In what ships of these folders.
+    /// In what ships of these directories.
     ShippedIn(&'static [&'static str]),
-    /// In these folders and in all test code.
+    /// In these directories and in all test code.
     TestsAnd(&'static [&'static str]),
 }
 
@@ -70,7 +70,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["SystemTime"],
-        // Clients of Redis name moments of the day.
+        // Redis clients give wall-clock times.
         place: Where::ShippedBut(&["src/storage/disk", "src/redis/time"]),
         instead: "`Instant`: the time of day may jump by hours. To show it to people, \
                   `Disk::now_ms`, which a test can set",

@@ -1,4 +1,4 @@
-//! Wrong variants of the product fit the product: each names its check, and its change can be made.
+//! Every mutant fits the code: it names its check, and its patch applies.
 //!
 //! `scripts/canaries.sh` makes them and takes minutes. That one has been left behind by a change of
 //! the code is to be known at once.
@@ -13,7 +13,7 @@ const FOLDER: &str = "verify/canaries";
 /// What stands above the change, in this order.
 const FIELDS: [&str; 4] = ["what: ", "check: ", "notices: ", "why: "];
 
-/// Every patch in the folder of canaries has its fields and applies.
+/// Every patch in `verify/canaries` has its fields and applies.
 pub fn fit(tree: &Tree, findings: &mut Vec<Finding>) {
     let listing = fs::read_dir(tree.root.join(FOLDER)).expect("the folder of canaries is there");
     for item in listing {

@@ -121,7 +121,7 @@ fn links_in_markdown_lead_somewhere() {
 
 /// The README links to them in docs/redis.md, and `scripts/redis_clients.sh` runs them.
 #[test]
-fn the_readme_shows_the_examples_for_clients_of_redis_as_they_are() {
+fn the_readme_shows_the_redis_client_examples_as_they_are() {
     let root = Tree::load().root;
     let read = |path: &str| std::fs::read_to_string(root.join(path)).expect("it can be read");
     let page = read("docs/redis.md");

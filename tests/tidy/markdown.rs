@@ -86,7 +86,7 @@ fn targets(text: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// The path from the root of the repository that a link in the given folder means.
+/// The path from the root of the repository that a link in the given directory means.
 fn resolve(folder: &str, target: &str) -> String {
     let mut names: Vec<&str> = folder.split('/').filter(|name| !name.is_empty()).collect();
     for name in target.split('/') {

@@ -23,13 +23,13 @@ const SCENARIOS: &str = "verify/src/course/mod.rs";
 enum Claim<'a> {
     /// A test, by the name of its function.
     Test(&'a str),
-    /// The tests of this name in the folder `tests`.
+    /// The tests of this name in the directory `tests`.
     TestFile(&'a str),
-    /// A file or a folder.
+    /// A file or a directory.
     Path(&'a str),
 }
 
-/// Every test, file and folder that the pages name is there.
+/// Every test, file and directory that the pages name is there.
 pub fn names(tree: &Tree, findings: &mut Vec<Finding>) {
     for page in tree
         .files
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_files_and_folders_are_told_apart() {
+    fn tests_files_and_directories_are_told_apart() {
         let text = "see `a_b`, `word`, `tests/x.rs`, `scripts/run.sh SECONDS`, `NOT_ONE`\n\
                     run `cargo test --test course -- -q`";
         let expected = [

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_broken_may_be_long() {
+    fn an_unbreakable_line_may_be_long() {
         let long = "a".repeat(120);
         assert_eq!(too_long("src/x.rs", &format!("// https://{long}")), [0; 0]);
         assert_eq!(too_long("src/x.rs", &format!("f(r\"{long}\")")), [0; 0]);

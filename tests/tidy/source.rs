@@ -115,8 +115,8 @@ impl File {
         named || outer || inner("tests")
     }
 
-    /// Whether the file lies in one of the folders, or is the folder's own file: `src/kv` means
-    /// `src/kv/…` and `src/kv.rs`.
+    /// Whether the file lies in one of the directories, or is the directory's own file: `src/kv`
+    /// means `src/kv/…` and `src/kv.rs`.
     pub fn is_in(&self, folders: &[&str]) -> bool {
         folders.iter().any(|folder| {
             let rest = self.path.strip_prefix(folder);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_means_its_files_and_not_its_namesakes() {
+    fn a_directory_matches_its_files_and_not_similar_names() {
         assert!(File::new("src/kv/mod.rs", "").is_in(&["src/kv"]));
         assert!(File::new("src/kv.rs", "").is_in(&["src/kv"]));
         assert!(!File::new("src/kvx/mod.rs", "").is_in(&["src/kv"]));

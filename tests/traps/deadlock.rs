@@ -16,7 +16,7 @@ use raftkv::wire::client::{Doubt, Status};
 
 use super::support::{LONG, others, wait_for_leader_among, within};
 
-/// A door that all machines stop at while it is closed.
+/// A barrier that blocks all state machines while it is closed.
 #[derive(Clone)]
 struct Door(Arc<(Mutex<bool>, Condvar)>);
 
@@ -38,7 +38,7 @@ impl Door {
     }
 }
 
-/// Opens the door however the test ends: a node cannot stop while its machine is at work.
+/// Opens the barrier however the test ends: a node cannot stop while its machine is at work.
 impl Drop for Door {
     fn drop(&mut self) {
         if thread::panicking() {
@@ -47,7 +47,7 @@ impl Drop for Door {
     }
 }
 
-/// Counts the commands that got through the door.
+/// Counts the commands that passed the barrier.
 struct Slow {
     door: Arc<Door>,
     count: u64,

@@ -155,7 +155,7 @@ fn a_clerk_ends_within_its_deadline_without_a_quorum_or_without_anybody() {
 }
 
 #[test]
-fn a_clerk_with_a_write_under_way_says_unknown_when_the_quorum_goes() {
+fn a_clerk_with_a_write_in_flight_says_unknown_when_the_quorum_is_lost() {
     let cluster = Cluster::of_stores(3);
     let second = Duration::from_secs(1);
     let clerk = cluster.clerk_with(Options {
@@ -189,7 +189,8 @@ fn a_clerk_with_a_write_under_way_says_unknown_when_the_quorum_goes() {
     assert_eq!(more, b"more".repeat(times));
 }
 
-/// The leader stays, and its followers hold the write, but for a while nobody hears that they do.
+/// The leader stays, and its followers hold the write, but for a while their acknowledgements do
+/// not arrive.
 #[test]
 fn a_write_that_is_committed_after_its_time_was_up_was_unknown_and_takes_effect_once() {
     let cluster = Cluster::of_stores(3);

@@ -38,7 +38,7 @@ fn nothing_is_executed_before_it_is_committed() {
         let holds = |id| cluster.node(id).status().last_index >= index;
         cluster.ids().all(holds).then_some(())
     });
-    // Nobody may execute it, and that is to be seen for a while.
+    // No node may execute it; the test watches for a while.
     let executed = |_: &Cluster<_>| !journal.executed().is_empty();
     assert!(!cluster.wait_until(Duration::from_millis(500), executed));
 
@@ -66,7 +66,7 @@ fn a_leader_that_was_cut_off_does_not_answer_a_get() {
     clerk.put("key", "old").unwrap();
     let old = cluster.wait_for_leader();
     cluster.isolate(old);
-    // It still believes to lead, and nobody has written since: but it cannot know.
+    // It still believes that it leads, and no client has written since: but it cannot know that.
     assert_no_answer(&cluster, old, "cut off just now");
     clerk.put("key", "new").unwrap();
     assert_no_answer(&cluster, old, "with a successor that has written");

@@ -1,4 +1,4 @@
-//! An idle cluster that burns processor.
+//! An idle cluster must not burn CPU time.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use raftkv::testkit::free_addresses;
 /// Set in the process that holds the nodes and nothing else.
 const ALONE: &str = "RAFTKV_TEST_IDLE_ALONE";
 
-/// What the kernel counts processor time in.
+/// The kernel's unit of CPU time.
 const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
 
 const WATCHED: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ const WATCHED: Duration = Duration::from_secs(3);
 /// The limit is for the program that is shipped; one that is not optimised gets three times that.
 const LIMIT: f64 = if cfg!(debug_assertions) { 0.09 } else { 0.03 };
 
-/// In a process of its own, whose processor time is the nodes' alone.
+/// In a process of its own, whose CPU time is the nodes' alone.
 #[test]
 fn three_idle_nodes_together_use_less_than_three_percent_of_a_core() {
     if std::env::var_os(ALONE).is_some() {
@@ -69,7 +69,7 @@ fn three_nodes(folder: &Path) -> Vec<Handle<Kv>> {
     members.keys().map(start).collect()
 }
 
-/// The processor time that this process has used, of the user and of the system.
+/// The user and system CPU time that this process has used.
 fn processor_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     // The name, in brackets, is the second field and may hold anything.

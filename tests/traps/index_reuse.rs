@@ -132,7 +132,7 @@ fn leading_replica() -> Replica<&'static str> {
 }
 
 fn write(replica: &mut Replica<&'static str>) {
-    /// Messages stay inside: who writes would lose them.
+    /// Leaves the messages in the replica: this function would drop them.
     const ONLY_WRITE: ReadyFilter = ReadyFilter {
         write: true,
         ..ReadyFilter::NOTHING

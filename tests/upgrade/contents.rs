@@ -9,7 +9,7 @@ use raftkv::kv::Scan;
 /// The cluster's name.
 pub const CLUSTER: &str = "upgrade";
 
-/// The file with the backup, beside the folders.
+/// The file with the backup, beside the directories.
 pub const BACKUP: &str = "backup.lz4";
 
 /// Keys and their values, as text.

@@ -96,7 +96,7 @@ fn said_again(name: &str, payload: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn what_0_1_0_has_said_is_understood_and_said_in_the_same_bytes() {
+fn frames_of_0_1_0_decode_and_encode_to_the_same_bytes() {
     let mut kinds = BTreeSet::new();
     for (name, bytes) in recorded(&kept().join("frames.lz4")) {
         let split = frame::split(&bytes, frame::MAX_PAYLOAD);

@@ -1,9 +1,10 @@
-//! What an earlier version has written, this one reads: data folders, their snapshots, a backup.
+//! What an earlier version has written, this one reads: data directories, their snapshots, a
+//! backup.
 //!
-//! `tests/upgrade/0.1.0` has the folders of a cluster of three that was stopped, and a backup of
-//! node 1, as `scripts/make_fixtures.sh` made them with that version. `contents.rs` says what was
-//! written. Those files stay as they are: a version with another format adds a folder beside them.
-//! The module `v0_2_0` tests the fixtures of 0.2.0.
+//! `tests/upgrade/0.1.0` has the directories of a cluster of three that was stopped, and a backup
+//! of node 1, as `scripts/make_fixtures.sh` made them with that version. `contents.rs` says what
+//! was written. Those files stay as they are: a version with another format adds a directory beside
+//! them. The module `v0_2_0` tests the fixtures of 0.2.0.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -37,7 +38,7 @@ fn unpack(from: &Path, to: &Path) {
     fs::write(to, bytes.expect("the kept file can be unpacked")).expect("there is room for it");
 }
 
-/// Unpacks the data folder of one node.
+/// Unpacks the data directory of one node.
 fn unpack_folder(id: NodeId, to: &Path) {
     unpack_directory(&kept().join(format!("node-{id}")), to);
 }
@@ -59,7 +60,7 @@ fn look(folder: &Path) -> Inspection {
     inspect(Arc::new(ReadOnlyDisk::new(folder))).expect("the folder can be read")
 }
 
-/// Nodes on the folders `1`, `2`, ... and a client of all of them.
+/// Nodes on the directories `1`, `2`, ... and a client of all of them.
 fn start(folder: &Path, size: u64) -> (Vec<Handle<Kv>>, Clerk) {
     let addresses = free_addresses(size as usize).expect("ports are free");
     let addresses: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
@@ -75,7 +76,7 @@ fn start(folder: &Path, size: u64) -> (Vec<Handle<Kv>>, Clerk) {
 }
 
 #[test]
-fn a_cluster_goes_on_with_the_folders_of_0_1_0() {
+fn a_cluster_goes_on_with_the_directories_of_0_1_0() {
     let folder = TempDir::new().expect("a folder");
     (1..=3).for_each(|id| unpack_folder(id, &folder.path().join(id.to_string())));
     let (nodes, clerk) = start(folder.path(), 3);
@@ -106,10 +107,10 @@ fn wait_for_members(nodes: &BTreeMap<NodeId, Handle<Kv>>, holds: impl Fn(&[Membe
     }
 }
 
-/// The folders of that version name members by id only. The first leader enters the numbers of the
-/// folders into the log, and from then on members can change.
+/// The directories of that version name members by id only. The first leader logs the directory
+/// ids, and from then on members can change.
 #[test]
-fn a_cluster_with_the_folders_of_0_1_0_grows_and_gets_a_lost_folder_back() {
+fn a_cluster_with_the_directories_of_0_1_0_grows_and_gets_a_lost_directory_back() {
     let folder = TempDir::new().expect("a folder");
     (1..=3).for_each(|id| unpack_folder(id, &folder.path().join(id.to_string())));
     let addresses = free_addresses(4).expect("ports are free");
@@ -175,7 +176,7 @@ fn format(file: &Path) -> u32 {
 
 /// Version 0.1.0 reads the identity first, and no other number than 2.
 #[test]
-fn a_folder_can_go_back_to_0_1_0_until_members_are_in_its_log() {
+fn a_directory_can_go_back_to_0_1_0_until_members_are_in_its_log() {
     let folder = TempDir::new().expect("a folder");
     let path = folder.path().join("1");
     unpack_folder(1, &path);
@@ -196,7 +197,7 @@ fn a_folder_can_go_back_to_0_1_0_until_members_are_in_its_log() {
         node.shutdown();
     };
     let before = look(&path).hard_state.map_or(0, |state| state.term);
-    // It asks for votes, which are written down, and nobody answers.
+    // It asks for votes, which are written down, and no peer answers.
     run(3, &|node| {
         node.take_snapshot();
         node.wait_until(PATIENCE, |raft| raft.newest_snapshot().is_some())
@@ -218,7 +219,7 @@ fn a_folder_can_go_back_to_0_1_0_until_members_are_in_its_log() {
     assert!(look(&path).damage.is_empty());
 }
 
-/// The name of the snapshot in a folder.
+/// The name of the snapshot in a directory.
 fn found_snapshot(folder: &Path) -> String {
     look(folder).snapshots[0].name.clone()
 }

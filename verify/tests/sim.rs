@@ -1,5 +1,5 @@
-//! The simulator: seeds that must hold, and the same trace for the same seed. The wrong variants of
-//! the product that it must notice are in `verify/canaries`. See `docs/simulator.md`.
+//! The simulator: seeds that must hold, and the same trace for the same seed. The mutants that it
+//! must notice are in `verify/canaries`. See `docs/simulator.md`.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_plans_are_refused() {
         for line in [
             "nowhere",
             "127.0.0.1:1 clients=0",

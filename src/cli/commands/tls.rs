@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_host_is_refused_and_writes_nothing_outside() {
+    fn an_invalid_host_name_is_refused_and_writes_nothing_outside() {
         let folder = tempfile::tempdir().unwrap();
         for host in ["", "../up", "a b"] {
             let why = make(&args(folder.path(), &[host])).unwrap_err();

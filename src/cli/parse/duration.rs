@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn a_formatted_duration_parses_back() {
         for (ms, text) in [
             (0, "0ms"),
             (950, "950ms"),

@@ -210,7 +210,7 @@ fn a_program_runs_under_its_lock_and_its_exit_code_is_passed_on() {
 }
 
 #[test]
-fn whoever_leads_is_shown_and_whoever_is_late_gives_up() {
+fn the_elected_leader_is_shown_and_a_late_candidate_gives_up() {
     let cluster = Arc::<StoreCluster>::default();
     let folder = tempfile::tempdir().unwrap();
     let end = folder.path().join("end");
@@ -237,7 +237,7 @@ fn whoever_leads_is_shown_and_whoever_is_late_gives_up() {
 }
 
 #[test]
-fn whoever_has_lost_its_place_in_the_queue_gets_the_lock_only_with_another_one() {
+fn a_waiter_that_lost_its_queue_position_must_queue_again_for_the_lock() {
     let cluster = Arc::<StoreCluster>::default();
     let clerk = clerk(&cluster);
     let lock = |who| clerk.lock("l", who, Duration::from_secs(10), Duration::MAX);

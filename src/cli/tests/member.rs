@@ -31,11 +31,11 @@ enum Trouble {
     NewLeaderWithoutIt,
     /// The answer to a change that was made gets lost.
     AnswerLost,
-    /// Whoever catches up is too slow.
+    /// A member that catches up is too slow.
     TooSlow,
     /// Nothing moves any more.
     Stuck,
-    /// Nobody answers.
+    /// No node answers.
     Down,
     /// The user presses Ctrl-C.
     CtrlC,
@@ -54,7 +54,7 @@ struct Inner {
     /// The newest committed one.
     committed: LoggedConfiguration,
     leader: NodeId,
-    /// How far whoever joins is: from 0 to 3 rounds.
+    /// The progress of a joining member: from 0 to 3 rounds.
     rounds: u32,
     steps: u64,
     trouble: Option<(u64, Trouble)>,
@@ -73,7 +73,7 @@ fn member(id: NodeId) -> Member {
     }
 }
 
-/// The folder of the node that answers at an address, before it was renewed or after.
+/// The directory id of the node at an address, before or after it was replaced.
 fn folder(id: NodeId, at: &str, renewed: bool) -> FolderId {
     u128::from(id) << 100 | at.len() as u128 | u128::from(renewed) << 50
 }
@@ -123,7 +123,8 @@ impl Model {
         )
     }
 
-    /// The members when nothing is under way, such as "1 2 3 4?": a learner has a question mark.
+    /// The members when no change is in progress, such as "1 2 3 4?": a learner has a question
+    /// mark.
     fn members(&self) -> String {
         let inner = self.inner.lock();
         let now = &inner.now.configuration;
@@ -418,7 +419,7 @@ fn failed(trouble: Trouble, step: u64, line: &str) -> (u8, String) {
 }
 
 #[test]
-fn who_is_too_slow_and_what_does_not_move_end_the_wait_with_exit_code_4() {
+fn a_slow_member_or_a_stalled_change_ends_the_wait_with_exit_code_4() {
     let (code, error) = failed(Trouble::TooSlow, 0, "member add 4=n4:7000");
     assert_eq!(code, exit::UNKNOWN);
     assert!(

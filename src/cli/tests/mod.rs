@@ -310,7 +310,7 @@ fn a_scan_reads_one_page_or_so_many_keys_or_all() {
 }
 
 #[test]
-fn what_a_scan_prints_restores_the_store() {
+fn scan_output_restores_the_store() {
     let source = Arc::new(StoreCluster::default());
     source.put(&[
         ("a b", "-1"),

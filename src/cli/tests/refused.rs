@@ -159,7 +159,7 @@ fn refuses(table: &[(&str, &str)]) {
 }
 
 #[test]
-fn what_the_store_refuses_changes_nothing_and_exits_with_1() {
+fn a_refused_command_changes_nothing_and_exits_with_1() {
     let cluster = Arc::<StoreCluster>::default();
     cluster.put(&[
         ("word", "x"),

@@ -42,7 +42,7 @@ fn a_version_guards_a_put() {
 }
 
 #[test]
-fn what_is_known_of_a_key_is_told_in_each_form() {
+fn key_metadata_is_printed_in_each_format() {
     let cluster = Arc::default();
     answers(&cluster, Format::Raw, &[("put k 'a b' --ttl 90s", "ok")]);
     let raw = "\"a b\" version=1 created=3 modified=3 expires=90s";

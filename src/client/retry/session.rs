@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_former_session_leaves_the_present_one_alone() {
+    fn events_of_a_former_session_do_not_affect_the_current_one() {
         let mut session = open();
         let old = ticket(&mut session);
         session.gone(40);

@@ -245,7 +245,7 @@ fn without_a_leader_a_write_ends_by_its_deadline_as_not_executed_and_says_who_sa
 }
 
 #[test]
-fn what_no_frame_can_hold_is_refused_before_it_is_sent() {
+fn a_request_too_large_for_a_frame_is_refused_before_it_is_sent() {
     let cluster = ScriptedCluster::reliable();
     let clerk = cluster.clerk(LONG);
     let error = clerk.put("k", vec![0; 18 << 20]).unwrap_err();

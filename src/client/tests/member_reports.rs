@@ -108,7 +108,7 @@ fn says(report: &MembersReport) -> Result<Answer, CallError> {
 }
 
 #[test]
-fn the_report_is_the_leaders_whoever_is_asked_first() {
+fn the_report_comes_from_the_leader_whichever_node_is_asked_first() {
     let follower = report(1, Some(3), 7, &[1, 2, 3]);
     let leader = report(3, Some(3), 7, &[1, 2, 3]);
     let servers = Servers::of([(1, vec![says(&follower)]), (3, vec![says(&leader)])]);

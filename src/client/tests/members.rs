@@ -206,7 +206,7 @@ fn one_old_address_is_enough_as_long_as_a_node_answers_there() {
 }
 
 #[test]
-fn a_clerk_does_not_go_on_with_a_cluster_that_was_made_anew() {
+fn a_clerk_does_not_continue_with_a_recreated_cluster() {
     let cluster = Changing::of(&[1, 2, 3]);
     let clerk = cluster.clerk(&[1, 2, 3]);
     clerk.put("key", "value").unwrap();
@@ -303,7 +303,7 @@ fn an_index_that_gets_another_address_leads_to_the_server_there() {
 }
 
 #[test]
-fn requests_under_way_at_an_index_that_is_given_to_another_server_end_without_an_answer() {
+fn requests_in_flight_end_unanswered_when_their_server_index_is_reassigned() {
     let silent = Server::greeting(|_, mut peer| while peer.try_receive::<Request>().is_some() {});
     let (first, new) = (named("first"), named("new"));
     let mut multiplexer = Multiplexer::new(1, "").unwrap();

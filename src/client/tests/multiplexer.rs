@@ -138,7 +138,7 @@ fn an_answer_byte_by_byte_is_read() {
 }
 
 #[test]
-fn what_a_server_does_not_take_is_certainly_not_sent() {
+fn a_request_that_a_server_does_not_accept_is_certainly_not_sent() {
     let refusing = Server::raw(|_, mut peer| {
         peer.hear_hello();
         peer.send(&Welcome::Refused("the cluster is called \"blue\"".into()));

@@ -1,4 +1,4 @@
-//! A Clerk that watches, and nobody answers.
+//! Watches of a Clerk that gets no answer.
 
 use std::time::Duration;
 

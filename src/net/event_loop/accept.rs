@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_failure_nothing_is_accepted_for_a_moment_and_then_whoever_waited() {
+    fn after_a_failure_accepting_pauses_and_then_takes_the_waiting_connections() {
         let listener = TcpListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
         let (mut acceptor, now) = (Acceptor::new(listener), Instant::now());

@@ -205,9 +205,9 @@ fn callers_over_the_number_of_connections_are_sent_away_until_one_closes() {
     assert!(again, "nobody is let in any more");
 }
 
-/// Otherwise whoever opens connections and says nothing would keep all others out.
+/// Otherwise a client that opens connections and sends nothing would keep all others out.
 #[test]
-fn who_says_nothing_makes_way_for_others_the_oldest_first() {
+fn silent_connections_are_evicted_oldest_first() {
     let limits = Limits {
         max_clients: 2,
         beside_clients: 2,
@@ -220,7 +220,7 @@ fn who_says_nothing_makes_way_for_others_the_oldest_first() {
     silent.remove(0).expect_closed();
     served.round_trip(1);
     next.round_trip(1);
-    // The others have their places still: who has one and says who it is is served.
+    // The others keep their slots: a connection that completes its handshake is served.
     silent[1].write(&opening(&peer_hello(2)));
     assert!(matches!(silent[1].read(), Ok(Welcome::Peer(_))));
 }

@@ -110,7 +110,7 @@ fn bad_bytes_close_their_connection_and_no_other() {
 }
 
 #[test]
-fn whoever_is_refused_reads_why_and_is_disconnected() {
+fn a_refused_client_reads_the_reason_and_is_disconnected() {
     let node = Node::echoing();
     let mut wrong_cluster = hello(Caller::Client);
     wrong_cluster.cluster = "other".into();
@@ -134,7 +134,7 @@ fn whoever_is_refused_reads_why_and_is_disconnected() {
 }
 
 #[test]
-fn who_does_not_finish_the_greeting_is_disconnected_and_who_says_nothing_is_waited_for() {
+fn an_unfinished_handshake_is_disconnected_but_a_silent_client_is_awaited() {
     let limits = Limits {
         handshake: Duration::from_millis(30),
         ..Limits::default()

@@ -1,4 +1,5 @@
-//! Tests of whom a node dials: contacts that change while it runs, and strangers that call.
+//! Tests of which peers a node dials: contacts that change while it runs, and non-members that
+//! call.
 
 use super::peers::{deliver, node_with, peer_hello};
 use super::*;
@@ -59,7 +60,7 @@ fn members(index: u64) -> MemberList {
     }
 }
 
-/// An answer to a node with this folder.
+/// An answer to a node with this directory.
 fn answer(to: NodeId, folder: FolderId) -> Envelope {
     Envelope {
         to_folder: Some(folder),
@@ -81,13 +82,13 @@ fn a_contact_with_another_address_is_dialled_there_and_no_connection_of_others_b
     let (_at_new, hello) = called(&new);
     assert_eq!((hello.to, hello.to_folder), (2, None));
     at_old.expect_closed();
-    // The connection to node 3 has outlived the change, although its folder has become known.
+    // The connection to node 3 has outlived the change, although its directory id is now known.
     first.peers.send(&[heartbeat(1, 3, 5)]);
     assert_eq!(at_third.read::<Envelope>().unwrap(), heartbeat(1, 3, 5));
 }
 
 #[test]
-fn a_contact_with_another_folder_is_dialled_anew_and_gets_no_message_for_the_former_one() {
+fn a_contact_with_a_new_directory_is_redialled_and_gets_no_message_for_the_old_one() {
     let (second, address) = listener();
     let first = node_with(&[], Limits::default());
     first.peers.set(1, vec![contact(2, Some(20), address)]);
@@ -164,7 +165,7 @@ fn nodes_with_swapped_addresses_get_nothing_until_the_addresses_are_right() {
 }
 
 #[test]
-fn a_stranger_is_answered_where_it_says_it_is_until_its_own_connection_ends() {
+fn a_non_member_is_answered_at_its_advertised_address_until_it_disconnects() {
     let (home, address) = listener();
     let node = node_with(&[], Limits::default());
     let caller = Remote::open(node.address, &stranger(7, address));
@@ -179,7 +180,7 @@ fn a_stranger_is_answered_where_it_says_it_is_until_its_own_connection_ends() {
 /// A node that is to join knows members by what they say of themselves only, and may have to take
 /// another way to them.
 #[test]
-fn a_stranger_to_which_this_node_has_a_way_of_its_own_is_answered_there() {
+fn a_non_member_with_a_locally_configured_address_is_answered_there() {
     let (home, address) = listener();
     let dead = dead_address();
     let config = Config {
@@ -233,10 +234,10 @@ fn a_contact_that_cannot_be_reached_where_it_says_is_answered_as_before() {
     assert_eq!(at_home.read::<Envelope>().unwrap(), answer(2, 2));
 }
 
-/// A new leader has the id of a contact and another folder: the configuration that has it is not
+/// A new leader has the id of a contact and another directory: the configuration that has it is not
 /// known here yet.
 #[test]
-fn a_stranger_with_the_id_of_a_contact_gets_its_own_answers() {
+fn a_non_member_with_the_id_of_a_contact_gets_its_own_answers() {
     let (old, old_address) = listener();
     let (new, new_address) = listener();
     let node = node_with(&[], Limits::default());
@@ -260,7 +261,7 @@ fn a_stranger_with_the_id_of_a_contact_gets_its_own_answers() {
 }
 
 #[test]
-fn a_contact_that_still_calls_when_it_is_dropped_is_answered_as_a_stranger() {
+fn a_contact_that_still_calls_when_it_is_dropped_is_answered_as_a_non_member() {
     let (home, address) = listener();
     let node = node_with(&[], Limits::default());
     node.peers.set(1, vec![contact(2, Some(2), address)]);
@@ -274,7 +275,7 @@ fn a_contact_that_still_calls_when_it_is_dropped_is_answered_as_a_stranger() {
 }
 
 #[test]
-fn a_stranger_too_many_is_refused_until_another_one_is_gone() {
+fn a_non_member_beyond_the_limit_is_refused_until_another_one_leaves() {
     let (_home, address) = listener();
     let node = node_with(&[], Limits::default());
     let open = |id| Remote::open(node.address, &stranger(id, address));
@@ -304,7 +305,7 @@ fn a_stranger_too_many_is_refused_until_another_one_is_gone() {
 }
 
 #[test]
-fn a_stranger_whose_address_is_none_is_let_in_and_gets_no_answers() {
+fn a_non_member_with_an_invalid_address_is_accepted_and_gets_no_answers() {
     let node = node_with(&[], Limits::default());
     let mut caller = Remote::open(node.address, &peer_hello(7));
     caller.write(&frame_of(&heartbeat(7, 1, 3)));
@@ -317,7 +318,7 @@ fn a_stranger_whose_address_is_none_is_let_in_and_gets_no_answers() {
 
 /// It learns so only from a welcome, and a welcome comes only with a new connection.
 #[test]
-fn a_peer_that_has_become_a_stranger_has_to_call_again() {
+fn a_peer_that_has_become_a_non_member_must_reconnect() {
     let (_home, address) = listener();
     let node = node_with(&[], Limits::default());
     let mut sequence = 0;

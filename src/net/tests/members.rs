@@ -115,7 +115,7 @@ fn a_peer_learns_who_calls_it() {
 }
 
 #[test]
-fn a_node_with_another_folder_than_expected_gets_no_message() {
+fn a_node_with_another_directory_than_expected_gets_no_message() {
     let second = Node::start(config(2), false);
     let first = Node::start(config(1), false);
     let contact = Contact {
@@ -124,8 +124,8 @@ fn a_node_with_another_folder_than_expected_gets_no_message() {
         address: second.address.to_string(),
     };
     first.peers.set(1, vec![contact]);
-    // A message may arrive before the caller knows who answers, so it names the folder that it is
-    // for, as the core has it do.
+    // A message may arrive before the caller knows which node answers, so it names its target
+    // directory, as the core's messages do.
     let envelope = Envelope {
         to_folder: Some(20),
         ..heartbeat(1, 2, 0)
@@ -139,7 +139,7 @@ fn a_node_with_another_folder_than_expected_gets_no_message() {
 }
 
 #[test]
-fn a_message_with_other_folders_than_the_greeting_ends_the_connection() {
+fn a_message_with_other_directory_ids_than_the_handshake_ends_the_connection() {
     let node = Node::start(config(1), false);
     let from_other = Envelope {
         from_folder: 3,
@@ -176,7 +176,7 @@ fn a_probe_is_told_who_answers_and_that_is_the_end() {
         other => panic!("{other:?}"),
     }
     probe.expect_closed();
-    // It takes no place among the strangers, and is not dialled.
+    // It takes no slot among the non-members, and is not dialled.
     assert!(
         node.peers
             .directory

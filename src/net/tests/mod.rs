@@ -86,7 +86,7 @@ impl Service for Recorder {
     }
 }
 
-/// The welcome of a node whose folder has the number of its id.
+/// The welcome of a node whose directory id equals its node id.
 fn welcome(hello: &Hello, id: NodeId, standing: Standing) -> Welcome {
     let cluster = hello.cluster.clone();
     if hello.caller == Caller::Client {
@@ -268,7 +268,7 @@ impl Remote {
     fn accept(listener: &TcpListener) -> Self {
         let (sender, accepted) = channel::bounded(1);
         let listener = listener.try_clone().unwrap();
-        // Nobody waits for a thread to which nobody connects.
+        // The thread is not joined, because it may never get a connection.
         thread::spawn(move || sender.send(listener.accept()));
         let accepted = accepted.recv_timeout(PATIENCE).expect("nobody connects");
         let (socket, _) = accepted.unwrap();

@@ -130,7 +130,7 @@ fn a_peer_that_refuses_is_asked_again_until_it_welcomes() {
 }
 
 #[test]
-fn a_peer_that_does_not_read_is_bounded_and_dialled_anew_and_delays_no_other() {
+fn a_peer_that_does_not_read_is_bounded_and_redialled_and_delays_no_other() {
     const MESSAGE: usize = 256 << 10;
     const BOUND: usize = 4 << 20;
     let deaf = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -74,7 +74,7 @@ fn nodes_and_clients_talk_in_tls() {
 }
 
 #[test]
-fn who_speaks_no_tls_is_told_so_unless_that_is_optional() {
+fn a_plaintext_client_is_told_to_use_tls_unless_tls_is_optional() {
     let certificates = Certificates::new();
     let node = Node::start(speaking(1, certificates.node("127.0.0.1")), true);
     let mut client = Remote::connect(node.address);
@@ -154,7 +154,7 @@ fn only_nodes_with_the_secret_are_let_in_and_clients_need_neither_it_nor_tls() {
 }
 
 #[test]
-fn who_probes_a_node_with_a_secret_must_have_it_too() {
+fn probing_a_node_with_a_secret_requires_the_secret() {
     let secrets = Secrets::new();
     let node = Node::start(showing(1, secrets.node(SECRET)), false);
     let probe = opening(&hello(Caller::Probe { to: 1 }));
@@ -207,7 +207,7 @@ fn a_handshake_that_is_not_finished_ends_with_its_time() {
 }
 
 #[test]
-fn who_has_only_begun_tls_is_waited_for_as_who_has_said_nothing() {
+fn an_unfinished_tls_handshake_is_treated_like_a_silent_connection() {
     let certificates = Certificates::new();
     let mut config = speaking(1, certificates.node("127.0.0.1"));
     config.limits.handshake = Duration::from_millis(500);

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn who_guesses_is_slowed_down_and_who_was_right_before_is_let_in() {
+    fn password_guessing_is_throttled_and_a_previously_verified_login_is_accepted() {
         let mut users = Users::default();
         users.begin(7, "ann", &hash("right").unwrap()).unwrap();
         let (_logins, mut authenticator) = Logins::new();

@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_at_an_address_is_let_in_or_told_from_who_was_meant() {
+    fn the_node_at_an_address_is_accepted_only_if_it_is_the_intended_one() {
         let add = target(Kind::Add(MemberRole::Joining), None);
         let used = |lineage| PeerWelcome {
             lineage,

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_argument() {
         let wrong = [
             ("", "empty"),
             ("1", "ID=HOST:PORT"),

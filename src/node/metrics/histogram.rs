@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_two_periods_is_forgotten_and_what_is_younger_than_one_is_not() {
+    fn samples_are_kept_for_one_period_and_dropped_after_two() {
         let start = Instant::now();
         let mut recent = Recent::new(start);
         let counts = |recent: &mut Recent, at| shown(recent, at).count;
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_bounds_counts_as_the_bound_and_clocks_that_disagree_as_no_time() {
+    fn out_of_range_samples_are_clamped_and_negative_durations_count_as_zero() {
         let start = Instant::now();
         let mut recent = Recent::new(start);
         recent.note(start + MICROSECOND, start);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_again_counts_from_then_on_and_what_another_term_sent_not_at_all() {
+    fn a_resend_restarts_the_timer_and_sends_of_another_term_are_ignored() {
         let start = Instant::now();
         let mut rounds = Rounds::new(start);
         rounds.sent(&[append(2, 5, 0, 3)], start);

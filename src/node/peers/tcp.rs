@@ -325,8 +325,8 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(200);
     const LONG: Duration = Duration::from_secs(30);
 
-    /// Probes a listener that sends `answer` to whoever calls, and then waits for the caller to
-    /// hang up.
+    /// Probes a listener that sends `answer` to any caller, and then waits for the caller to hang
+    /// up.
     fn probe_one_that_sends(answer: Vec<u8>, timeout: Duration) -> Result<PeerWelcome, String> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();

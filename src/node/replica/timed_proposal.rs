@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_machine_wants_is_proposed_when_its_time_has_come_and_once() {
+    fn a_timed_command_is_proposed_once_when_it_is_due() {
         let mut node = Node::new(3, HardState::default(), Vec::new());
         while node.replica.raft().time_ms() < SECOND {
             assert!(!node.execute(), "it is too early");

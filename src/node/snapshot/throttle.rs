@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_wanted_any_more_is_given_up_after_one_burst() {
+    fn a_cancelled_write_stops_after_one_burst() {
         let mut out = Throttled::new(Slow(Vec::new()), Clock::default(), || Pace::GiveUp);
         assert!(out.write_all(b"piece ").is_err());
         assert_eq!(out.into_inner().0, b"piece ");

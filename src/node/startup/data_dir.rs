@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_empty_folder_is_called_new_if_nothing_names_the_members() {
+    fn only_an_empty_directory_is_called_new_if_nothing_names_the_members() {
         let mut config = Config::new(1, [], "in memory");
         let reason = |config: &Config, is_blank| {
             let refused = check_bootstrap(config, is_blank).expect_err("nothing is told");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_are_told_comes_from_the_log_before_the_first_list_and_listening_is_local() {
+    fn the_advertised_address_prefers_the_log_and_the_listen_address_is_local() {
         let own = |address: &str| Some(address.to_string());
         let mut config = Config::new(1, [], "in memory");
         let places = |config: &Config, logged: Option<&str>| {

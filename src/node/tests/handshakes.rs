@@ -75,7 +75,7 @@ impl Raw {
     }
 }
 
-/// Node 1 of three; nobody listens at the addresses of the others.
+/// Node 1 of three; nothing listens at the addresses of the others.
 pub(super) fn node(disk: &WatchedDisk) -> Handle<Machine> {
     node_among(disk, [2, 3])
 }

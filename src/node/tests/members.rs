@@ -121,15 +121,14 @@ fn a_node_is_removed_also_the_one_that_leads_and_then_follows_nobody() {
 }
 
 #[test]
-fn a_node_that_lost_its_folder_gets_its_place_back_by_itself() {
+fn a_node_that_lost_its_directory_gets_its_place_back_by_itself() {
     let cluster = Cluster::of_stores(3);
     let clerk = cluster.clerk();
     clerk.put("key", "value").unwrap();
     let leader = cluster.wait_for_leader();
     let lost = (1..=3).find(|id| *id != leader).unwrap();
     let before = cluster.node(lost).introduction().folder;
-    // The directories of the founders have to be in the log: else nobody knows who was there
-    // before.
+    // The founders' directories must be in the log: otherwise the former member is unknown.
     cluster.wait_for("the folders to be settled", |cluster| {
         let report = leader_report(cluster)?;
         let configuration = &report.configuration.configuration;
@@ -153,7 +152,7 @@ fn a_node_that_lost_its_folder_gets_its_place_back_by_itself() {
 }
 
 #[test]
-fn nobody_takes_the_place_of_a_node_that_answers() {
+fn a_node_that_answers_cannot_be_replaced() {
     let cluster = Cluster::of_stores(3);
     let leader = cluster.wait_for_leader();
     let other = (1..=3).find(|id| *id != leader).unwrap();
@@ -319,14 +318,13 @@ fn settled(cluster: &Cluster) -> MembersReport {
 }
 
 #[test]
-fn a_node_whose_place_another_folder_has_taken_stops_and_says_what_to_do() {
+fn a_node_whose_place_another_directory_has_taken_stops_and_says_what_to_do() {
     let cluster = Cluster::of_stores(3);
     let report = settled(&cluster);
     let node = cluster.node((1..=3).find(|id| *id != report.id).unwrap());
     let own = node.introduction().folder;
     let elsewhere = |folder| Some((folder, "elsewhere:1".to_string()));
-    // It goes on if it was removed and nobody has its place, or only a seat without a directory is
-    // left.
+    // It continues if it was removed and not replaced, or only a seat without a directory is left.
     for known in [None, elsewhere(None)] {
         node.shared
             .estranged(&estranged(report.committed + 1, known, true));
@@ -357,7 +355,7 @@ impl Transport for Asked {
 }
 
 #[test]
-fn a_founder_with_a_new_folder_asks_for_its_place_once_it_knows_that_the_cluster_exists() {
+fn a_founder_with_a_new_directory_asks_to_rejoin_once_it_knows_the_cluster_exists() {
     let (sender, asked) = sync_channel(1);
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let mut config = Config::new(1, list(&[1, 2]), "in memory");

@@ -66,7 +66,7 @@ fn refusal(mut raw: Raw) -> String {
 }
 
 #[test]
-fn a_caller_that_means_another_folder_or_machine_is_refused() {
+fn a_caller_that_means_another_directory_or_machine_is_refused() {
     let node = node(&WatchedDisk::new());
     let folder = node.shared.with_raft(|raft| raft.member().folder);
     let meant = |to_folder| PeerHello {
@@ -97,7 +97,7 @@ fn nodes_that_were_given_different_lists_refuse_each_other() {
 }
 
 #[test]
-fn a_probe_is_told_which_folder_is_here_and_whether_it_is_blank() {
+fn a_probe_is_told_the_directory_id_and_whether_the_directory_is_blank() {
     let node = node(&WatchedDisk::new());
     let folder = node.shared.with_raft(|raft| raft.member().folder);
     match Raw::open(&node, Caller::Probe { to: 1 }).receive() {

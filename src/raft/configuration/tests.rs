@@ -65,7 +65,7 @@ fn an_empty_configuration_reaches_nothing_and_elects_nobody() {
 }
 
 #[test]
-fn the_same_id_with_another_folder_counts_for_nothing() {
+fn the_same_id_with_another_directory_counts_for_nothing() {
     let configuration = Configuration::of_voters([1]);
     let other = MemberId { id: 1, folder: 7 };
     let yes = BTreeMap::from([(other, true)]);
@@ -75,7 +75,7 @@ fn the_same_id_with_another_folder_counts_for_nothing() {
 }
 
 #[test]
-fn both_folders_of_an_id_count_in_their_own_half() {
+fn both_directories_of_an_id_count_in_their_own_half() {
     let old = member(1, Some(10), MemberRole::Voter);
     let new = member(1, Some(11), MemberRole::Voter);
     let joint = Configuration::of(1, vec![new.clone()], vec![old]);
@@ -104,7 +104,7 @@ fn an_empty_seat_counts_for_nobody() {
 }
 
 #[test]
-fn what_no_leader_would_log_is_told() {
+fn an_invalid_configuration_is_reported() {
     assert_eq!(Configuration::of_voters(1..=25).validate(), Ok(()));
     let voter = |id| plain(id, MemberRole::Voter);
     let long = Member {

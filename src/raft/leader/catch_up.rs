@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_what_there_was_within_an_election_timeout_is_ready() {
+    fn a_member_that_catches_up_within_an_election_timeout_is_ready() {
         let mut member = CatchUp::new(100);
         wait(&mut member, 500, 200);
         assert_eq!(member.update(99, 200, ELECTION), RoundResult::None);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn who_falls_behind_again_is_not_ready_any_more() {
+    fn a_member_that_falls_behind_again_is_no_longer_ready() {
         let mut member = CatchUp::new(100);
         member.update(100, 120, ELECTION);
         assert!(member.is_ready());
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_too_slow_ten_times_has_a_pause_and_begins_anew() {
+    fn after_ten_slow_rounds_catch_up_pauses_and_restarts() {
         let mut member = CatchUp::new(1);
         for round in 2..=ROUNDS {
             wait(&mut member, ELECTION + 1, 1);

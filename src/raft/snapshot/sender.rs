@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_late_is_repeated_ever_more_rarely_and_one_part_at_a_time() {
+    fn late_chunks_are_resent_with_backoff_one_at_a_time() {
         let mut sending = sending(1000);
         while sending.next_chunk(10, 100).is_some() {}
         let mut repeated = Vec::new();

@@ -1,4 +1,5 @@
-//! A node whose data folder is new: before the others have admitted it, no majority counts on it.
+//! A node whose data directory is new: before the others have admitted it, no majority counts on
+//! it.
 
 use super::harness::{Cluster, PARTS, take_messages, take_write};
 use crate::raft::{
@@ -6,11 +7,11 @@ use crate::raft::{
     NodeId, Payload, Raft, RoleName, SnapshotMeta, StoredSnapshot, Term, WriteId,
 };
 
-/// For each size of a cluster, how many other nodes must know a node's folder before the node is
+/// For each size of a cluster, how many other nodes must know a node's directory before the node is
 /// admitted. The rule is in `storage/voter/peers.rs`, with a test that names the same numbers.
 const NEEDED: [(u64, usize); 4] = [(3, 2), (4, 2), (5, 3), (7, 5)];
 
-/// A cluster, its leader, and a node that came up with a new folder and is not admitted.
+/// A cluster, its leader, and a node that came up with a new directory and is not admitted.
 fn with_a_new_node(size: u64) -> (Cluster, NodeId, NodeId) {
     let mut cluster = Cluster::founded(size, |config: &mut Config| {
         config.keeps_matched = false;
@@ -38,10 +39,10 @@ fn leave_a_majority_with(cluster: &mut Cluster, leader: NodeId, new: NodeId) -> 
     lagging
 }
 
-/// The new node has met the leader and nobody else. After the write the new node is wiped and the
-/// leader fails, and the nodes that never met the new node's first folder admit its second one.
+/// The new node has met only the leader. After the write the new node is wiped and the leader
+/// fails, and the nodes that never met the new node's first directory admit its second one.
 #[test]
-fn what_was_acknowledged_survives_a_new_node_that_loses_its_folder() {
+fn acknowledged_writes_survive_a_new_node_that_loses_its_directory() {
     for (size, needed) in NEEDED {
         let (mut cluster, leader, new) = with_a_new_node(size);
         let lagging = leave_a_majority_with(&mut cluster, leader, new);
@@ -101,7 +102,7 @@ fn a_node_that_is_not_admitted_confirms_no_read_and_keeps_no_leader_in_office() 
 }
 
 /// What a node that is not admitted has on its disk is no reason for the others to drop entries
-/// from memory: the node could lose its folder, and come back with one that is admitted.
+/// from memory: the node could lose its directory, and come back with one that is admitted.
 #[test]
 fn the_log_in_memory_is_kept_for_a_node_that_is_not_admitted() {
     for (size, _) in NEEDED {
@@ -161,7 +162,7 @@ impl Newcomer {
             from: 2,
             from_folder: 2,
             to: 1,
-            // Whose folder nobody knows yet.
+            // No node knows its directory yet.
             to_folder: None,
             term,
             message,

@@ -1,5 +1,5 @@
 //! Figure 8 of the paper, step by step, on five cores: an entry of an earlier term reaches a
-//! majority and is overwritten nevertheless, so nobody may count it as committed by itself.
+//! majority and is overwritten nevertheless, so no leader may commit it by counting replicas.
 
 use super::harness::Cluster;
 use crate::raft::{Config, EntryId, Envelope, Index, Message, NodeId, RoleName, Term};
@@ -55,7 +55,8 @@ fn id_at(cluster: &mut Cluster, node: NodeId, index: Index) -> Option<EntryId> {
 /// Steps (a) to (c): node 1 leads, puts "old" on itself and node 2, and fails (a). Node 5 leads
 /// with the votes of 3 and 4, writes another entry at that index, for itself only, and fails (b).
 /// Node 1 comes back and leads again, and brings "old" to node 3, so that a majority holds it; the
-/// empty entry of its new term reaches nobody (c). Returns the terms of the three leaderships.
+/// empty entry of its new term reaches no other node (c). Returns the terms of the three
+/// leaderships.
 fn up_to_step_c(cluster: &mut Cluster) -> [Term; 3] {
     let first = lead(cluster, 1, |_| true);
     cluster.until("the first entry is committed everywhere", |cluster| {

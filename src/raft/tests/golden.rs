@@ -1,7 +1,7 @@
 //! Stories with their exact trace: each file under `golden/` makes one claim.
 //!
 //! A script is lines of `> command` and, below each command, its trace. `UPDATE_GOLDEN=1 cargo test
-//! --lib raft::tests::golden` writes the traces anew; read the difference before you keep it.
+//! --lib raft::tests::golden` rewrites the traces; read the difference before you keep it.
 //!
 //! | command | what happens |
 //! | --- | --- |
@@ -13,7 +13,7 @@
 //! | `deliver`, `deliver N` | delivers all messages and what follows from them, or the first N |
 //! | `drop N` | loses the first N messages |
 //! | `wait N` | N ticks pass at all nodes and all is delivered, without the trace |
-//! | `new ID`, `wipe ID` | a node comes up that is no member; one loses its folder and comes back |
+//! | `new ID`, `wipe ID` | a non-member starts; a node loses its directory and comes back |
 //! | `change ID WHAT NODE` | the node is asked to `add`, `promote`, `demote`, `remove` or `replace`
 //! | | `cut A B`, `heal` | loses what A sends to B; ends all cuts | | `hold ID`, `sync ID` | the
 //! disk stops, and does all that it was given | | `crash ID`, `restart ID` | loses what is not on

@@ -231,7 +231,7 @@ impl Cluster {
         Self::with(size, |_| {})
     }
 
-    /// A cluster whose nodes do not know each other's folders yet.
+    /// A cluster whose nodes do not know each other's directories yet.
     pub fn founded(size: u64, adjust: impl Fn(&mut Config)) -> Self {
         Self::with(size, |config| {
             let members = (1..=size).map(|id| (id, format!("node-{id}")));
@@ -410,7 +410,7 @@ impl Cluster {
         node.take_snapshot();
     }
 
-    /// Starts the node anew with this term, vote and log on its disk.
+    /// Restarts the node with this term, vote and log on its disk.
     pub fn restart_with(&mut self, id: NodeId, hard_state: HardState, entries: Vec<Entry>) {
         self.crash(id);
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
@@ -418,7 +418,7 @@ impl Cluster {
         self.restart(id);
     }
 
-    /// The node loses its folder and comes back with a new one, which is not admitted yet.
+    /// The node loses its directory and comes back with a new one, which is not admitted yet.
     pub fn wipe(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         node.config.admitted = false;
@@ -427,7 +427,7 @@ impl Cluster {
         self.restart_with(id, HardState::default(), Vec::new());
     }
 
-    /// The node is admitted: enough other nodes know its folder.
+    /// The node is admitted: enough other nodes know its directory.
     pub fn admit(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         node.config.admitted = true;

@@ -19,7 +19,7 @@ fn nothing_is_held(cluster: &mut Cluster) -> bool {
 }
 
 #[test]
-fn what_every_member_has_is_let_go_of_and_the_work_goes_on_under_any_leader() {
+fn entries_that_all_members_have_are_released_and_any_leader_can_continue() {
     let mut cluster = cluster();
     let leader = cluster.elect();
     for command in ["a", "b", "c"] {
@@ -41,7 +41,7 @@ fn what_every_member_has_is_let_go_of_and_the_work_goes_on_under_any_leader() {
 }
 
 #[test]
-fn what_one_member_lacks_or_has_not_on_its_disk_is_kept_by_all_the_others() {
+fn entries_not_durable_on_one_member_are_kept_by_all_the_others() {
     let mut cluster = cluster();
     let leader = cluster.elect();
     cluster.until("nobody holds anything", nothing_is_held);

@@ -256,7 +256,7 @@ proptest! {
     /// An answer of a node outside the configuration cannot change anything, nor a message of one
     /// that claims the core's own id, nor one that is meant for another node.
     #[test]
-    fn answers_of_strangers_are_not_heard(
+    fn responses_from_non_members_are_ignored(
         message in message(),
         term in number(),
         stranger in number(),

@@ -1,4 +1,4 @@
-//! Clusters whose links and nodes fail and come back: who leads then, and who does not.
+//! Leadership in clusters whose links and nodes fail and come back.
 
 use super::harness::Cluster;
 use crate::raft::{HardState, MemberId, NodeId, RoleName};
@@ -26,7 +26,7 @@ fn another(leader: NodeId) -> NodeId {
 }
 
 #[test]
-fn who_comes_back_from_isolation_deposes_nobody() {
+fn a_node_that_returns_from_isolation_does_not_depose_the_leader() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let term = cluster.node(leader).term();
@@ -57,7 +57,7 @@ fn a_leader_at_whose_address_nobody_listens_is_replaced_without_waiting_for_the_
     assert!(cluster.leader().is_some_and(|new| new != leader));
 }
 
-/// Of two nodes that wait for 1 to 5 ticks, one time in five both ask at once, and nobody wins.
+/// Of two nodes that wait for 1 to 5 ticks, one time in five both ask at once, and neither wins.
 #[test]
 fn votes_that_are_split_because_all_learn_at_once_that_the_leader_is_gone_cost_little_time() {
     let is_late = |seed: &u64| {
@@ -109,7 +109,7 @@ fn the_election_after_a_leader_is_gone_waits_for_voters_with_slow_disks() {
 }
 
 #[test]
-fn who_alone_takes_the_leader_for_gone_deposes_nobody_and_hears_it_again() {
+fn a_node_that_alone_loses_the_leader_does_not_depose_it_and_follows_again() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let term = cluster.node(leader).term();
@@ -129,7 +129,7 @@ fn who_alone_takes_the_leader_for_gone_deposes_nobody_and_hears_it_again() {
 }
 
 #[test]
-fn who_is_stuck_at_a_higher_term_finds_back() {
+fn a_node_stuck_at_a_higher_term_rejoins() {
     for size in [3, 4, 5] {
         let mut cluster = Cluster::new(size);
         let leader = cluster.elect();

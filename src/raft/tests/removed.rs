@@ -142,7 +142,7 @@ fn the_part_of_the_log_that_a_snapshot_of_the_node_covers_is_handed_out() {
 }
 
 #[test]
-fn what_every_member_has_on_its_disk_is_handed_out() {
+fn entries_durable_on_every_member_are_handed_out() {
     let mut raft = follower();
     execute_all(&mut raft);
     hear(&mut raft, 1, heartbeat(4, 3));

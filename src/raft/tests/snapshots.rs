@@ -251,7 +251,7 @@ fn entries_that_follow_the_very_last_one_of_a_snapshot_stay() {
 }
 
 #[test]
-fn what_was_executed_but_not_yet_handed_to_the_disk_stays_for_it() {
+fn applied_entries_are_kept_until_they_are_handed_to_the_disk() {
     let mut cluster = cluster();
     let leader = cluster.elect();
     cluster.settle();
@@ -295,7 +295,7 @@ fn what_was_executed_but_not_yet_handed_to_the_disk_stays_for_it() {
 }
 
 #[test]
-fn a_log_that_contradicts_the_snapshot_begins_anew_on_disk_too() {
+fn a_log_that_contradicts_the_snapshot_is_reset_on_disk_too() {
     let mut cluster = cluster();
     let (leader, behind) = fall_behind(&mut cluster);
     let snapshot = cluster.node(leader).newest_snapshot().cloned();
@@ -372,7 +372,7 @@ fn nothing_of_a_term_is_executed_or_stored_before_the_term_is_durable() {
 }
 
 /// When the follower does not answer, the leader requests the parts again after some heartbeats. If
-/// such requests piled up for a slow disk, it would read parts for ever that nobody needs any more.
+/// such requests piled up for a slow disk, it would keep reading parts that are no longer needed.
 #[test]
 fn parts_that_wait_for_a_slow_disk_wait_once_and_not_longer_than_they_are_needed() {
     let mut cluster = cluster();

@@ -108,7 +108,7 @@ fn a_leader_tries_another_one_after_the_one_it_tried_last() {
 }
 
 #[test]
-fn who_was_told_to_lead_and_did_not_is_no_successor_while_there_is_another_one() {
+fn a_failed_transfer_target_is_not_chosen_while_there_is_another_successor() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.settle();

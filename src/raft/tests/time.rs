@@ -27,7 +27,7 @@ fn cluster_time_is_the_time_for_which_leaders_have_led_and_nothing_else() {
         let led = time_ms(&mut cluster, leader);
         assert_eq!(led - begun, 100 * TICK_MS);
 
-        // The clocks of the others jump: they lead nobody.
+        // The clocks of the others jump: they are not leaders.
         let jump = cluster.clock + Duration::from_secs(3600);
         for id in (1..=size).filter(|id| *id != leader) {
             cluster.node(id).clock_shows(jump);

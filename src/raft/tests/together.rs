@@ -21,8 +21,7 @@ fn somebody_leads(cluster: &mut Cluster) -> bool {
     cluster.leader().is_some()
 }
 
-/// All nodes ask for votes in the same tick, so that perhaps nobody wins. Their next timeouts
-/// differ.
+/// All nodes ask for votes in the same tick, so that perhaps none wins. Their next timeouts differ.
 #[test]
 fn nodes_that_time_out_in_the_same_tick_elect_a_leader_soon() {
     let mut longest = 0;
@@ -53,7 +52,7 @@ fn a_cluster_that_restarts_as_a_whole_under_load_has_a_leader_soon_and_lost_noth
             let leader = cluster.elect();
             cluster.propose(leader, command);
             cluster.settle();
-            // Some nodes have the entry, some have it on disk, and nobody has heard that it is
+            // Some nodes have the entry, some have it on disk, and none has heard that it is
             // committed.
             cluster.propose(leader, "under way");
             cluster.hold(leader % size + 1, true);

@@ -101,7 +101,7 @@ fn a_follower_whose_next_entry_goes_while_it_is_probed_gets_a_snapshot_and_the_l
 }
 
 #[test]
-fn what_follows_a_snapshot_that_is_on_its_way_stays_until_it_has_arrived() {
+fn entries_after_a_snapshot_in_flight_are_kept_until_it_arrives() {
     let mut cluster = cluster();
     let (leader, _, last) = midway(&mut cluster);
     go_on(&mut cluster, leader, "e");

@@ -12,7 +12,7 @@ fn told(sent: &str) -> String {
 
 /// The client would wait for its answer until it sends something else.
 #[test]
-fn what_follows_any_number_of_empty_lines_is_answered() {
+fn a_command_after_any_number_of_empty_lines_is_answered() {
     assert_eq!(told(&("\r\n".repeat(5000) + "PING\r\n")), "+PONG\r\n");
     let refused = "-ERR Protocol error: invalid multibulk length\r\n";
     assert_eq!(told("\r\n*x\r\n"), refused);
@@ -21,7 +21,7 @@ fn what_follows_any_number_of_empty_lines_is_answered() {
 
 /// Each extra entry would cost the client a replication round.
 #[test]
-fn what_a_client_sends_together_is_one_entry_whether_it_reads_or_writes_or_has_conditions() {
+fn a_pipeline_is_one_entry_whether_it_reads_writes_or_has_conditions() {
     let mut node = RedisNode::new(Limits::default()).unwrap();
     let client = node.connect().unwrap();
     node.send(client, b"SET a 1\r\n");

@@ -117,7 +117,7 @@ mod tests {
     use crate::storage::log::sectors::{DATA, Marks, Sectors};
 
     #[test]
-    fn what_is_written_past_the_cache_and_through_it_is_one_file() {
+    fn direct_and_buffered_writes_make_one_file() {
         let file = tempfile::tempfile().expect("a temporary file");
         let mut file = RealFile::new(file);
         file.write_at(&[1; 3000], 0).expect("there is room");

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_replaces_a_part_that_was_cut_off_moves_the_start_to_an_unknown_term() {
+    fn overwriting_trimmed_entries_moves_the_base_to_an_unknown_term() {
         let mut outline = Outline::cut_after(EntryId { term: 3, index: 7 });
         assert!(outline.append(&entries(0, &[3])).is_err());
         assert!(outline.append(&entries(9, &[3])).is_err());

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_distributed_comes_together_in_the_same_life_only() {
+    fn sectors_are_reassembled_only_within_the_same_generation() {
         let marks = Marks::of_new_file(7);
         let data: Vec<u8> = (0..3 * DATA).map(|i| (i % 251) as u8).collect();
         let sectors = filled(&data, marks);

@@ -1,4 +1,4 @@
-//! Tests of backups and of folders restored from them, with crashes in between.
+//! Tests of backups and of directories restored from them, with crashes in between.
 
 use std::io::Read;
 
@@ -57,8 +57,8 @@ pub(super) fn restore_from(backup: &SimDisk, disk: &SimDisk) -> Result<(), Stora
     restore_in(from, NAME, to, "test", 1, members(), small()).map(drop)
 }
 
-/// Whether a node finds everything from the backup in its folder. If not, it must find no snapshot
-/// at all.
+/// Whether a node finds everything from the backup in its directory. If not, it must find no
+/// snapshot at all.
 pub(super) fn is_whole(disk: &SimDisk, state: &[u8]) -> bool {
     let Ok((storage, recovered)) = try_open(disk) else {
         return false;
@@ -84,10 +84,9 @@ pub(super) fn is_whole(disk: &SimDisk, state: &[u8]) -> bool {
 }
 
 #[test]
-fn a_folder_that_a_restore_has_filled_is_whole_after_any_crash_and_before_that_holds_no_part_of_it()
-{
+fn a_crash_leaves_a_restored_directory_complete_or_without_any_of_the_backup() {
     let (backup, state) = backup();
-    // A crash may leave an incomplete folder here, because a restore writes files of other names
+    // A crash may leave an incomplete directory here, because a restore writes files of other names
     // and renames them when all are complete.
     stop_everywhere(
         &SimDisk::new(33),
@@ -101,7 +100,7 @@ fn a_folder_that_a_restore_has_filled_is_whole_after_any_crash_and_before_that_h
     fill_from(&backup, &disk).expect("this disk does not fail");
     for found in outcomes(&disk) {
         assert!(is_whole(&found, &state), "it was filled, and is not whole");
-        // The folder must stay whole when the node starts again, and once more after a power
+        // The directory must stay whole when the node starts again, and once more after a power
         // failure.
         assert!(is_whole(&found, &state));
         assert!(is_whole(&found.crash(), &state));

@@ -60,7 +60,7 @@ fn disk_with(writes: &[Write]) -> (SimDisk, Memory) {
 }
 
 #[test]
-fn a_crash_while_the_folder_is_made_leaves_one_that_can_be_made() {
+fn a_crash_while_the_directory_is_made_leaves_one_that_can_be_made() {
     stop_everywhere(
         &SimDisk::new(3),
         12,
@@ -141,7 +141,7 @@ fn a_vote_that_was_given_is_remembered_and_one_that_was_not_may_be() {
 /// kernel's memory only. The node goes on from them, so a power failure afterwards must not lose
 /// them.
 #[test]
-fn what_recovery_has_returned_is_durable_even_if_the_crash_before_it_only_killed_the_process() {
+fn recovered_state_is_durable_even_if_the_crash_only_killed_the_process() {
     let (disk, old) = disk_with(&[write(1, 1, 2, 600)]);
     let next = write(2, 3, 3, 600);
     for step in 0..20 {
@@ -163,7 +163,7 @@ fn what_recovery_has_returned_is_durable_even_if_the_crash_before_it_only_killed
 /// After a sync that failed, a file system may return bytes that it never wrote to the disk. A
 /// restarted node that only synced such bytes again, with success, would still lose them.
 #[test]
-fn what_a_failed_sync_left_in_memory_is_written_again_before_it_is_believed() {
+fn data_cached_after_a_failed_sync_is_rewritten_before_it_is_trusted() {
     let (disk, old) = disk_with(&[write(1, 1, 2, 300)]);
     let next = write(2, 3, 1, 300);
     let mut believed = 0;
@@ -378,7 +378,7 @@ fn next_write(step: &Step, memory: &Memory, id: u64) -> Write {
 }
 
 /// The disk after a crash. If the step says so, another crash interrupts a first attempt to open
-/// the folder.
+/// the directory.
 fn come_back(disk: &SimDisk, step: &Step) -> SimDisk {
     let found = |disk: &SimDisk| {
         if step.kill {

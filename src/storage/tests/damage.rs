@@ -44,8 +44,8 @@ fn all_files(disk: &SimDisk) -> BTreeMap<String, Option<Vec<u8>>> {
     files.collect()
 }
 
-/// Opens the folder, which must be reported as damaged and stay unchanged. Returns the error as a
-/// sentence.
+/// Opens the directory, which must be reported as damaged and stay unchanged. Returns the error as
+/// a sentence.
 #[track_caller]
 fn damaged(disk: &SimDisk, file: &str, offset: usize) -> String {
     let before = all_files(disk);
@@ -192,7 +192,7 @@ fn a_segment_that_was_cut_off_is_damage() {
 }
 
 #[test]
-fn a_segment_under_another_name_or_from_another_folder_is_damage() {
+fn a_segment_under_another_name_or_from_another_directory_is_damage() {
     let writes: Vec<Write> = (1..4).map(|index| write(1, index, 1, 1500)).collect();
     let (disk, _, _) = disk_with(&writes);
     let swapped = disk.fork();

@@ -1,10 +1,10 @@
-//! Tests of whom a folder belongs to, and who may open it.
+//! Tests of directory ownership and locking.
 
 use crate::storage::{Disk, RealDisk, block};
 
 use super::*;
 
-/// Opens a used folder with another identity, which must be refused. Returns the error as a
+/// Opens a used directory with another identity, which must be refused. Returns the error as a
 /// sentence.
 #[track_caller]
 fn refused(change: impl Fn(&mut Identity)) -> String {
@@ -23,7 +23,7 @@ fn refusal(result: Result<(Storage, Recovered), StorageError>) -> String {
 }
 
 #[test]
-fn a_folder_of_another_cluster_node_or_machine_is_refused_with_both_names() {
+fn a_directory_of_another_cluster_node_or_machine_is_refused_with_both_names() {
     for (message, found, wanted) in [
         (
             refused(|i| i.cluster = "prod".into()),
@@ -44,7 +44,7 @@ fn a_folder_of_another_cluster_node_or_machine_is_refused_with_both_names() {
 }
 
 #[test]
-fn a_folder_of_another_format_is_refused_and_left_alone() {
+fn a_directory_of_another_format_is_refused_and_left_alone() {
     let disk = SimDisk::new(1);
     open(&disk);
     let identity = disk.contents("identity").expect("it is there");
@@ -57,7 +57,7 @@ fn a_folder_of_another_format_is_refused_and_left_alone() {
 }
 
 #[test]
-fn a_folder_without_an_identity_is_damaged_if_its_files_name_this_node_and_else_refused() {
+fn a_directory_without_an_identity_is_damaged_if_it_names_this_node_and_else_refused() {
     let disk = SimDisk::new(1);
     open(&disk);
     disk.take_away("identity");
@@ -79,7 +79,7 @@ fn a_folder_without_an_identity_is_damaged_if_its_files_name_this_node_and_else_
 }
 
 #[test]
-fn a_folder_whose_making_was_interrupted_can_be_made_for_somebody_else() {
+fn a_partly_created_directory_can_be_created_for_another_node() {
     for stop in 0..12 {
         let disk = SimDisk::new(stop);
         let mut other = identity();
@@ -105,7 +105,7 @@ fn names_that_do_not_fit_are_refused_before_a_file_is_made() {
 }
 
 #[test]
-fn what_a_crash_left_unfinished_is_removed_and_what_is_not_ours_is_not() {
+fn unfinished_files_are_removed_and_foreign_files_are_kept() {
     let disk = SimDisk::new(1);
     open(&disk);
     disk.set_contents("log-00000000000000000002.new", b"half");
@@ -117,7 +117,7 @@ fn what_a_crash_left_unfinished_is_removed_and_what_is_not_ours_is_not() {
 }
 
 #[test]
-fn a_folder_that_another_node_runs_on_is_refused_by_name() {
+fn a_directory_that_another_node_runs_on_is_refused_by_name() {
     let parent = tempfile::tempdir().expect("a temporary folder");
     let folder = parent.path().join("data");
     let first = RealDisk::open(&folder).expect("nobody has it");
@@ -136,7 +136,7 @@ fn a_folder_that_another_node_runs_on_is_refused_by_name() {
 }
 
 #[test]
-fn a_folder_is_made_with_those_above_it_and_a_file_in_its_place_is_an_error() {
+fn a_directory_is_created_with_its_parents_and_a_file_in_its_place_is_an_error() {
     let parent = tempfile::tempdir().expect("a temporary folder");
     let folder = parent.path().join("a/b/c");
     RealDisk::open(&folder).expect("the folders are made");

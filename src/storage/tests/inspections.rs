@@ -1,4 +1,4 @@
-//! Tests that report what a folder holds, without changing it.
+//! Tests that report what a directory holds, without changing it.
 
 use crate::storage::{
     CommandValidator, Disk, InspectedCommand, Inspection, ReadOnlyDisk, RealDisk, inspect,
@@ -34,7 +34,7 @@ fn node() -> SimDisk {
 }
 
 #[test]
-fn a_folder_tells_what_it_holds() {
+fn inspection_reports_the_contents_of_a_directory() {
     let disk = node();
     let inspection = look(&disk);
     assert_eq!(inspection.identity, identity());
@@ -154,7 +154,7 @@ fn a_torn_tail_and_what_is_not_used_are_no_damage() {
 }
 
 #[test]
-fn a_folder_on_which_a_node_runs_can_be_looked_at_and_one_that_is_none_is_an_error() {
+fn a_directory_in_use_can_be_inspected_and_an_invalid_one_is_an_error() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let disk = RealDisk::open(folder.path()).expect("nobody has it");
     let (mut storage, _) =

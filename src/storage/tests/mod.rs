@@ -1,4 +1,4 @@
-//! Tests of the whole data folder, on a simulated disk and on a real one.
+//! Tests of the whole data directory, on a simulated disk and on a real one.
 
 mod archives;
 mod crashes;

@@ -1,4 +1,4 @@
-//! Tests of clusters of one that are made from the folder of a survivor, with crashes in between.
+//! Tests of single-node clusters recovered from a survivor's directory, with crashes in between.
 
 use std::io;
 
@@ -32,7 +32,7 @@ fn recover(disk: &SimDisk) -> Result<Option<Recovery>, StorageError> {
     Ok(Some(done))
 }
 
-/// Checks that the folder is that of a cluster of one, which goes on behind the survivor's log.
+/// Checks that the directory is that of a cluster of one, which goes on behind the survivor's log.
 #[track_caller]
 pub(super) fn assert_alone(disk: &SimDisk, former: u128) {
     let (storage, recovered) = open(&of(disk, NAME));
@@ -76,7 +76,7 @@ fn a_survivor_says_what_it_has_and_becomes_a_cluster_of_one() {
     assert!(done.aside.ends_with(ASIDE), "{:?}", done.aside);
     assert!(contents(&of(&disk, ASIDE)) == before);
     assert_alone(&disk, former);
-    // Once more: the first folder stays.
+    // Once more: the first directory stays.
     let second = recover(&disk).expect("a good disk").expect("it is done");
     assert!(second.aside.ends_with("1.before-recover-2"));
     assert!(contents(&of(&disk, ASIDE)) == before);
@@ -107,7 +107,7 @@ fn whatever_step_of_a_recovery_a_crash_interrupts_the_node_is_the_former_one_or_
                     assert!(sentence.contains("Repeat `kvnode recover`"), "{sentence}");
                 }
             }
-            // The operator repeats the command, until the folder is another one.
+            // The operator repeats the command, until the directory is another one.
             let next = disk.fork();
             next.stop_at(next.operations() + 5);
             drop(recover(&next));
@@ -125,7 +125,7 @@ fn whatever_step_of_a_recovery_a_crash_interrupts_the_node_is_the_former_one_or_
     );
 }
 
-/// The command again, if the folder is still the former one, or is not there.
+/// The command again, if the directory is still the former one, or is not there.
 #[track_caller]
 fn repeat(disk: &SimDisk, former: u128) {
     let folder = disk.folder_named(NAME);
@@ -145,7 +145,7 @@ fn a_damaged_vote_is_no_hindrance_and_a_damaged_log_is() {
 }
 
 #[test]
-fn a_state_that_cannot_be_written_leaves_the_folder_as_it_is() {
+fn a_state_that_cannot_be_written_leaves_the_directory_as_it_is() {
     let disk = lived();
     let before = contents(&of(&disk, NAME));
     let survivor = find(&disk).expect("it is sound");
@@ -157,7 +157,7 @@ fn a_state_that_cannot_be_written_leaves_the_folder_as_it_is() {
 }
 
 #[test]
-fn an_empty_folder_and_one_in_use_and_a_missing_one_are_not_recovered() {
+fn an_empty_directory_and_one_in_use_and_a_missing_one_are_not_recovered() {
     let above = tempfile::tempdir().expect("a temporary folder");
     let path = above.path().join("1");
     let missing = Survivor::find(&path)
@@ -175,7 +175,7 @@ fn an_empty_folder_and_one_in_use_and_a_missing_one_are_not_recovered() {
     storage.write(&write(1, 1, 1, 10)).expect("a good disk");
     drop(storage);
     let survivor = Survivor::find(&path).expect("it has an entry");
-    // Nobody starts a node on it between the question and the answer.
+    // No node can start on it between the question and the answer.
     let refused = RealDisk::open(&path).err();
     assert!(
         matches!(refused, Some(StorageError::Locked { .. })),

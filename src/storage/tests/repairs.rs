@@ -1,4 +1,4 @@
-//! Tests of damaged folders that are set aside, with crashes in between.
+//! Tests of damaged directories that are set aside, with crashes in between.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use super::*;
 
 pub(super) const NAME: &str = "1";
 
-/// What is done to a folder, and a part of the sentence that tells it.
+/// The damage done to a directory, and a part of the message that reports it.
 type Case<'a> = (&'static str, &'a dyn Fn(&SimDisk));
 
 /// The length of the state in the snapshots, in bytes.
@@ -30,8 +30,8 @@ fn members() -> LoggedConfiguration {
     }
 }
 
-/// A disk with the data folder of a node that has voted in term 5, has snapshots up to the entries
-/// 3 and 5, and a log up to entry 8 that reaches back to the first of them.
+/// A disk with the data directory of a node that has voted in term 5, has snapshots up to the
+/// entries 3 and 5, and a log up to entry 8 that reaches back to the first of them.
 pub(super) fn lived() -> SimDisk {
     let disk = SimDisk::new(51);
     Parent::open(&disk, NAME).expect("a good disk");
@@ -61,7 +61,7 @@ pub(super) fn lived() -> SimDisk {
     disk
 }
 
-/// The data folder of this name.
+/// The data directory of this name.
 pub(super) fn of(disk: &SimDisk, name: &str) -> SimDisk {
     disk.folder_named(name).expect("the folder is there")
 }
@@ -87,7 +87,7 @@ pub(super) fn number(disk: &SimDisk) -> Option<u128> {
     identity::look(&folder).ok().map(|(owner, _)| owner.folder)
 }
 
-/// Checks that the node begins anew: as another member, which knows that its cluster exists, with
+/// Checks that the node is rebuilt: as another member, which knows that its cluster exists, with
 /// this snapshot and nothing else.
 #[track_caller]
 pub(super) fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<EntryId>) {
@@ -115,8 +115,7 @@ pub(super) fn assert_begins_anew(disk: &SimDisk, former: u128, kept: Option<Entr
 }
 
 #[test]
-fn a_damaged_folder_is_set_aside_as_it_is_and_its_node_begins_anew_with_the_newest_sound_snapshot()
-{
+fn a_damaged_directory_is_set_aside_and_rebuilt_from_the_newest_valid_snapshot() {
     for (name, offset, kept) in [
         ("log-00000000000000000001", 4096 + 20, Some(id(2, 5))),
         ("snapshot-00000000000000000005-2", 5_000, Some(id(2, 3))),
@@ -167,7 +166,7 @@ fn a_damaged_folder_is_set_aside_as_it_is_and_its_node_begins_anew_with_the_newe
 }
 
 #[test]
-fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_folder() {
+fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_directory() {
     let old_vote = of(&lived(), NAME).contents("vote");
     let cases: [Case<'_>; 5] = [
         ("both copies", &|folder| {
@@ -204,7 +203,8 @@ fn a_lost_vote_a_lost_identity_and_an_older_vote_are_damage_of_the_folder() {
     }
 }
 
-/// Of such a snapshot a node cannot tell whose it is, so no leader would let the folder in.
+/// A node cannot tell which cluster such a snapshot belongs to, so no leader would accept the
+/// directory.
 #[test]
 fn a_snapshot_from_before_the_members_were_in_the_log_is_not_kept() {
     let disk = lived();
@@ -231,7 +231,7 @@ fn a_snapshot_from_before_the_members_were_in_the_log_is_not_kept() {
 
 /// Its log never had a configuration, and it has no snapshot: nothing else says whom to ask.
 #[test]
-fn a_founder_that_begins_anew_knows_whom_it_was_to_found_its_cluster_with() {
+fn a_rebuilt_founder_remembers_the_other_founders() {
     let disk = SimDisk::new(52);
     Parent::open(&disk, NAME).expect("a good disk");
     let (storage, _) = open(&of(&disk, NAME));
@@ -250,7 +250,7 @@ fn a_founder_that_begins_anew_knows_whom_it_was_to_found_its_cluster_with() {
 }
 
 #[test]
-fn a_second_damaged_folder_gets_a_name_of_its_own() {
+fn a_second_damaged_directory_gets_a_name_of_its_own() {
     let disk = lived();
     of(&disk, NAME).flip_bit("peers", 20, 1);
     heal(&disk).expect("a good disk").expect("it is damaged");
@@ -262,7 +262,7 @@ fn a_second_damaged_folder_gets_a_name_of_its_own() {
 }
 
 #[test]
-fn whatever_step_a_crash_interrupts_the_folder_is_the_damaged_one_or_a_whole_new_one() {
+fn a_crash_at_any_step_leaves_the_damaged_directory_or_a_complete_new_one() {
     let disk = lived();
     let former = number(&of(&disk, NAME)).expect("it is sound");
     of(&disk, NAME).flip_bit("log-00000000000000000001", 4096 + 20, 3);
@@ -293,7 +293,7 @@ fn whatever_step_a_crash_interrupts_the_folder_is_the_damaged_one_or_a_whole_new
 }
 
 #[test]
-fn what_an_attempt_has_left_is_neither_used_nor_in_the_way() {
+fn leftovers_of_an_earlier_attempt_are_neither_used_nor_in_the_way() {
     let disk = lived();
     of(&disk, NAME).flip_bit("peers", 20, 1);
     for left in ["1.healing", "1.healed", "1.recovering", "1.recovered"] {
@@ -308,9 +308,9 @@ fn what_an_attempt_has_left_is_neither_used_nor_in_the_way() {
     }
 }
 
-/// Somebody may take the damaged folder away, and then the next start would use what is left.
+/// Somebody may take the damaged directory away, and then the next start would use what is left.
 #[test]
-fn what_an_attempt_has_completed_is_whole_as_long_as_it_has_that_name() {
+fn a_staged_directory_stays_complete_as_long_as_it_has_its_name() {
     let disk = lived();
     of(&disk, NAME).flip_bit("peers", 20, 1);
     let left = Parent::open(&disk, "1.healed").expect("a good disk");
@@ -333,7 +333,7 @@ fn what_an_attempt_has_completed_is_whole_as_long_as_it_has_that_name() {
 }
 
 #[test]
-fn a_folder_of_somebody_else_or_of_a_newer_format_or_that_cannot_be_read_is_left_alone() {
+fn a_foreign_newer_or_unreadable_directory_is_left_alone() {
     let cases: [Case<'_>; 5] = [
         ("belongs to node 9", &|folder| {
             let other = SimDisk::new(4);
@@ -384,7 +384,7 @@ fn a_folder_of_somebody_else_or_of_a_newer_format_or_that_cannot_be_read_is_left
 }
 
 #[test]
-fn a_folder_in_use_or_without_a_name_is_not_set_aside() {
+fn a_directory_in_use_or_without_a_name_is_not_set_aside() {
     let above = tempfile::tempdir().expect("a temporary folder");
     let path = above.path().join("1");
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
@@ -405,7 +405,7 @@ fn a_folder_in_use_or_without_a_name_is_not_set_aside() {
 }
 
 #[test]
-fn a_real_folder_is_set_aside_where_it_lies_also_if_a_link_leads_there() {
+fn a_real_directory_is_set_aside_in_place_even_through_a_symlink() {
     let above = tempfile::tempdir().expect("a temporary folder");
     let (path, link) = (above.path().join("big/1"), above.path().join("link"));
     let disk = Arc::new(RealDisk::open(&path).expect("it is nobody's"));
@@ -428,8 +428,8 @@ fn a_real_folder_is_set_aside_where_it_lies_also_if_a_link_leads_there() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// A bit of any file flips: the folder is sound, as far as a start can tell, or the node begins
-    /// anew with a snapshot that verifies.
+    /// A bit of any file flips: the directory is sound, as far as a start can tell, or the node is
+    /// rebuilt with a snapshot that verifies.
     #[test]
     fn wherever_a_bit_flips_nothing_of_the_log_or_the_vote_is_kept(
         which in any::<prop::sample::Index>(),

@@ -18,7 +18,7 @@ fn pass(scrub: &mut Scrub) -> (u64, Vec<(DamagedPart, StorageError)>) {
     }
 }
 
-/// A folder with several segments, and with two snapshots.
+/// A directory with several segments, and with two snapshots.
 fn folder() -> (SimDisk, Storage) {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
@@ -34,7 +34,7 @@ fn folder() -> (SimDisk, Storage) {
 }
 
 #[test]
-fn what_is_whole_is_read_to_its_last_record_and_found_whole() {
+fn intact_files_are_read_to_the_last_record_and_pass() {
     let (_, storage) = folder();
     let mut scrub = storage.scrub();
     let all = scrub.bytes();
@@ -134,7 +134,7 @@ fn a_file_that_is_gone_or_cut_short_is_damage_and_one_that_cannot_be_read_is_not
 /// Between any two steps the log is written, cut and begins segments in the files of old ones, and
 /// snapshots come and go.
 #[test]
-fn what_is_written_cut_and_used_again_meanwhile_is_not_taken_for_damage() {
+fn concurrent_writes_truncation_and_reuse_are_not_reported_as_damage() {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
     let (snapshots, mut scrub) = (storage.snapshots(), storage.scrub());

@@ -197,7 +197,7 @@ enum Act {
     /// Removes the part of the log that no snapshot needs.
     Cut,
     /// Receives a snapshot from a leader of the next term, `ahead` entries beyond this node's log,
-    /// and starts the log anew after it with `count` entries.
+    /// and resets the log after it with `count` entries.
     Receive { ahead: u64, count: u64, len: usize },
 }
 

@@ -174,9 +174,9 @@ fn a_snapshot_that_overtook_the_log_can_be_replaced_only_if_the_record_is_there(
     }
 }
 
-/// A log that started anew reaches back only to the snapshot with which it started.
+/// A log that was reset reaches back only to the snapshot at which it was reset.
 #[test]
-fn the_snapshot_behind_which_a_log_started_anew_cannot_be_replaced() {
+fn the_snapshot_at_which_a_log_was_reset_cannot_be_replaced() {
     let (disk, _) = node(false, 200);
     let (mut storage, _) = open(&disk);
     let last = id(1, 30);
@@ -195,8 +195,8 @@ fn the_snapshot_behind_which_a_log_started_anew_cannot_be_replaced() {
 }
 
 /// This node's log never had the entries between its own snapshot and one from the leader. The
-/// node's own snapshot can replace the leader's only until the log starts anew. Only after that
-/// does the node acknowledge what the leader's snapshot holds, and then it depends on that snapshot
+/// node's own snapshot can replace the leader's only until the log is reset. Only after that does
+/// the node acknowledge what the leader's snapshot holds, and then it depends on that snapshot
 /// until it has taken the next one itself.
 #[test]
 fn a_received_snapshot_is_the_only_one_to_start_from_until_the_node_takes_the_next() {
@@ -325,7 +325,7 @@ fn a_snapshot_of_a_later_term_than_the_vote_is_damage() {
 }
 
 #[test]
-fn a_folder_with_a_snapshot_but_no_identity_is_refused() {
+fn a_directory_with_a_snapshot_but_no_identity_is_refused() {
     let disk = SimDisk::new(1);
     disk.set_contents(NEWEST, &file_of(id(1, 7), 200));
     let error = try_open(&disk).err().expect("it is refused");
@@ -358,7 +358,7 @@ fn a_snapshot_that_cannot_be_read_is_passed_over_and_keeps_its_name() {
     assert_eq!(recovered.notes, Vec::<String>::new());
 }
 
-/// Whoever reads that a node is damaged is told to replace it.
+/// The damage report tells the operator to replace the node.
 #[test]
 fn a_node_whose_only_snapshot_cannot_be_read_does_not_start_and_is_not_called_damaged() {
     let (disk, memory) = node(true, 200);

@@ -54,7 +54,7 @@ fn a_state_of_any_length_is_read_back_as_it_was_written() {
 }
 
 #[test]
-fn what_can_be_compressed_takes_less_space_and_is_guarded_as_well() {
+fn compressible_state_takes_less_space_and_is_still_checksummed() {
     let (disk, storage, _) = node(1);
     let snapshots = storage.snapshots();
     let line = b"an order of customer 7 is pending; ";
@@ -166,7 +166,7 @@ fn a_record_that_replaces_entries_of_a_removed_segment_is_read_back() {
 }
 
 #[test]
-fn a_log_starts_anew_behind_a_snapshot_from_the_leader() {
+fn a_log_is_reset_after_a_snapshot_from_the_leader() {
     for count in [0, 3] {
         let (disk, mut storage, memory) = node(5);
         let last = id(4, 50);
@@ -208,7 +208,7 @@ fn the_newest_two_are_kept_and_the_log_reaches_back_to_the_older_one() {
 }
 
 #[test]
-fn what_is_not_newer_is_refused_and_leaves_nothing() {
+fn a_snapshot_that_is_not_newer_is_refused_and_leaves_nothing() {
     let (disk, storage, _) = node(9);
     let snapshots = storage.snapshots();
     let late = snapshots.create(meta(id(1, 5))).expect("it is the first");

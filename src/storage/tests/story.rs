@@ -102,7 +102,7 @@ impl Memory {
         }
     }
 
-    /// What the node remembers after its log started anew after `last`: the log of the leader.
+    /// What the node remembers after its log was reset after `last`: the log of the leader.
     pub(super) fn anew(&self, last: EntryId) -> Self {
         Self {
             hard_state: self.hard_state,

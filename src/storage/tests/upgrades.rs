@@ -1,5 +1,5 @@
-//! Tests of a folder of version 0.1.0, which is in format 2: it stays so until something is written
-//! that this format cannot hold.
+//! Tests of a directory of version 0.1.0, which is in format 2: it stays so until something is
+//! written that this format cannot hold.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,8 +10,8 @@ use crate::storage::{Disk, Peers, StorageError, inspect};
 use super::crashes::stop_everywhere;
 use super::*;
 
-/// The disk with the folder of node 1 that `tests/upgrade` keeps. It has a snapshot, and a log that
-/// goes on behind it.
+/// The disk with the directory of node 1 that `tests/upgrade` keeps. It has a snapshot, and a log
+/// that goes on behind it.
 fn kept() -> SimDisk {
     let disk = SimDisk::new(7);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/upgrade/0.1.0/node-1");
@@ -32,7 +32,7 @@ fn kept() -> SimDisk {
     disk
 }
 
-/// What a node finds in the folder: its log, and what it knows of the others.
+/// What a node finds in the directory: its log, and what it knows of the others.
 struct Found {
     recovered: Recovered,
     admitted: bool,
@@ -51,7 +51,7 @@ impl Found {
     }
 }
 
-/// Opens the folder for the node that it belongs to.
+/// Opens the directory for the node that it belongs to.
 fn try_open_kept(
     disk: &SimDisk,
     identity: &Identity,
@@ -83,8 +83,8 @@ fn formats(disk: &SimDisk) -> BTreeMap<String, Vec<u32>> {
     names.into_iter().filter(is_used).map(of).collect()
 }
 
-/// Version 0.1.0 reads the identity first. While it takes the folder for one of its own, there is
-/// nothing in it that it does not know.
+/// Version 0.1.0 reads the identity first. While it takes the directory for one of its own, there
+/// is nothing in it that it does not know.
 fn is_open_to_0_1_0(disk: &SimDisk, entries: &[Entry]) -> bool {
     let formats = formats(disk);
     let is_open = formats["identity"] == [2];
@@ -119,13 +119,13 @@ fn founders() -> LoggedConfiguration {
     LoggedConfiguration::founding(Configuration::founding(members))
 }
 
-/// Power fails at each operation with which a node opens the folder, writes to its log, writes down
-/// whom it has met, and takes a snapshot. After each, an older version finds a folder that it
-/// knows, and this version all that was durable.
+/// Power fails at each operation with which a node opens the directory, writes to its log, writes
+/// down whom it has met, and takes a snapshot. After each, an older version finds a directory that
+/// it knows, and this version all that was durable.
 fn go_on(first: Option<Payload>) {
     let is_raised = first.is_some();
     let identity = inspect(Arc::new(kept())).expect("it can be read").identity;
-    // A twin tells what is in the folder.
+    // A twin tells what is in the directory.
     let opened = try_open_kept(&kept(), &identity);
     let (_, before, peers) = opened.unwrap_or_else(|error| panic!("{error}"));
     let before = Found::new(before, &peers);
@@ -157,7 +157,7 @@ fn go_on(first: Option<Payload>) {
         assert_eq!(storage.is_older(), is_open);
         let (old, new) = (before.recovered.hard_state, next.hard_state);
         let state = found.recovered.hard_state;
-        // Format 2 has the candidate without its folder.
+        // Format 2 has the candidate without its directory.
         let (voted, wanted) = (state.vote, new.and_then(|new| new.vote));
         let is_new = Some(state.term) == new.map(|new| new.term)
             && voted.map(|vote| vote.id) == wanted.map(|vote| vote.id);
@@ -182,12 +182,12 @@ fn go_on(first: Option<Payload>) {
 }
 
 #[test]
-fn a_folder_of_0_1_0_stays_one_that_0_1_0_reads_while_nothing_new_is_in_it() {
+fn a_directory_of_0_1_0_stays_readable_by_0_1_0_until_it_holds_something_new() {
     go_on(None);
 }
 
 #[test]
-fn a_crash_while_a_folder_of_0_1_0_is_raised_loses_nothing() {
+fn a_crash_while_a_directory_of_0_1_0_is_upgraded_loses_nothing() {
     let members = Configuration::of_voters(1..=3);
     go_on(Some(Payload::Configuration(Box::new(members))));
 }

@@ -7,7 +7,7 @@ use super::crashes::stop_everywhere;
 use super::*;
 
 #[test]
-fn a_new_folder_remembers_nothing() {
+fn a_new_directory_remembers_nothing() {
     let disk = SimDisk::new(1);
     let (storage, recovered) = open(&disk);
     assert_eq!(Memory::from(&recovered), Memory::default());
@@ -16,7 +16,7 @@ fn a_new_folder_remembers_nothing() {
 }
 
 #[test]
-fn what_was_written_is_read_back() {
+fn writes_are_read_back() {
     let disk = SimDisk::new(1);
     let (mut storage, _) = open(&disk);
     let writes = [
@@ -147,8 +147,8 @@ fn a_write_without_contents_does_not_touch_the_disk() {
     assert_eq!(disk.operations(), before);
 }
 
-/// After an error nobody knows what the disk holds. So even an operation that succeeds afterwards
-/// does not make anything durable.
+/// After an error the contents of the disk are unknown. So even an operation that succeeds
+/// afterwards does not make anything durable.
 #[test]
 fn after_a_write_or_sync_that_failed_nothing_more_is_written() {
     let disk = SimDisk::new(1);

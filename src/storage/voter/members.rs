@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_book_already_costs_no_write() {
+    fn an_unchanged_configuration_costs_no_write() {
         let disk = SimDisk::new(1);
         book(&disk).write(&logged(3)).unwrap();
         let before = disk.operations();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_begins_anew_says_so_until_it_is_a_member() {
+    fn a_rebuilt_directory_says_so_until_it_is_a_member() {
         let disk = SimDisk::new(1);
         book(&disk).begin(logged(3)).unwrap();
         // Here node 1 has another directory.
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_asks_to_be_let_in_says_so_until_it_is_a_member() {
+    fn a_joining_directory_says_so_until_it_is_a_member() {
         let disk = SimDisk::new(1);
         book(&disk).ask().unwrap();
         let lost = disk.crash_with(Outcome::Lost);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_book_knows_nobody_and_is_written_anew() {
+    fn a_damaged_members_file_reads_as_empty_and_is_rewritten() {
         let disk = SimDisk::new(1);
         book(&disk).write(&logged(3)).unwrap();
         disk.flip_bit(NAME, 100, 2);

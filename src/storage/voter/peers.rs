@@ -90,7 +90,7 @@
 //!   founders they are `2 * f - 2`: none of three and four nodes, 2 of five, 4 of seven; `w` is
 //!   more. (From nine nodes on this asks for more witnesses than the other arguments do.)
 //!
-//! `no_founding_folder_counts_beside_one_in_the_log` goes through all states. The argument takes
+//! `no_founding_directory_counts_beside_one_in_the_log` goes through all states. The argument takes
 //! each election as one moment. More than `f` blank founders at once are not tolerated. A cluster
 //! that *one* node has founded needs no witness: if its directory is lost, that node founds another
 //! cluster with the same list.
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_folder_of_a_peer_is_remembered_across_a_crash_and_another_is_noticed() {
+    fn the_first_directory_of_a_peer_is_remembered_across_a_crash_and_another_is_noticed() {
         let disk = SimDisk::new(1);
         let mut peers = open(&disk).unwrap();
         assert_eq!(peers.meet(2, 5).unwrap(), PeerMatch::Known);
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn who_heard_that_the_cluster_exists_never_founds_it_again() {
+    fn a_node_that_heard_that_the_cluster_exists_never_founds_it_again() {
         let disk = SimDisk::new(1);
         let mut peers = open(&disk).unwrap();
         assert!(peers.is_founding());
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_down_is_not_known() {
+    fn a_peer_that_cannot_be_recorded_stays_unknown() {
         let disk = SimDisk::new(1);
         let mut peers = open(&disk).unwrap();
         disk.fail_at(disk.operations());
@@ -426,7 +426,7 @@ mod tests {
     /// one. The node itself is one of those that lost a directory, so a common witness never lost
     /// its own.
     #[test]
-    fn no_two_folders_of_one_node_can_both_be_admitted() {
+    fn no_two_directories_of_one_node_can_both_be_admitted() {
         for size in 2..20_usize {
             let (others, needed) = (size - 1, welcomes_needed(size));
             let in_common = (2 * needed).checked_sub(others);
@@ -441,7 +441,7 @@ mod tests {
 
     /// Laggards and blank founders alone, once a new directory has replaced an old one.
     #[test]
-    fn those_that_the_log_has_not_reached_are_too_few_to_admit_a_folder() {
+    fn nodes_that_the_log_has_not_reached_are_too_few_to_admit_a_directory() {
         for size in 3..20_usize {
             let (quorum, may_fail) = (size / 2 + 1, (size - 1) / 2);
             let (laggards, blank) = (size - quorum - 1, may_fail - 1);

@@ -7,7 +7,7 @@ use super::*;
 
 pub(crate) const SECRET: &str = "a secret of more than 24 characters";
 
-/// Files with secrets, which nobody else can read.
+/// Files with secrets, which only their owner can read.
 pub(crate) struct Secrets(TempDir);
 
 impl Secrets {
@@ -32,7 +32,7 @@ impl Secrets {
     }
 }
 
-/// Whether two nodes with these credentials let each other in, whoever calls.
+/// Whether two nodes with these credentials let each other in, whichever one calls.
 fn know_each_other(first: &Arc<Credentials>, second: &Arc<Credentials>) -> Result<(), String> {
     for (caller, called) in [(first, second), (second, first)] {
         // Certificates that follow from a secret are good for any address.

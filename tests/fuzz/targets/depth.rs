@@ -1,4 +1,5 @@
-//! How deep inputs get: a fuzz target whose inputs are all refused at the door shows nothing.
+//! How deep inputs get: a fuzz target whose inputs are all refused by the first check shows
+//! nothing.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

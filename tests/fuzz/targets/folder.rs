@@ -1,6 +1,6 @@
 //! What a node finds on its disk.
 //!
-//! Each input is a list of edits to the files of one good data folder, which is then opened.
+//! Each input is a list of edits to the files of one good data directory, which is then opened.
 
 use std::sync::{Arc, LazyLock};
 
@@ -86,7 +86,7 @@ fn open(disk: &SimDisk) -> Result<(Storage, Recovered), StorageError> {
     Storage::open(Arc::new(disk.clone()), &identity, OPTIONS)
 }
 
-/// Opens the folder; an error must have changed nothing.
+/// Opens the directory; an error must have changed nothing.
 fn recover(disk: &SimDisk) -> Option<(Storage, Recovered)> {
     let before = files(disk);
     match open(disk) {
@@ -214,7 +214,7 @@ fn overwrite(bytes: &mut [u8], new: &[u8], input: &mut Bits<'_>) {
 }
 
 /// Makes all checksums of a file fit what it holds, and the marks and salts of its records those
-/// that the good file has. [`a_sealed_folder_is_the_good_one`] notices a change of the format.
+/// that the good file has. [`a_sealed_directory_is_the_good_one`] notices a change of the format.
 fn seal(name: &str, bytes: &mut [u8]) {
     let blocks = if name == "vote" { 2 } else { 1 };
     for block in bytes.chunks_exact_mut(BLOCK).take(blocks) {
@@ -259,7 +259,7 @@ fn seal_records(mut rest: &mut [u8], mark: &[u8]) {
 /// To seal what is good changes nothing, but mends every checksum, mark and salt that was spoilt:
 /// so [`seal`] knows the present format.
 #[test]
-fn a_sealed_folder_is_the_good_one() {
+fn a_sealed_directory_is_the_good_one() {
     let mut records = 0;
     for (name, good) in files(&BASE.disk) {
         let mut sealed = good.clone();
@@ -312,5 +312,5 @@ pub fn forged_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// As many as the folder has, or more.
+/// As many as the directory has, or more.
 const FILES: std::ops::Range<u8> = 0..8;

@@ -3,8 +3,8 @@
 //! Each target takes any bytes and panics if something does not hold. Two drivers run them: the
 //! coverage-guided libFuzzer (`fuzz/`, `scripts/fuzz.sh`), and a short deterministic one in
 //! `cargo test` (`tests/fuzz/main.rs`). Both start from the same seeds: valid encodings, so that
-//! nobody has to guess a format, and the inputs kept in `fuzz/corpus`, among them each one that
-//! ever made a target fail.
+//! the fuzzer need not guess a format, and the inputs kept in `fuzz/corpus`, among them each one
+//! that ever made a target fail.
 
 mod bits;
 mod core;
@@ -20,12 +20,12 @@ mod wire;
 /// One thing that is fuzzed.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// Its name on the command line, and of its folder in `fuzz/corpus`.
+    /// Its name on the command line, and of its directory in `fuzz/corpus`.
     pub name: &'static str,
     /// Panics if something does not hold.
     pub run: fn(&[u8]),
     /// How deep inputs must get: each of these is [reached](depth::reached) by some input. A target
-    /// whose inputs are all refused at the door shows nothing.
+    /// whose inputs are all refused by the first check shows nothing.
     #[allow(dead_code, reason = "the deterministic run looks at it")]
     pub goals: &'static [&'static str],
     /// Inputs to start from.

@@ -1,4 +1,4 @@
-//! What a client of Redis sends.
+//! What a Redis client sends.
 
 use raftkv::redis::{Found, Parser, ProtocolError, Words};
 

@@ -21,7 +21,7 @@ use self::resp::{Form, all, items};
 use self::script::{Act, Said, Script};
 use super::depth::reached;
 
-/// What another client asks, about a key that nobody sets, and its answers.
+/// What another client asks, about a key that is never set, and its answers.
 const NEIGHBOUR: (&[u8], &[u8]) = (
     b"EXISTS the-neighbours\r\nDEL the-neighbours\r\n",
     b":0\r\n:0\r\n",

@@ -89,7 +89,7 @@ fn file_of(state: &[u8]) -> Vec<u8> {
     file.expect("a good disk").to_vec()
 }
 
-/// The folder of a node in the snapshot's term, and without a log.
+/// The directory of a node in the snapshot's term, and without a log.
 fn folder() -> (SimDisk, Storage) {
     static BASE: LazyLock<SimDisk> = LazyLock::new(|| {
         let disk = SimDisk::new(1);

@@ -83,8 +83,8 @@ pub fn handshake(data: &[u8]) {
     }
 }
 
-/// A node that is named wrongly lets nobody in, and what is said of a folder depends on the node
-/// that is called alone.
+/// A node that is named wrongly accepts no caller, and the answer about a directory depends only on
+/// the called node.
 fn greeted(hello: &Hello) {
     let members = [1, 3].map(|id| (id, "a:1".to_string()));
     let newest = LoggedConfiguration::founding(Configuration::founding(members));
@@ -370,7 +370,7 @@ pub fn peer_seeds() -> Vec<Vec<u8>> {
     [&messages[..], &[encoded(&entries)]].concat()
 }
 
-/// A joint one, with every role, an empty seat and a folder number that needs all of its bytes.
+/// A joint one, with every role, an empty seat and a directory id that needs all of its bytes.
 fn configuration() -> Configuration {
     let member = |id, folder, role| Member {
         id,

@@ -1,4 +1,4 @@
-//! Backups that kvnode makes of a data directory, and who may read data and backups.
+//! Backups that kvnode makes of a data directory, and the permissions of data and backups.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

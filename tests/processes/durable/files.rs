@@ -1,4 +1,4 @@
-//! The data folder of a node, as its system calls have made it: which bytes and which names are
+//! The data directory of a node, as its system calls have made it: which bytes and which names are
 //! durable since when.
 
 use std::collections::HashMap;
@@ -15,21 +15,21 @@ pub struct Stored<T> {
     file: usize,
     pub written: u64,
     pub durable: When,
-    /// When the names of the file and of the folder were durable.
+    /// When the names of the file and of the directory were durable.
     pub findable: When,
 }
 
-/// The data folder.
+/// The data directory.
 #[derive(Default)]
 pub struct Files {
     /// Each file by its present path.
     paths: HashMap<String, usize>,
     files: Vec<File>,
-    /// When syncs of the folder began and ended.
+    /// When syncs of the directory began and ended.
     syncs: Vec<(u64, u64)>,
-    /// The same of the folder around it.
+    /// The same for the parent directory.
     outer_syncs: Vec<(u64, u64)>,
-    /// When the folder was made.
+    /// When the directory was made.
     made: u64,
     pub changes: Vec<Change>,
 }
@@ -81,7 +81,7 @@ pub fn is_log(path: &str) -> bool {
 }
 
 impl Files {
-    /// Takes a call into account that has to do with a file of the folder.
+    /// Takes a call into account that has to do with a file of the directory.
     pub fn note(&mut self, folder: &str, call: &Call) {
         let within =
             |path: &str| path.starts_with(&format!("{folder}/")) && !path.ends_with("lock");
@@ -159,7 +159,7 @@ impl Files {
         });
     }
 
-    /// Whether a file of the folder has this path.
+    /// Whether a file of the directory has this path.
     pub fn has(&self, path: &str) -> bool {
         self.paths.contains_key(path)
     }

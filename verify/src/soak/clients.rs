@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_is_unknown_unread_or_not_executed_but_not_wrong() {
+    fn a_failed_operation_is_unknown_unread_or_not_executed_but_not_wrong() {
         let unavailable = Error::Unavailable {
             asked: Vec::new(),
             waited: DEADLINE,

@@ -167,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_may_be_there_or_not() {
+    fn a_write_with_an_unknown_outcome_may_be_present_or_not() {
         assert_eq!(judged("<1><2>"), Ok(()));
         assert_eq!(judged("<1><2><3>"), Ok(()));
     }
 
     #[test]
-    fn what_is_lost_doubled_refused_or_invented_is_noticed() {
+    fn lost_duplicated_refused_or_invented_writes_are_detected() {
         for value in ["<1>", "<1><2><2>", "<1><2><3><3>", "<1><2><4>", "<1><2><9>"] {
             assert!(judged(value).is_err(), "{value}");
         }

@@ -24,8 +24,8 @@
 
 use parking_lot::Mutex;
 
-/// One of the tests with clients at a time: they keep the processor busy, and threads that do not
-/// get to run in time look like servers that are gone.
+/// One of the tests with clients at a time: they keep the CPU busy, and threads that do not get to
+/// run in time look like servers that are gone.
 static TURN: Mutex<()> = Mutex::new(());
 
 /// Makes a test of each scenario, by family.

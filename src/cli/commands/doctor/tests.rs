@@ -110,7 +110,7 @@ fn if_no_node_answers_nothing_is_said_of_how_many_vote() {
 }
 
 #[test]
-fn what_is_wrong_with_a_disk_is_told_with_its_figure() {
+fn disk_problems_are_reported_with_their_measurements() {
     let disk = |disk: DiskStatus| with(|status| status.disk = disk);
     let hangs = disk(DiskStatus {
         write_ms: 2100,

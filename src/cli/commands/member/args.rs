@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_argument() {
         let table = [
             ("", "requires an argument"),
             ("frob 3", "no subcommand frob; expected one of list, add"),

@@ -216,7 +216,7 @@ fn snapshots_and_their_transfers_are_shown() {
 }
 
 #[test]
-fn what_is_wrong_with_a_disk_is_said_in_words() {
+fn disk_problems_are_described_in_words() {
     let mut slow = status(1, RoleName::Follower, 5);
     slow.disk.write_ms = 3240;
     let mut full = status(2, RoleName::Leader, 5);

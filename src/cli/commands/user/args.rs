@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_argument() {
         let table = [
             ("", "requires an argument"),
             ("frob", "no subcommand frob; expected one of list, add"),

@@ -223,7 +223,7 @@ fn a_session_is_reopened_only_if_nothing_of_the_write_is_in_doubt() {
 }
 
 #[test]
-fn what_acts_again_when_repeated_is_not_repeated_in_doubt() {
+fn a_non_idempotent_request_is_not_retried_after_an_unknown_outcome() {
     let over = || Ok(Answer::Transferring);
     let single = |script: &[Answered]| play(Idempotency::Single, script);
     assert_eq!(
@@ -305,7 +305,7 @@ fn from_another_cluster(idempotency: Idempotency, before: &[Answered], answer: A
 }
 
 #[test]
-fn an_answer_of_a_cluster_made_anew_ends_the_call_and_says_what_may_have_been_executed() {
+fn an_answer_from_a_recreated_cluster_ends_the_call_and_reports_a_possible_execution() {
     let kind = |idempotency, before: &[Answered], answer| {
         from_another_cluster(idempotency, before, answer).kind()
     };

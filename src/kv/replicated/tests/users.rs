@@ -107,7 +107,7 @@ fn is_denied(reply: &Reply) -> bool {
 }
 
 #[test]
-fn who_has_not_logged_in_gets_nothing_done_as_soon_as_there_is_a_user() {
+fn anonymous_clients_are_denied_once_a_user_exists() {
     let mut guarded = Guarded::new();
     let session = guarded.open(Principal::Nobody);
     let denied = Reply::Denied(LOG_IN.into());
@@ -182,7 +182,7 @@ fn each_operation_and_each_question_needs_its_right() {
 
 /// Otherwise a user could read the answers to others, and make their numbers useless.
 #[test]
-fn nobody_uses_the_session_of_another_user() {
+fn a_user_cannot_use_the_session_of_another_user() {
     let mut guarded = Guarded::new();
     let (admin, ann) = (Principal::User(guarded.admin), Principal::User(guarded.ann));
     let session = guarded.open(admin);
@@ -253,7 +253,7 @@ fn a_right_that_is_taken_away_is_gone_with_the_next_command() {
 
 /// Otherwise he could end it, or hang a key on it that is in the owner's way.
 #[test]
-fn nobody_uses_the_lease_of_another_user() {
+fn a_user_cannot_use_the_lease_of_another_user() {
     let mut guarded = Guarded::new();
     let made = transaction([
         Step::Grant { ttl_ms: 1000 },

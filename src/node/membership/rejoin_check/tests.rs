@@ -82,7 +82,7 @@ fn a_cluster_is_willing_if_its_leader_hears_a_quorum_without_the_damaged_node() 
 
 /// The leader lost its quorum a moment ago and does not know yet.
 #[test]
-fn who_was_heard_before_the_node_began_to_ask_does_not_count() {
+fn contact_from_before_the_check_began_does_not_count() {
     let mut report = led(voters(3), 4, &[2]);
     assert_eq!(decided(&[report.clone()]), Verdict::Willing);
     report.members[0].silent_ms = 200;
@@ -110,7 +110,7 @@ fn the_leader_of_the_highest_term_decides() {
 }
 
 #[test]
-fn a_node_that_was_removed_or_replaced_or_whose_cluster_was_made_anew_never_begins_anew() {
+fn a_node_never_rejoins_after_removal_replacement_or_recreation_of_its_cluster() {
     let without = Configuration::of(LINEAGE, voters(5).members()[3..].to_vec(), Vec::new());
     let mut other = voters(5).members().to_vec();
     other[2].folder = Some(99);
@@ -139,7 +139,7 @@ fn in_a_joint_configuration_both_halves_have_to_be_heard() {
 }
 
 #[test]
-fn the_others_are_asked_wherever_the_folder_or_the_settings_name_them() {
+fn the_others_are_asked_wherever_the_directory_or_the_settings_name_them() {
     let members = [(3, "own:3".to_string()), (2, "told:2".to_string())];
     let mut config = Config::new(3, members, "in memory");
     config.join = vec!["join:1".to_string()];
@@ -154,7 +154,7 @@ fn the_others_are_asked_wherever_the_folder_or_the_settings_name_them() {
 
 /// The directory is from a time when nodes 4 and 5 were no members yet, and node 5 leads.
 #[test]
-fn who_became_a_member_while_the_node_was_down_is_asked_as_soon_as_another_one_names_it() {
+fn a_member_added_while_the_node_was_down_is_asked_once_another_one_names_it() {
     let mut asking = asking();
     asking.addresses = ["host:2".to_string()].into();
     let mut report = led(voters(5), 4, &[]);

@@ -95,7 +95,7 @@ fn refusal(judged: HelloVerdict) -> String {
 }
 
 #[test]
-fn whoever_means_another_cluster_node_folder_or_machine_is_told_so() {
+fn a_caller_that_expects_another_cluster_node_directory_or_machine_is_told_so() {
     let log = logged(5, &[(1, 10), (2, 20)]);
     let (founds, runs) = (founding(), view(&log, &log));
     let founds = view(&founds, &founds);
@@ -138,7 +138,7 @@ fn whoever_means_another_cluster_node_folder_or_machine_is_told_so() {
 
 /// Its cluster had no lineage yet, so that tells nothing.
 #[test]
-fn a_founder_of_the_cluster_of_which_this_one_was_made_anew_is_refused() {
+fn a_recovered_cluster_refuses_a_founder_of_the_original_one() {
     let mut rejoin = logged(5, &[(1, 10)]);
     let members = rejoin.configuration.members().to_vec();
     let lineage = Configuration::lineage_made_anew(8);
@@ -216,7 +216,7 @@ fn only_a_founder_with_the_same_founders_is_written_down() {
 }
 
 #[test]
-fn a_caller_is_a_member_with_the_folder_of_the_configuration_and_a_stranger_with_another() {
+fn a_caller_is_a_member_only_with_the_directory_in_the_configuration() {
     let log = logged(5, &[(1, 10), (2, 20), (3, 0)]);
     let view = view(&log, &log);
     let stands = |id, folder| {
@@ -239,7 +239,7 @@ fn a_caller_is_a_member_with_the_folder_of_the_configuration_and_a_stranger_with
 }
 
 #[test]
-fn who_is_a_stranger_only_to_what_may_be_taken_back_is_told_so_with_the_index_0() {
+fn a_caller_excluded_only_by_an_uncommitted_configuration_is_told_index_0() {
     let (old, new) = (
         logged(5, &[(1, 10), (2, 20)]),
         logged(9, &[(1, 10), (2, 21)]),
@@ -375,8 +375,8 @@ fn a_node_draws_conclusions_only_from_what_is_committed_later_than_what_it_has()
     assert_eq!(restarted(stranger(0, Some(21))), Nothing);
     assert_eq!(restarted(stranger(5, Some(21))), Nothing);
     assert_eq!(restarted(stranger(6, Some(21))), Removed);
-    // Nobody ever knew that what is in its log is committed: it may have been lost, and others may
-    // have been committed since, or nothing.
+    // No node ever knew that the entries in its log are committed: they may have been lost, and
+    // others may have been committed since, or none.
     let unsure = |standing| learned_with(standing, (&log, &founds), (0, false));
     assert_eq!(unsure(stranger(5, Some(21))), Nothing);
     assert_eq!(unsure(stranger(6, Some(21))), Outside);
@@ -388,7 +388,7 @@ fn a_node_draws_conclusions_only_from_what_is_committed_later_than_what_it_has()
 
 /// A leader that knows the node's id alone has sent it the log.
 #[test]
-fn a_founder_with_a_new_folder_that_has_read_the_log_already_learns_that_it_has_no_place() {
+fn a_founder_with_a_new_directory_that_has_read_the_log_learns_it_is_not_a_member() {
     for folder in [0, 21] {
         let log = logged(5, &[(1, 10), (2, folder), (3, 30)]);
         let known = (folder > 0).then_some(folder);
@@ -413,7 +413,7 @@ fn a_founder_with_a_new_folder_that_has_read_the_log_already_learns_that_it_has_
 }
 
 #[test]
-fn a_node_that_joins_learns_nothing_of_its_folder_from_a_founder() {
+fn a_node_that_joins_learns_nothing_of_its_directory_from_a_founder() {
     let nothing = LoggedConfiguration::default();
     let own = OwnMembership {
         me: who(4, 40),

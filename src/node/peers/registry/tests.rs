@@ -39,7 +39,7 @@ fn writes(node: &mut RegistryWriter) -> Vec<Written> {
 }
 
 #[test]
-fn a_founder_is_a_witness_of_the_first_folder_that_it_meets_once_that_is_written() {
+fn a_founder_witnesses_the_first_directory_it_meets_once_that_is_written() {
     let mut node = node(&SimDisk::new(1), 1..=3);
     let registry = node.registry.clone();
     assert_eq!(registry.meet(2, 20, FOUNDING), WitnessStatus::NotYet);
@@ -50,7 +50,7 @@ fn a_founder_is_a_witness_of_the_first_folder_that_it_meets_once_that_is_written
 }
 
 #[test]
-fn a_node_that_is_not_founding_with_the_caller_is_no_witness_even_of_a_folder_that_it_knows() {
+fn a_node_not_founding_with_the_caller_is_no_witness_even_of_a_known_directory() {
     let mut node = node(&SimDisk::new(1), 1..=3);
     let registry = node.registry.clone();
     registry.meet(2, 20, FOUNDING);
@@ -79,7 +79,7 @@ fn a_node_that_is_not_founding_with_the_caller_is_no_witness_even_of_a_folder_th
 }
 
 #[test]
-fn who_hears_that_the_cluster_exists_without_it_is_never_admitted_and_nobodys_witness() {
+fn a_founder_excluded_from_an_existing_cluster_is_never_admitted_nor_a_witness() {
     let disk = SimDisk::new(1);
     let mut first = node(&disk, 1..=3);
     let registry = first.registry.clone();
@@ -100,7 +100,7 @@ fn who_hears_that_the_cluster_exists_without_it_is_never_admitted_and_nobodys_wi
 }
 
 #[test]
-fn who_is_admitted_or_is_a_stranger_to_a_founder_only_goes_on_founding() {
+fn a_founder_keeps_founding_if_admitted_or_unknown_only_to_another_founder() {
     let mut node = node(&SimDisk::new(1), 1..=3);
     let registry = node.registry.clone();
     registry.stranger_at(0);

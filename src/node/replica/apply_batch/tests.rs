@@ -130,7 +130,7 @@ fn small_and_large_reads_do_not_keep_each_other_waiting_for_ever() {
 }
 
 #[test]
-fn what_was_given_back_still_ends_at_its_deadline_or_with_the_node() {
+fn a_requeued_read_still_ends_at_its_deadline_or_at_shutdown() {
     let mut all = reads(&[5000, 90, 90, 90, 90]);
     assert_eq!(answered(&mut all, IN_PASSING), [1, 2]);
     let mut late = all.expired(DEADLINE);

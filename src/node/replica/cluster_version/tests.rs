@@ -180,7 +180,7 @@ fn a_failed_founder_does_not_keep_a_restored_cluster_from_the_level_of_its_fork(
 }
 
 #[test]
-fn who_asks_too_early_is_told_which_nodes_are_waited_for_or_asks_again() {
+fn an_early_request_is_told_which_nodes_are_awaited_or_is_retried() {
     let mut leader = Leader::new(2);
     leader.hears(&[(2, 1), (3, 1), (4, 2)]);
     assert_eq!(leader.submit(2), Some(End::Busy), "the level is not known");

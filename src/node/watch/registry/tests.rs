@@ -34,7 +34,7 @@ fn about(waiting: &Waiting, names: &[&str]) -> Vec<Bytes> {
 }
 
 #[test]
-fn what_happens_to_a_name_concerns_the_questions_about_it_and_about_ranges_with_it() {
+fn a_change_of_a_key_affects_watches_on_it_and_on_ranges_that_contain_it() {
     let waiting = waiting();
     assert_eq!(about(&waiting, &["key"]), ["from k", "key"]);
     assert_eq!(about(&waiting, &["k"]), ["from k"]);
@@ -46,7 +46,7 @@ fn what_happens_to_a_name_concerns_the_questions_about_it_and_about_ranges_with_
 }
 
 #[test]
-fn who_asks_the_same_waits_together_and_who_is_answered_waits_no_more() {
+fn identical_watches_wait_together_until_they_are_answered() {
     let mut waiting = waiting();
     let again = vec![(Duration::from_secs(9), 9)];
     waiting.add("key".into(), ("key", Names::One("key".into())), again);

@@ -28,7 +28,7 @@ fn refused(change: &Change, now: &Configuration) -> ChangeError {
 }
 
 #[test]
-fn who_is_added_as_a_voter_is_joining_and_no_voter_changes() {
+fn a_node_added_as_a_voter_is_joining_and_the_voters_do_not_change() {
     let new = member(4, MemberRole::Voter);
     let next = Change::Add(new).applied_to(&three()).expect("it may");
     assert_eq!(next.contact(4).map(|m| m.role), Some(MemberRole::Joining));
@@ -47,7 +47,7 @@ fn a_change_of_voters_is_joint_with_the_voters_before() {
 }
 
 #[test]
-fn who_is_replaced_is_joining_with_its_new_folder_and_out_with_its_old_one() {
+fn a_replaced_member_joins_with_its_new_directory_and_loses_its_old_one() {
     let change = Change::Replace {
         id: 2,
         folder: 77,
@@ -82,7 +82,7 @@ fn settling_fills_empty_seats_only_and_changes_no_quorum() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_with_its_reason() {
+fn an_invalid_change_is_refused_with_its_reason() {
     let now = three();
     let there = |id, address: &str| Change::Move {
         id,
@@ -115,7 +115,7 @@ fn what_makes_no_sense_is_refused_with_its_reason() {
         refused(&other, &now),
         ChangeError::OtherFolder { id: 1, .. }
     ));
-    // Of a founder whose folder is not in the log nobody can say that it has another one.
+    // If a founder's directory is not in the log, no directory can be known to differ from it.
     let founding = Configuration::founding([(1, "host-1:1".to_string())]);
     let moved = other
         .applied_to(&founding)
@@ -133,7 +133,7 @@ fn what_makes_no_sense_is_refused_with_its_reason() {
 }
 
 #[test]
-fn what_is_so_already_changes_nothing() {
+fn a_redundant_change_changes_nothing() {
     let now = of(&[(1, MemberRole::Voter), (2, MemberRole::Learner)]);
     for change in [
         Change::Add(member(1, MemberRole::Joining)),
@@ -216,9 +216,10 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// Whoever is not named stays as it is, and no folder votes that was not a member before.
+    /// Members that the change does not name stay as they are, and only a directory that was
+    /// already a member votes.
     #[test]
-    fn what_is_not_named_stays_as_it_was(now in configuration(), change in a_change()) {
+    fn a_change_leaves_other_members_unchanged(now in configuration(), change in a_change()) {
         let Ok(next) = change.applied_to(&now) else {
             return Ok(());
         };

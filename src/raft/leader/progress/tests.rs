@@ -57,7 +57,7 @@ fn a_follower_that_denies_what_it_acknowledged_is_not_asked_again_at_once() {
 }
 
 #[test]
-fn what_is_on_its_way_is_bounded_and_acknowledged_in_order() {
+fn appends_in_flight_are_bounded_and_acknowledged_in_order() {
     let mut progress = replicating(0);
     progress.sent(2, 60);
     assert!(progress.may_send(2, 100));

@@ -47,8 +47,9 @@ fn a_learner_counts_for_nothing_and_is_sent_the_log() {
 }
 
 #[test]
-fn who_is_not_followed_counts_for_nothing() {
-    // Of the old half 3 is there with a folder that is not followed: the new one is.
+fn a_directory_whose_progress_is_not_tracked_does_not_count() {
+    // Node 3 is in the old half with a directory that the leader does not track: it tracks the new
+    // one.
     let new = with_folder(&three(), 3, Some(1003));
     let outgoing = three().members().to_vec();
     let joint = Configuration::of(1, new.members().to_vec(), outgoing);

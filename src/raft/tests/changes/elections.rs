@@ -16,7 +16,7 @@ fn in_a_joint_configuration_a_candidate_needs_both_majorities_and_its_own_vote_c
 }
 
 #[test]
-fn who_alone_holds_c_new_leads_without_counting_itself() {
+fn a_removed_node_that_alone_holds_c_new_leads_without_counting_itself() {
     let new = members([2, 3], [], []);
     let mut raft = node(1, 1, vec![empty(1, 1), change(2, 1, &new)]);
     ask_for_votes(&mut raft, &[2, 3]);
@@ -33,7 +33,7 @@ fn who_alone_holds_c_new_leads_without_counting_itself() {
 }
 
 #[test]
-fn who_knows_that_it_was_removed_does_not_stand_for_election() {
+fn a_node_that_knows_it_was_removed_does_not_campaign() {
     let new = members([2, 3], [], []);
     let mut raft = node(1, 1, vec![empty(1, 1), change(2, 1, &new)]);
     give(&mut raft, 2, 1, append(id(2, 1), vec![], 2));
@@ -42,7 +42,7 @@ fn who_knows_that_it_was_removed_does_not_stand_for_election() {
 }
 
 #[test]
-fn who_was_removed_by_what_was_taken_back_stands_for_election_again() {
+fn a_node_whose_removal_was_rolled_back_campaigns_again() {
     let new = members([2, 3], [], []);
     let mut raft = node(1, 1, vec![empty(1, 1), change(2, 1, &new)]);
     give(&mut raft, 2, 3, append(id(1, 1), vec![empty(2, 3)], 2));
@@ -71,7 +71,7 @@ fn a_learner_that_does_not_know_that_it_is_a_voter_votes() {
 }
 
 #[test]
-fn a_vote_is_not_given_again_to_the_same_node_with_another_folder() {
+fn a_vote_is_not_given_again_to_the_same_node_with_another_directory() {
     let mut raft = node(1, 1, vec![]);
     give(&mut raft, 2, 2, vote(id(1, 1)));
     sync(&mut raft);
@@ -125,7 +125,7 @@ fn a_configuration_that_is_on_no_disk_elects_nobody() {
 
 /// A joiner that is brought up to date goes through all the configurations that there ever were.
 #[test]
-fn a_new_folder_that_replays_old_configurations_stays_quiet() {
+fn a_new_directory_that_replays_old_configurations_stays_quiet() {
     let alone = members([3], [], []);
     let mut raft = joiner(3, 1003);
     let log = vec![change(1, 1, &three()), change(2, 1, &alone)];

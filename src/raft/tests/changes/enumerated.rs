@@ -2,7 +2,7 @@
 //!
 //! A run without a crash says how many steps a change takes, where a step is one write or one
 //! message of any node. Then the run is repeated with each node crashing before each step, and, if
-//! the step is a write, also when the write is done and nobody was told of it.
+//! the step is a write, also when the write is done and not yet reported.
 
 use std::panic::{catch_unwind, resume_unwind};
 
@@ -62,7 +62,7 @@ fn prepare(story: Story, size: u64, order: Order) -> (World, NodeId, Change) {
     let id = subject(story, size, leader);
     if story == Story::Replace {
         world.wipe(id);
-        // The others notice that the old folder is gone.
+        // The others notice that the old directory is gone.
         assert!(!world.until(30, |_| false));
     }
     let (folder, address) = (world.folder(id), format!("node-{id}"));
@@ -142,7 +142,7 @@ fn run(story: Story, size: u64, order: Order, crash: Option<Crash>) -> (Vec<Step
     // The cluster finishes the change, or takes it back.
     assert!(world.until(PATIENCE, is_end), "it is not brought to an end");
     let was_made = is_done(&world);
-    // Whoever asks again has it in the end.
+    // A retried request succeeds in the end.
     world.want(change);
     assert!(world.until(PATIENCE, is_done), "it is not made");
     assert!(world.propose("after"), "it does not serve any more");

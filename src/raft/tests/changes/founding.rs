@@ -1,8 +1,8 @@
-//! How the folders of the founders come into the log.
+//! How the founders' directory ids enter the log.
 
 use super::*;
 
-/// The folders of the members, as the leader has committed them; nothing before any is.
+/// The members' directory ids, as the leader has committed them; nothing before the first commit.
 fn folders(cluster: &Cluster) -> Vec<Option<FolderId>> {
     let leader = cluster.leader().map(|id| &cluster.nodes[&id].raft);
     let Some(logged) = leader.map(Raft::committed_configuration) else {
@@ -16,7 +16,7 @@ fn folders(cluster: &Cluster) -> Vec<Option<FolderId>> {
 }
 
 #[test]
-fn the_first_leader_enters_the_folders_of_all_founders() {
+fn the_first_leader_enters_the_directories_of_all_founders() {
     for size in [1, 2, 3, 5] {
         let mut cluster = Cluster::founded(size, |_| {});
         let leader = cluster.elect();
@@ -60,7 +60,7 @@ fn a_founder_that_comes_a_little_late_finds_its_seat_empty_only_if_somebody_want
     cluster.until("it is there too", |all| folders(all) == with);
 }
 
-/// Some never come, with the folders that were admitted or with any.
+/// Some never come, with the directories that were admitted or with any.
 #[test]
 fn the_first_leader_waits_for_founders_long_but_not_for_ever() {
     for (size, absent) in [(3, 1), (4, 1), (5, 2), (7, 3)] {
@@ -77,7 +77,7 @@ fn the_first_leader_waits_for_founders_long_but_not_for_ever() {
         }
         assert_eq!(folders(&cluster), without, "{size} founders");
         assert!(ticks > 2000, "after {ticks} ticks");
-        // One comes with its old folder, and another one would be let in with a new one.
+        // One comes with its old directory, and another one would be let in with a new one.
         cluster.restart(size);
         cluster.until("its seat is taken", |all| {
             folders(all).last() == Some(&Some(FolderId::from(size)))
@@ -96,7 +96,7 @@ fn the_first_leader_waits_for_founders_long_but_not_for_ever() {
 }
 
 #[test]
-fn an_empty_seat_is_not_taken_by_a_folder_that_is_not_admitted_until_it_is_put_there() {
+fn an_unadmitted_directory_takes_an_empty_seat_only_by_a_membership_change() {
     let mut cluster = Cluster::founded(3, |_| {});
     cluster.wipe(3);
     let leader = cluster.elect();
@@ -113,7 +113,7 @@ fn an_empty_seat_is_not_taken_by_a_folder_that_is_not_admitted_until_it_is_put_t
 }
 
 #[test]
-fn what_one_leader_has_entered_and_not_committed_another_one_may_enter_differently() {
+fn uncommitted_directory_ids_may_be_logged_differently_by_the_next_leader() {
     let mut cluster = Cluster::founded(3, |_| {});
     // What the first leader enters stays with it.
     let holds = |envelope: &Envelope| match &envelope.message {

@@ -107,7 +107,7 @@ fn a_new_leader_commits_a_joint_it_found_before_it_leaves_it() {
 }
 
 #[test]
-fn whoever_leads_next_leaves_the_joint_once() {
+fn the_next_leader_leaves_the_joint_configuration_once() {
     let mut cluster = Cluster::new(3);
     let first = cluster.elect();
     cluster.add(4);
@@ -228,7 +228,7 @@ fn a_change_of_role_keeps_what_is_known_of_a_follower() {
 }
 
 #[test]
-fn a_folder_that_is_lost_is_replaced_and_the_new_one_votes() {
+fn a_directory_that_is_lost_is_replaced_and_the_new_one_votes() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let lost = leader % 3 + 1;

@@ -1,4 +1,4 @@
-//! Members that leave: they learn of it, they lead no more, and they disturb nobody.
+//! Removed members: they learn of their removal, stop leading, and do not disrupt the cluster.
 
 use super::*;
 use crate::raft::ConfigurationEvent;
@@ -8,7 +8,7 @@ fn others(leader: NodeId) -> Vec<NodeId> {
 }
 
 #[test]
-fn who_leaves_learns_that_it_has_left() {
+fn a_removed_member_learns_of_its_removal() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let leaves = others(leader)[0];
@@ -70,7 +70,7 @@ fn a_leader_that_is_removed_hands_over_to_another_voter_if_one_does_not_take_ove
     }
 }
 
-/// Nobody can take over: the change is made by the leader itself, which leads until it is done.
+/// No other node can take over: the leader makes the change itself, and leads until it is done.
 #[test]
 fn a_leader_without_a_successor_makes_the_change_and_leaves() {
     let mut cluster = Cluster::new(1);
@@ -166,9 +166,9 @@ fn removed_nodes_that_campaign_disturb_nobody() {
     assert_eq!(cluster.executed(left[0]), ["goes on"]);
 }
 
-/// The old folder comes back after another one has taken its place.
+/// The old directory comes back after another one has taken its place.
 #[test]
-fn a_folder_that_was_replaced_and_comes_back_disturbs_nobody() {
+fn a_replaced_directory_that_returns_does_not_disrupt_the_cluster() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let lost = others(leader)[0];
@@ -195,7 +195,7 @@ fn a_folder_that_was_replaced_and_comes_back_disturbs_nobody() {
     assert_eq!(cluster.leader(), Some(leader));
 }
 
-/// Node 3, which founds its cluster with this folder.
+/// Node 3, which founds its cluster with this directory.
 fn founder(folder: FolderId, admitted: bool) -> Raft {
     let founders = (1..=3).map(|id| (id, format!("node-{id}")));
     let config = Config {
@@ -223,10 +223,10 @@ fn hear(raft: &mut Raft, index: Index, now: &Configuration) -> bool {
     raft.is_removed()
 }
 
-/// A founder whose folder was lost still has the list of the founders, which has its id without a
-/// folder. It hears of the configurations with its former folder first.
+/// A founder whose directory was lost still has the list of the founders, which has its id without
+/// a directory. It hears of the configurations with its former directory first.
 #[test]
-fn a_founder_with_a_new_folder_was_no_member_before_the_log_says_so() {
+fn a_founder_with_a_new_directory_is_not_a_member_until_the_log_says_so() {
     let mut raft = founder(1003, false);
     let former = hear(&mut raft, 1, &three());
     assert!(!former, "the former folder is a member");

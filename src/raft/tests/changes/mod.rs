@@ -38,7 +38,7 @@ fn change(index: Index, term: Term, to: &Configuration) -> Entry {
     entry(index, term, Payload::Configuration(Box::new(to.clone())))
 }
 
-/// Three voters, whose folders have the same numbers as they themselves.
+/// Three voters whose directory ids equal their node ids.
 fn three() -> Configuration {
     Configuration::of_voters(1..=3)
 }
@@ -49,7 +49,7 @@ fn node(me: NodeId, term: Term, log: Vec<Entry>) -> Raft {
     Raft::new(Config::new(me, three(), me), hard_state, log)
 }
 
-/// A node with this folder that is to join, and knows nobody.
+/// A node with this directory that is to join, and knows no members.
 fn joiner(me: NodeId, folder: FolderId) -> Raft {
     let config = Config {
         folder,
@@ -64,7 +64,7 @@ fn give(raft: &mut Raft, from: NodeId, term: Term, message: Message) {
     raft.step(envelope(from, to, term, message));
 }
 
-/// Delivers a message whose sender has this folder for the node.
+/// Delivers a message whose sender has this directory for the node.
 fn give_to(raft: &mut Raft, to_folder: Option<FolderId>, term: Term, message: Message) {
     let named = envelope(2, raft.id(), term, message);
     raft.step(Envelope { to_folder, ..named });
@@ -136,7 +136,7 @@ fn yes(raft: &mut Raft, from: NodeId) {
     give(raft, from, term, Message::VoteReply { granted: true });
 }
 
-/// Node `id` with its present folder, to be added.
+/// Node `id` with its present directory, to be added.
 fn newcomer(cluster: &Cluster, id: NodeId, role: MemberRole) -> Change {
     Change::Add(Member {
         id,
@@ -146,7 +146,7 @@ fn newcomer(cluster: &Cluster, id: NodeId, role: MemberRole) -> Change {
     })
 }
 
-/// The node has the others take its present folder.
+/// Asks the others to accept the node's current directory.
 fn replacement(cluster: &Cluster, id: NodeId) -> Change {
     Change::Replace {
         id,
@@ -155,7 +155,7 @@ fn replacement(cluster: &Cluster, id: NodeId) -> Change {
     }
 }
 
-/// A configuration of which the member with this id has another folder.
+/// A configuration of which the member with this id has another directory.
 fn with_folder(of: &Configuration, id: NodeId, folder: Option<FolderId>) -> Configuration {
     let change = |member: &Member| match member.id == id {
         true => Member {

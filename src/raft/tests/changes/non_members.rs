@@ -13,7 +13,7 @@ fn heartbeat() -> Message {
 }
 
 #[test]
-fn what_was_meant_for_a_former_folder_is_not_answered_and_told_once() {
+fn a_message_for_a_former_directory_is_not_answered_and_is_reported_once() {
     let mut raft = joiner(3, 1003);
     for message in [vote(id(9, 1)), heartbeat(), Message::Outdated] {
         give_to(&mut raft, Some(3), 2, message);
@@ -55,7 +55,7 @@ fn a_node_that_a_configuration_names_answers_before_it_knows_of_that() {
 }
 
 #[test]
-fn a_strangers_term_deposes_no_leader() {
+fn a_non_members_term_deposes_no_leader() {
     let mut raft = node(1, 1, vec![empty(1, 1)]);
     ask_for_votes(&mut raft, &[2]);
     yes(&mut raft, 2);
@@ -63,7 +63,7 @@ fn a_strangers_term_deposes_no_leader() {
     for message in [Message::Outdated, accepted(1), vote(id(9, 9))] {
         give(&mut raft, 9, term + 7, message);
     }
-    // A member, but with a folder that the configuration does not have.
+    // A member, but with a directory that the configuration does not have.
     raft.step(Envelope {
         from_folder: 1002,
         ..envelope(2, 1, term + 7, Message::Outdated)
@@ -93,7 +93,7 @@ fn only_the_leader_tells_a_node_to_take_over() {
 }
 
 #[test]
-fn while_folders_are_not_known_the_first_one_that_answers_is_the_one_that_counts() {
+fn while_directories_are_unknown_the_first_one_that_answers_counts() {
     let founding = Configuration::founding((1..=3).map(|id| (id, String::new())));
     let mut raft = Raft::new(Config::new(1, founding, 1), HardState::default(), vec![]);
     ask_for_votes(&mut raft, &[2]);
@@ -115,10 +115,10 @@ fn while_folders_are_not_known_the_first_one_that_answers_is_the_one_that_counts
     assert_eq!(raft.commit(), last);
 }
 
-/// The founding list has the node with any folder. That does not make a folder a member that never
-/// counted: the node catches up through configurations that have its lost folder.
+/// The founding list has the node with any directory. That does not make a directory a member that
+/// never counted: the node catches up through configurations that have its lost directory.
 #[test]
-fn a_founder_with_a_new_folder_was_no_member_before_the_log_says_so() {
+fn a_founder_with_a_new_directory_is_not_a_member_until_the_log_says_so() {
     let founding = Configuration::founding((1..=3).map(|id| (id, format!("node-{id}:1"))));
     let config = Config {
         folder: 1003,

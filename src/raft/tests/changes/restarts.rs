@@ -109,7 +109,7 @@ fn a_configuration_is_taken_back_to_one_that_the_log_does_not_hold_any_more() {
 }
 
 #[test]
-fn what_is_no_configuration_is_not_taken_from_a_leader() {
+fn an_invalid_configuration_from_a_leader_is_rejected() {
     let nobody = members([], [], [1]);
     let mut raft = node(1, 1, vec![empty(1, 1)]);
     give(

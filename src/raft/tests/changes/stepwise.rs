@@ -39,7 +39,7 @@ pub enum Order {
 
 pub struct World {
     nodes: BTreeMap<NodeId, Node>,
-    /// What was in the folders that are lost.
+    /// What was in the directories that are lost.
     lost: BTreeMap<MemberId, Disk>,
     checker: Checker,
     network: VecDeque<Envelope>,
@@ -116,7 +116,7 @@ impl World {
         self.ask();
     }
 
-    /// The operator wants this change: it is asked of whoever leads until one takes it up.
+    /// The operator requests this change: each leader is asked until one accepts it.
     pub fn want(&mut self, change: Change) {
         self.asked = Some(change);
         self.ask();
@@ -146,7 +146,7 @@ impl World {
         false
     }
 
-    /// Proposes a command to whoever leads, and goes on until all members have executed it.
+    /// Proposes a command to the current leader, and runs until all members have executed it.
     pub fn propose(&mut self, command: &'static str) -> bool {
         let is_it = |entry: &Entry| match &entry.payload {
             Payload::Command(bytes) => bytes == command.as_bytes(),
@@ -184,7 +184,7 @@ impl World {
     }
 
     /// The configuration of the newest leader, and whether it is the end of a change: committed,
-    /// stable, and nobody in it is on the way to become a voter.
+    /// stable, and without a joining member.
     pub fn configuration(&self) -> Option<(&Configuration, bool)> {
         let raft = self.nodes[&self.leader()?].raft.as_ref()?;
         let logged = raft.configuration();
@@ -200,8 +200,8 @@ impl World {
         self.nodes[&id].config.folder
     }
 
-    /// The node stops. Its next write is `written` though nobody was told, or lost as the others
-    /// that are under way.
+    /// The node stops. Its next write is either `written` but not reported, or lost with the other
+    /// writes in flight.
     pub fn crash(&mut self, id: NodeId, written: bool) {
         let node = self.node(id);
         if node.raft.take().is_none() {
@@ -232,7 +232,7 @@ impl World {
         }
     }
 
-    /// The node has lost its folder, and comes back with another one.
+    /// The node has lost its directory, and comes back with another one.
     pub fn wipe(&mut self, id: NodeId) {
         self.crash(id, false);
         self.lose_messages(id);

@@ -6,7 +6,7 @@ use crate::raft::{
     MemberRole, Message, NodeId, Term,
 };
 
-/// A message between two nodes whose folders have the same numbers as they themselves.
+/// A message between two nodes whose directory ids equal their node ids.
 pub fn envelope(from: NodeId, to: NodeId, term: Term, message: Message) -> Envelope {
     Envelope {
         from,
@@ -37,7 +37,7 @@ pub fn members<const V: usize, const O: usize, const L: usize>(
 }
 
 impl Cluster {
-    /// Brings up a node that knows nobody, and that nobody knows.
+    /// Starts a node that knows no other node, and that no other node knows.
     pub fn add(&mut self, id: NodeId) {
         let any = self.nodes.values().next().expect("a cluster has nodes");
         let config = Config {
@@ -52,12 +52,12 @@ impl Cluster {
             .insert(id, Node::new(config, any.library.clone()));
     }
 
-    /// The folder that the node has at present.
+    /// The node's current directory id.
     pub fn folder(&self, id: NodeId) -> FolderId {
         self.nodes[&id].config.folder
     }
 
-    /// Has whoever leads change the members, as often as it takes to be taken up.
+    /// Asks the current leader to change the members, and retries until it accepts.
     pub fn change(&mut self, change: &Change) -> Index {
         let mut index = 0;
         self.until("the change is taken up", |cluster| {
@@ -85,7 +85,7 @@ impl Cluster {
         self.restart(id);
     }
 
-    /// The voters of the leader's configuration, once it is stable, committed, and nobody is
+    /// The voters of the leader's configuration, once it is stable, committed, and no member is
     /// joining.
     pub fn voters(&mut self) -> Option<Vec<NodeId>> {
         let leader = self.leader()?;

@@ -31,7 +31,7 @@ fn an_acknowledgement_leaves_once_its_entries_are_durable() {
 }
 
 #[test]
-fn what_is_queued_goes_into_one_write_and_one_acknowledgement() {
+fn queued_entries_share_one_write_and_one_acknowledgement() {
     let mut raft = follower(3, 1, &[]);
     for index in 1..=3 {
         let prev = id(index - 1, u64::from(index > 1));
@@ -207,7 +207,7 @@ fn a_flood_of_the_same_request_while_the_disk_is_slow_is_answered_once() {
 
 #[test]
 #[should_panic(expected = "the log would get a hole")]
-fn what_is_no_log_does_not_come_up() {
+fn a_node_does_not_start_with_an_invalid_log() {
     let found = vec![entry(1, 1), entry(1, 1), entry(3, 1)];
     let hard_state = HardState {
         term: 1,

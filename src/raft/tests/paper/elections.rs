@@ -1,4 +1,4 @@
-//! Paper 5.2 and 5.4.1, thesis 9.6: who becomes leader.
+//! Paper 5.2 and 5.4.1, thesis 9.6: leader election.
 
 use super::*;
 
@@ -161,7 +161,7 @@ fn an_election_is_lost_when_a_quorum_refuses() {
 }
 
 #[test]
-fn a_candidate_without_answers_asks_anew_whether_it_could_win() {
+fn a_candidate_without_answers_starts_another_pre_vote() {
     let mut raft = candidate(3, 5, &[]);
     time_out(&mut raft);
     assert_eq!((raft.role(), raft.term()), (RoleName::PreCandidate, 5));

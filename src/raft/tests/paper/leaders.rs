@@ -322,7 +322,7 @@ fn leadership_is_handed_to_nobody_but_another_voter() {
 }
 
 #[test]
-fn who_is_asked_to_lead_campaigns_at_once_with_a_vote_that_the_lease_does_not_refuse() {
+fn a_transfer_target_campaigns_at_once_and_bypasses_the_lease() {
     let mut raft = follower(3, 5, &[5]);
     give(
         &mut raft,

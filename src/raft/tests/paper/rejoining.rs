@@ -22,7 +22,7 @@ fn hearing_a_leader(term: Term) -> Raft {
 }
 
 #[test]
-fn who_heard_a_leader_within_the_shortest_timeout_neither_votes_nor_takes_over_the_term() {
+fn a_node_that_recently_heard_a_leader_neither_votes_nor_adopts_the_term() {
     let mut raft = hearing_a_leader(5);
     (0..24).for_each(|_| raft.tick());
     give(&mut raft, 3, 6, vote(id(9, 5)));

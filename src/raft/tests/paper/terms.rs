@@ -63,7 +63,7 @@ fn no_term_is_believed_that_counting_on_from_could_overflow() {
 }
 
 #[test]
-fn a_message_for_another_node_or_an_answer_of_a_stranger_is_not_for_this_one() {
+fn a_message_for_another_node_or_a_response_from_a_non_member_is_ignored() {
     let mut raft = follower(3, 5, &[]);
     give(&mut raft, 9, 7, Message::Outdated);
     let (message, term) = (vote(id(9, 6)), 7);

@@ -17,7 +17,7 @@ pub struct Checker {
     leaders: BTreeMap<Term, MemberId>,
     /// Whom each member voted for in each term, as its messages say.
     votes: BTreeMap<(Term, MemberId), MemberId>,
-    /// Every folder that stands in a committed configuration, or stood in one.
+    /// Every directory that stands in a committed configuration, or stood in one.
     standing: BTreeSet<MemberId>,
     /// Every entry that was ever in a log, with the term of the one before it.
     entries: BTreeMap<EntryId, (Term, Entry)>,
@@ -28,7 +28,7 @@ pub struct Checker {
     pub canonical: Vec<Entry>,
     /// For each of these entries, the term of the node that first reported it as committed.
     committed_in: Vec<Term>,
-    /// The reads under way: which node was asked, and the lowest index that the read may see.
+    /// The reads in flight: which node was asked, and the lowest index that the read may see.
     reads: BTreeMap<ReadId, (NodeId, Index)>,
     seen: BTreeMap<NodeId, Seen>,
     pub reads_ready: u64,
@@ -44,8 +44,8 @@ struct Seen {
     commit: Index,
 }
 
-/// Whether these are a majority of the voters before and of those after a change: counted anew,
-/// because the product's own count is what is judged.
+/// Whether these are a majority of the voters both before and after a change. Counted
+/// independently, because the product's own count is under test.
 fn decide(configuration: &Configuration, these: &BTreeSet<MemberId>) -> bool {
     let is_one = |member: &&&Member| {
         let folder = member.folder.expect("no empty seats here");
@@ -205,8 +205,8 @@ impl Checker {
         );
     }
 
-    /// A leader has made an entry. If it is a configuration, the one before is committed, and
-    /// every folder that votes stood in a committed one before (thesis 4.1, 4.2.1).
+    /// A leader has made an entry. If it is a configuration, the one before is committed, and every
+    /// directory that votes stood in a committed one before (thesis 4.1, 4.2.1).
     fn created(&self, raft: &Raft, entry: &Entry) {
         let Payload::Configuration(configuration) = &entry.payload else {
             return;

@@ -32,7 +32,7 @@ impl Disk {
         Some(id)
     }
 
-    /// A crash that loses all writes under way.
+    /// A crash that loses all writes in flight.
     pub fn lose_writes(&mut self) {
         self.queue.clear();
     }
@@ -51,8 +51,8 @@ impl Disk {
         done
     }
 
-    /// A crash: some of the writes under way are done though nobody was told, the next one perhaps
-    /// in part, and the rest is lost.
+    /// A crash: some writes in flight complete without being reported, the next one perhaps in
+    /// part, and the rest are lost.
     pub fn crash(&mut self, dice: &mut Dice) {
         for (_, write) in std::mem::take(&mut self.queue) {
             if dice.chance(500) {

@@ -14,7 +14,7 @@ impl World {
             self.cut.clear();
         }
         let victim = self.victim();
-        // Crashes are more likely while a write is under way, when they do most harm.
+        // Crashes are more likely while a write is in flight, when they do most harm.
         let idle = self.peers[&victim].disk.is_idle();
         if self
             .dice

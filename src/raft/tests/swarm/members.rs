@@ -1,4 +1,4 @@
-//! Members that change, and folders that are lost.
+//! Membership changes and lost directories.
 
 use super::world::World;
 use crate::raft::{Change, Configuration, Member, MemberId, MemberRole, NodeId, Payload};
@@ -38,8 +38,8 @@ impl World {
     }
 
     /// Asks the node for the change; most are refused. Not one after which too many voters would
-    /// have lost their folders: the leader might not have noticed yet, and such a change cannot be
-    /// finished.
+    /// have lost their directories: the leader might not have noticed yet, and such a change cannot
+    /// be finished.
     pub fn change(&mut self, id: NodeId, change: &Change) {
         let raft = self.peers[&id].raft.as_ref();
         let next = raft.and_then(|raft| {
@@ -49,7 +49,7 @@ impl World {
         if next.is_none_or(|next| !self.survives(&next, None)) {
             return;
         }
-        // Where no folder is lost for good, voters that do not answer come back.
+        // Where no directory is lost permanently, voters that do not answer come back.
         let force = self.plan.wipe == 0 && self.dice.chance(100);
         let mut is_new = false;
         self.input(id, |raft| {
@@ -60,7 +60,8 @@ impl World {
         self.changes += u64::from(is_new);
     }
 
-    /// Whether a majority of each half still has its folders, also when this node loses its own.
+    /// Whether a majority of each half still has its directories, also when this node loses its
+    /// own.
     fn survives(&self, configuration: &Configuration, losing: Option<NodeId>) -> bool {
         let lives = |member: &&Member| {
             self.peers.values().any(|peer| {
@@ -75,15 +76,15 @@ impl World {
         })
     }
 
-    /// The node loses its folder, unless too many others have lost theirs: what a majority has lost
-    /// nobody can bring back. It comes up with a new one when it is restarted.
+    /// The node loses its directory, unless too many others have lost theirs: data that a majority
+    /// has lost cannot be recovered. It restarts with a new directory.
     pub fn wipe(&mut self, id: NodeId) {
         let known = self.known_configurations();
         if !known.iter().all(|known| self.survives(known, Some(id))) {
             return;
         }
         self.crash(id);
-        // What is on its way may hold a configuration that nobody has in a log any more.
+        // A message in flight may hold a configuration that is no longer in any log.
         self.network.clear();
         let peer = self.peer(id);
         let (member, disk) = (peer.member(), std::mem::take(&mut peer.disk));
@@ -124,9 +125,9 @@ impl World {
         known
     }
 
-    /// An operator after the last fault: lets the present folder of each member that has lost its
-    /// own take its place. Returns the members once all is as it should be: the configuration is
-    /// committed, every member has its folder, and nobody is on the way to become a voter.
+    /// An operator after the last fault: lets the present directory of each member that has lost
+    /// its own take its place. Returns the members once all is as it should be: the configuration
+    /// is committed, every member has its directory, and no member is joining.
     pub fn repair(&mut self) -> Option<Vec<NodeId>> {
         let (_, leader) = self.leader()?;
         let raft = self.peers[&leader].raft.as_ref()?;

@@ -29,7 +29,7 @@ struct Totals {
     wipes: u64,
 }
 
-/// The same with members that change, and folders that are lost.
+/// The same with membership changes and lost directories.
 fn run_with_changes(seed: u64) -> Totals {
     let mut world = World::new(seed, true, |_| {});
     for _ in 0..DISTURBED {

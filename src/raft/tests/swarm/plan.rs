@@ -40,11 +40,11 @@ impl Dice {
 pub struct Plan {
     /// How many nodes the cluster begins with.
     pub size: u64,
-    /// How many nodes there are. Those beyond `size` know nobody, and nobody knows them.
+    /// How many nodes there are. Those beyond `size` know no other node, and no node knows them.
     pub nodes: u64,
     /// How often somebody asks a node for a change of members.
     pub change: u64,
-    /// How often a node loses its folder.
+    /// How often a node loses its directory.
     pub wipe: u64,
     pub loss: u64,
     pub duplication: u64,
@@ -102,7 +102,7 @@ impl Plan {
         }
     }
 
-    /// The same with members that change, up to seven nodes, and folders that are lost.
+    /// The same with membership changes, up to seven nodes, and lost directories.
     pub fn with_changes(self, dice: &mut Dice) -> Self {
         Self {
             nodes: 7.min(self.size + 1 + dice.below(4)),

@@ -28,10 +28,10 @@ pub struct World {
     pub crashes: u64,
     /// Changes of members that a leader has taken up.
     pub changes: u64,
-    /// Folders that were lost.
+    /// Directories that were lost.
     pub wipes: u64,
-    /// What was in them. Whoever has counted on them has counted rightly: for the others a lost
-    /// folder is one whose node never comes back.
+    /// Their contents. A quorum that counted them was valid: to the others, a lost directory is a
+    /// node that never comes back.
     pub lost: BTreeMap<MemberId, Disk>,
     pub dice: Dice,
     pub now: u64,

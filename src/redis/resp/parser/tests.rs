@@ -86,7 +86,7 @@ fn nonsense_gets_the_sentences_of_redis() {
 }
 
 #[test]
-fn what_was_announced_takes_no_memory_before_it_comes() {
+fn an_announced_length_takes_no_memory_before_the_data_arrives() {
     let mut parser = Parser::default();
     assert_eq!(parser.next(b"*1048576\r\n$30000000\r\nabc"), Ok(None));
     let array = parser.array.as_ref().unwrap();

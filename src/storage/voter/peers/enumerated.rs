@@ -259,7 +259,7 @@ impl State {
 
 /// As the top of `peers.rs` argues, whatever happens in whatever order.
 #[test]
-fn no_founding_folder_counts_beside_one_in_the_log() {
+fn no_founding_directory_counts_beside_one_in_the_log() {
     for size in 3..=7 {
         let start = State::start(size);
         let mut seen = BTreeSet::from([start.clone()]);

@@ -149,7 +149,7 @@ impl Node {
     }
 }
 
-/// Some members, of whom this node may be one; or nobody, which no leader would log.
+/// Some members, which may include this node; or none, which no leader would log.
 fn configuration(byte: u8) -> Configuration {
     match byte % 5 {
         0 => Configuration::of_voters(1..=3),

@@ -83,7 +83,7 @@ impl Node {
 
     /// Stores what has come in. Any file that is there to its end counts as whole, for what is in
     /// it is checked by others. Only the time of the last entry is put right where the log has that
-    /// entry: what a checksum guards may be of a future that nobody has seen, but it is not wrong.
+    /// entry: what a checksum guards may be of a future that no node has seen, but it is not wrong.
     pub fn store_parts(&mut self) {
         self.take_errands();
         for part in std::mem::take(&mut self.to_store) {

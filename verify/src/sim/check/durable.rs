@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_certainly_started_anew_makes_its_snapshot_irreplaceable_again() {
+    fn a_log_that_was_certainly_reset_makes_its_snapshot_irreplaceable_again() {
         let mut durable = node_whose_snapshot_overtook_its_log();
         durable.perhaps(id(9));
         durable.placed(id(9));
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_ended_before_the_snapshot_with_no_write_under_way_started_anew() {
+    fn a_log_that_ended_before_the_snapshot_with_no_write_in_flight_was_reset() {
         let mut durable = Durable::new();
         durable.apply(write(1));
         durable.perhaps(id(2));

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_watcher_misses_repeats_reorders_or_invents_is_noticed() {
+    fn missed_repeated_reordered_or_invented_watch_events_are_detected() {
         let judged = |seen: &[Fact]| {
             let maybe = Fact::MaybePut { value: "2".into() };
             let puts = [put(1), maybe, put(3)];

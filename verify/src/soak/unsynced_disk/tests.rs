@@ -64,7 +64,7 @@ fn a_write_without_a_sync_is_lost_kept_or_torn_by_sectors() {
 }
 
 #[test]
-fn what_was_synced_outlives_the_process_whatever_was_written_behind_it() {
+fn synced_data_outlives_the_process_whatever_was_written_after_it() {
     let (_temp, folder) = data();
     for round in 0..50 {
         let disk = open(&folder);

@@ -59,7 +59,7 @@ fn known(report: &mut MembersReport, id: NodeId) -> &mut MemberReport {
 }
 
 #[test]
-fn a_quiet_cluster_is_listed_with_the_folders_and_how_many_may_fail() {
+fn a_stable_cluster_is_listed_with_directory_ids_and_failure_tolerance() {
     let mut report = report(voters(&[1, 2, 3]), vec![]);
     known(&mut report, 3).matched -= 1234;
     let expected = "\
@@ -103,7 +103,7 @@ fn a_joint_configuration_shows_what_each_member_was_and_becomes() {
 }
 
 #[test]
-fn a_member_with_a_new_folder_is_listed_beside_the_former_one_until_that_one_is_out() {
+fn a_replaced_member_is_listed_with_both_directories_until_the_old_one_is_removed() {
     let mut renewed = member(3, MemberRole::Joining);
     renewed.folder = Some(0xabcd_ef01 << 96);
     let mut now = voters(&[1, 2]);
@@ -148,7 +148,7 @@ fn a_silent_voter_counts_as_failed_and_the_next_command_is_named() {
 }
 
 #[test]
-fn who_catches_up_is_listed_with_how_far_it_is() {
+fn a_joining_member_is_listed_with_its_progress() {
     let mut members = voters(&[1, 2, 3]);
     members.push(member(4, MemberRole::Joining));
     let mut report = report(members, vec![]);

@@ -112,7 +112,7 @@ fn each_change_is_done_when_the_member_has_its_role() {
 }
 
 #[test]
-fn whoever_is_to_vote_is_waited_for_while_it_catches_up() {
+fn a_future_voter_is_awaited_while_it_catches_up() {
     let mut joining = report(Some(MemberRole::Joining));
     assert_eq!(
         text(now(&joining, &ADD, 20)),
@@ -144,7 +144,7 @@ fn whoever_is_to_vote_is_waited_for_while_it_catches_up() {
 }
 
 #[test]
-fn who_is_too_slow_is_named_with_what_to_do() {
+fn a_slow_member_is_named_with_advice() {
     let mut joining = report(Some(MemberRole::Joining));
     joining.members[2].round = None;
     match now(&joining, &ADD, 20) {
@@ -156,7 +156,7 @@ fn who_is_too_slow_is_named_with_what_to_do() {
 }
 
 #[test]
-fn what_the_leader_knows_of_the_former_folder_is_not_taken_for_the_new_one() {
+fn progress_of_the_old_directory_is_not_credited_to_the_new_one() {
     let mut joining = report(Some(MemberRole::Joining));
     joining.members[2].folder = Some(7);
     assert!(text(now(&joining, &ADD, 20)).contains("reports no progress for it"));
@@ -180,7 +180,7 @@ fn a_change_that_its_leader_took_into_the_grave_is_asked_for_again() {
 }
 
 #[test]
-fn what_the_leader_says_about_a_change_that_waits_is_passed_on() {
+fn the_leaders_reason_for_a_blocked_change_is_shown() {
     let mut waits = joint(report(Some(MemberRole::Voter)), &[1, 2, 3]);
     assert!(text(now(&waits, &ADD, 20)).contains("both the old and the new quorum"));
     waits.blocker = Some("entry 20 waits for node 3".into());

@@ -139,7 +139,7 @@ fn a_command_with_a_million_steps_is_refused_before_they_are_read() {
 }
 
 #[test]
-fn what_a_transaction_makes_or_reads_too_much_of_is_refused_with_the_limit() {
+fn a_transaction_that_writes_or_reads_too_much_is_refused_with_the_limit() {
     let limits = Limits {
         max_key_bytes: 8,
         max_value_bytes: 10,

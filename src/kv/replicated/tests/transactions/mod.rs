@@ -135,7 +135,7 @@ fn store() -> Store {
 }
 
 #[test]
-fn a_version_counts_the_changes_of_a_key_and_begins_anew_after_a_delete() {
+fn a_version_counts_the_changes_of_a_key_and_restarts_after_a_delete() {
     let mut store = store();
     assert_eq!(store.step(plain("k", "a")), Outcome::Put(1));
     store.execute(append("b"));
@@ -373,7 +373,7 @@ fn a_range_is_deleted_as_a_whole_up_to_the_limit() {
 }
 
 #[test]
-fn what_was_forgotten_is_said_and_a_transaction_is_forgotten_as_a_whole() {
+fn trimmed_history_is_reported_and_a_transaction_is_trimmed_as_a_whole() {
     let mut store = Store::new(Limits {
         history_bytes: 600,
         ..Limits::default()
@@ -440,7 +440,7 @@ fn a_watch_goes_on_in_the_middle_of_a_large_transaction() {
 }
 
 #[test]
-fn what_a_transaction_may_not_ask_for_is_refused_with_the_limit() {
+fn a_transaction_beyond_a_limit_is_refused_with_the_limit() {
     let gate = |transaction| {
         let command = numbered(1, 1, 1, Op::Transact(transaction)).to_bytes();
         Limits::default().admit(&command).map(drop).unwrap_err()

@@ -222,7 +222,7 @@ fn a_transaction_is_never_taken_apart_as_other_commands_are() {
 }
 
 #[test]
-fn what_has_no_room_in_one_answer_is_answered_in_parts() {
+fn a_batch_too_large_for_one_answer_is_answered_in_parts() {
     let mut store = Store::with(Limits {
         max_value_bytes: 1000,
         max_key_bytes: 10,

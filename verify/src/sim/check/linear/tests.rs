@@ -17,7 +17,7 @@ fn at(called: Time, returned: Time, (action, reply): Done) -> Record {
     }
 }
 
-/// An operation of whose end nobody knows.
+/// An operation with an unknown outcome.
 fn unheard(called: Time, (action, _): Done) -> Record {
     Record {
         client: 0,
@@ -139,7 +139,7 @@ fn an_answer_that_tells_of_a_lost_append_is_noticed_without_a_read() {
 }
 
 #[test]
-fn what_was_never_heard_of_may_happen_late_or_not_at_all_but_not_before_its_call() {
+fn an_unanswered_operation_may_happen_late_or_never_but_not_before_its_call() {
     let write = unheard(5, append("x", 0));
     good(&[at(0, 1, put("a")), write.clone(), at(6, 7, get("a"))]);
     good(&[at(0, 1, put("a")), write.clone(), at(60, 70, get("ax"))]);

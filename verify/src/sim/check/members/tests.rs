@@ -93,7 +93,7 @@ fn notices(check: &str, result: Result<(), Failure>) {
 }
 
 #[test]
-fn who_leads_has_the_votes_of_a_majority_of_each_half() {
+fn a_leader_has_the_votes_of_a_majority_of_each_half() {
     election(&[folder(1), folder(2)], learning()).expect("two of three");
     notices(QUORUM, election(&[folder(1), folder(4)], learning()));
     notices(QUORUM, election(&[folder(1), later(2)], learning()));
@@ -104,7 +104,7 @@ fn who_leads_has_the_votes_of_a_majority_of_each_half() {
 }
 
 #[test]
-fn a_vote_for_another_folder_or_in_another_term_counts_for_nothing() {
+fn a_vote_for_another_directory_or_in_another_term_counts_for_nothing() {
     let mut members = of_three();
     members.voted(folder(1), 2, folder(1));
     members.voted(folder(2), 2, later(1));
@@ -119,7 +119,7 @@ fn a_vote_for_another_folder_or_in_another_term_counts_for_nothing() {
 }
 
 #[test]
-fn what_is_committed_is_on_the_disks_of_a_majority_of_each_half() {
+fn committed_entries_are_on_the_disks_of_a_majority_of_each_half() {
     let commit = |configuration: &Configuration, holders: &[NodeId]| {
         let commit = Commit {
             who: folder(1),
@@ -158,7 +158,7 @@ fn one_of_those_who_elect_has_what_was_committed() {
 }
 
 #[test]
-fn who_leads_goes_by_what_was_committed_in_earlier_terms() {
+fn a_leader_uses_the_configuration_committed_in_earlier_terms() {
     let mut members = of_three();
     let who = folder(1);
     [1, 2]
@@ -187,7 +187,7 @@ fn change(members: &mut Members, configuration: &Configuration) -> Result<(), Fa
 }
 
 #[test]
-fn nobody_votes_who_was_no_member_before() {
+fn only_an_existing_member_becomes_a_voter() {
     let to = |ids: &[NodeId]| joint(ids, &[1, 2, 3]);
     change(&mut of_three(), &to(&[1, 2, 3, 4])).expect("node 4 has learnt");
     notices(FIRST_COMMITTED, change(&mut of_three(), &to(&[1, 2, 3, 5])));
@@ -208,7 +208,7 @@ fn founders_vote_if_they_were_admitted() {
 }
 
 #[test]
-fn while_a_cluster_is_founded_no_two_folders_of_a_node_count() {
+fn while_a_cluster_is_founded_no_two_directories_of_a_node_count() {
     let founding = Configuration::founding((1..=3).map(|id| (id, format!("node{id}:7000"))));
     let mut members = Members::default();
     let commit = |members: &mut Members, holders: [MemberId; 2]| {
