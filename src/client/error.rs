@@ -122,8 +122,9 @@ pub enum Error {
     },
     /// The history that a [`Watcher`](super::Watcher) needs has been compacted.
     #[error(
-        "the changes from revision {wanted} on were compacted; history remains from {first} \
-         on: read the keys, and watch from the revision after the one that you have read"
+        "the changes from revision {wanted} on were compacted, or the cluster was restored; \
+         history remains from {first} on: read the keys, and watch from the revision after the one \
+         that you have read"
     )]
     Forgotten {
         /// The requested start revision.

@@ -15,10 +15,10 @@ pub(super) fn warn_of_quarantine(folder: &Path, quarantined: Option<&Quarantined
     let Some(found) = quarantined else {
         return;
     };
-    let effect = if found.cause == QuarantineCause::SecondCluster {
-        "It holds only the writes made to the second cluster"
-    } else {
-        "It lacks writes that the node acknowledged"
+    let effect = match found.cause {
+        QuarantineCause::SecondCluster => "It holds only the writes made to the second cluster",
+        QuarantineCause::Conflict => "It may lack writes that other nodes acknowledged",
+        _ => "It lacks writes that the node acknowledged",
     };
     let folder = folder.display();
     eprintln!("kvnode: warning: {folder} is quarantined ({found}). {effect}");

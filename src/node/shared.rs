@@ -474,6 +474,14 @@ impl<S: StateMachine> Shared<S> {
             self.history
                 .quarantine(QuarantineCause::RolledBack, &evidence);
         }
+        // After a restart the node would not know that the entry is committed, and would drop it.
+        if let Fault::CommittedEntryContradicted { leader, index } = fault {
+            let evidence = format!(
+                "entry {index} is committed here, and the leader, node {leader}, has another"
+            );
+            self.history
+                .quarantine(QuarantineCause::Conflict, &evidence);
+        }
         self.stop(Some(NodeError::Fault(fault)));
     }
 

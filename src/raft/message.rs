@@ -156,7 +156,7 @@ pub enum Message {
 
 impl Message {
     /// Requests are accepted from any node, but responses only from known members.
-    pub(super) fn is_response(&self) -> bool {
+    pub(crate) fn is_response(&self) -> bool {
         match self {
             Message::PreVoteReply { .. }
             | Message::VoteReply { .. }

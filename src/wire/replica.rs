@@ -12,6 +12,8 @@ pub mod gauge {
     pub const LINEAGE: &str = "lineage";
     /// By how much the indexes in the status exceed those in the log.
     pub const INDEX_OFFSET: &str = "index_offset";
+    /// After a restore or a recovery, the leader of the old cluster if that still runs; else 0.
+    pub const OLD_LEADER: &str = "old_leader";
     /// The revision of the last checkpoint that the node has hashed; 0 if none.
     pub const VERIFY_INDEX: &str = "verify_index";
     /// The state digest at that checkpoint.

@@ -147,8 +147,18 @@ impl Cluster {
 
     /// Replaces the data directories of stopped nodes by restored ones.
     pub fn restore(&mut self, file: &Path, ids: impl IntoIterator<Item = NodeId>) {
+        self.restore_as(file, &self.ids(), ids);
+    }
+
+    /// Like [`restore`](Self::restore), for a new cluster of these `founders`.
+    pub fn restore_as(
+        &mut self,
+        file: &Path,
+        founders: &[NodeId],
+        ids: impl IntoIterator<Item = NodeId>,
+    ) {
         let member = |id: &NodeId| format!("{id}={}", self.address(*id));
-        let members = self.ids().iter().map(member).collect::<Vec<_>>().join(",");
+        let members = founders.iter().map(member).collect::<Vec<_>>().join(",");
         for id in ids {
             self.lose_data(id).unwrap();
             let mut command = kvnode();

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use raftkv::client::Kind;
+use raftkv::testkit::{Cable, Quality};
 
 use super::cluster::Cluster;
 
@@ -70,6 +71,26 @@ fn four_restored_founders_ignore_an_old_fifth_node_and_admit_it_once_it_is_resto
     cluster.restart([5]).unwrap();
     cluster.await_members(5, |now| {
         now.voters().any(|it| it.id == 5 && it.folder.is_some())
+    });
+}
+
+#[test]
+fn a_restored_founder_that_is_admitted_too_late_joins_by_itself() {
+    let mut cluster = Cluster::start_settled(3);
+    let backup = cluster.back_up("backup");
+    cluster.kill(1..=3).unwrap();
+    cluster.restore(&backup, 1..=3);
+    // Node 1 reaches node 2 only. One witness is too few, so the others go on without it.
+    let cable = Cable::default();
+    cable.set(Quality::waiting());
+    cluster.link(1, 3, &cable).unwrap();
+    // Node 3 never campaigns, so the leader is one that node 1 can answer.
+    cluster.give(3, &["--election-ms", "30000"]);
+    cluster.restart(1..=3).unwrap();
+    cluster.node(1).line("this node must join it");
+    cable.set(Quality::default());
+    cluster.await_members(2, |now| {
+        now.voters().any(|it| it.id == 1 && it.folder.is_some())
     });
 }
 

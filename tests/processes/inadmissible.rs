@@ -38,15 +38,8 @@ fn last(folder: &Path) -> EntryId {
     inspected(folder).start.unwrap().1
 }
 
-#[test]
-fn a_node_to_which_a_leader_sends_what_nobody_can_execute_stops_and_its_log_stays_good() {
-    let mut cluster = Cluster::start(3);
-    cluster.clerk().put("key", "value").unwrap();
-    cluster.kill([2, 3]).unwrap();
-    let before = last(&cluster.data(1));
-
-    // Node 2 comes back as something that leads, and sends what is no command.
-    let (term, index) = (100, before.index + 1);
+/// Sends node 1 a committed entry in the name of the stopped node 2.
+pub fn append_as_node_2(cluster: &Cluster, prev: EntryId, entry: Entry) -> Raw {
     let folder = inspected(&cluster.data(2)).folder;
     let mut raw = Raw::connect(cluster.address(1));
     raw.write(&opening(&hello(
@@ -70,13 +63,26 @@ fn a_node_to_which_a_leader_sends_what_nobody_can_execute_stops_and_its_log_stay
         from_folder: folder,
         to: 1,
         to_folder: None,
-        term,
+        term: entry.id.term,
         message: Message::Append {
-            prev: before,
-            entries: vec![bad(EntryId { term, index })],
-            commit: index,
+            prev,
+            commit: entry.id.index,
+            entries: vec![entry],
         },
     }));
+    raw
+}
+
+#[test]
+fn a_node_to_which_a_leader_sends_what_nobody_can_execute_stops_and_its_log_stays_good() {
+    let mut cluster = Cluster::start(3);
+    cluster.clerk().put("key", "value").unwrap();
+    cluster.kill([2, 3]).unwrap();
+    let before = last(&cluster.data(1));
+
+    // Node 2 comes back as something that leads, and sends what is no command.
+    let (term, index) = (100, before.index + 1);
+    let _connection = append_as_node_2(&cluster, before, bad(EntryId { term, index }));
     let end = cluster.end(1).unwrap();
     assert_eq!(end.status.code(), Some(1), "{end:#?}");
     let said = end.lines.last().unwrap();

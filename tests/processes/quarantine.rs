@@ -2,16 +2,18 @@
 
 use std::fs;
 use std::io::{Read, Write};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
 use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
-use raftkv::raft::NodeId;
+use raftkv::raft::{Entry, EntryId, NodeId, Payload};
 use raftkv::storage::{Identity, Options, RealDisk, Storage};
 use raftkv::wire::replica::gauge;
 
 use super::cluster::{Cluster, text};
+use super::inadmissible::append_as_node_2;
 
 /// Changes one value in a node's snapshot, under valid checksums, as bad memory would.
 fn corrupt(cluster: &mut Cluster, id: NodeId) {
@@ -69,6 +71,25 @@ fn await_rebuilt(cluster: &Cluster, id: NodeId, former: Option<u128>) {
     cluster.await_members(id % 3 + 1, |now| {
         now.voters().any(|it| it.id == id && it.folder != former)
     });
+}
+
+fn copy_data(cluster: &Cluster, id: NodeId, to: &Path) {
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(cluster.data(id))
+        .arg(to)
+        .status();
+    assert!(copied.unwrap().success());
+}
+
+fn grow_to_three(cluster: &mut Cluster) {
+    for id in [2, 3] {
+        cluster.lay_out_joiner(id, &[1]).unwrap();
+        cluster.restart([id]).unwrap();
+        cluster.await_members(id, |now| {
+            !now.is_joint() && now.voters().any(|it| it.id == id)
+        });
+    }
 }
 
 #[track_caller]
@@ -161,12 +182,7 @@ fn a_rolled_back_directory_never_votes_again() {
     let id = leader % 3 + 1;
     let (former, copy) = (cluster.folder_of(id, leader), cluster.folder().join("copy"));
     cluster.kill([id]).unwrap();
-    let copied = Command::new("cp")
-        .arg("-a")
-        .arg(cluster.data(id))
-        .arg(&copy)
-        .status();
-    assert!(copied.unwrap().success());
+    copy_data(&cluster, id, &copy);
     cluster.restart([id]).unwrap();
     let put = cluster.clerk().txn().put("k", "v").commit().unwrap();
     cluster.await_report(leader, |report| {
@@ -195,11 +211,7 @@ fn a_rolled_back_directory_never_votes_again() {
 fn a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster() {
     let mut cluster = Cluster::start_settled(1);
     cluster.clerk().put("k", "v").unwrap();
-    for id in [2, 3] {
-        cluster.lay_out_joiner(id, &[1]).unwrap();
-        cluster.restart([id]).unwrap();
-        cluster.await_members(id, |now| now.voters().any(|it| it.id == id));
-    }
+    grow_to_three(&mut cluster);
     let former = cluster.folder_of(1, 2);
     cluster.kill([1]).unwrap();
     cluster.lose_data(1).unwrap();
@@ -215,4 +227,77 @@ fn a_sole_founder_that_lost_its_directory_does_not_stay_a_second_cluster() {
     cluster.restart(1..=3).unwrap();
     await_rebuilt(&cluster, 1, former);
     assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+}
+
+#[test]
+fn a_sole_voter_on_an_older_copy_does_not_merge_with_the_cluster_that_grew_from_it() {
+    let mut cluster = Cluster::start_settled(1);
+    let copy = cluster.folder().join("copy");
+    cluster.kill([1]).unwrap();
+    copy_data(&cluster, 1, &copy);
+    cluster.restart([1]).unwrap();
+    cluster.clerk().put("k", "first").unwrap();
+    grow_to_three(&mut cluster);
+    cluster.await_members(2, |now| !now.is_joint() && now.voters().count() == 3);
+    cluster.kill(1..=3).unwrap();
+
+    // The second put gets the term and the index of the first.
+    cluster.lose_data(1).unwrap();
+    fs::rename(&copy, cluster.data(1)).unwrap();
+    cluster.restart([1]).unwrap();
+    cluster.clerk().put("k", "second").unwrap();
+    cluster.restart([2, 3]).unwrap();
+    let end = cluster.end(1).expect("the two logs are taken for equal");
+    assert_eq!(end.status.code(), Some(4));
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "first");
+
+    cluster.kill([2, 3]).unwrap();
+    cluster.launch([1]).unwrap();
+    cluster.node(1).line("save them with kvnode backup");
+    assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
+}
+
+#[test]
+fn doctor_reports_an_old_cluster_that_runs_beside_a_restored_node() {
+    let mut cluster = Cluster::start_settled(1);
+    let backup = cluster.back_up("backup");
+    grow_to_three(&mut cluster);
+    cluster.await_members(2, |now| !now.is_joint() && now.voters().count() == 3);
+    cluster.kill([1]).unwrap();
+    cluster.restore_as(&backup, &[1], [1]);
+    cluster.restart([1]).unwrap();
+    cluster.node(1).line("two clusters accept writes");
+    cluster.await_that("doctor reports it", || {
+        cluster.doctor().contains("the old cluster still runs")
+    });
+}
+
+#[test]
+fn a_node_whose_committed_log_is_contradicted_keeps_it_and_does_not_start_again() {
+    let mut cluster = Cluster::start_settled(3);
+    make_leader(&cluster, 1);
+    let index = cluster
+        .clerk()
+        .txn()
+        .put("k", "v")
+        .commit()
+        .unwrap()
+        .revision;
+    cluster.kill([2, 3]).unwrap();
+    let prev = EntryId { term: 100, index };
+    let next = Entry {
+        id: EntryId {
+            index: index + 1,
+            ..prev
+        },
+        time_ms: 0,
+        payload: Payload::Empty,
+    };
+    let _connection = append_as_node_2(&cluster, prev, next);
+    let end = cluster.end(1).unwrap();
+    assert_eq!(end.status.code(), Some(4), "nothing is recorded: {end:#?}");
+    cluster.restart([2, 3]).unwrap();
+    cluster.launch([1]).unwrap();
+    cluster.node(1).line("is committed here");
+    assert_eq!(cluster.end(1).unwrap().status.code(), Some(4));
 }

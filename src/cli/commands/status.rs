@@ -43,7 +43,13 @@ const SESSIONS: &str = "sessions";
 /// Whether a gauge has a column in the verbose table. Identifiers and digests are left to `doctor`
 /// and `verify`.
 fn has_column(name: &str) -> bool {
-    let others = [SESSIONS, gauge::ORIGIN, gauge::LINEAGE, gauge::INDEX_OFFSET];
+    let others = [
+        SESSIONS,
+        gauge::ORIGIN,
+        gauge::LINEAGE,
+        gauge::INDEX_OFFSET,
+        gauge::OLD_LEADER,
+    ];
     !others.contains(&name) && !name.starts_with("verify_")
 }
 
@@ -83,10 +89,19 @@ impl Report {
 
     /// Makes a report from the status that each address has answered, or the reason why it has not.
     pub fn new(answers: Vec<(String, Result<Status, String>)>) -> Self {
-        let best = answers
-            .iter()
-            .filter_map(|(_, answer)| answer.as_ref().ok())
-            .max_by_key(|status| (status.role == RoleName::Leader, status.term));
+        let statuses = answers.iter().flat_map(|(_, answer)| answer);
+        // Terms of different histories are not comparable, so the history of most nodes counts.
+        let of_same_history = |status: &Status| {
+            let lineage = status.gauge(gauge::LINEAGE);
+            let same = |other: &&Status| other.gauge(gauge::LINEAGE) == lineage;
+            lineage
+                .filter(|it| *it != 0)
+                .map(|_| statuses.clone().filter(same).count())
+        };
+        let leads = |status: &Status| status.role == RoleName::Leader;
+        let rank = |status: &&Status| (leads(status), of_same_history(status), status.term);
+        let best = statuses.clone().max_by_key(rank);
+        let leader = best.filter(|status| leads(status)).map(|status| status.id);
         let members: BTreeMap<NodeId, String> = best.map_or_else(BTreeMap::new, |status| {
             status.members.iter().cloned().collect()
         });
@@ -126,12 +141,6 @@ impl Report {
             }
         }
         nodes.sort_by_key(|node| (node.id.is_none(), node.id, node.address.clone()));
-        let leader = nodes
-            .iter()
-            .filter_map(|node| node.answer.as_ref().ok())
-            .filter(|status| status.role == RoleName::Leader)
-            .max_by_key(|status| status.term)
-            .map(|status| status.id);
         Self {
             nodes,
             leader,

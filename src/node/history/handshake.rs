@@ -11,7 +11,7 @@ use crate::node::shared::Shared;
 use crate::raft::{FolderId, NodeId, Raft};
 use crate::storage::QuarantineCause;
 use crate::wire::client::{Answer, Ask};
-use crate::wire::handshake::{Caller, Hello, PeerHello, Welcome};
+use crate::wire::handshake::{Caller, Hello, PeerHello, PeerWelcome, Welcome};
 use crate::wire::members::MembersReport;
 use crate::wire::replica::{Founding, describe_origin};
 
@@ -34,12 +34,12 @@ pub fn judge_hello<S: StateMachine>(
             return (judged, None);
         };
         if matches!(judged, HelloVerdict::Peer { .. }) {
-            history.note_lineage(peer);
+            history.note_hello(peer, raft);
             if let Some(reason) = history.objection(peer, handshake.witnessed(peer.from), raft) {
                 judged = HelloVerdict::Answered(Welcome::Refused(reason));
             }
         }
-        let claims = hello.cluster == shared.config.cluster && history.is_claimed(peer, raft);
+        let claims = hello.cluster == shared.config.cluster && is_claimed(peer, raft);
         (
             judged,
             claims.then(|| shared.config.dials(peer.from, &peer.address)),
@@ -55,13 +55,18 @@ pub fn judge_hello<S: StateMachine>(
 /// Asks the last peer that expected another data directory here for its members, and stops this
 /// node if it belongs to that cluster. Blocks, so the event loop leaves it to the verifier.
 pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
-    let Some(address) = shared.history.claimant.lock().take() else {
+    let history = &shared.history;
+    let Some(address) = history.claimant.lock().take() else {
         return;
     };
-    let answer = shared.transport().ask(&address, &Ask::Members, TIMEOUT);
-    if let Ok(Answer::Members(report)) = answer
-        && let Some(folder) = shared.with_raft(|raft| seat_in_larger_cluster(&report, raft))
-    {
+    let Ok(Answer::Members(report)) = shared.transport().ask(&address, &Ask::Members, TIMEOUT)
+    else {
+        return;
+    };
+    if shared.with_raft(|raft| history.is_replacement(raft)) {
+        return note_old_cluster(shared, &report, &address);
+    }
+    if let Some(folder) = shared.with_raft(|raft| seat_in_larger_cluster(&report, raft)) {
         let evidence = format!(
             "node {} founded a new cluster on it, but node {} at {address} has this node as a \
              member of a larger cluster ({}), with the data directory {}",
@@ -70,18 +75,52 @@ pub(super) fn check_claimant<S: StateMachine>(shared: &Shared<S>) {
             report.configuration.configuration,
             short(folder),
         );
-        shared.stop(
-            shared
-                .history
-                .quarantine(QuarantineCause::SecondCluster, &evidence),
-        );
+        shared.stop(history.quarantine(QuarantineCause::SecondCluster, &evidence));
     }
 }
 
+/// Reports that the cluster which this one replaces has a leader. This node goes on: only the
+/// operator knows whether the restore was the mistake, or leaving the old nodes running.
+fn note_old_cluster<S: StateMachine>(shared: &Shared<S>, report: &MembersReport, address: &str) {
+    let (history, now) = (&shared.history, shared.uptime());
+    let ours = shared.with_raft(|raft| history.lineage(raft));
+    let is_another = ours != 0 && ours != report.configuration.configuration.lineage();
+    let Some(leader) = report.leader.filter(|_| is_another) else {
+        return;
+    };
+    if history.old_leader(now).is_none() {
+        log::error!(
+            "two clusters accept writes: this one was restored or recovered, but node {} at \
+             {address} is in the old one, which node {leader} leads. Stop one of the clusters",
+            report.id
+        );
+    }
+    *history.old_leader.lock() = Some((leader, now));
+}
+
 impl History {
-    fn note_lineage(&self, peer: &PeerHello) {
-        if peer.lineage != 0 && Founding::unpack(peer.founding).origin == self.checksum() {
+    fn note_hello(&self, peer: &PeerHello, raft: &Raft) {
+        if Founding::unpack(peer.founding).origin != self.checksum() {
+            return;
+        }
+        if peer.lineage != 0 {
             self.origin_lineage.store(peer.lineage, Ordering::SeqCst);
+        } else if raft
+            .configuration()
+            .configuration
+            .contact(peer.from)
+            .is_some()
+        {
+            self.of_same_origin.lock().insert(peer.from, peer.folder);
+        }
+    }
+
+    /// Learns the lineage from a founder that called before it had one, and does not call again. A
+    /// welcome has no origin, so its data directory identifies the founder.
+    pub fn note_welcome(&self, welcome: &PeerWelcome) {
+        let is_same = self.of_same_origin.lock().get(&welcome.id) == Some(&welcome.folder);
+        if is_same && welcome.lineage != 0 {
+            self.origin_lineage.store(welcome.lineage, Ordering::SeqCst);
         }
     }
 
@@ -142,17 +181,17 @@ impl History {
         )
     }
 
-    /// Whether the peer expects another data directory here, while this node has founded a cluster
-    /// from nothing. A restore and a recovery replace the old cluster on purpose.
-    fn is_claimed(&self, peer: &PeerHello, raft: &Raft) -> bool {
-        let me = raft.member();
-        let is_deliberate =
-            self.origin.is_some() || raft.configuration().configuration.is_made_anew();
-        peer.to == me.id
-            && peer.to_folder.is_some_and(|folder| folder != me.folder)
-            && raft.is_admitted()
-            && !is_deliberate
+    /// Whether a restore or a recovery made this cluster, to replace another one on purpose.
+    fn is_replacement(&self, raft: &Raft) -> bool {
+        self.origin.is_some() || raft.configuration().configuration.is_made_anew()
     }
+}
+
+/// Whether the peer expects another data directory here, while this node has founded a cluster.
+fn is_claimed(peer: &PeerHello, raft: &Raft) -> bool {
+    let me = raft.member();
+    let is_another = peer.to_folder.is_some_and(|folder| folder != me.folder);
+    peer.to == me.id && is_another && raft.is_admitted()
 }
 
 /// Whether a peer with the same origin, which this node has never met, may have another history.

@@ -8,22 +8,29 @@
 //! | --- | --- |
 //! | this one | the directory's origin and lineage; the fork after a restore or a recovery |
 //! | [`handshake`] | refuses peers of another history; notices that this node founded a second cluster |
+//! | [`conflict`] | notices that a sole voter's directory was rolled back |
 //! | [`verifier`] | compares state digests with the other replicas |
 
+pub(crate) mod conflict;
 pub(crate) mod digests;
 pub(crate) mod handshake;
 pub(crate) mod verifier;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::NodeError;
 use super::runtime::sync::{AtomicU64, Mutex};
 use crate::machine::StateMachine;
-use crate::raft::{Index, Raft};
+use crate::raft::{FolderId, Index, NodeId, Raft};
 use crate::storage::{Origin, Quarantine, QuarantineCause, Snapshots, Storage, StorageError};
 use crate::wire::replica::gauge;
+
+/// How long an old cluster counts as running after its last call. Refused peers redial each second.
+const OLD_CLUSTER_FOR: Duration = Duration::from_secs(10);
 
 /// What a node knows of the history that its data directory belongs to.
 pub(super) struct History {
@@ -32,6 +39,8 @@ pub(super) struct History {
     stored_lineage: u64,
     /// The lineage of a cluster that was founded on this directory's origin; 0 if none was met.
     origin_lineage: AtomicU64,
+    /// The data directories of the members that have called with this directory's origin.
+    of_same_origin: Mutex<BTreeMap<NodeId, FolderId>>,
     /// A copy of [`StateMachine::index_offset`], which a status reads without the machine's lock.
     index_offset: AtomicU64,
     quarantine: Quarantine,
@@ -39,6 +48,9 @@ pub(super) struct History {
     imposed: Mutex<Option<QuarantineCause>>,
     /// The address of a peer that has this node as a member with another data directory.
     claimant: Mutex<Option<String>>,
+    /// The leader of the cluster that a restore or a recovery was to replace, and this node's
+    /// uptime when it last heard of that leader.
+    old_leader: Mutex<Option<(NodeId, Duration)>>,
 }
 
 impl History {
@@ -48,10 +60,12 @@ impl History {
             origin: storage.origin(),
             stored_lineage: book.members().map_or(0, |it| it.configuration.lineage()),
             origin_lineage: AtomicU64::new(0),
+            of_same_origin: Mutex::new(BTreeMap::new()),
             index_offset: AtomicU64::new(0),
             quarantine: storage.quarantine(),
             imposed: Mutex::new(None),
             claimant: Mutex::new(None),
+            old_leader: Mutex::new(None),
         })
     }
 
@@ -70,8 +84,15 @@ impl History {
         }
     }
 
-    pub fn gauges(&self, raft: &Raft) -> [(&'static str, u64); 3] {
+    /// The leader of a cluster that still runs although this one was made to replace it.
+    fn old_leader(&self, uptime: Duration) -> Option<NodeId> {
+        let (leader, heard) = (*self.old_leader.lock())?;
+        (uptime < heard + OLD_CLUSTER_FOR).then_some(leader)
+    }
+
+    pub fn gauges(&self, raft: &Raft, uptime: Duration) -> [(&'static str, u64); 4] {
         [
+            (gauge::OLD_LEADER, self.old_leader(uptime).unwrap_or(0)),
             (gauge::ORIGIN, self.checksum().into()),
             (gauge::LINEAGE, gauge::shorten(self.lineage(raft))),
             (gauge::INDEX_OFFSET, self.index_offset()),

@@ -60,7 +60,7 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
         gauges: gauges
             .into_iter()
             .chain([("watches", shared.watches.count())])
-            .chain(history.gauges(raft))
+            .chain(history.gauges(raft, shared.uptime()))
             .chain(verification)
             .map(|(name, value)| (name.to_string(), value))
             .collect(),

@@ -9,6 +9,7 @@ use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::apply_loop::validation::{self, in_message};
 use crate::node::apply_loop::{self};
+use crate::node::history::conflict::stop_if_outgrown;
 use crate::node::metrics::stages::Acknowledged;
 use crate::node::outcome::{Outcome, Waiter};
 use crate::node::replica::output::ReadyFilter;
@@ -105,11 +106,11 @@ impl<S: StateMachine> Intake<S> {
     }
 }
 
-/// Whether a peer's message may reach the core. Stops the node if it holds an invalid command. Call
-/// without the replica lock, because the gate reads every command.
+/// Whether a peer's message may reach the core. Stops the node if it holds an invalid command or
+/// proves a rollback. Call without the replica lock, because the gate reads every command.
 pub(crate) fn accepts<S: StateMachine>(shared: &Shared<S>, envelope: &Envelope) -> bool {
     let Some(found) = in_message(shared.execution.gate(), envelope) else {
-        return true;
+        return !stop_if_outgrown(shared, envelope);
     };
     // The core ignores the entries of a stale message, and its sender may have been repaired since.
     // Terms never decrease, so the message is still stale when the core gets it.

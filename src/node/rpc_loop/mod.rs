@@ -111,6 +111,7 @@ impl<S: StateMachine> Service for NodeService<S> {
     }
 
     fn welcomed(&mut self, welcome: &PeerWelcome, address: &str) {
+        self.shared.history.note_welcome(welcome);
         let handshake = &self.handshake;
         let learned = |raft: &Raft| handshake.learn(welcome, raft);
         let learned = self.shared.with_raft(learned);

@@ -1,6 +1,6 @@
 //! The file `quarantine`.
 
-use crate::storage::QuarantineCause::{self, Diverged, RolledBack, SecondCluster};
+use crate::storage::QuarantineCause::{self, Conflict, Diverged, RolledBack, SecondCluster};
 use crate::storage::{DamagedFolder, Outcome, StoredState, Survivor, inspect, quarantine_of};
 
 use super::repairs::{NAME, assert_begins_anew, lived, number, of};
@@ -17,7 +17,7 @@ fn quarantined(cause: QuarantineCause) -> SimDisk {
 
 #[test]
 fn a_quarantine_survives_a_crash_and_is_reported_with_its_evidence() {
-    for cause in [RolledBack, Diverged, SecondCluster] {
+    for cause in [RolledBack, Diverged, SecondCluster, Conflict] {
         let disk = Arc::new(of(&quarantined(cause), NAME));
         let error = try_open(&disk)
             .err()
@@ -54,13 +54,14 @@ fn self_repair_keeps_no_quarantined_snapshot_and_leaves_a_second_cluster_alone()
         find(&disk).unwrap().unwrap().set_aside().unwrap();
         assert_begins_anew(&disk, former, None);
     }
-    let refused = find(&quarantined(SecondCluster));
-    assert!(matches!(refused, Err(StorageError::WrongFolder { .. })));
+    for disk in [SecondCluster, Conflict].map(quarantined) {
+        assert!(matches!(find(&disk), Err(StorageError::WrongFolder { .. })));
+    }
 }
 
 #[test]
 fn a_diverged_directory_is_neither_recovered_nor_backed_up() {
-    for cause in [RolledBack, Diverged, SecondCluster] {
+    for cause in [RolledBack, Diverged, SecondCluster, Conflict] {
         let disk = quarantined(cause);
         let stored = StoredState::read(Arc::new(of(&disk, NAME))).ok();
         let survivor = Survivor::find_in(Arc::new(disk), NAME, small()).ok();

@@ -24,6 +24,9 @@ pub enum QuarantineCause {
     /// The node founded a second cluster on an empty directory, while it is a member of a larger
     /// one.
     SecondCluster,
+    /// The node's committed log contradicts that of other nodes. Each side may hold acknowledged
+    /// writes that the other lacks.
+    Conflict,
 }
 
 impl QuarantineCause {
@@ -32,6 +35,7 @@ impl QuarantineCause {
             Self::RolledBack => "rolled-back",
             Self::Diverged => "diverged",
             Self::SecondCluster => "second-cluster",
+            Self::Conflict => "conflict",
         }
     }
 }
@@ -73,11 +77,11 @@ impl Quarantine {
 
 /// The cause and the evidence; `None` if the directory is not quarantined.
 pub(in crate::storage) fn read(folder: &Folder) -> Result<Option<Quarantined>, StorageError> {
-    use QuarantineCause::{Diverged, RolledBack, SecondCluster};
+    use QuarantineCause::{Conflict, Diverged, RolledBack, SecondCluster};
     Ok(folder.read_if_present(NAME)?.map(|bytes| {
         let text = String::from_utf8_lossy(&bytes);
         let (name, evidence) = text.split_once('\n').unwrap_or((&text, ""));
-        let mut causes = [RolledBack, SecondCluster].into_iter();
+        let mut causes = [RolledBack, SecondCluster, Conflict].into_iter();
         let cause = causes.find(|cause| cause.name() == name.trim());
         Quarantined {
             cause: cause.unwrap_or(Diverged),
@@ -122,6 +126,14 @@ fn refusal(folder: &Folder, cause: QuarantineCause, evidence: &str) -> StorageEr
                      that node in place of --cluster. Writes that clients made here remain only \
                      in this directory (kvnode backup). If the other cluster is obsolete, stop its \
                      nodes and delete the file `quarantine` instead",
+        },
+        QuarantineCause::Conflict => StorageError::WrongFolder {
+            folder: folder.path().to_path_buf(),
+            problem,
+            advice: "A data directory of this cluster was replaced by an older copy. This one may \
+                     hold acknowledged writes that the others lack: save them with kvnode backup. \
+                     Then move the directory away, and start the node with --join and the address \
+                     of another node in place of --cluster",
         },
         QuarantineCause::RolledBack | QuarantineCause::Diverged => StorageError::Damaged {
             path: folder.path().to_path_buf(),

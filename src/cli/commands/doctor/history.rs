@@ -7,6 +7,7 @@ use crate::wire::replica::{describe_origin, gauge};
 
 pub(super) fn findings(report: &Report) -> Vec<Finding> {
     let mut findings = Vec::from_iter(mismatch(report));
+    findings.extend(report.statuses().find_map(old_cluster));
     match report.statuses().find(|it| Some(it.id) == report.leader) {
         Some(leader) => findings.extend(report.statuses().filter_map(|it| foreign(it, leader))),
         None => findings.extend(unequal_founders(report)),
@@ -60,6 +61,20 @@ fn foreign(status: &Status, leader: &Status) -> Option<Finding> {
             "if the leader has the data that you want, start the node on an empty data directory",
         )
     })
+}
+
+fn old_cluster(status: &Status) -> Option<Finding> {
+    let leader = status.gauge(gauge::OLD_LEADER).filter(|id| *id != 0)?;
+    Some(finding(
+        Severity::Bad,
+        format!(
+            "node {} was restored or recovered, but the old cluster still runs, led by \
+             node {leader}",
+            status.id
+        ),
+        "two clusters accept writes and grant the same locks",
+        "stop the nodes of one cluster, and let them --join the other on empty data directories",
+    ))
 }
 
 fn mismatch(report: &Report) -> Option<Finding> {

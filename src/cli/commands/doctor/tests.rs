@@ -210,3 +210,15 @@ fn a_change_of_members_that_waits_is_told_with_its_reason() {
     let sentence = "a membership change is blocked: node 4 catches up";
     check(&findings, &[(Severity::Warning, sentence)]);
 }
+
+#[test]
+fn of_two_histories_that_of_most_nodes_has_the_leader() {
+    let mut answers = sound();
+    answers[0] = Ok(status(1, RoleName::Leader, 9));
+    for (status, lineage) in answers.iter_mut().flatten().zip([7, 8, 8]) {
+        status.gauges.push(("lineage".into(), lineage));
+    }
+    let what = "node 1 has a different history than the leader: node 1 started empty, node 2 \
+                started empty";
+    check(&found(answers), &[(Severity::Danger, what)]);
+}
