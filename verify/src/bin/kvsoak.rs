@@ -17,7 +17,7 @@ use signal_hook::flag;
 #[command(name = "kvsoak", verbatim_doc_comment)]
 struct Args {
     /// Checks the history in the folder of an earlier run, and runs nothing.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     check: Option<PathBuf>,
     /// How long faults are done.
     #[arg(long, default_value_t = 60)]
@@ -26,13 +26,13 @@ struct Args {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// A new folder for everything that the run leaves behind.
-    #[arg(long, value_name = "FOLDER", default_value = "soak")]
+    #[arg(long, value_name = "DIR", default_value = "soak")]
     folder: PathBuf,
     /// The folder with the node's program and kvcli; by default, the one of this program.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// A folder with kvnode and kvcli of an older version, whose nodes are upgraded under load.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     older: Option<PathBuf>,
     /// The node's program: kvnode, or kvnode_unsynced, whose disk loses what was not synced when
     /// the process is killed.
