@@ -1,5 +1,7 @@
 //! kvcli with its default addresses, over an in-memory transport.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use super::*;
 use crate::cli::commands::status::tests::status;
 use crate::cli::defaults::SERVERS;
@@ -31,11 +33,15 @@ impl Transport for Members {
 
 /// Returns the exit code, and standard output followed by standard error.
 fn run(members: usize, servers: &str, line: &str) -> (u8, String) {
+    run_over(Arc::new(Members(members)), servers, line)
+}
+
+fn run_over(transport: Arc<dyn Transport>, servers: &str, line: &str) -> (u8, String) {
     let options = Options {
         deadline: SHORT_TIMEOUT,
         ..Options::default()
     };
-    let clerk = Clerk::over(Arc::new(Members(members)), servers.split(','), options).unwrap();
+    let clerk = Clerk::over(transport, servers.split(','), options).unwrap();
     let mut session = Session::new(clerk, Interrupt::that_ends().into(), Format::Table, false);
     let (mut out, mut errors) = (Vec::new(), Vec::new());
     let code = batch::one(&mut session, &request(line), &mut out, &mut errors);
@@ -64,4 +70,32 @@ fn a_dev_node_is_healthy_but_one_node_of_three_is_not() {
     }
     let (code, text) = run(1, "127.0.0.1:7001", "doctor");
     assert!(code == exit::NO && text.contains("one voter"), "{text}");
+}
+
+/// A development node whose first status request times out.
+struct SlowAtFirst(AtomicBool);
+
+impl Transport for SlowAtFirst {
+    fn call(
+        &self,
+        server: &str,
+        ask: &Ask,
+        known: Index,
+        timeout: Duration,
+        stop: &Stop,
+    ) -> Result<Answered, CallError> {
+        let answer = Members(1).call(server, ask, known, timeout, stop)?;
+        if self.0.swap(false, Ordering::SeqCst) {
+            return Err(CallError::NotSent(
+                "connected, but the handshake timed out".into(),
+            ));
+        }
+        Ok(answer)
+    }
+}
+
+#[test]
+fn doctor_asks_a_node_that_timed_out_again() {
+    let (code, text) = run_over(Arc::new(SlowAtFirst(true.into())), SERVERS, "doctor");
+    assert_eq!(code, exit::DONE, "{text}");
 }

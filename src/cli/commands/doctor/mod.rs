@@ -79,7 +79,16 @@ pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
         Err(error @ Error::Denied { .. }) => return Err(error),
         members => members.ok(),
     };
-    let report = Report::ask(clerk)?;
+    let mut report = Report::ask(clerk)?;
+    // A node may only be busy with its first login, and the advice for a lost one is drastic.
+    let timed_out = |node: &Node| {
+        node.answer
+            .as_ref()
+            .is_err_and(|why| why.contains("timed out"))
+    };
+    if report.nodes.iter().any(timed_out) {
+        report = Report::ask(clerk)?;
+    }
     let Findings(mut findings) = Findings::of(&report, members.as_ref());
     match report.statuses().next() {
         // A development node is a single voter on purpose.
