@@ -272,6 +272,8 @@ impl<S: StateMachine> Cluster<S> {
                 Answer::Busy | Answer::NotLeader(_) | Answer::Unknown(_) => None,
                 // The change before this one is not done yet.
                 Answer::Invalid(sentence) if sentence.contains("is in progress") => None,
+                // A new leader may not have heard from every follower yet.
+                Answer::Invalid(sentence) if sentence.contains("voters are reachable") => None,
                 other => panic!("{change:?}: {other:?}"),
             }
         })

@@ -207,9 +207,16 @@ impl Cluster {
 
     /// Has `kvcli member` change the members, and waits until it says that this is done.
     pub fn change(&self, words: &[&str]) {
-        let output = self.cli().arg("member").args(words).output().unwrap();
-        let code = output.status.code();
-        assert_eq!(code, Some(0), "member {words:?}: {output:?}");
+        self.await_that("the leader hears from the remaining voters", || {
+            let output = self.cli().arg("member").args(words).output().unwrap();
+            // A new leader may not have heard from every follower yet.
+            let is_early = text(&output.stderr).contains("voters are reachable");
+            assert!(
+                is_early || output.status.success(),
+                "member {words:?}: {output:?}"
+            );
+            !is_early
+        });
     }
 
     /// `kvcli` for this cluster.
