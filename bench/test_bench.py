@@ -1,12 +1,16 @@
 """Run with `python3 -B -m unittest discover -s bench`."""
 
 import io
+import socket
 import unittest
 from contextlib import redirect_stderr
+from threading import Thread
+from unittest.mock import patch
 
-from raftkv_bench import builds, report
+from raftkv_bench import builds, report, resp
 from raftkv_bench.__main__ import parse
 from raftkv_bench.host import ROOT, BenchError
+from raftkv_bench.load import Load
 
 
 class Parsing(unittest.TestCase):
@@ -40,6 +44,30 @@ class Parsing(unittest.TestCase):
     def test_each_optimisation_is_found_in_the_source(self) -> None:
         for name in builds.OPTIMISATIONS:
             self.assertTrue(builds.source_of(name, ROOT).is_file())
+
+
+class RedisClient(unittest.TestCase):
+    def test_filling_writes_each_key_once_in_random_order_with_its_own_value(self) -> None:
+        with patch.object(resp, "pipeline") as pipeline:
+            resp.fill(0, 2500)
+        commands = [c for call in pipeline.call_args_list for c in call.args[1]]
+        keys = [command.split(b"\r\n")[4] for command in commands]
+        self.assertEqual(sorted(keys), [b"key:%012d" % n for n in range(2500)])
+        self.assertNotEqual(keys, sorted(keys))
+        self.assertEqual(len({command[-130:] for command in commands}), 2500)
+
+    def test_errors_lost_connections_and_silence_are_failures(self) -> None:
+        def serve() -> None:
+            with server.accept()[0] as peer:
+                for reply in (b"+OK\r\n", b"-TRYAGAIN\r\n", b"+OK\r\n", b""):
+                    peer.recv(1000)
+                    peer.sendall(reply)
+
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            Thread(target=serve, daemon=True).start()
+            with patch.object(resp, "PATIENCE_SECONDS", 0.1):
+                figures = resp.offer(server.getsockname()[1], Load(clients=1, keys=1, rate=100), 1)
+        self.assertEqual([figures[n] for n in ("throughput", "failures", "not_begun")], [2, 3, 95])
 
 
 class Reporting(unittest.TestCase):

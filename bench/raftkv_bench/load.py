@@ -4,6 +4,8 @@ from dataclasses import dataclass
 
 KEYS = 10_000
 VALUE_BYTES = 128
+# How long a client of an overloaded system waits before its write counts as failed.
+PATIENCE_SECONDS = 10
 
 
 @dataclass(frozen=True)
@@ -18,7 +20,7 @@ class Load:
     value_bytes: int = VALUE_BYTES
     distribution: str = "uniform"
     # Requests per second in an open loop; None is a closed loop.
-    rate: int | None = None
+    rate: float | None = None
     # Makes etcd-load retry elsewhere quickly. kvcli always uses the client library's policy.
     failover: bool = False
 

@@ -17,7 +17,7 @@ the loads and columns.
 """
 
 # A median would hide a single bad round in these columns.
-TOTALS = ("failures", "elections", "unrecovered")
+TOTALS = ("failures", "elections", "unrecovered", "crashes")
 
 
 def parse_fields(line: str) -> dict[str, str]:

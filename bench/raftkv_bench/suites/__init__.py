@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ..builds import OPTIMISATIONS
 from ..load import BASIC, COORDINATION, RESP
 from ..run import Run
-from . import faults, speed, state
+from . import capacity, faults, speed, state
 
 
 class Suite(NamedTuple):
@@ -27,6 +27,8 @@ SUITES = {
     "coordination": Suite(speed.coordination, COORDINATION),
     "scaling": Suite(speed.scaling, ("half", "mixed", "sizes", "clients", "nodes", "keys")),
     "degraded": Suite(faults.degraded, ("degraded",)),
+    "cost": Suite(capacity.cost, ("cpu", "get", "restart"), default=False),
+    "overload": Suite(capacity.overload, capacity.SIZES, default=False),
     "forwarding": Suite(speed.forwarding, RESP, default=False),
     "tls": Suite(speed.tls, BASIC, default=False),
     "snapshots": Suite(state.snapshots, ("keys", "steady", "behind"), default=False),

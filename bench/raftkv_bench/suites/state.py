@@ -9,25 +9,23 @@ from subprocess import DEVNULL
 
 from .. import host
 from ..load import Load
+from ..report import Table
+from ..resp import pipeline
 from ..run import TAIL, Run
 from ..systems.base import System
 from ..systems.raftkv import Raftkv
-from ..systems.redis import pipeline
 
 NO_SNAPSHOTS = "--snapshot-log-bytes=-1"
 
 
 def memory(run: Run) -> None:
-    """Resident memory per node after writing every key once, and the time from restarting all
-    nodes after SIGKILL to the first write. Idle CPU is that of all nodes, in percent of one CPU.
+    """Resident memory per node after writing every key once, and after a restart, which is timed
+    from SIGKILL of all nodes to the first write. Idle CPU is that of all nodes, in percent of one
+    CPU.
     """
-    table, keys = run.table("memory_mib", "restart_ms", "cpu_percent"), run.options.keys
+    table, keys = run.table("memory_mib", "cpu_percent"), run.options.keys
     if run.wants("restart"):
-        for system in (Raftkv(), *run.etcd(), *run.redis()):
-            with run.started(system, keys):
-                table.add(f"{keys:,} keys", system.name, {"memory_mib": system.memory_mib()})
-                for _ in range(run.options.rounds):
-                    table.add(f"{keys:,} keys", system.name, {"restart_ms": system.restart_ms()})
+        restarts(run, table, Raftkv(), *run.etcd(), *run.redis())
     if run.wants("leased") and run.has("leases_and_watches"):
         for cluster in (Raftkv(), *run.etcd()):
             with run.started(cluster):
@@ -42,6 +40,24 @@ def memory(run: Run) -> None:
             used = host.counters(idle.pids(), idle.data)["cpu_us"] - before
             percent = used / run.options.seconds / 1e4
             table.add("idle", idle.name, {"memory_mib": idle.memory_mib(), "cpu_percent": percent})
+
+
+def restarts(run: Run, sizes: Table, *systems: System) -> None:
+    """Fills one system at a time, once, and then kills and restarts it in each round."""
+    times, keys = run.table("restart_ms", "max_restart_ms"), run.options.keys
+
+    def record_size(state: str, system: System) -> None:
+        # A write needs only a majority; the remaining node may not hold all keys yet.
+        system.settle()
+        sizes.add(f"{keys:,} keys, {state}", system.name, {"memory_mib": system.memory_mib()})
+
+    for system in systems:
+        with run.started(system, keys):
+            record_size("loaded", system)
+            for _ in range(run.options.rounds):
+                figures = dict.fromkeys(times.columns, system.restart_ms())
+                times.add(f"{keys:,} keys", system.name, figures)
+                record_size("restarted", system)
 
 
 def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequence[str]) -> None:
@@ -131,5 +147,5 @@ def snapshot_sizes(run: Run) -> None:
             record(keys, cluster, duration, int(cluster.status(1, "snapshot_bytes")))
         for redis in run.redis("--appendonly", "no"):
             with run.started(redis, keys):
-                duration = host.elapsed_ms(partial(pipeline, redis.port(1), "SAVE"))
+                duration = host.elapsed_ms(partial(pipeline, redis.port(1), [b"SAVE\r\n"]))
                 record(keys, redis, duration, (redis.data / "dump.rdb").stat().st_size)

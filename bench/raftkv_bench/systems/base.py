@@ -71,7 +71,7 @@ class System(ABC):
         """Launches all founders and waits for the first successful write."""
         for node in self.founders:
             self.launch(node)
-        host.wait_for(f"{self.name} to start", lambda: self.exited() or self.probe())
+        host.wait_for(f"{self.name} to start", lambda: self.exited() or self.probe(), 600)
         for node in self.exited():
             raise BenchError(f"{self.name} exited: {(self.data / f'{node}.log').read_text()}")
 
@@ -84,9 +84,28 @@ class System(ABC):
         child.wait()
 
     def restart_ms(self) -> float:
+        """Returns the time from SIGKILL of all nodes to the first successful write."""
+        start = time.monotonic()
+        for child in self.nodes.values():
+            child.kill()
         for node in self.founders:
             self.kill(node)
-        return host.elapsed_ms(self.boot)
+        self.boot()
+        return (time.monotonic() - start) * 1000
+
+    def leader(self) -> int:
+        return 1
+
+    def term(self) -> int:
+        """Returns a number that grows with each election, where the system reports one."""
+        return 0
+
+    def settle(self) -> None:
+        """Waits until every node has applied what the leader has now."""
+
+    def offer(self, load: Load, seconds: float) -> Figures:
+        """Like `load`, for puts that may all fail."""
+        return self.load(load, seconds)
 
     def pids(self) -> list[int]:
         return [child.pid for child in self.nodes.values()]
@@ -94,12 +113,17 @@ class System(ABC):
     def memory_mib(self) -> float:
         return mean(int(host.proc_field(f"{pid}/status", "VmRSS")) / 1024 for pid in self.pids())
 
+    def counters(self) -> Figures:
+        tasks = {node: Path(f"/proc/{child.pid}") for node, child in self.nodes.items()}
+        each = {f"node{node}_cpu_us": host.cpu_us(task) for node, task in tasks.items()}
+        return host.counters(self.pids(), self.data) | each
+
     def measure(self, load: Load, seconds: float) -> Figures:
         """Warms up, runs `load`, and adds the servers' resource use per request."""
         self.load(load, min(1, seconds / 5))
-        before = host.counters(self.pids(), self.data)
+        before = self.counters()
         figures = self.load(load, seconds)
-        after = host.counters(self.pids(), self.data)
+        after = self.counters()
         if not figures["requests"] or self.exited():
             raise BenchError(f"{self.name} failed under {load}")
         return figures | {key: (after[key] - before[key]) / figures["requests"] for key in after}
@@ -146,6 +170,10 @@ class Cluster(System):
         target = self.applied(self.leader())
         self.launch(node, command)
         host.wait_for("a follower to catch up", lambda: self.applied(node) >= target)
+
+    def settle(self) -> None:
+        target = self.applied(self.leader())
+        host.wait_for("all nodes", lambda: min(map(self.applied, self.nodes)) >= target, 600)
 
     def leader_first(self) -> str:
         return ",".join(map(self.address, dict.fromkeys([self.leader(), *self.nodes])))

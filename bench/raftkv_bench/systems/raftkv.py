@@ -1,13 +1,14 @@
 """A raftkv cluster under native clients."""
 
+import json
 import math
 import shutil
 from pathlib import Path
 
 from .. import builds
-from ..host import Command, call, spawn, wait_for
-from ..load import Load
-from ..report import parse_fields
+from ..host import BenchError, Command, call, spawn, wait_for
+from ..load import PATIENCE_SECONDS, Load
+from ..report import Figures, parse_fields, parse_figures
 from .base import Cluster
 
 
@@ -61,6 +62,10 @@ class Raftkv(Cluster):
     def applied(self, node: int) -> int:
         return int(self.status(node, "applied"))
 
+    def term(self) -> int:
+        running = self.nodes.keys() - self.exited()
+        return max((int(self.status(node, "term")) for node in running), default=0)
+
     def probe(self) -> bool:
         call(*self.kvcli("put", "probe", "x", timeout="2s"))
         return True
@@ -80,12 +85,26 @@ class Raftkv(Cluster):
         if load.kind in ("renew", "watch"):
             shape = [load.kind, load.clients, load.connections, math.ceil(seconds)]
             return [builds.tool(self.generator(load)), self.leader_first(), *shape]
-        return self.kvcli(
+        return self.kvcli(*self.bench_arguments(load, seconds))
+
+    def bench_arguments(self, load: Load, seconds: float) -> Command:
+        return [
             *("bench", "-m", load.kind, "-c", load.clients, "-s", seconds, "-w", 0),
             *("-k", load.keys, "-v", load.value_bytes, "-d", load.distribution),
             "--threads" if load.threads else f"--connections={load.connections}",
             *([f"--rate={load.rate}"] if load.rate else []),
-        )
+        ]
+
+    def offer(self, load: Load, seconds: float) -> Figures:
+        report = self.data / "report.json"
+        arguments = [*self.bench_arguments(load, seconds), "--json", report]
+        # kvcli fails if no request succeeded, but still reports.
+        with spawn(self.kvcli(*arguments, timeout=f"{PATIENCE_SECONDS}s")) as child:
+            line, errors = child.communicate()
+        if not line:
+            raise BenchError(f"{self.name} failed under {load}: {errors}")
+        # The line rounds to whole requests per second, which is too coarse for large values.
+        return parse_figures(line) | {"throughput": json.loads(report.read_text())["throughput"]}
 
     def rejoin(self, node: int, command: Command = ()) -> None:
         """Launches a node with an empty data directory and waits until that directory votes."""

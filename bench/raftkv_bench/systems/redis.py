@@ -1,33 +1,16 @@
 """Redis clients, against one redis-server or against raftkv."""
 
-import os
-import socket
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Literal
 
+from .. import resp
 from ..builds import tool
-from ..host import BenchError, Command, call, finish, spawn
-from ..load import VALUE_BYTES, Load
+from ..host import Command, call, finish, spawn
+from ..load import Load
 from ..report import Figures, parse_fields, parse_figures, parse_redis_csv
 from .base import System
 from .raftkv import Raftkv
-
-
-def pipeline(port: int, *commands: str) -> None:
-    """Sends inline commands, each of which must answer OK."""
-    with socket.create_connection(("127.0.0.1", port), 120) as peer, peer.makefile() as replies:
-        peer.sendall("".join(f"{command}\r\n" for command in commands).encode())
-        for _ in commands:
-            if (reply := replies.readline().strip()) != "+OK":
-                raise BenchError(f"unexpected Redis reply: {reply!r}")
-
-
-def fill(port: int, keys: int) -> None:
-    """Writes every key that redis-benchmark can draw."""
-    value = os.urandom(VALUE_BYTES // 2).hex()
-    for start in range(0, keys, 1000):
-        pipeline(port, *(f"SET key:{n:012} {value}" for n in range(keys)[start : start + 1000]))
 
 
 class RedisBenchmark:
@@ -74,11 +57,13 @@ class Redis(System):
         return [tool("redis-server"), *place, *durability, *self.flags]
 
     def probe(self) -> bool:
-        pipeline(self.port(1), "SET probe x")
-        return True
+        return resp.pipeline(self.port(1), [b"SET probe x\r\n"])
 
     def fill(self, keys: int) -> None:
-        fill(self.port(1), keys)
+        resp.fill(self.port(1), keys)
+
+    def offer(self, load: Load, seconds: float) -> Figures:
+        return resp.offer(self.port(1), load, seconds)
 
     def generator(self, load: Load) -> str:
         return "redis_threads" if load.threads else "redis-benchmark"
@@ -91,14 +76,17 @@ class Redis(System):
 
 
 class RaftkvResp(Raftkv):
-    """raftkv under redis-benchmark."""
+    """raftkv under Redis clients."""
 
     def __init__(self, via: Literal["leader", "follower", "all"] = "leader", size: int = 3) -> None:
         super().__init__(name=f"raftkv, {via if size > 1 else 'one node'}", size=size)
         self.via, self.benchmark = via, RedisBenchmark()
 
     def fill(self, keys: int) -> None:
-        fill(self.port(self.leader()), keys)
+        resp.fill(self.port(self.leader()), keys)
+
+    def offer(self, load: Load, seconds: float) -> Figures:
+        return resp.offer(self.port(self.leader()), load, seconds)
 
     def generator(self, load: Load) -> str:
         return "redis-benchmark"

@@ -1,0 +1,124 @@
+"""A Redis client for what redis-benchmark lacks: random values, a fixed rate, counting errors."""
+
+import os
+import random
+import socket
+import time
+from array import array
+from collections import deque
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
+
+from .host import BenchError, wait_for
+from .load import PATIENCE_SECONDS, VALUE_BYTES, Load
+from .report import Figures
+
+OK = b"+OK\r\n"
+
+
+def random_set(key: int, size: int) -> bytes:
+    """Encodes a SET of random bytes, with redis-benchmark's key names."""
+    return b"*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$%d\r\n%b\r\n" % (key, size, os.urandom(size))
+
+
+def pipeline(port: int, commands: Sequence[bytes]) -> bool:
+    """Sends encoded commands, each of which must answer OK."""
+    with socket.create_connection(("127.0.0.1", port), 120) as peer, peer.makefile("rb") as replies:
+        peer.sendall(b"".join(commands))
+        for _ in commands:
+            if (reply := replies.readline()) != OK:
+                raise BenchError(f"unexpected Redis reply: {reply!r}")
+    return True
+
+
+def fill(port: int, keys: int) -> None:
+    """Writes every key that redis-benchmark can draw, in the same random order each time."""
+    order = array("I", range(keys))
+    random.Random(0).shuffle(order)
+    for start in range(0, keys, 1000):
+        commands = [random_set(key, VALUE_BYTES) for key in order[start : start + 1000]]
+        # An election must not abort a long fill.
+        wait_for("a batch of writes", partial(pipeline, port, commands))
+
+
+class Writer:
+    """A non-blocking connection with at most one command in flight."""
+
+    def __init__(self, port: int, selector: DefaultSelector) -> None:
+        self.peer = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
+        self.peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.peer.setblocking(False)
+        self.selector, self.events = selector, EVENT_READ
+        self.unsent, self.reply = memoryview(b""), b""
+        selector.register(self.peer, self.events, self)
+
+    def send(self, data: memoryview) -> None:
+        self.unsent = data
+        # A broken connection is noticed when reading.
+        with suppress(OSError):
+            self.unsent = data[self.peer.send(data) :]
+        if (events := EVENT_READ | (EVENT_WRITE if self.unsent else 0)) != self.events:
+            self.events = self.selector.modify(self.peer, events, self).events
+
+    def advance(self, events: int) -> bytes | None:
+        """Returns the reply once it is complete, or an empty one if the connection is lost."""
+        if not events & EVENT_READ:
+            self.send(self.unsent)
+            return None
+        try:
+            received = self.peer.recv(4096)
+        except ConnectionError:
+            return b""
+        self.reply += received
+        if not self.reply.endswith(b"\r\n"):
+            return None if received else b""
+        reply, self.reply = self.reply, b""
+        return reply
+
+
+def offer(port: int, load: Load, seconds: float) -> Figures:
+    """Sends SETs in a closed loop, or at `load.rate`, and never repeats one."""
+    commands = [memoryview(random_set(key, load.value_bytes)) for key in range(load.keys)]
+    begun = succeeded = in_time = 0
+    busy: set[Writer] = set()
+    with DefaultSelector() as selector:
+        try:
+            idle = deque(Writer(port, selector) for _ in range(load.clients))
+            start, cpu = time.monotonic(), time.process_time()
+            while (now := time.monotonic() - start) < seconds + (PATIENCE_SECONDS if busy else 0):
+                pause = 0.05
+                while idle and now < seconds:
+                    if load.rate and (due := begun / load.rate) > now:
+                        pause = min(pause, due - now)
+                        break
+                    busy.add(writer := idle.popleft())
+                    writer.send(commands[begun % load.keys])
+                    begun += 1
+                for key, events in selector.select(pause):
+                    writer = key.data
+                    if (reply := writer.advance(events)) is None:
+                        continue
+                    succeeded += reply == OK
+                    in_time += reply == OK and time.monotonic() - start <= seconds
+                    if writer in busy:
+                        busy.remove(writer)
+                    else:
+                        idle.remove(writer)
+                    if reply and not writer.unsent:
+                        idle.append(writer)
+                        continue
+                    selector.unregister(writer.peer)
+                    writer.peer.close()
+                    with suppress(OSError):
+                        idle.append(Writer(port, selector))
+        finally:
+            for key in selector.get_map().values():
+                key.data.peer.close()
+    return {
+        "throughput": in_time / seconds,
+        "failures": begun - succeeded,
+        "not_begun": max(0, int((load.rate or 0) * seconds) - begun),
+        "generator_us": (time.process_time() - cpu) * 1e6 / max(begun, 1),
+    }

@@ -1,0 +1,95 @@
+"""What limits a deployment: the cost at one node, and more load than the cluster can take."""
+
+from contextlib import ExitStack
+from dataclasses import replace
+
+from ..host import BenchError, say
+from ..load import KEYS, RESP, Load
+from ..report import TOTALS, Figures
+from ..run import Run
+from ..systems.base import System
+from ..systems.raftkv import Raftkv
+from ..systems.redis import RaftkvResp
+from .state import restarts
+
+# Value size, clients in each closed loop, and clients in the open loop.
+SIZES = {
+    "128B": (128, (64, 256), 1024),
+    "64KiB": (64 << 10, (16, 64), 512),
+    "1MiB": (1 << 20, (4, 16), 128),
+    "4MiB": (4 << 20, (2, 8), 64),
+    "8MiB": (8 << 20, (2, 8), 32),
+}
+OVERLOAD_KEYS = 8
+
+
+def cost(run: Run) -> None:
+    """One node's cost under Redis clients, against one Redis with `appendfsync always`: the CPU
+    time of the leader of three nodes per SET; pipelined GETs on a single node; and, with random
+    values written in random order, resident memory per node and the time from SIGKILL of all nodes
+    to the first write.
+    """
+    if run.wants("cpu") and run.has("redis-benchmark"):
+        leader_cpu(run, RaftkvResp(), *run.redis())
+    if run.wants("get") and run.has("redis-benchmark"):
+        table = run.table("throughput", "p50_us", "p99_us", "cpu_us")
+        with ExitStack() as stack:
+            systems = [RaftkvResp(size=1), *run.redis()]
+            for system in systems:
+                stack.enter_context(run.started(system, KEYS))
+            run.measure(table, "GET64p16", RESP["GET64p16"], *systems)
+    if run.wants("restart"):
+        raftkv = RaftkvResp()
+        raftkv.name = "raftkv"
+        restarts(run, run.table("memory_mib"), raftkv, *run.redis())
+
+
+def leader_cpu(run: Run, *systems: System) -> None:
+    table = run.table("leader_cpu_us", "cpu_us", "throughput", "elections")
+    with ExitStack() as stack:
+        for system in systems:
+            stack.enter_context(run.started(system, KEYS, run_in=True))
+        for system in run.turns(systems):
+            term, leader = system.term(), system.leader()
+            figures = system.measure(RESP["SET64"], run.options.seconds)
+            figures["leader_cpu_us"] = figures[f"node{leader}_cpu_us"]
+            table.add("SET64", system.name, figures | {"elections": system.term() - term})
+
+
+def overload(run: Run) -> None:
+    """Completed writes per second when twice the peak rate is offered in an open loop, and at the
+    peak, which is the better of two closed loops. The ratio is overload divided by peak.
+    """
+    columns = ("offered", "clients", "not_begun", "generator_us")
+    table = run.table("throughput", *columns, "failures", "elections", "crashes")
+    seconds = run.options.seconds
+    native, resp = Raftkv(name="raftkv, native"), RaftkvResp()
+    resp.name = "raftkv, Redis protocol"
+    for row, (size, closed_clients, open_clients) in run.select(SIZES).items():
+        loads = [Load(clients=n, keys=OVERLOAD_KEYS, value_bytes=size) for n in closed_clients]
+        for system in run.turns([native, resp, *run.redis()]):
+            say(f"  {row}")
+            with run.started(system):
+                warm_up = attempt(system, loads[0], 1)
+                closed = [attempt(system, load, seconds) for load in loads]
+                peak = max(closed, key=lambda figures: figures["throughput"])
+                peak |= {n: sum(f.get(n, 0) for f in (warm_up, *closed)) for n in TOTALS}
+                if rate := 2 * peak["throughput"]:
+                    load = replace(loads[0], clients=open_clients, rate=rate)
+                    figures = attempt(system, load, seconds) | {"offered": rate}
+                    table.add(f"{row}, {system.name}", "overload", figures)
+                table.add(f"{row}, {system.name}", "peak", peak)
+
+
+def attempt(system: System, load: Load, seconds: float) -> Figures:
+    """Offers `load`. A collapse is a result, and must not discard the other cases' figures."""
+    figures: Figures = {"throughput": 0, "clients": load.clients}
+    if system.exited():
+        return figures
+    term = system.term()
+    try:
+        figures |= system.offer(load, seconds)
+    except (BenchError, OSError) as error:
+        say(f"  the clients could not start: {error}")
+        figures["failures"] = load.clients
+    return figures | {"elections": max(0, system.term() - term), "crashes": len(system.exited())}
