@@ -120,7 +120,7 @@ impl Authorizer<'_> {
                     .details()
                     .and_then(|it| it.deadlines.lease(*lease));
                 let mut keys = lease.into_iter().flat_map(|lease| lease.keys.iter());
-                keys.try_for_each(|key| self.one(Right::Write, key))
+                keys.try_for_each(|(key, ())| self.one(Right::Write, key))
             }
         }
     }

@@ -8,12 +8,11 @@
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
-
 use super::digest::Digest;
 use super::key::Key;
 use super::stamp::{LeaseId, Until};
 use super::transaction::{Failure, MAX_LEASE_KEYS};
+use super::tree::Tree;
 use crate::users::UserId;
 
 /// A lease, and the keys that end with it.
@@ -23,7 +22,7 @@ pub(super) struct Lease {
     pub ttl_ms: u64,
     /// When it expires.
     pub ends_ms: u64,
-    pub keys: OrdSet<Key>,
+    pub keys: Tree<Key, ()>,
     /// The user who granted it; 0 if it has no owner.
     pub owner: UserId,
 }
@@ -40,27 +39,27 @@ pub(super) enum Due {
 /// else.
 #[derive(Clone, Default)]
 pub(super) struct Deadlines {
-    keys_by_end: OrdSet<(u64, Key)>,
+    keys_by_end: Tree<(u64, Key), ()>,
     /// Each lease is in an `Arc`, so that changing one copies no other one while a snapshot shares
     /// the map.
-    leases: OrdMap<LeaseId, Arc<Lease>>,
-    leases_by_end: OrdSet<(u64, LeaseId)>,
+    leases: Tree<LeaseId, Arc<Lease>>,
+    leases_by_end: Tree<(u64, LeaseId), ()>,
 }
 
 impl Deadlines {
     /// The earliest time at which something has expired.
     pub fn first(&self) -> Option<u64> {
-        let key = self.keys_by_end.get_min().map(|(end, _)| *end);
-        let lease = self.leases_by_end.get_min().map(|(end, _)| *end);
+        let key = self.keys_by_end.nth(0).map(|((end, _), ())| *end);
+        let lease = self.leases_by_end.nth(0).map(|((end, _), ())| *end);
         let end = key.into_iter().chain(lease).min()?;
         end.checked_add(1)
     }
 
     /// A key or else a lease that has expired at `now_ms`.
     pub fn due(&self, now_ms: u64) -> Option<Due> {
-        let key = self.keys_by_end.get_min();
+        let key = self.keys_by_end.nth(0).map(|(first, ())| first);
         let key = key.filter(|(end, _)| *end < now_ms);
-        let lease = self.leases_by_end.get_min();
+        let lease = self.leases_by_end.nth(0).map(|(first, ())| first);
         let lease = lease.filter(|(end, _)| *end < now_ms);
         key.map(|(_, key)| Due::Key(key.clone()))
             .or(lease.map(|(_, id)| Due::Lease(*id)))
@@ -83,11 +82,11 @@ impl Deadlines {
         }
         match to {
             Until::Deleted => {}
-            Until::Time(end) => drop(self.keys_by_end.insert((end, Key::new(key)))),
+            Until::Time(end) => drop(self.keys_by_end.insert((end, Key::new(key)), ())),
             Until::Lease(id) => {
                 let lease = self.leases.get_mut(&id);
                 let lease = lease.expect("a key gets a lease only if there is room in it");
-                Arc::make_mut(lease).keys.insert(Key::new(key));
+                Arc::make_mut(lease).keys.insert(Key::new(key), ());
             }
         }
     }
@@ -95,7 +94,7 @@ impl Deadlines {
     /// Checks that a key can get this lease.
     pub fn check_room(&self, id: LeaseId, key: &[u8]) -> Result<(), Failure> {
         let lease = self.leases.get(&id).ok_or(Failure::NoLease(id))?;
-        if lease.keys.len() < MAX_LEASE_KEYS || lease.keys.contains(key) {
+        if lease.keys.len() < MAX_LEASE_KEYS || lease.keys.get(key).is_some() {
             Ok(())
         } else {
             Err(Failure::LeaseFull(id))
@@ -103,7 +102,7 @@ impl Deadlines {
     }
 
     pub fn grant(&mut self, id: LeaseId, ttl_ms: u64, ends_ms: u64) {
-        let keys = OrdSet::new();
+        let keys = Tree::default();
         let lease = Lease {
             ttl_ms,
             ends_ms,
@@ -111,7 +110,7 @@ impl Deadlines {
             owner: 0,
         };
         self.leases.insert(id, Arc::new(lease));
-        self.leases_by_end.insert((ends_ms, id));
+        self.leases_by_end.insert((ends_ms, id), ());
     }
 
     /// Makes this user the owner of a lease, if the lease exists. Other users can then neither
@@ -128,21 +127,21 @@ impl Deadlines {
         let lease = Arc::make_mut(lease);
         self.leases_by_end.remove(&(lease.ends_ms, id));
         lease.ends_ms = now_ms.saturating_add(lease.ttl_ms);
-        self.leases_by_end.insert((lease.ends_ms, id));
+        self.leases_by_end.insert((lease.ends_ms, id), ());
         Ok(lease.ttl_ms)
     }
 
     /// Renews every lease.
     pub fn renew_all(&mut self, now_ms: u64) {
-        for id in self.leases.clone().keys() {
+        for (id, _) in self.leases.clone().iter() {
             self.renew(*id, now_ms).expect("the lease is listed");
         }
     }
 
     /// Removes a lease. The caller removes the returned keys in the same command, or they would
     /// name a lease that is gone.
-    pub fn end(&mut self, id: LeaseId) -> Result<OrdSet<Key>, Failure> {
-        let lease = self.leases.remove(&id).ok_or(Failure::NoLease(id))?;
+    pub fn end(&mut self, id: LeaseId) -> Result<Tree<Key, ()>, Failure> {
+        let (_, lease) = self.leases.remove(&id).ok_or(Failure::NoLease(id))?;
         self.leases_by_end.remove(&(lease.ends_ms, id));
         Ok(lease.keys.clone())
     }
@@ -153,7 +152,7 @@ impl Deadlines {
 
     /// The leases from `first` on, in ascending order of their ids.
     pub fn leases_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
-        let leases = self.leases.range(first..);
+        let leases = self.leases.range(&first, None);
         leases.map(|(id, lease)| (*id, &**lease))
     }
 

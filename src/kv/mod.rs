@@ -39,12 +39,14 @@ mod limits;
 mod maintenance;
 mod replicated;
 mod scan;
+mod seek;
 mod session;
 mod sessions;
 mod snapshot;
 mod stamp;
 mod store;
 mod transaction;
+mod tree;
 mod value;
 mod watch;
 
@@ -55,6 +57,7 @@ pub use limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use maintenance::Maintenance;
 pub use replicated::Kv;
 pub use scan::{Item, Page, Scan};
+pub(crate) use seek::Seek;
 pub use snapshot::Snapshot;
 pub use stamp::{LeaseId, Revision};
 pub use transaction::{

@@ -18,6 +18,8 @@ use super::digest::Digest;
 use super::events::Events;
 use super::limits::Limits;
 use super::maintenance::{Maintenance, MaintenanceState, fork_revision};
+use super::scan::Page;
+use super::seek::Seek;
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use super::stamp::Revision;
@@ -358,11 +360,14 @@ impl StateMachine for Kv {
         // A query does not pass the gate, so it may be malformed. That is the client's fault:
         // answer with a refusal, and do not panic.
         let decoded = Principal::read(query).and_then(|(principal, query)| {
-            let decoded = Query::decode(query);
-            let decoded = decoded.map_err(|error| error.to_string())?;
-            Ok((principal, decoded))
+            let seek = Seek::decode(query);
+            let decoded = match &seek {
+                Some(seek) => Query::Scan(seek.as_scan()),
+                None => Query::decode(query).map_err(|error| error.to_string())?,
+            };
+            Ok((principal, decoded, seek))
         });
-        let (principal, query) = match decoded {
+        let (principal, query, seek) = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
                 let reason = format!("this is not a query of the store: {error}");
@@ -393,6 +398,9 @@ impl StateMachine for Kv {
                 Err(reason) => Some(Reply::Refused(reason)),
             },
             Query::Scan(scan) => {
+                let Some(scan) = seek.map_or(Some(scan), |seek| self.store.seek(&seek)) else {
+                    return Some(Reply::Page(Page::default()));
+                };
                 let page = self.store.scan_within(&scan, &self.limits, room);
                 page.map(Reply::Page)
             }

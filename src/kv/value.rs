@@ -9,8 +9,7 @@
 //!   collects small additions until they are long enough for a chunk. So the cost of an append
 //!   does not grow with the length of the value.
 //!
-//! The stamp is kept here and not beside the value in the map, because a node of the map may be
-//! half empty, and its unused places take memory, too.
+//! The stamp is kept here and not beside the value in the map, because its length varies.
 
 use std::cmp::Ordering;
 use std::iter;
@@ -27,13 +26,16 @@ use super::stamp::Stamp;
 /// has this length. A long addition ends the tail early, so the chunk before it may be shorter.
 const CHUNK: usize = 4096;
 
+/// Without a weak count, this takes 8 bytes less for each key than the standard `Arc`.
+type SmallBytes = triomphe::Arc<[u8]>;
+
 /// A value in the map, with the stamp of its key. A key that has not changed since the store began
 /// to stamp keys has none. The large forms are stored through a pointer to keep this type small.
 #[derive(Clone, Debug)]
 pub(super) enum Value {
     /// A value of fewer than [`CHUNK`] bytes: the length of the encoded stamp (one byte; 0 without
     /// a stamp), the stamp, the value.
-    Small(Arc<[u8]>),
+    Small(SmallBytes),
     /// A value of at least [`CHUNK`] bytes.
     Large(Arc<Large>),
 }
@@ -88,8 +90,8 @@ fn small(stamp: Option<Stamp>, parts: [&[u8]; 2]) -> Value {
     let head = [stamp_len as u8];
     let all = [&head[..], &stamped[..stamp_len], parts[0], parts[1]];
     let len = all.iter().map(|part| part.len()).sum();
-    let mut bytes: Arc<[u8]> = iter::repeat_n(0, len).collect();
-    let mut rest = Arc::get_mut(&mut bytes).expect("it was just made");
+    let mut bytes: SmallBytes = iter::repeat_n(0, len).collect();
+    let mut rest = SmallBytes::get_mut(&mut bytes).expect("it was just made");
     for part in all {
         let (place, behind) = rest.split_at_mut(part.len());
         place.copy_from_slice(part);
@@ -120,6 +122,15 @@ impl Value {
             small(stamp, [&bytes, b""])
         } else {
             Self::large(stamp, Content::Whole(bytes.into_boxed_slice().into()))
+        }
+    }
+
+    /// A value with a copy of these bytes.
+    pub fn copied(bytes: &[u8], stamp: Option<Stamp>) -> Self {
+        if bytes.len() < CHUNK {
+            small(stamp, [bytes, b""])
+        } else {
+            Self::restored(bytes.to_vec(), stamp)
         }
     }
 

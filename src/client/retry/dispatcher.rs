@@ -169,6 +169,15 @@ impl<T> Dispatcher<T> {
         self.begin_in(0, user, now, kind, context);
     }
 
+    /// As [`begin_for`](Self::begin_for), for an encoded query that is no [`Query`].
+    pub(crate) fn begin_query(&mut self, user: Principal, now: Duration, query: Bytes, context: T) {
+        let work = Work::Other(Ask::Query(user.with_header(&query)));
+        let (timeout, attempt_timeout) = (self.timeout, self.attempt_timeout);
+        let call = Call::new(Idempotency::Harmless, now, timeout, attempt_timeout);
+        let id = self.add(0, call, work, Some(context));
+        self.advance(now, id);
+    }
+
     /// Begins a request in the sessions of the client with this index.
     pub(crate) fn begin_in(
         &mut self,

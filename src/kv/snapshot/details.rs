@@ -125,13 +125,14 @@ impl Reader<'_> {
         if usize::from(len) > Stamp::MAX_BYTES {
             return Err(invalid("a stamp is too long"));
         }
-        let bytes = self.bytes(len.into())?;
-        let stamp = Stamp::decode(&bytes).filter(|stamp| {
+        let bytes = &mut [0; Stamp::MAX_BYTES][..len.into()];
+        self.fill(bytes)?;
+        let stamp = Stamp::decode(bytes).filter(|stamp| {
             let mut again = [0; Stamp::MAX_BYTES];
             let len = stamp.encode(&mut again);
             let earliest = if self.is_forked { 1 } else { since };
             let in_order = earliest <= stamp.created && stamp.modified <= last.index;
-            again[..len] == bytes && in_order && stamp.version > 0
+            again[..len] == *bytes && in_order && stamp.version > 0
         });
         stamp.map(Some).ok_or_else(|| invalid(BAD_STAMP))
     }
@@ -187,7 +188,7 @@ impl Reader<'_> {
                         "a change has another stamp than the one that it gave",
                     ));
                 }
-                value = Value::restored(self.bytes(len)?, stamp);
+                value = self.value(len, stamp)?;
                 Now::Value(value.by_ref())
             }
             _ => return Err(invalid(format!("a change is of the unknown kind {kind}"))),
@@ -196,7 +197,7 @@ impl Reader<'_> {
             [0] => None,
             [1] => {
                 let len = self.value_len()?;
-                Some(Value::restored(self.bytes(len)?, None))
+                Some(self.value(len, None)?)
             }
             _ => {
                 return Err(invalid(

@@ -43,7 +43,7 @@
 //! length before the length is within the limits, and it refuses a state that breaks an invariant
 //! of the store or the sessions.
 
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
 use super::command::Reply;
 use super::key::Key;
@@ -54,6 +54,7 @@ use super::sessions::Sessions;
 use super::stamp::Stamp;
 use super::store::Store;
 use super::transaction::{MAX_STEPS, OUTCOME_OVERHEAD};
+use super::tree::Builder;
 use super::value::Value;
 use crate::machine::At;
 use crate::users::{User, UserId, Users};
@@ -81,10 +82,6 @@ const TOO_SHORT: &str = "it ends before all of it is there";
 /// snapshot thread pauses between two writes, to leave the CPU to other threads: filling one buffer
 /// must not take long.
 const BUFFER: usize = 16 << 10;
-
-/// How many items are read before they are added to the store together; see
-/// [`Store::extend_sorted`].
-const BATCH: usize = 4096;
 
 /// How many bytes an encoded reply has besides its value at most: a reply without a value holds at
 /// most a message.
@@ -308,6 +305,16 @@ impl Reader<'_> {
         Ok(bytes)
     }
 
+    /// As [`bytes`](Self::bytes), without an allocation if they are in the buffer.
+    fn with_bytes<T>(&mut self, len: usize, read: impl FnOnce(&[u8]) -> T) -> io::Result<T> {
+        let Some(buffered) = self.input.buffer().get(..len) else {
+            return Ok(read(&self.bytes(len)?));
+        };
+        let result = read(buffered);
+        self.input.consume(len);
+        Ok(result)
+    }
+
     fn at(&mut self) -> io::Result<At> {
         Ok(At {
             index: self.u64()?,
@@ -321,8 +328,7 @@ impl Reader<'_> {
         mut stamp: impl FnMut(&mut Self) -> io::Result<Option<Stamp>>,
         mut noted: impl FnMut(&Key, Option<Stamp>) -> Result<(), String>,
     ) -> io::Result<Store> {
-        let mut store = Store::default();
-        let mut batch: Vec<(Key, Value)> = Vec::new();
+        let (mut map, mut bytes) = (Builder::new(), 0);
         let mut last = Key::new(b"");
         let count = self.u64()?;
         for number in 1..=count {
@@ -333,19 +339,24 @@ impl Reader<'_> {
                 .check_value("the value", value_len)
                 .map_err(in_item)?;
             let stamp = stamp(self)?;
-            let key = Key::new(&self.bytes(key_len)?);
+            let key = self.with_bytes(key_len, Key::new)?;
             if key <= last {
                 return Err(in_item("it does not follow the one before it".into()));
             }
             noted(&key, stamp).map_err(in_item)?;
             last = key.clone();
-            batch.push((key, Value::restored(self.bytes(value_len)?, stamp)));
-            if batch.len() == BATCH {
-                store.extend_sorted(&mut batch);
-            }
+            map.push(key, self.value(value_len, stamp)?);
+            bytes += (key_len + value_len) as u64;
         }
-        store.extend_sorted(&mut batch);
-        Ok(store)
+        Ok(Store::restored(map.finish(), bytes))
+    }
+
+    fn value(&mut self, len: usize, stamp: Option<Stamp>) -> io::Result<Value> {
+        if len < BUFFER {
+            self.with_bytes(len, |bytes| Value::copied(bytes, stamp))
+        } else {
+            Ok(Value::restored(self.bytes(len)?, stamp))
+        }
     }
 
     fn users(&mut self, last: At) -> io::Result<Users> {

@@ -4,7 +4,6 @@
 //! go through [`Store::set`] or [`Store::remove`], which keep these consistent with the map.
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
 use super::command::{OpOf, Reply};
 use super::digest::Digest;
@@ -14,6 +13,7 @@ use super::key::Key;
 use super::limits::Limits;
 use super::stamp::{LeaseId, Revision, Stamp, Until};
 use super::transaction::Failure;
+use super::tree::Tree;
 use super::value::Value;
 use crate::machine::At;
 use crate::users::UserId;
@@ -31,7 +31,7 @@ const EXPIRED_AT_ONCE: usize = 1024;
 /// with the original until one of the two changes them. This makes a snapshot cheap.
 #[derive(Clone, Default)]
 pub(super) struct Store {
-    map: OrdMap<Key, Value>,
+    map: Tree<Key, Value>,
     /// How many bytes all keys and values have together.
     bytes: u64,
     /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
@@ -228,7 +228,7 @@ impl Store {
 
     /// Deletes a key. Returns whether it existed.
     fn remove(&mut self, at: At, key: &[u8], now: Now) -> bool {
-        let Some((key, previous)) = self.map.remove_with_key(key) else {
+        let Some((key, previous)) = self.map.remove(key) else {
             return false;
         };
         self.bytes -= (key.len() + previous.len()) as u64;
@@ -306,23 +306,13 @@ impl Store {
         self.map.iter()
     }
 
-    /// Adds items with strictly ascending keys, all above the store's current keys. Leaves `items`
-    /// empty.
-    ///
-    /// The items at even places are inserted first, then those at odd places. Inserting in
-    /// ascending order would leave every node of the map half empty: the map splits a full node in
-    /// the middle, and no later key falls into the lower half. Here the items at odd places fill
-    /// the halves that the items at even places have left empty.
-    pub fn extend_sorted(&mut self, items: &mut Vec<(Key, Value)>) {
-        let mut later = Vec::with_capacity(items.len() / 2);
-        for (place, (key, value)) in items.drain(..).enumerate() {
-            self.bytes += (key.len() + value.len()) as u64;
-            match place % 2 {
-                0 => drop(self.map.insert(key, value)),
-                _ => later.push((key, value)),
-            }
+    /// A store of cluster version 1 with these keys and values, which have `bytes` bytes together.
+    pub fn restored(map: Tree<Key, Value>, bytes: u64) -> Self {
+        Self {
+            map,
+            bytes,
+            details: None,
         }
-        self.map.extend(later);
     }
 
     /// Completes a store that was read from a snapshot of cluster version 2.
@@ -335,7 +325,7 @@ impl Store {
     /// Stores with equal content give the same digest, whichever commands they have executed.
     pub fn digest(&self, digest: &mut Digest) {
         digest.number(self.map.len() as u64);
-        for (key, value) in &self.map {
+        for (key, value) in self.map.iter() {
             digest.number(key.len() as u64);
             digest.bytes(key);
             value.digest(digest);

@@ -1,13 +1,12 @@
 //! Reading ranges of the store.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 
 use super::Store;
 use crate::kv::command::Lease;
 use crate::kv::limits::Limits;
 use crate::kv::scan::{Item, Page, Scan};
+use crate::kv::seek::Seek;
 use crate::kv::stamp::LeaseId;
 use crate::kv::transaction::Failure;
 use crate::kv::value::Value;
@@ -24,20 +23,11 @@ impl Store {
     /// it would ask for the same page again, forever.
     pub fn scan_within(&self, scan: &Scan, limits: &Limits, max_weight: usize) -> Option<Page> {
         let mut page = Page::default();
-        // A range that ends before it starts is empty, and must not be passed to the map.
-        if scan.end.as_ref().is_some_and(|end| *end <= scan.start) {
-            return Some(page);
-        }
         let mut weight = 0;
         let mut items = PageBuilder::default();
         let max_items = at_most(scan.limit, limits.max_scan_items);
         let mut room = at_most(scan.limit_bytes, limits.max_scan_bytes);
-        let start = Bound::Included(&scan.start[..]);
-        let end = scan
-            .end
-            .as_deref()
-            .map_or(Bound::Unbounded, Bound::Excluded);
-        for (key, value) in self.map.range::<_, [u8]>((start, end)) {
+        for (key, value) in self.map.range(&scan.start[..], scan.end.as_deref()) {
             let value_len = if scan.keys_only { 0 } else { value.len() };
             let fits = items.parts.len() < max_items && key.len() + value_len <= room;
             if !fits && !items.parts.is_empty() {
@@ -53,6 +43,22 @@ impl Store {
         }
         page.items = items.finish();
         Some(page)
+    }
+
+    /// The scan that begins at the key which `seek` finds; `None` if there is no such key.
+    pub fn seek(&self, seek: &Seek) -> Option<Scan> {
+        let first = self.map.rank(&seek.start[..]);
+        let end = (seek.end.as_deref()).map_or(self.map.len(), |end| self.map.rank(end));
+        let count = end.saturating_sub(first) as u64;
+        let skip = match seek.wraps {
+            true => seek.skip.checked_rem(count),
+            false => Some(seek.skip).filter(|skip| *skip < count),
+        };
+        let (key, _) = self.map.nth(first + skip? as usize)?;
+        Some(Scan {
+            start: Bytes::copy_from_slice(key),
+            ..seek.as_scan()
+        })
     }
 
     /// Leases from the id `from` on, at most `limit` of them, or as many as the server allows.
@@ -75,8 +81,7 @@ impl Store {
         let lease = details.and_then(|details| details.deadlines.lease(id));
         let lease = lease.ok_or(Failure::NoLease(id))?;
         let mut page = Page::default();
-        let range = (Bound::Included(start), Bound::Unbounded);
-        for key in lease.keys.range::<_, [u8]>(range) {
+        for (key, ()) in lease.keys.range(start, None) {
             if !page.items.is_empty() && key.len() > room {
                 page.next = Some(Bytes::copy_from_slice(key));
                 break;

@@ -1,7 +1,7 @@
 //! Transaction execution.
 
 use std::cmp::Ordering;
-use std::ops::{Bound, Deref};
+use std::ops::Deref;
 
 use bytes::Bytes;
 
@@ -218,19 +218,15 @@ impl Store {
         (keys_left, bytes_left): &mut (usize, usize),
     ) -> Outcome {
         let (mut keys, mut more) = (Vec::new(), false);
-        // A range that ends before it starts must not be passed to the map.
-        if end.is_none_or(|end| start < end) {
-            let end = end.map_or(Bound::Unbounded, Bound::Excluded);
-            for (key, value) in self.map.range::<_, [u8]>((Bound::Included(start), end)) {
-                let bytes = key.len() + value.len();
-                if *keys_left == 0 || (bytes > *bytes_left && !keys.is_empty()) {
-                    more = true;
-                    break;
-                }
-                *keys_left -= 1;
-                *bytes_left = bytes_left.saturating_sub(bytes);
-                keys.push(key.clone());
+        for (key, value) in self.map.range(start, end) {
+            let bytes = key.len() + value.len();
+            if *keys_left == 0 || (bytes > *bytes_left && !keys.is_empty()) {
+                more = true;
+                break;
             }
+            *keys_left -= 1;
+            *bytes_left = bytes_left.saturating_sub(bytes);
+            keys.push(key.clone());
         }
         for key in &keys {
             self.remove(at, key, Now::Deleted);
@@ -244,7 +240,7 @@ impl Store {
     /// Ends a lease and deletes its keys atomically. Returns the number of keys.
     pub(super) fn end_lease(&mut self, at: At, lease: LeaseId, now: Now) -> Result<u64, Failure> {
         let keys = self.details_mut().deadlines.end(lease)?;
-        for key in &keys {
+        for (key, ()) in keys.iter() {
             self.remove(at, key, now);
         }
         Ok(keys.len() as u64)
@@ -320,12 +316,8 @@ impl Store {
         (budget, limits): (&mut Budget, &Limits),
     ) -> Result<Outcome, Failure> {
         let (mut records, mut next) = (Vec::new(), None);
-        if end.is_some_and(|end| end <= start) {
-            return Ok(Outcome::Records { records, next });
-        }
         let most = at_most(requested, budget.records);
-        let end = end.map_or(Bound::Unbounded, Bound::Excluded);
-        for (key, value) in self.map.range::<_, [u8]>((Bound::Included(start), end)) {
+        for (key, value) in self.map.range(start, end) {
             let value_len = if keys_only { 0 } else { value.len() };
             let weight = OUTCOME_OVERHEAD + key.len() + value_len;
             // There is always room left for the key where the next page starts.

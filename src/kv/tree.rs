@@ -1,0 +1,432 @@
+//! A persistent ordered map with ranks: a B+ tree whose branches count the entries below them.
+//!
+//! A clone takes O(1) and shares all nodes; a change copies the shared nodes on its path. Search,
+//! [`rank`](Tree::rank) and [`nth`](Tree::nth) take O(log n).
+//!
+//! Equal contents can have different shapes, as after a restore. No result depends on the shape.
+
+use std::borrow::Borrow;
+use std::sync::Arc;
+use std::{fmt, mem, slice};
+
+/// The most entries of a leaf, and children of a branch. Tests use small nodes to get deep trees.
+const MAX: usize = if cfg!(test) { 8 } else { 64 };
+
+/// A node that shrinks below this is merged with a neighbour.
+const MIN: usize = MAX / 4;
+
+/// A leaf's allocation grows by this many entries. Doubling would leave a third of it unused.
+const GROWTH: usize = MAX / 8;
+
+/// A map, or a subtree of one.
+pub(super) struct Tree<K, V> {
+    len: usize,
+    node: Arc<Node<K, V>>,
+}
+
+#[derive(Clone)]
+enum Node<K, V> {
+    Leaf(Vec<(K, V)>),
+    /// At least two children of equal height. `separators[i]` is above all keys of `children[i]`,
+    /// and not above any key of `children[i + 1]`.
+    Branch {
+        separators: Vec<K>,
+        children: Vec<Tree<K, V>>,
+    },
+}
+
+impl<K, V> Clone for Tree<K, V> {
+    fn clone(&self) -> Self {
+        let node = self.node.clone();
+        Self { node, ..*self }
+    }
+}
+
+impl<K, V> Default for Tree<K, V> {
+    fn default() -> Self {
+        Self::of(Node::Leaf(Vec::new()))
+    }
+}
+
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for Tree<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+impl<K, V> Tree<K, V> {
+    fn of(node: Node<K, V>) -> Self {
+        let len = match &node {
+            Node::Leaf(entries) => entries.len(),
+            Node::Branch { children, .. } => children.iter().map(Self::len).sum(),
+        };
+        let node = Arc::new(node);
+        Self { len, node }
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The entries or children of the top node.
+    fn width(&self) -> usize {
+        match &*self.node {
+            Node::Leaf(entries) => entries.len(),
+            Node::Branch { children, .. } => children.len(),
+        }
+    }
+
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        match &*self.node {
+            Node::Leaf(entries) => Some(&entries[search(entries, key).ok()?].1),
+            Node::Branch {
+                separators,
+                children,
+            } => children[child_of(separators, key)].get(key),
+        }
+    }
+
+    /// The number of keys below `key`.
+    pub fn rank<Q: Ord + ?Sized>(&self, key: &Q) -> usize
+    where
+        K: Borrow<Q>,
+    {
+        match &*self.node {
+            Node::Leaf(entries) => search(entries, key).unwrap_or_else(|place| place),
+            Node::Branch {
+                separators,
+                children,
+            } => {
+                let place = child_of(separators, key);
+                let before: usize = children[..place].iter().map(Self::len).sum();
+                before + children[place].rank(key)
+            }
+        }
+    }
+
+    /// The entry with `rank` keys below it.
+    pub fn nth(&self, mut rank: usize) -> Option<(&K, &V)> {
+        match &*self.node {
+            Node::Leaf(entries) => entries.get(rank).map(|(key, value)| (key, value)),
+            Node::Branch { children, .. } => {
+                let place = child_at(children, &mut rank);
+                children.get(place)?.nth(rank)
+            }
+        }
+    }
+
+    pub fn iter(&self) -> Iter<'_, K, V> {
+        self.iter_from(0)
+    }
+
+    /// The entries from this rank on.
+    pub fn iter_from(&self, rank: usize) -> Iter<'_, K, V> {
+        let mut iter = Iter {
+            branches: Vec::new(),
+            leaf: [].iter(),
+        };
+        if rank < self.len {
+            iter.descend(self, rank);
+        }
+        iter
+    }
+
+    /// The entries from `start` on, and below `end` if there is one.
+    pub fn range<'a, Q: Ord + ?Sized>(
+        &'a self,
+        start: &Q,
+        end: Option<&'a Q>,
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V>
+    where
+        K: Borrow<Q>,
+    {
+        let entries = self.iter_from(self.rank(start));
+        entries.take_while(move |(key, _)| end.is_none_or(|end| (*key).borrow() < end))
+    }
+}
+
+impl<K: Ord + Clone, V: Clone> Tree<K, V> {
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        match Arc::make_mut(&mut self.node) {
+            Node::Leaf(entries) => {
+                let place = search(entries, key).ok()?;
+                Some(&mut entries[place].1)
+            }
+            Node::Branch {
+                separators,
+                children,
+            } => children[child_of(separators, key)].get_mut(key),
+        }
+    }
+
+    /// Returns the value that was replaced, if any.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let replaced = self.insert_below(key, value);
+        if let Some((separator, right)) = self.split_if_too_wide() {
+            *self = Self::of(Node::Branch {
+                separators: vec![separator],
+                children: vec![self.clone(), right],
+            });
+        }
+        replaced
+    }
+
+    /// May leave the top node one too wide.
+    fn insert_below(&mut self, key: K, value: V) -> Option<V> {
+        let replaced = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(entries) => match search(entries, &key) {
+                Ok(place) => Some(mem::replace(&mut entries[place].1, value)),
+                Err(place) => {
+                    if entries.len() == entries.capacity() {
+                        entries.reserve_exact(entries.len().clamp(1, GROWTH));
+                    }
+                    entries.insert(place, (key, value));
+                    None
+                }
+            },
+            Node::Branch {
+                separators,
+                children,
+            } => {
+                let place = child_of(separators, &key);
+                let replaced = children[place].insert_below(key, value);
+                split_child(separators, children, place);
+                replaced
+            }
+        };
+        self.len += usize::from(replaced.is_none());
+        replaced
+    }
+
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+    {
+        let removed = self.remove_below(key);
+        if let Node::Branch { children, .. } = &*self.node
+            && let [only] = &children[..]
+        {
+            *self = only.clone();
+        }
+        removed
+    }
+
+    /// May leave the top node too narrow.
+    fn remove_below<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+    {
+        let removed = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(entries) => {
+                let removed = entries.remove(search(entries, key).ok()?);
+                if entries.capacity() > entries.len() + 2 * GROWTH {
+                    entries.shrink_to_fit();
+                }
+                removed
+            }
+            Node::Branch {
+                separators,
+                children,
+            } => {
+                let place = child_of(separators, key);
+                let removed = children[place].remove_below(key)?;
+                if children[place].width() < MIN {
+                    let left = place.saturating_sub(1);
+                    let right = children.remove(left + 1);
+                    children[left].merge(separators.remove(left), right);
+                    split_child(separators, children, left);
+                }
+                removed
+            }
+        };
+        self.len -= 1;
+        Some(removed)
+    }
+
+    /// Moves the upper half of a node that is too wide into a new one, and returns that with its
+    /// separator.
+    fn split_if_too_wide(&mut self) -> Option<(K, Self)> {
+        if self.width() <= MAX {
+            return None;
+        }
+        let half = self.width() / 2;
+        let (separator, right) = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(entries) => {
+                let upper = entries.split_off(half);
+                entries.shrink_to_fit();
+                (upper[0].0.clone(), Node::Leaf(upper))
+            }
+            Node::Branch {
+                separators,
+                children,
+            } => {
+                let right = Node::Branch {
+                    separators: separators.split_off(half),
+                    children: children.split_off(half),
+                };
+                (separators.remove(half - 1), right)
+            }
+        };
+        let right = Self::of(right);
+        self.len -= right.len;
+        Some((separator, right))
+    }
+
+    /// Appends the right neighbour.
+    fn merge(&mut self, separator: K, right: Self) {
+        self.len += right.len;
+        let right = Arc::unwrap_or_clone(right.node);
+        match (Arc::make_mut(&mut self.node), right) {
+            (Node::Leaf(entries), Node::Leaf(more)) => {
+                entries.reserve_exact(more.len());
+                entries.extend(more);
+            }
+            (
+                Node::Branch {
+                    separators,
+                    children,
+                },
+                Node::Branch {
+                    separators: more_separators,
+                    children: more_children,
+                },
+            ) => {
+                separators.push(separator);
+                separators.extend(more_separators);
+                children.extend(more_children);
+            }
+            _ => unreachable!("neighbours have equal height"),
+        }
+    }
+}
+
+fn search<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    entries.binary_search_by(|(other, _)| other.borrow().cmp(key))
+}
+
+/// The child that would hold `key`.
+fn child_of<K: Borrow<Q>, Q: Ord + ?Sized>(separators: &[K], key: &Q) -> usize {
+    separators.partition_point(|separator| separator.borrow() <= key)
+}
+
+/// The child that holds `rank`, which becomes the rank within that child.
+fn child_at<K, V>(children: &[Tree<K, V>], rank: &mut usize) -> usize {
+    let mut place = 0;
+    while let Some(rest) = children.get(place).and_then(|it| rank.checked_sub(it.len)) {
+        (*rank, place) = (rest, place + 1);
+    }
+    place
+}
+
+fn split_child<K: Ord + Clone, V: Clone>(
+    separators: &mut Vec<K>,
+    children: &mut Vec<Tree<K, V>>,
+    place: usize,
+) {
+    if let Some((separator, right)) = children[place].split_if_too_wide() {
+        separators.insert(place, separator);
+        children.insert(place + 1, right);
+    }
+}
+
+/// Entries in ascending order.
+pub(super) struct Iter<'a, K, V> {
+    /// The children still to visit at each level, from the root down.
+    branches: Vec<slice::Iter<'a, Tree<K, V>>>,
+    leaf: slice::Iter<'a, (K, V)>,
+}
+
+impl<'a, K, V> Iter<'a, K, V> {
+    fn descend(&mut self, tree: &'a Tree<K, V>, mut rank: usize) {
+        match &*tree.node {
+            Node::Leaf(entries) => self.leaf = entries[rank..].iter(),
+            Node::Branch { children, .. } => {
+                let place = child_at(children, &mut rank);
+                self.branches.push(children[place + 1..].iter());
+                self.descend(&children[place], rank);
+            }
+        }
+    }
+}
+
+impl<'a, K, V> Iterator for Iter<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some((key, value)) = self.leaf.next() {
+                return Some((key, value));
+            }
+            match self.branches.last_mut()?.next() {
+                Some(child) => self.descend(child, 0),
+                None => drop(self.branches.pop()),
+            }
+        }
+    }
+}
+
+/// Builds a tree from ascending keys, in linear time and without comparing them.
+pub(super) struct Builder<K, V> {
+    /// The complete leaves, each with its first key.
+    leaves: Vec<(K, Tree<K, V>)>,
+    entries: Vec<(K, V)>,
+}
+
+impl<K: Clone, V> Builder<K, V> {
+    pub fn new() -> Self {
+        Self {
+            leaves: Vec::new(),
+            entries: Vec::new(),
+        }
+    }
+
+    /// `key` must be above all earlier ones.
+    pub fn push(&mut self, key: K, value: V) {
+        // Full leaves would all split at the first writes after a restart.
+        const FILL: usize = MAX - GROWTH;
+        self.entries.reserve_exact(FILL - self.entries.len());
+        self.entries.push((key, value));
+        if self.entries.len() == FILL {
+            self.end_leaf();
+        }
+    }
+
+    fn end_leaf(&mut self) {
+        let entries = mem::take(&mut self.entries);
+        if let Some((first, _)) = entries.first() {
+            let first = first.clone();
+            self.leaves.push((first, Tree::of(Node::Leaf(entries))));
+        }
+    }
+
+    pub fn finish(mut self) -> Tree<K, V> {
+        self.end_leaf();
+        let mut level = self.leaves;
+        while level.len() > 1 {
+            let parents = level.len().div_ceil(MAX);
+            let mut rest = level.into_iter();
+            // Even shares, so that the last branch does not get a single child.
+            let parent = |remaining: usize| {
+                let share = rest.len() / remaining;
+                let (mut separators, children): (Vec<_>, _) = rest.by_ref().take(share).unzip();
+                let first = separators.remove(0);
+                let branch = Node::Branch {
+                    separators,
+                    children,
+                };
+                (first, Tree::of(branch))
+            };
+            level = (1..=parents).rev().map(parent).collect();
+        }
+        level.pop().map_or_else(Tree::default, |(_, root)| root)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,98 @@
+use std::collections::BTreeMap;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::*;
+
+type Model = BTreeMap<u16, u32>;
+
+/// Checks the counts and widths, and returns the height.
+fn height(tree: &Tree<u16, u32>) -> usize {
+    assert!(tree.width() <= MAX);
+    match &*tree.node {
+        Node::Leaf(entries) => {
+            assert_eq!(tree.len, entries.len());
+            1
+        }
+        Node::Branch {
+            separators,
+            children,
+        } => {
+            assert!(children.len() >= 2 && children.len() == separators.len() + 1);
+            assert!(children.iter().all(|child| child.len > 0));
+            assert_eq!(tree.len, children.iter().map(Tree::len).sum::<usize>());
+            let heights: Vec<_> = children.iter().map(height).collect();
+            assert_eq!(heights.iter().min(), heights.iter().max());
+            heights[0] + 1
+        }
+    }
+}
+
+fn assert_equal(tree: &Tree<u16, u32>, model: &Model) {
+    height(tree);
+    assert!(tree.iter().eq(model));
+    for (rank, (key, value)) in model.iter().enumerate() {
+        assert_eq!(tree.get(key), Some(value));
+        assert_eq!(tree.rank(key), rank);
+        assert_eq!(tree.nth(rank), Some((key, value)));
+        assert_eq!(tree.iter_from(rank).next(), Some((key, value)));
+    }
+    assert_eq!(tree.nth(model.len()), None);
+    assert_eq!(tree.iter_from(model.len()).next(), None);
+}
+
+fn built(len: u16) -> (Tree<u16, u32>, Model) {
+    let model: Model = (0..len).map(|key| (2 * key, 0)).collect();
+    let mut builder = Builder::new();
+    model.iter().for_each(|(k, v)| builder.push(*k, *v));
+    (builder.finish(), model)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn it_agrees_with_the_standard_map_and_clones_do_not_change(
+        len in 0..300u16,
+        operations in vec((0..5u8, 0..600u16, 0..600u16), 0..1000),
+    ) {
+        let (mut tree, mut model) = built(len);
+        let mut clones = Vec::new();
+        for (value, (kind, key, other)) in (1..).zip(operations) {
+            match kind {
+                0 | 1 => assert_eq!(tree.insert(key, value), model.insert(key, value)),
+                2 => assert_eq!(tree.remove(&key), model.remove_entry(&key)),
+                3 => assert_eq!(
+                    tree.get_mut(&key).map(|place| mem::replace(place, value)),
+                    model.get_mut(&key).map(|place| mem::replace(place, value))
+                ),
+                _ => assert!(tree.range(&key, Some(&other)).eq(model.range(key..other.max(key)))),
+            }
+            if value % 200 == 0 {
+                clones.push((tree.clone(), model.clone()));
+            }
+        }
+        assert_equal(&tree, &model);
+        clones.iter().for_each(|(tree, model)| assert_equal(tree, model));
+    }
+}
+
+#[test]
+fn a_tree_of_any_size_is_built_and_can_be_emptied_in_any_order() {
+    for len in (0..70).chain([449, 500]) {
+        for stride in [1, 601, len.max(1) - 1] {
+            let (mut tree, mut model) = built(len);
+            assert_equal(&tree, &model);
+            for step in 0..u32::from(len) {
+                let key = 2 * (step * u32::from(stride) % u32::from(len)) as u16;
+                assert_eq!(tree.remove(&key), model.remove_entry(&key));
+                if step % 16 == 0 {
+                    height(&tree);
+                }
+            }
+            assert_equal(&tree, &Model::new());
+            assert_eq!(height(&tree), 1);
+        }
+    }
+}
