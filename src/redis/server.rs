@@ -54,8 +54,11 @@ impl Server {
         info
     }
 
+    /// Without those that were disconnected, and that the event loop has yet to remove.
     pub fn clients(&self) -> Vec<Arc<ClientInfo>> {
-        self.clients.lock().values().cloned().collect()
+        let clients = self.clients.lock();
+        let connected = clients.values().filter(|client| !client.conn.is_cut());
+        connected.cloned().collect()
     }
 
     pub fn unregister(&self, id: u64) {

@@ -97,6 +97,12 @@ pub trait ConnectionHandler: Send {
     /// Whether the handler has decoded requests that it has not started.
     fn is_behind(&self) -> bool;
 
+    /// The bytes of consumed input that the handler keeps, such as a transaction's commands. They
+    /// count towards the node's limit on client buffers.
+    fn held_bytes(&self) -> usize {
+        0
+    }
+
     /// Whether the handshake timeout applies, as it does to a partly received request.
     fn must_hurry(&self) -> bool {
         false
@@ -158,6 +164,11 @@ impl ConnectionHandle {
     /// Aborts the connection, from any thread.
     pub fn cut(&self, why: &str) {
         self.client.writer.cut(why);
+    }
+
+    /// Whether the connection was [cut](Self::cut).
+    pub fn is_cut(&self) -> bool {
+        self.client.writer.is_cut()
     }
 }
 
