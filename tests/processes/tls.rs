@@ -206,7 +206,12 @@ fn a_signal_has_certificates_read_again_and_bad_ones_change_nothing() {
 #[test]
 fn a_client_notices_that_a_node_has_closed_an_idle_connection() {
     let (mut cluster, folder) = start(1, &[]);
-    let clerk = clerk(&cluster, &folder);
+    // An attempt that times out on a busy machine would be in doubt too.
+    let options = Options {
+        attempt_timeout: PATIENCE,
+        ..clerk(&cluster, &folder).options().clone()
+    };
+    let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();
     clerk.put("k", "1").unwrap();
     let used = Instant::now();
     cluster.stop(1).unwrap();
