@@ -122,6 +122,7 @@ impl ConnectionHandler for Connection {
         };
         let len = head.len + head.body;
         if input.bytes().len() < len {
+            input.expect_len(len);
             return self.await_body(&head);
         }
         let body = input.take(len).slice(head.len..);

@@ -115,6 +115,12 @@ impl Net {
         self.event_loop.add_server(server);
     }
 
+    /// Limits the memory of all clients' buffers together. Above it, clients are disconnected.
+    pub fn limit_client_buffers(&mut self, bytes: u64) {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        self.event_loop.buffers.set_limit(bytes);
+    }
+
     /// A function that tells, from any thread, how many clients are connected.
     pub fn clients(&self) -> impl Fn() -> usize + Send + Sync + 'static {
         let signals = self.event_loop.stopper().signals;

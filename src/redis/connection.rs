@@ -364,6 +364,9 @@ impl ConnectionHandler for Connection {
             return if input.bytes().len() > MAX_LOGIN && self.client.needs_auth() {
                 self.refuse(&ProtocolError::Stranger)
             } else {
+                if !self.client.needs_auth() {
+                    input.expect_len(self.parser.expected_len());
+                }
                 ReadOutcome::Incomplete
             };
         }
@@ -416,6 +419,10 @@ impl ConnectionHandler for Connection {
 
     fn is_behind(&self) -> bool {
         !self.backlog.is_empty()
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.client.queue.as_ref().map_or(0, Queue::bytes)
     }
 
     /// Unauthenticated connections time out, so they cannot exhaust the connection limit.

@@ -56,6 +56,14 @@ pub fn to_bytes<T: Serialize>(value: &T) -> bytes::Bytes {
     out.into()
 }
 
+/// The length of the encoding of `value`.
+pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
+    let mut counter = bincode::enc::write::SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut counter, config::standard())
+        .expect("counting does not fail");
+    counter.bytes_written
+}
+
 /// Writes the encoding of `value` to the start of `out`, and returns how many bytes it takes.
 ///
 /// # Panics

@@ -74,6 +74,14 @@ pub fn put_with(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     out[start + 8..start + HEADER_LEN].copy_from_slice(&of_header.to_le_bytes());
 }
 
+/// The length of the frame that begins with these bytes; 0 until its header is complete.
+pub(crate) fn claimed_len(bytes: &[u8]) -> usize {
+    match bytes.first_chunk::<HEADER_LEN>() {
+        Some(&[a, b, c, d, ..]) => HEADER_LEN + u32::from_le_bytes([a, b, c, d]) as usize,
+        None => 0,
+    }
+}
+
 /// Splits off the first frame of `bytes`. Returns the frame's payload, and the length of the whole
 /// frame in bytes. `None` if the frame is not complete yet.
 ///

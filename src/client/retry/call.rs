@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use super::routes::{ClusterIdMismatch, Routes};
 use crate::client::error::{AttemptError, EndpointError, Error, denied};
-use crate::client::transport::{Answered, CallError};
+use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::{Op, Reply};
 use crate::raft::Index;
 use crate::wire::client::{Answer, NotLeader};
@@ -41,6 +41,14 @@ use crate::wire::codec;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 /// The longest pause between two rounds of attempts.
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+
+/// The time allowed for sending, replicating and syncing this many bytes: a second for each MiB.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    match bytes {
+        ..=LARGE_REQUEST => Duration::ZERO,
+        _ => Duration::from_micros(bytes as u64),
+    }
+}
 
 /// What executing a request twice would do. Decides whether a call in doubt may retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,6 +176,14 @@ impl Call {
             overloaded: false,
             failures: BTreeMap::new(),
         }
+    }
+
+    /// Lengthens attempts by the time that `bytes` of requests may need, but to at most half of the
+    /// call's time. Sending a large request again would only slow down the copy in progress.
+    pub(crate) fn allow_for(&mut self, bytes: usize) {
+        let half = (self.deadline - self.started) / 2;
+        let longer = self.attempt_timeout.saturating_add(transfer_time(bytes));
+        self.attempt_timeout = self.attempt_timeout.max(longer.min(half));
     }
 
     /// The time at which the call ends at the latest.

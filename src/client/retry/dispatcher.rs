@@ -9,16 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::call::{AttemptOutcome, Call, Idempotency, Next};
+use super::call::{AttemptOutcome, Call, Idempotency, Next, transfer_time};
 use super::routes::Routes;
 use super::session::{PoolTicket, SessionPool};
 use crate::client::error::{Error, Kind};
 use crate::client::options::Stats;
-use crate::client::transport::{Answered, CallError};
+use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::{Op, Query, Reply, SessionId};
 use crate::raft::Index;
 use crate::users::Principal;
 use crate::wire::client::Ask;
+use crate::wire::codec;
 
 /// This many windows fill up only if the cluster is in trouble. Further writes then wait.
 const MAX_SESSIONS: usize = 64;
@@ -66,6 +67,10 @@ pub struct Dispatcher<T> {
     routes: Routes,
     timeout: Duration,
     attempt_timeout: Duration,
+    /// Whether deadlines grow with `large_bytes`.
+    is_patient: bool,
+    /// The size of the large writes in flight.
+    large_bytes: usize,
     /// One, except in the benchmark.
     clients: Vec<ClientState>,
     /// By id. Ids are never reused. Boxed, because the map shifts its values on each removal.
@@ -100,6 +105,8 @@ struct Pending<T> {
     call: Call,
     work: Work,
     waits: Waits,
+    /// Its share of `large_bytes`.
+    large_bytes: usize,
     /// `None` if the dispatcher made the request itself, to open a session.
     context: Option<T>,
 }
@@ -117,6 +124,18 @@ enum Work {
     Other(Ask),
 }
 
+impl Work {
+    /// The size of a large write; otherwise 0.
+    fn large_bytes(&self) -> usize {
+        let bytes = match self {
+            Self::Write(_, op, _) => codec::encoded_len(op),
+            Self::Other(Ask::Submit(command)) => command.len(),
+            Self::Open(_) | Self::Other(_) => 0,
+        };
+        if bytes > LARGE_REQUEST { bytes } else { 0 }
+    }
+}
+
 impl<T> Dispatcher<T> {
     /// Creates a dispatcher whose requests end within `timeout`.
     pub fn new(routes: Routes, timeout: Duration, attempt_timeout: Duration) -> Self {
@@ -124,6 +143,8 @@ impl<T> Dispatcher<T> {
             routes,
             timeout,
             attempt_timeout,
+            is_patient: false,
+            large_bytes: 0,
             clients: vec![ClientState::new(MAX_SESSIONS)],
             in_flight: BTreeMap::new(),
             last_id: 0,
@@ -131,6 +152,13 @@ impl<T> Dispatcher<T> {
             steps: VecDeque::new(),
             stats: Stats::default(),
         }
+    }
+
+    /// Lets each request exceed the timeout by the time that the large writes in flight need. For
+    /// forwarding, where the client has a timeout of its own.
+    pub(crate) fn patient(mut self) -> Self {
+        self.is_patient = true;
+        self
     }
 
     /// The routing table.
@@ -172,10 +200,7 @@ impl<T> Dispatcher<T> {
     /// As [`begin_for`](Self::begin_for), for an encoded query that is no [`Query`].
     pub(crate) fn begin_query(&mut self, user: Principal, now: Duration, query: Bytes, context: T) {
         let work = Work::Other(Ask::Query(user.with_header(&query)));
-        let (timeout, attempt_timeout) = (self.timeout, self.attempt_timeout);
-        let call = Call::new(Idempotency::Harmless, now, timeout, attempt_timeout);
-        let id = self.add(0, call, work, Some(context));
-        self.advance(now, id);
+        self.begin_work(0, now, (Idempotency::Harmless, work), context);
     }
 
     /// Begins a request in the sessions of the client with this index.
@@ -200,8 +225,24 @@ impl<T> Dispatcher<T> {
                 (Idempotency::Once, Work::Other(ask))
             }
         };
-        let call = Call::new(idempotency, now, self.timeout, self.attempt_timeout);
+        self.begin_work(client, now, (idempotency, work), context);
+    }
+
+    fn begin_work(&mut self, client: usize, now: Duration, work: (Idempotency, Work), context: T) {
+        let (idempotency, work) = work;
+        let own = work.large_bytes();
+        self.large_bytes += own;
+        let extra = transfer_time(self.large_bytes) * u32::from(self.is_patient);
+        let within = self.timeout.saturating_add(extra);
+        let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
+        // Small requests are cheap to repeat, and find a new leader sooner.
+        if own > 0 {
+            call.allow_for(self.large_bytes);
+        }
         let id = self.add(client, call, work, Some(context));
+        self.in_flight
+            .entry(id)
+            .and_modify(|it| it.large_bytes = own);
         self.advance(now, id);
     }
 
@@ -301,6 +342,7 @@ impl<T> Dispatcher<T> {
             call,
             work,
             waits: Waits::Answer,
+            large_bytes: 0,
             context,
         };
         self.stats.calls += 1;
@@ -371,6 +413,7 @@ impl<T> Dispatcher<T> {
         let Some(request) = self.in_flight.remove(&id) else {
             return;
         };
+        self.large_bytes -= request.large_bytes;
         let client = request.client;
         match &request.work {
             Work::Open(_) => self.opened(now, client, &result),

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::frames::{Frames, is_timeout};
-use super::{Answered, CallError, Stop};
+use super::{Answered, CallError, Stop, is_large};
 use crate::raft::Index;
 use crate::tls::Stream;
 use crate::wire::client::{Ask, Request, Response};
@@ -71,6 +71,7 @@ struct Inbox {
 
 /// The place into which the reader puts the answer to one request.
 struct Slot {
+    is_large: bool,
     /// The thread that waits for the answer.
     thread: Thread,
     /// Whether the thread has begun to wait for the answer. Before that it still writes its
@@ -111,7 +112,7 @@ impl Connection {
         {
             return Ok(answer.into());
         }
-        let id = self.register().map_err(CallError::NotSent)?;
+        let id = self.register(is_large(ask)).map_err(CallError::NotSent)?;
         let bytes = request(self.speaks, id, ask, known, until);
         match bytes.and_then(|bytes| self.send(&bytes, until, stop)) {
             Ok(()) => self.wait(id, until, stop).map_err(CallError::Lost),
@@ -153,7 +154,7 @@ impl Connection {
     }
 
     /// Creates a slot for a request of this thread. Returns the request's id.
-    fn register(&self) -> Result<u64, String> {
+    fn register(&self, is_large: bool) -> Result<u64, String> {
         let mut inbox = self.inbox.lock();
         if let Some(why) = &inbox.broken {
             return Err(why.clone());
@@ -169,6 +170,7 @@ impl Connection {
             Slot {
                 thread: thread::current(),
                 listening: false,
+                is_large,
                 answer: None,
             },
         );
@@ -224,7 +226,13 @@ impl Connection {
             let why = inbox.broken.clone().or_else(|| give_up(until, stop).err());
             if let Some(why) = why {
                 inbox.leave(id);
-                if Instant::now() >= until && inbox.heard < sent && sent.elapsed() >= SILENCE {
+                // An earlier large request explains the silence, and closing would abort it.
+                let is_busy = inbox
+                    .waiting
+                    .iter()
+                    .any(|(it, slot)| *it < id && slot.is_large);
+                let is_silent = inbox.heard < sent && sent.elapsed() >= SILENCE;
+                if Instant::now() >= until && is_silent && !is_busy {
                     self.close(&mut inbox, "the server is silent");
                 }
                 return Err(why);
@@ -385,7 +393,7 @@ mod tests {
         let stream = Stream::new(socket, None);
         let connection = Connection::new(stream, Frames::new(), Version::default());
         for _ in 0..requests {
-            let id = connection.register().unwrap();
+            let id = connection.register(false).unwrap();
             let mut inbox = connection.inbox.lock();
             inbox.waiting.get_mut(&id).unwrap().listening = true;
         }

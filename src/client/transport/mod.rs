@@ -14,6 +14,14 @@ use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::MemberList;
 
+/// A request of more bytes may wait for admission at a server, and gets more time.
+pub(crate) const LARGE_REQUEST: usize = 64 << 10;
+
+/// Whether a server may be silent for long because it is busy with this request.
+fn is_large(ask: &Ask) -> bool {
+    matches!(ask, Ask::Submit(command) if command.len() > LARGE_REQUEST)
+}
+
 /// Carries a request to a server, and the answer back. Many threads use it at once.
 pub trait Transport: Send + Sync {
     /// Asks the server at `server` (host:port), and waits for the answer until `timeout` has passed

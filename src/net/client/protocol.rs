@@ -1,16 +1,26 @@
 //! The [`Protocol`]s of client connections: the native one, and the adapter for plug-ins.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::handler::{ConnectionHandle, ConnectionHandler, ProtocolServer, ReadOutcome};
 use super::reply::{Client, ReplyTo};
+use crate::net::conn::admission::{Admission, Permit};
 use crate::net::conn::protocol::{Next, Protocol, Refused, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::users::ConnectionIdentity;
-use crate::wire::client::Request;
+use crate::wire::client::{Ask, Request};
 use crate::wire::v3;
 use crate::wire::versioned::Version;
+
+fn read_if_admitted(input: &mut ReadBuffer, admission: &Arc<Admission>) -> Next {
+    if input.is_admitted(admission) {
+        Next::Read
+    } else {
+        Next::Suspend
+    }
+}
 
 /// Passes native requests to the service, pausing while the client is throttled.
 pub(crate) struct ClientProtocol {
@@ -41,10 +51,13 @@ impl Protocol for ClientProtocol {
                 return Ok(Next::Suspend);
             }
             let Some(request) = self.next(input)? else {
-                return Ok(Next::Read);
+                return Ok(read_if_admitted(input, &turn.local.native_admission));
             };
             self.client.knows(request.known);
-            let reply = ReplyTo::new(&self.client, request.id);
+            // A watch may wait for minutes, and needs no more memory meanwhile.
+            let permit = input.take_permit();
+            let permit = permit.filter(|_| !matches!(request.ask, Ask::Watch(_)));
+            let reply = ReplyTo::new(&self.client, request.id).holding(permit);
             turn.count_message();
             turn.service.request(request, reply);
         }
@@ -60,6 +73,8 @@ impl Protocol for ClientProtocol {
 pub(crate) struct PluginProtocol {
     client: Arc<Client>,
     handler: Box<dyn ConnectionHandler>,
+    /// That of the large request in flight.
+    permit: Option<Permit>,
 }
 
 impl PluginProtocol {
@@ -72,6 +87,7 @@ impl PluginProtocol {
         Self {
             client: line.client.clone(),
             handler: server.receive(line),
+            permit: None,
         }
     }
 }
@@ -81,10 +97,14 @@ impl Protocol for PluginProtocol {
         while turn.messages_left > 0 {
             // Do not throttle a client without pending input, which is the common case: the
             // responding thread would wake the loop needlessly.
-            if input.bytes().is_empty() && !self.handler.is_behind() {
+            if input.bytes().is_empty() && !self.handler.is_behind() && self.permit.is_none() {
                 return Ok(Next::Read);
             }
-            if self.client.throttle() {
+            let is_throttled = self.client.throttle();
+            if !is_throttled || self.client.in_flight.load(Ordering::SeqCst) == 0 {
+                self.permit = None;
+            }
+            if is_throttled {
                 return Ok(Next::Suspend);
             }
             // Stop a pipeline after a disconnect or an unanswered command. Such a command aborts
@@ -93,9 +113,15 @@ impl Protocol for PluginProtocol {
                 return Err(Close::Ended);
             }
             match self.handler.hear(input, turn.service) {
-                ReadOutcome::Incomplete => return Ok(Next::Read),
-                ReadOutcome::Message => turn.count_message(),
+                ReadOutcome::Incomplete => {
+                    return Ok(read_if_admitted(input, &turn.local.plugin_admission));
+                }
+                ReadOutcome::Message => {
+                    self.permit = input.take_permit();
+                    turn.count_message();
+                }
                 ReadOutcome::Farewell(why) => {
+                    drop(input.take_permit());
                     if let Some(why) = why {
                         log::warn!("closing the connection from {}: {why}", turn.address);
                     }
@@ -119,6 +145,10 @@ impl Protocol for PluginProtocol {
 
     fn allows_half_close(&self) -> bool {
         true
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.handler.held_bytes()
     }
 
     fn owes_response(&self) -> bool {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use crate::net::conn::admission::Permit;
 use crate::net::conn::writer::Writer;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::net::peer::advertised::Advertised;
@@ -138,6 +139,8 @@ pub struct ReplyTo {
     destination: Destination,
     who: ConnectionIdentity,
     asked: Option<RequestInfo>,
+    /// That of a large request.
+    _permit: Option<Permit>,
 }
 
 /// A request's kind and arrival time, for metrics.
@@ -189,6 +192,14 @@ impl ReplyTo {
             destination,
             who,
             asked,
+            _permit: None,
+        }
+    }
+
+    pub(crate) fn holding(self, permit: Option<Permit>) -> Self {
+        Self {
+            _permit: permit,
+            ..self
         }
     }
 

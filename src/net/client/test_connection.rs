@@ -12,6 +12,7 @@ use mio::{Poll, Token, Waker};
 use super::handler::ProtocolServer;
 use super::protocol::PluginProtocol;
 use crate::net::config::Limits;
+use crate::net::conn::admission::Admission;
 use crate::net::conn::protocol::{Local, Next, Protocol, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::conn::writer::Writer;
@@ -104,6 +105,7 @@ impl TestConnection {
 /// What a connection knows of a node that has neither peers nor an event loop.
 fn local() -> io::Result<Local> {
     let waker = Waker::new(Poll::new()?.registry(), Token(0))?;
+    let signals = Arc::new(LoopSignals::new(waker));
     Ok(Local {
         id: 1,
         cluster: String::new(),
@@ -116,7 +118,9 @@ fn local() -> io::Result<Local> {
         servers: Vec::new(),
         has_admin: false,
         directory: Arc::default(),
-        signals: Arc::new(LoopSignals::new(waker)),
+        native_admission: Admission::new(&signals),
+        plugin_admission: Admission::new(&signals),
+        signals,
         tls: None,
     })
 }

@@ -1,11 +1,14 @@
 //! One TCP connection. In each *turn* it reads and delivers a bounded amount, for fairness.
 //!
 //! Bytes go from the socket into [`read_buffer`], where a [`protocol`] decodes them, starting with
-//! the [`handshake`]. Any thread sends through [`writer`].
+//! the [`handshake`]. Any thread sends through [`writer`]. [`admission`] and [`usage`] bound the
+//! memory of all clients together.
 
+pub(crate) mod admission;
 pub(crate) mod handshake;
 pub(crate) mod protocol;
 pub(crate) mod read_buffer;
+pub(crate) mod usage;
 pub(crate) mod writer;
 
 use std::io::{ErrorKind, Read};
@@ -20,10 +23,14 @@ use super::error::Close;
 use super::peer::directory::DialerId;
 use protocol::{AcceptedPeer, Next, Protocol, Stage, Turn};
 use read_buffer::ReadBuffer;
+use usage::Charge;
 use writer::Writer;
 
 /// How many bytes are read from one connection before the event loop goes on to the next one.
 const READ_PER_TURN: usize = 256 << 10;
+
+/// The same for a peer, whose one connection carries the writes of all clients.
+const PEER_READ_PER_TURN: usize = 4 << 20;
 
 /// A connection that was accepted, or that this node dialled.
 pub(crate) struct Connection {
@@ -46,6 +53,10 @@ pub(crate) struct Connection {
     pub(crate) is_admin: bool,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
+    /// The memory of an accepted connection's input.
+    pub(crate) charge: Option<Charge>,
+    /// When the connection last had a turn.
+    pub(crate) served: Instant,
     /// Whether any application data has arrived over TLS.
     has_data: bool,
     socket: Arc<TcpStream>,
@@ -83,6 +94,8 @@ impl Connection {
             runnable: false,
             deadline: None,
             is_silent: false,
+            charge: None,
+            served: Instant::now(),
             has_data: false,
             is_admin: false,
             is_encrypted: false,
@@ -94,10 +107,18 @@ impl Connection {
         }
     }
 
-    /// Refreshes the stage. Returns the old and the new one.
+    /// Refreshes the stage and the charge. Returns the old and the new stage.
     pub(crate) fn advance(&mut self) -> (Stage, Stage) {
         let before = std::mem::replace(&mut self.stage, self.protocol.stage());
+        if let Some(charge) = self.charge.as_ref().filter(|_| self.stage != Stage::Peer) {
+            charge.set(self.input.bytes().len() + self.protocol.held_bytes());
+        }
         (before, self.stage)
+    }
+
+    /// The memory of a client's input and output.
+    pub(crate) fn buffered(&self) -> usize {
+        self.charge.as_ref().map_or(0, Charge::bytes) + self.writer.charged()
     }
 
     /// The accepted peer that opened this connection, if any.
@@ -147,7 +168,10 @@ impl Connection {
         turn: &mut Turn<'_>,
     ) -> Result<TurnOutcome, Close> {
         self.suspended = false;
-        let mut share = READ_PER_TURN;
+        let mut share = match self.stage {
+            Stage::Peer => PEER_READ_PER_TURN,
+            _ => READ_PER_TURN,
+        };
         let mut drained = false;
         loop {
             match self.protocol.on_bytes(&mut self.input, turn)? {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::admission::Admission;
 use super::read_buffer::ReadBuffer;
 use super::writer::Writer;
 use crate::net::client::handler::ProtocolServer;
@@ -36,6 +37,11 @@ pub(crate) trait Protocol: Send {
     /// Whether responses are still delivered after the other side half-closes the connection.
     fn allows_half_close(&self) -> bool {
         false
+    }
+
+    /// The bytes of consumed input that the protocol keeps.
+    fn held_bytes(&self) -> usize {
+        0
     }
 
     /// Whether a half-closed connection awaits a response that is not ready yet.
@@ -89,6 +95,10 @@ pub(crate) struct Local {
     pub(crate) has_admin: bool,
     pub(crate) directory: Arc<Directory>,
     pub(crate) signals: Arc<LoopSignals>,
+    /// Two queues, because a plug-in's request is forwarded as a native one, and must not wait for
+    /// itself.
+    pub(crate) native_admission: Arc<Admission>,
+    pub(crate) plugin_admission: Arc<Admission>,
     /// `None` if TLS is disabled.
     pub(crate) tls: Option<Arc<Credentials>>,
 }

@@ -1,8 +1,12 @@
 //! Bytes that have arrived on a connection and are not decoded yet.
 
+use std::sync::Arc;
+use std::time::Instant;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
+use super::admission::{Admission, LARGE, Permit};
 use crate::net::error::Close;
 use crate::wire::codec::{self, DecodeError};
 use crate::wire::frame;
@@ -17,12 +21,37 @@ pub struct ReadBuffer {
     buffer: Vec<u8>,
     /// How many bytes at the start of `buffer` have been consumed.
     used: usize,
+    /// The expected length of the incomplete message at the front; 0 if unknown.
+    expected: usize,
+    /// That message's permit, if it is large.
+    permit: Option<Permit>,
 }
 
 impl ReadBuffer {
     /// The bytes that were not consumed yet.
     pub fn bytes(&self) -> &[u8] {
         &self.buffer[self.used..]
+    }
+
+    /// Says that the incomplete message at the front will have about `len` bytes. Large messages
+    /// wait for their turn before the rest is read.
+    pub fn expect_len(&mut self, len: usize) {
+        self.expected = len;
+    }
+
+    /// Whether more of the incomplete message at the front may be read now.
+    pub(crate) fn is_admitted(&mut self, admission: &Arc<Admission>) -> bool {
+        let bytes = std::mem::take(&mut self.expected).max(self.bytes().len());
+        if bytes <= LARGE && self.permit.is_none() {
+            return true;
+        }
+        let permit = self.permit.get_or_insert_with(|| admission.enqueue());
+        permit.allows(bytes, Instant::now())
+    }
+
+    /// Takes the permit of the message that was just consumed, to be held until it is answered.
+    pub(crate) fn take_permit(&mut self) -> Option<Permit> {
+        self.permit.take().map(Permit::arrived)
     }
 
     pub(crate) fn append(&mut self, bytes: &[u8]) {
@@ -83,6 +112,7 @@ impl ReadBuffer {
         decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, Close> {
         let Some((payload, len)) = frame::split(self.bytes(), frame::MAX_PAYLOAD)? else {
+            self.expected = frame::claimed_len(self.bytes());
             return Ok(None);
         };
         let value = decode(payload).map_err(|error| Close::Decode { what, error })?;

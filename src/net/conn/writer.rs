@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 use parking_lot::Mutex;
 
+use super::usage::Charge;
 use crate::tls::{Credentials, Session};
 use crate::wire::versioned::{Encode, Version};
 
@@ -42,6 +43,8 @@ pub(crate) struct Writer {
     /// How many bytes wait to be sent. Threads can read this number without the lock.
     queued: AtomicUsize,
     is_cut: AtomicBool,
+    /// The memory of a client's output.
+    charge: Option<Charge>,
 }
 
 #[derive(Default)]
@@ -69,7 +72,17 @@ impl Writer {
             state: Mutex::default(),
             queued: AtomicUsize::new(0),
             is_cut: AtomicBool::new(false),
+            charge: None,
         }
+    }
+
+    pub(crate) fn with_charge(self, charge: Charge) -> Self {
+        let charge = Some(charge);
+        Self { charge, ..self }
+    }
+
+    pub(crate) fn charged(&self) -> usize {
+        self.charge.as_ref().map_or(0, Charge::bytes)
     }
 
     /// Attaches a socket and sends `prelude`.
@@ -221,6 +234,9 @@ impl Writer {
         let mut state = self.state.lock();
         let result = change(&mut state, &self.bounds);
         self.queued.store(state.waiting(), Ordering::SeqCst);
+        if let Some(charge) = &self.charge {
+            charge.set(state.sent + state.waiting());
+        }
         result
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use mio::{Interest, Token};
@@ -25,6 +25,9 @@ const MAX_ADMIN_CONNECTIONS: usize = 64;
 const EVICTIONS_PER_ROUND: usize = 8;
 /// The capacity that a client's empty write buffer retains. Small, because clients are many.
 const CLIENT_KEEPS: usize = 16 << 10;
+
+/// A connection without an event for this long has stalled.
+const STALLED: Duration = Duration::from_secs(1);
 
 impl EventLoop {
     pub(super) fn accept(&mut self) {
@@ -93,6 +96,29 @@ impl EventLoop {
         }
     }
 
+    /// Closes clients while their buffers take too much memory: first those that have stopped
+    /// reading or sending, and the largest first.
+    pub(super) fn evict_for_memory(&mut self) {
+        if !self.buffers.is_exceeded() {
+            return;
+        }
+        let now = Instant::now();
+        let rank = |(token, it): (&Token, &Connection)| {
+            (it.buffered() > 0).then(|| (now >= it.served + STALLED, it.buffered(), *token))
+        };
+        let mut candidates: Vec<_> = self.connections.iter().filter_map(rank).collect();
+        candidates.sort_unstable();
+        while self.buffers.is_exceeded()
+            && let Some((_, bytes, token)) = candidates.pop()
+        {
+            let why = format!(
+                "it has {bytes} bytes buffered, and all clients together may have {}",
+                self.buffers.limit()
+            );
+            self.close(token, &Close::Aborted(why));
+        }
+    }
+
     fn add_caller(
         &mut self,
         socket: TcpStream,
@@ -101,12 +127,14 @@ impl EventLoop {
     ) -> io::Result<()> {
         socket_options::set_accepted(&socket)?;
         let (token, socket) = self.register(socket)?;
-        let writer = Arc::new(Writer::new(client_bounds(&self.local.limits)));
+        let writer = Writer::new(client_bounds(&self.local.limits));
+        let writer = Arc::new(writer.with_charge(self.buffers.charge()));
         writer.open(socket.clone(), Version::default(), None, &[]);
         let opening = Box::new(Handshake::default());
         let mut connection = Connection::new(socket, address, writer, opening);
         connection.is_silent = true;
         connection.is_admin = is_admin;
+        connection.charge = Some(self.buffers.charge());
         self.silent.insert(token);
         self.connections.insert(token, connection);
         Ok(())
@@ -146,7 +174,8 @@ impl EventLoop {
         };
         let who = (dialer.peer(), dialer.folder);
         let speaks = dialer.choose_version(&self.local);
-        let protocol = Box::new(OutboundPeer::new(who, dialer.text.clone(), speaks));
+        let mut protocol = Box::new(OutboundPeer::new(who, dialer.text.clone(), speaks));
+        protocol.is_bulk = dialer.is_bulk;
         let mut connection = Connection::new(socket, address, dialer.writer.clone(), protocol);
         let deadline = now + self.local.limits.connect;
         connection.dialled = Some(id);

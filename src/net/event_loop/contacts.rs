@@ -13,6 +13,7 @@ use mio::Token;
 use super::{EventLoop, PEER_KEEPS};
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
+use crate::net::peer::bulk::Bulk;
 use crate::net::peer::dialer::Dialer;
 use crate::net::peer::directory::{DialerId, MAX_UNKNOWN_PEERS, Target, caller};
 use crate::net::service::Service;
@@ -32,8 +33,10 @@ impl EventLoop {
                 match added.remove(&id) {
                     Some(contact) if target.is_reached_as(&contact) => {
                         target.folder = contact.folder;
-                        if let Some(dialer) = self.dialer_of(&target) {
-                            dialer.folder = contact.folder;
+                        for id in &target.dialers {
+                            if let Some(dialer) = self.dialers.get_mut(id) {
+                                dialer.folder = contact.folder;
+                            }
                         }
                         lists.contacts.insert(id, target);
                     }
@@ -45,7 +48,7 @@ impl EventLoop {
             }
             for (id, contact) in added {
                 let target = self.target(contact, false);
-                dialled.push((id, target.address.clone(), target.dialer.is_some()));
+                dialled.push((id, target.address.clone(), !target.dialers.is_empty()));
                 lists.contacts.insert(id, target);
             }
             gone
@@ -80,7 +83,7 @@ impl EventLoop {
                     address,
                 };
                 let target = self.target(contact, true);
-                called.push((who, target.address.clone(), target.dialer.is_some()));
+                called.push((who, target.address.clone(), !target.dialers.is_empty()));
                 lists.unknown_peers.insert(who, target);
             }
             gone
@@ -154,7 +157,7 @@ impl EventLoop {
         }
     }
 
-    /// Makes a writer and a dialer for a node. A node whose address cannot be dialled gets no
+    /// Makes the writers and dialers for a node. A node whose address cannot be dialled gets no
     /// dialer, and messages to it are dropped.
     fn target(&mut self, contact: Contact, is_unknown: bool) -> Target {
         let Contact {
@@ -163,29 +166,30 @@ impl EventLoop {
             address,
         } = contact;
         let writer = peer_writer(&self.local.limits);
-        let number = self.next_dialer;
-        self.next_dialer += 1;
-        let dialer = Dialer::new(number, (id, folder), &address, writer.clone());
-        let is_valid = dialer.is_some();
-        if let Some(mut dialer) = dialer {
-            dialer.is_unknown = is_unknown;
-            self.dialers.insert(number, dialer);
+        let bulk = Arc::new(Bulk::new(peer_writer(&self.local.limits)));
+        let mut dialers = Vec::new();
+        for (writer, is_bulk) in [(&writer, false), (&bulk.writer, true)] {
+            let number = self.next_dialer;
+            self.next_dialer += 1;
+            if let Some(mut dialer) = Dialer::new(number, (id, folder), &address, writer.clone()) {
+                (dialer.is_unknown, dialer.is_bulk) = (is_unknown, is_bulk);
+                dialer.bulk = Some(bulk.clone());
+                self.dialers.insert(number, dialer);
+                dialers.push(number);
+            }
         }
         Target {
             folder,
             address,
-            dialer: is_valid.then_some(number),
+            dialers,
             writer,
+            bulk,
         }
-    }
-
-    fn dialer_of(&mut self, target: &Target) -> Option<&mut Dialer> {
-        self.dialers.get_mut(&target.dialer?)
     }
 
     /// Drops the dialers of nodes that are not sent to any more, and closes their connections.
     fn stop_dialling(&mut self, gone: Vec<Target>) {
-        let gone: Vec<DialerId> = gone.iter().filter_map(|target| target.dialer).collect();
+        let gone: Vec<DialerId> = gone.into_iter().flat_map(|it| it.dialers).collect();
         for dialer in &gone {
             self.dialers.remove(dialer);
         }

@@ -22,7 +22,9 @@ use mio::{Events, Interest, Poll, Token, Waker};
 
 use super::client::handler::ProtocolServer;
 use super::config::Config;
+use super::conn::admission::Admission;
 use super::conn::protocol::{Local, Stage, Turn};
+use super::conn::usage::BufferUsage;
 use super::conn::{Connection, TurnOutcome};
 use super::error::{Close, NetError};
 use super::peer::address::Address;
@@ -47,6 +49,11 @@ const FIRST_CONNECTION: usize = 3;
 const EVENTS: usize = 1024;
 /// How many messages one connection may deliver per turn.
 const MESSAGES_PER_TURN: usize = 512;
+/// After this time, the clients that have had no turn wait for the next round. Peers never wait, so
+/// no number of clients can delay a heartbeat by more.
+const LONGEST_ROUND: Duration = Duration::from_millis(10);
+/// How often large requests that wait for admission are reconsidered without a wake-up.
+const ADMISSION_RETRY: Duration = Duration::from_millis(100);
 /// With TLS, the limit on handshake turns per round. Each may spend some tenths of a millisecond on
 /// cryptography, which delays established connections.
 const HANDSHAKES_PER_ROUND: usize = 4;
@@ -75,6 +82,9 @@ pub(super) struct EventLoop {
     runnable: Vec<Token>,
     /// Connections that are throttled or await a handshake decision, until the loop is woken.
     suspended: BTreeSet<Token>,
+    /// When to resume them if large requests wait for admission.
+    resume_at: Instant,
+    pub(super) buffers: Arc<BufferUsage>,
     /// The peers that refused a connection in this round.
     absent: Vec<NodeId>,
     clients: usize,
@@ -94,7 +104,7 @@ impl EventLoop {
         if let Some(listener) = &mut admin {
             registry.register(listener, ADMIN_LISTENER, Interest::READABLE)?;
         }
-        let signals = LoopSignals::new(Waker::new(registry, WAKER)?);
+        let signals = Arc::new(LoopSignals::new(Waker::new(registry, WAKER)?));
         let mut event_loop = Self {
             address: listener.local_addr()?,
             poll,
@@ -110,7 +120,9 @@ impl EventLoop {
                 servers: Vec::new(),
                 has_admin: admin.is_some(),
                 directory: Arc::default(),
-                signals: Arc::new(signals),
+                native_admission: Admission::new(&signals),
+                plugin_admission: Admission::new(&signals),
+                signals: signals.clone(),
                 tls: config.tls,
             },
             acceptor: Acceptor::new(listener),
@@ -126,6 +138,8 @@ impl EventLoop {
             silent: BTreeSet::new(),
             runnable: Vec::new(),
             suspended: BTreeSet::new(),
+            resume_at: Instant::now(),
+            buffers: BufferUsage::new(&signals),
             absent: Vec::new(),
             clients: 0,
             next_token: FIRST_CONNECTION,
@@ -196,6 +210,7 @@ impl EventLoop {
             let delivered = self.give_turns(service);
             // After the turns, so that a stall of this thread times out no hello that has arrived.
             self.close_overdue();
+            self.evict_for_memory();
             let absent = std::mem::take(&mut self.absent);
             absent.iter().for_each(|peer| service.absent(*peer));
             let mut has_asked = false;
@@ -212,11 +227,12 @@ impl EventLoop {
     /// Waits for an event or the next deadline. Does not block if a connection is runnable.
     fn wait(&mut self, events: &mut Events) -> Result<(), NetError> {
         let accepts = self.acceptors().any(Acceptor::is_runnable);
+        let admitting = self.retry_admission();
         let timeout = if self.runnable.is_empty() && !accepts {
             let dials = self.dialers.values().filter_map(Dialer::deadline);
             let opening = self.deadlines.first().map(|&(deadline, _)| deadline);
             let accepting = self.acceptors().filter_map(Acceptor::deadline);
-            let next = dials.chain(opening).chain(accepting).min();
+            let next = dials.chain(opening).chain(accepting).chain(admitting).min();
             next.map(|deadline| deadline.saturating_duration_since(Instant::now()))
         } else {
             Some(Duration::ZERO)
@@ -228,6 +244,27 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Resumes waiting large requests now and then, because slow ones make room without an event.
+    /// Returns when to do so next.
+    fn retry_admission(&mut self) -> Option<Instant> {
+        let queues = [&self.local.native_admission, &self.local.plugin_admission];
+        if self.suspended.is_empty() || !queues.iter().any(|queue| queue.has_waiting()) {
+            return None;
+        }
+        let now = Instant::now();
+        if now >= self.resume_at {
+            self.resume_at = now + ADMISSION_RETRY;
+            self.resume_suspended();
+        }
+        Some(self.resume_at)
+    }
+
+    fn resume_suspended(&mut self) {
+        for token in std::mem::take(&mut self.suspended) {
+            self.make_runnable(token);
+        }
+    }
+
     fn on_event(&mut self, event: &Event) {
         match event.token() {
             LISTENER => self.acceptor.ready = true,
@@ -237,9 +274,7 @@ impl EventLoop {
                 }
             }
             WAKER => {
-                for token in std::mem::take(&mut self.suspended) {
-                    self.make_runnable(token);
-                }
+                self.resume_suspended();
                 if let Some(contacts) = self.local.signals.take_contacts() {
                     self.set_contacts(contacts);
                     self.contacts_changed = true;
@@ -291,10 +326,16 @@ impl EventLoop {
     fn give_turns(&mut self, service: &mut dyn Service) -> bool {
         let mut delivered = false;
         let mut handshakes = HANDSHAKES_PER_ROUND;
+        let (until, mut postponed) = (Instant::now() + LONGEST_ROUND, Vec::new());
         for token in std::mem::take(&mut self.runnable) {
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;
             };
+            connection.served = Instant::now();
+            if connection.served > until && connection.stage != Stage::Peer {
+                postponed.push(token);
+                continue;
+            }
             if self.local.tls.is_some() && connection.stage == Stage::Handshake {
                 if handshakes == 0 {
                     self.runnable.push(token);
@@ -333,6 +374,7 @@ impl EventLoop {
                 Err(why) => self.close(token, &why),
             }
         }
+        self.runnable.splice(..0, postponed);
         delivered
     }
 
@@ -411,7 +453,7 @@ impl EventLoop {
         let dialled = connection.dialled;
         if let Some(dialer) = dialled.and_then(|id| self.dialers.get_mut(&id)) {
             // Do not report unknown peers as absent: a contact may have the same id.
-            if connection.connecting && why.is_refusal() && !dialer.is_unknown {
+            if connection.connecting && why.is_refusal() && dialer.is_for_contact() {
                 self.absent.push(dialer.peer());
             }
             dialer.lost(why, now);
@@ -461,7 +503,12 @@ fn poll(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) -> Resu
 }
 
 fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
-    TcpListener::bind(address).map_err(|source| match source.kind() {
+    let listener = TcpListener::bind(address).and_then(|listener| {
+        // All clients connect at once after a failover. The kernel caps this at its `somaxconn`.
+        rustix::net::listen(&listener, i32::MAX)?;
+        Ok(listener)
+    });
+    listener.map_err(|source| match source.kind() {
         ErrorKind::AddrInUse => NetError::AddressInUse { address },
         _ => NetError::Bind { address, source },
     })

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::address::{Address, Lookup};
+use super::bulk::Bulk;
 use super::directory::DialerId;
 use crate::net::conn::protocol::Local;
 use crate::net::conn::writer::Writer;
@@ -28,6 +29,9 @@ pub(crate) struct Dialer {
     /// Whether the peer is dialled only because it connected to this node.
     pub(crate) is_unknown: bool,
     pub(crate) writer: Arc<Writer>,
+    /// The peer's second connection, and whether that is the one to dial.
+    pub(crate) bulk: Option<Arc<Bulk>>,
+    pub(crate) is_bulk: bool,
     /// Where the peer is dialled, as the configuration has it.
     pub(crate) text: String,
     address: Address,
@@ -64,6 +68,8 @@ impl Dialer {
             peer,
             folder,
             is_unknown: false,
+            bulk: None,
+            is_bulk: false,
             writer,
             text: text.to_string(),
             address: Address::parse(text)?,
@@ -89,6 +95,7 @@ impl Dialer {
     /// When to dial next; `None` while connecting or connected.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.state {
+            State::Waiting(_) if self.is_bulk && !self.bulk.iter().any(|it| it.is_wanted()) => None,
             State::Waiting(until) => Some(until),
             State::Busy | State::Welcomed(_) => None,
         }
@@ -160,15 +167,32 @@ impl Dialer {
         self.peer
     }
 
+    /// Whether this is the first connection to a node that the configuration names.
+    pub(crate) fn is_for_contact(&self) -> bool {
+        !self.is_unknown && !self.is_bulk
+    }
+
     /// Records a successful handshake, so that the next failure is logged again.
     pub(crate) fn welcomed(&mut self, now: Instant) {
-        log::info!("connected to node {} at {}", self.peer, self.text);
+        match &self.bulk {
+            Some(bulk) if self.is_bulk => bulk.connected(),
+            Some(bulk) => bulk.offer(self.speaks == Version::Present),
+            None => {}
+        }
+        if !self.is_bulk {
+            log::info!("connected to node {} at {}", self.peer, self.text);
+        }
         self.state = State::Welcomed(now);
         self.last_error = None;
     }
 
     /// Schedules a retry after a failed attempt or a lost connection.
     pub(crate) fn lost(&mut self, why: &Close, now: Instant) {
+        match &self.bulk {
+            Some(bulk) if self.is_bulk => bulk.lost(),
+            Some(bulk) => bulk.offer(false),
+            None => {}
+        }
         let was_older = std::mem::take(&mut self.is_older);
         if let Close::Refused(reason) = why
             && v3::is_refusal(reason)
@@ -186,7 +210,7 @@ impl Dialer {
         {
             self.pause = FIRST_PAUSE;
         }
-        if self.last_error.as_deref() != Some(&why) {
+        if !self.is_bulk && self.last_error.as_deref() != Some(&why) {
             log::warn!(
                 "not connected to node {} at {}: {why}. The node keeps trying",
                 self.peer,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
+use super::bulk::Bulk;
 use crate::net::conn::writer::Writer;
 use crate::raft::{Contact, Envelope, FolderId, Index, MemberId, NodeId};
 use crate::wire::handshake::PeerHello;
@@ -40,17 +41,18 @@ pub(crate) struct Target {
     pub(crate) folder: Option<FolderId>,
     /// Where it is dialled.
     pub(crate) address: String,
-    /// `None` if the address is invalid.
-    pub(crate) dialer: Option<DialerId>,
+    /// Those of both connections; none if the address is invalid.
+    pub(crate) dialers: Vec<DialerId>,
     pub(crate) writer: Arc<Writer>,
+    pub(crate) bulk: Arc<Bulk>,
 }
 
 impl Directory {
-    /// Calls `look` with each writer and a function that says which messages are for it.
-    pub(crate) fn each(&self, mut look: impl FnMut(&Writer, &dyn Fn(&Envelope) -> bool)) {
+    /// Calls `look` with each target and a function that says which messages are for it.
+    pub(crate) fn each(&self, mut look: impl FnMut(&Target, &dyn Fn(&Envelope) -> bool)) {
         let lists = self.lists.read();
         for (&id, target) in &lists.contacts {
-            look(&target.writer, &|envelope| {
+            look(target, &|envelope| {
                 // Messages for another data directory are stale, or meant for a replacement node.
                 envelope.to == id
                     && fits(target.folder, envelope.to_folder)
@@ -58,7 +60,7 @@ impl Directory {
             });
         }
         for (&who, target) in &lists.unknown_peers {
-            look(&target.writer, &|envelope| names(envelope) == Some(who));
+            look(target, &|envelope| names(envelope) == Some(who));
         }
     }
 

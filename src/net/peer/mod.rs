@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod advertised;
+pub(crate) mod bulk;
 pub(crate) mod dialer;
 pub(crate) mod directory;
 pub(crate) mod protocol;

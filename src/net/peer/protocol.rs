@@ -70,6 +70,8 @@ pub(crate) struct OutboundPeer {
     /// The protocol version of our hello.
     speaks: Version,
     welcomed: bool,
+    /// Whether this is the second connection, whose welcome tells the node nothing new.
+    pub(crate) is_bulk: bool,
 }
 
 impl OutboundPeer {
@@ -84,6 +86,7 @@ impl OutboundPeer {
             address,
             speaks,
             welcomed: false,
+            is_bulk: false,
         }
     }
 
@@ -119,7 +122,9 @@ impl Protocol for OutboundPeer {
             let decoded = codec::decode(payload).map_err(|error| Close::Decode { what, error })?;
             let welcome = self.check(decoded, &turn.local.cluster)?;
             self.welcomed = true;
-            turn.service.welcomed(&welcome, &self.address);
+            if !self.is_bulk {
+                turn.service.welcomed(&welcome, &self.address);
+            }
             input.consume(len);
         }
         match input.bytes().len() {

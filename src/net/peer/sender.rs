@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use super::bulk::Bulk;
 use super::directory::Directory;
+use crate::net::conn::writer::Writer;
 use crate::net::event_loop::signals::LoopSignals;
 use crate::raft::{Contact, Envelope, NodeId};
 
@@ -14,16 +16,21 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Sends each message to the node that it is addressed to. The messages to one node keep their
-    /// order and share one write to that node's socket.
+    /// Sends each message to the node that it is addressed to. Appends and snapshot chunks keep
+    /// their order, and so do the other messages, which may overtake them.
     ///
     /// Never blocks. A message is dropped if its peer is unknown, disconnected, backlogged or has
     /// another data directory. That is safe, because Raft retransmits.
     pub fn send(&self, envelopes: &[Envelope]) {
-        self.directory.each(|writer, is_for| {
-            let mut mine = envelopes.iter().filter(|one| is_for(one)).peekable();
-            if mine.peek().is_some() {
-                writer.send(mine);
+        self.directory.each(|target, is_for| {
+            let mine = envelopes.iter().filter(|one| is_for(one));
+            let (bulk, is_ready) = (&target.bulk, target.bulk.is_ready());
+            let is_bulk = |envelope: &&Envelope| is_ready && Bulk::carries(envelope);
+            send_some(&target.writer, mine.clone().filter(|one| !is_bulk(one)));
+            send_some(&bulk.writer, mine.clone().filter(is_bulk));
+            let is_missed = !is_ready && mine.clone().any(Bulk::carries);
+            if is_missed && bulk.want() {
+                self.signals.wake();
             }
         });
     }
@@ -42,5 +49,12 @@ impl Peers {
     pub fn is_connected(&self, id: NodeId) -> bool {
         let writer = self.directory.contact(id);
         writer.is_some_and(|writer| writer.is_open())
+    }
+}
+
+fn send_some<'a>(writer: &Writer, envelopes: impl Iterator<Item = &'a Envelope>) {
+    let mut envelopes = envelopes.peekable();
+    if envelopes.peek().is_some() {
+        writer.send(envelopes);
     }
 }

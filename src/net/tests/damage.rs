@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
+use crate::net::conn::admission::Admission;
 use crate::net::conn::handshake::Handshake;
 use crate::net::conn::protocol::{Local, Next, Protocol, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
@@ -56,6 +57,7 @@ fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>
     let poll = Poll::new().unwrap();
     let signals = LoopSignals::new(Waker::new(poll.registry(), Token(0)).unwrap());
     let config = config(1);
+    let signals = Arc::new(signals);
     let local = Local {
         id: 1,
         cluster: config.cluster,
@@ -68,7 +70,9 @@ fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>
         has_admin: false,
         announced: Arc::new(Advertised::new(config.founding)),
         directory: Arc::default(),
-        signals: Arc::new(signals),
+        native_admission: Admission::new(&signals),
+        plugin_admission: Admission::new(&signals),
+        signals,
         tls: None,
     };
     let writer = Arc::new(Writer::new(Bounds {

@@ -153,6 +153,15 @@ impl Queue {
     pub fn len(&self) -> usize {
         self.commands.len()
     }
+
+    /// The size of the commands that are kept.
+    pub fn bytes(&self) -> usize {
+        if self.bytes > MAX_QUEUE {
+            0
+        } else {
+            self.bytes
+        }
+    }
 }
 
 /// The keys that a client watches.

@@ -75,7 +75,9 @@ impl Forwarder {
         let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Arc::new(Self {
-            dispatcher: Mutex::new(Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT)),
+            dispatcher: Mutex::new(
+                Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT).patient(),
+            ),
             start,
             groups: Mutex::default(),
             paused: Mutex::default(),

@@ -91,9 +91,20 @@ struct Array {
     words: Vec<Range<usize>>,
     /// The offset of the next argument's header.
     at: usize,
+    /// Where the next argument ends, once its header has arrived.
+    next_end: usize,
 }
 
 impl Parser {
+    /// The length of the incomplete command if its other arguments are like those so far.
+    pub fn expected_len(&self) -> usize {
+        self.array.as_ref().map_or(0, |array| {
+            let seen = array.words.len() + 1;
+            let all = array.words.len() + array.missing;
+            (array.next_end / seen).saturating_mul(all).min(MAX_COMMAND)
+        })
+    }
+
     /// Parses the command at the start of `bytes`. After `None`, call again with the same bytes
     /// plus newly received ones.
     ///
@@ -119,7 +130,12 @@ impl Parser {
             let missing = usize::try_from(count).unwrap_or(0);
             // The count is untrusted, so allocate as arguments arrive.
             let words = Vec::with_capacity(missing.min(16));
-            self.array = Some(Array { missing, words, at });
+            self.array = Some(Array {
+                missing,
+                words,
+                at,
+                next_end: 0,
+            });
         }
         let array = self.array.as_mut().expect("the header was parsed above");
         if !array.advance(bytes)? {
@@ -153,6 +169,7 @@ impl Array {
                 return Err(ProtocolError::TooLong);
             }
             let end = start + length;
+            self.next_end = end;
             if bytes.len() < end + 2 {
                 return Ok(false);
             }

@@ -12,7 +12,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use serde::de::DeserializeOwned;
 
-use crate::client::transport::{Answered, CallError, Completion};
+use crate::client::transport::{Answered, CallError, Completion, is_large};
 use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
@@ -64,6 +64,7 @@ struct Waiting {
     tag: usize,
     sent: Duration,
     until: Duration,
+    is_large: bool,
 }
 
 impl Link {
@@ -147,7 +148,7 @@ impl Link {
             ));
         }
         self.last_id += 1;
-        let id = self.last_id;
+        let (id, is_large) = (self.last_id, is_large(&ask));
         let out = if self.established {
             self.queue()
         } else {
@@ -156,7 +157,15 @@ impl Link {
         let was_empty = out.is_empty();
         frame::put(&Request::new(id, ask, known, timeout), out);
         let (sent, until) = (now, now + timeout);
-        self.waiting.insert(id, Waiting { tag, sent, until });
+        self.waiting.insert(
+            id,
+            Waiting {
+                tag,
+                sent,
+                until,
+                is_large,
+            },
+        );
         Ok(self.established && was_empty)
     }
 
@@ -332,11 +341,12 @@ impl Link {
             return late.then_some("connected, but the handshake timed out");
         }
         let (heard, server) = (self.heard, self.server);
-        let mut silent = false;
+        let (mut silent, mut timed_out_sent) = (false, Duration::MAX);
         self.waiting.retain(|_, waiting| {
             if now < waiting.until {
                 return true;
             }
+            timed_out_sent = timed_out_sent.min(waiting.sent);
             silent |= heard < waiting.sent && now.saturating_sub(waiting.sent) >= SILENCE;
             completions.push(Completion {
                 tag: waiting.tag,
@@ -346,7 +356,9 @@ impl Link {
             });
             false
         });
-        silent.then_some("the server is silent")
+        // An earlier large request explains the silence, and closing would abort its transfer.
+        let explains = |it: &Waiting| it.is_large && it.sent < timed_out_sent;
+        (silent && !self.waiting.values().any(explains)).then_some("the server is silent")
     }
 
     /// Fails all requests of a closed connection. Before the handshake, none was sent.

@@ -1,0 +1,158 @@
+//! Backpressure for large requests: they are read in arrival order, and only a few at a time.
+//!
+//! A request that waits here has not been accepted. Its bytes stay with the client and the kernel,
+//! so the queues behind stay short, and accepted requests finish before they are retried.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::net::event_loop::signals::LoopSignals;
+
+/// A request of more bytes needs a [`Permit`].
+pub(crate) const LARGE: usize = 64 << 10;
+
+/// The bytes of large requests that may be in progress. A larger one proceeds alone.
+const BUDGET: usize = 17 << 20;
+
+/// A request that takes longer to arrive stops counting until it is complete, so that slow clients
+/// cannot hold up the others. [`BufferUsage`](super::usage::BufferUsage) bounds its memory.
+const SLOW: Duration = Duration::from_millis(500);
+
+/// One queue of large requests.
+pub(crate) struct Admission {
+    state: Mutex<State>,
+    signals: Arc<LoopSignals>,
+}
+
+#[derive(Default)]
+struct State {
+    last_id: u64,
+    waiting: VecDeque<u64>,
+    admitted: BTreeMap<u64, Admitted>,
+}
+
+struct Admitted {
+    bytes: usize,
+    /// When it was admitted; `None` once it has arrived.
+    arriving_since: Option<Instant>,
+}
+
+/// A request's place in the queue, and then its share of the budget. Dropping it frees both.
+pub(crate) struct Permit {
+    admission: Arc<Admission>,
+    id: u64,
+}
+
+impl Admission {
+    pub fn new(signals: &Arc<LoopSignals>) -> Arc<Self> {
+        Arc::new(Self {
+            state: Mutex::default(),
+            signals: signals.clone(),
+        })
+    }
+
+    pub fn enqueue(self: &Arc<Self>) -> Permit {
+        let mut state = self.state.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+        state.waiting.push_back(id);
+        let admission = self.clone();
+        Permit { admission, id }
+    }
+
+    pub fn has_waiting(&self) -> bool {
+        !self.state.lock().waiting.is_empty()
+    }
+}
+
+impl Permit {
+    /// Whether a request that is now expected to have `bytes` may be read. If not, the event loop
+    /// is woken when that may have changed.
+    pub fn allows(&self, bytes: usize, now: Instant) -> bool {
+        let mut state = self.admission.state.lock();
+        if let Some(admitted) = state.admitted.get_mut(&self.id) {
+            admitted.bytes = bytes;
+            return true;
+        }
+        if state.waiting.front() != Some(&self.id) {
+            return false;
+        }
+        let counts = |it: &&Admitted| it.arriving_since.is_none_or(|since| now < since + SLOW);
+        let used: usize = (state.admitted.values().filter(counts).map(|it| it.bytes)).sum();
+        if used > 0 && used + bytes > BUDGET {
+            return false;
+        }
+        state.waiting.pop_front();
+        let admitted = Admitted {
+            bytes,
+            arriving_since: Some(now),
+        };
+        state.admitted.insert(self.id, admitted);
+        self.wake_next(&state);
+        true
+    }
+
+    /// The whole request has been read.
+    pub fn arrived(self) -> Self {
+        if let Some(admitted) = self.admission.state.lock().admitted.get_mut(&self.id) {
+            admitted.arriving_since = None;
+        }
+        self
+    }
+
+    fn wake_next(&self, state: &State) {
+        if !state.waiting.is_empty() {
+            self.admission.signals.wake();
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut state = self.admission.state.lock();
+        if state.admitted.remove(&self.id).is_none() {
+            state.waiting.retain(|id| *id != self.id);
+        }
+        self.wake_next(&state);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mio::{Poll, Token, Waker};
+
+    use super::*;
+
+    fn admission() -> (Arc<Admission>, Poll) {
+        let poll = Poll::new().unwrap();
+        let signals = LoopSignals::new(Waker::new(poll.registry(), Token(0)).unwrap());
+        (Admission::new(&Arc::new(signals)), poll)
+    }
+
+    #[test]
+    fn requests_are_admitted_in_order_as_earlier_ones_end() {
+        let ((admission, _poll), now) = (admission(), Instant::now());
+        let [first, second, gone, small] = [(); 4].map(|()| admission.enqueue());
+        assert!(first.allows(2 * BUDGET, now));
+        assert!(!second.allows(BUDGET / 2, now));
+        drop(first);
+        assert!(!small.allows(1, now));
+        assert!(second.allows(BUDGET / 2, now));
+        drop(gone);
+        assert!(small.allows(1, now));
+        assert!(!admission.has_waiting());
+    }
+
+    #[test]
+    fn a_request_that_arrives_slowly_counts_only_once_it_is_there() {
+        let ((admission, _poll), now) = (admission(), Instant::now());
+        let [slow, second, third] = [(); 3].map(|()| admission.enqueue());
+        assert!(slow.allows(BUDGET, now));
+        assert!(second.allows(1, now + SLOW));
+        let _slow = slow.arrived();
+        assert!(!third.allows(1, now + 9 * SLOW));
+    }
+}
