@@ -102,6 +102,35 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// What this replica has and needs, read after each batch. With `None`, the node reserves no
+    /// disk space and does not limit its buffers by memory.
+    fn resources(&self) -> Option<Resources> {
+        None
+    }
+
+    /// The command that sets [`Resources::smallest_memory_limit`]. The leader proposes it when the
+    /// members' limits call for another value. A machine that returns one must keep its
+    /// [cluster version](Self::newest_level) below 256.
+    fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
+        let _ = bytes;
+        None
+    }
+
+    /// Whether a valid command can enlarge the state. Only other commands may use the disk space
+    /// that a node [reserves](Resources::snapshot_bytes).
+    fn may_grow(command: &[u8]) -> bool {
+        let _ = command;
+        true
+    }
+
+    /// Identifies a command that the machine executes at most once, however often it is logged. If
+    /// a retry finds the same bytes still unapplied in the log, it gets that entry's reply instead
+    /// of an entry of its own.
+    fn request_id(command: &[u8]) -> Option<u128> {
+        let _ = command;
+        None
+    }
+
     /// The command that starts a new history after a restore or a recovery, which kept the old
     /// cluster's log up to the index `after`. `None` once such a command has been applied after
     /// that index, and for a machine that needs none.
@@ -216,6 +245,22 @@ pub trait StateMachine: Send + 'static {
 
     /// Named counters for the status of a node, such as the number of keys.
     fn gauges(&self) -> Vec<(&'static str, u64)>;
+}
+
+/// What a replica has and needs; see [`StateMachine::resources`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Resources {
+    /// The memory that this replica's process may use, in bytes. The node sizes its buffers by it.
+    pub memory_limit: Option<u64>,
+    /// An upper bound on the size of a snapshot of this state, for which the node keeps disk space
+    /// free.
+    pub snapshot_bytes: u64,
+    /// Whether the cluster version allows [`StateMachine::limit_memory`]. From then on followers
+    /// report their memory and disk space to the leader, which releases before 0.3.0 would misread.
+    pub is_shared: bool,
+    /// The smallest member's memory limit, as the state has it.
+    pub smallest_memory_limit: Option<u64>,
 }
 
 /// The index of a command in the log, and the cluster time at which it was proposed.

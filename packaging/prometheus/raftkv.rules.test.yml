@@ -201,6 +201,39 @@ tests:
             exp_annotations:
               summary: "The log of n1 cannot grow: its disk is full"
               action: "Free disk space. The node resumes automatically."
+  - name: A store nears its quota, and leaves only the reserve on a disk.
+    interval: 15s
+    input_series:
+      - series: 'raftkv_disk_low{job="raftkv",instance="n1"}'
+        values: "1x20"
+      - series: 'raftkv_quota_used_bytes{job="raftkv",instance="n1"}'
+        values: "900x20"
+      - series: 'raftkv_quota_bytes{job="raftkv",instance="n1"}'
+        values: "1000x20"
+      - series: 'raftkv_quota_used_bytes{job="unlimited",instance="n1"}'
+        values: "900x20"
+      - series: 'raftkv_quota_bytes{job="unlimited",instance="n1"}'
+        values: "0x20"
+    alert_rule_test:
+      - alertname: RaftkvDiskLow
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels:
+              job: "raftkv"
+              instance: "n1"
+              severity: "critical"
+            exp_annotations:
+              summary: "Only the reserve is left on the disk of n1"
+              action: "Delete keys, or enlarge the disk. Writes that add data may be refused."
+      - alertname: RaftkvQuotaNearlyUsed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels:
+              job: "raftkv"
+              severity: "warning"
+            exp_annotations:
+              summary: "raftkv uses 90% of its memory quota"
+              action: "Delete keys, or give every node more memory. See `kvcli help quota`."
   - name: The next snapshot of a node may find no room.
     interval: 15s
     input_series:
@@ -387,6 +420,10 @@ tests:
       - alertname: RaftkvDiskHangs
         eval_time: 18m
       - alertname: RaftkvDiskFull
+        eval_time: 18m
+      - alertname: RaftkvDiskLow
+        eval_time: 18m
+      - alertname: RaftkvQuotaNearlyUsed
         eval_time: 18m
       - alertname: RaftkvLittleSpace
         eval_time: 18m

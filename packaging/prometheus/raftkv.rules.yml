@@ -95,9 +95,30 @@ groups:
           summary: "The log of {{ $labels.instance }} cannot grow: its disk is full"
           action: "Free disk space. The node resumes automatically."
 
+      # Deletes and backups still work.
+      - alert: RaftkvDiskLow
+        expr: raftkv_disk_low == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "Only the reserve is left on the disk of {{ $labels.instance }}"
+          action: "Delete keys, or enlarge the disk. Writes that add data may be refused."
+
+      # At the quota, writes that add data are refused.
+      - alert: RaftkvQuotaNearlyUsed
+        expr: max by (job) (raftkv_quota_used_bytes / (raftkv_quota_bytes > 0)) > 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its memory quota"
+          action: "Delete keys, or give every node more memory. See `kvcli help quota`."
+
       # A snapshot is written beside the two existing ones, and the log grows meanwhile.
       - alert: RaftkvLittleSpace
-        expr: raftkv_disk_free_bytes < 2 * raftkv_snapshot_bytes + raftkv_log_bytes + 134217728
+        expr: |
+          raftkv_disk_free_bytes < 2 * raftkv_snapshot_bytes + raftkv_log_bytes + 134217728
+          or raftkv_disk_free_bytes < 1.5 * raftkv_disk_reserve_bytes
         for: 5m
         labels:
           severity: warning

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::commands::member::list::Listing;
 use super::commands::status::Report;
 use super::commands::{
-    backup, doctor, help, lease, lock, member, snapshot, tls, top, txn, user, verify, watch,
+    backup, doctor, help, lease, lock, member, quota, snapshot, tls, top, txn, user, verify, watch,
 };
 use super::error::{Failure, Outcome, exit};
 use super::interrupt::Interrupt;
@@ -88,7 +88,8 @@ impl Session {
         printer.format = invocation.format().unwrap_or(self.format);
         let result = match invocation {
             Invocation::Request(request) => self.execute(&request.command, printer),
-            Invocation::Verify(_) => self.verify(printer),
+            Invocation::Verify(_) => print(verify::run(&self.clerk, &self.interrupt), printer),
+            Invocation::Quota(setting, _) => print(quota::run(&self.clerk, *setting), printer),
         };
         match result {
             Err(Failure::Output(error)) => Err(Failure::Output(error)),
@@ -99,15 +100,6 @@ impl Session {
             }
             done => done,
         }
-    }
-
-    fn verify(&self, printer: &mut Printer) -> Result<Outcome, Failure> {
-        let answer = of(verify::run(&self.clerk, &self.interrupt)?);
-        printer.answer(&answer)?;
-        Ok(Outcome {
-            code: answer.code(),
-            ..Outcome::default()
-        })
     }
 
     /// Handles streaming commands and built-ins. [`ask`](Self::ask) handles those with one result.
@@ -347,6 +339,18 @@ impl Session {
             ..Outcome::default()
         })
     }
+}
+
+fn print(
+    result: Result<impl Forms + 'static, Failure>,
+    printer: &mut Printer,
+) -> Result<Outcome, Failure> {
+    let answer = of(result?);
+    printer.answer(&answer)?;
+    Ok(Outcome {
+        code: answer.code(),
+        ..Outcome::default()
+    })
 }
 
 fn of(answer: impl Forms + 'static) -> Answer {

@@ -12,7 +12,7 @@ use super::options::{Options, Stats};
 use super::retry::routes::Routes;
 use super::transport::Transport;
 use super::transport::tcp::Tcp;
-use crate::kv::{Op, Page, Query, Reply, Revision, Scan};
+use crate::kv::{Maintenance, Op, Page, Query, Quota, Reply, Revision, Scan};
 use crate::raft::{Index, NodeId};
 use crate::wire::client::Status;
 use crate::wire::codec;
@@ -356,7 +356,16 @@ impl Clerk {
     /// # Errors
     /// Any [`Error`].
     pub fn checkpoint(&self) -> Result<Revision, Error> {
-        self.shared.checkpoint()
+        self.shared.maintain(Maintenance::Checkpoint)
+    }
+
+    /// Sets the cluster's memory quota, and returns the revision from which it applies. Nothing is
+    /// deleted if the store is above it. Needs an administrator, and cluster version 4.
+    ///
+    /// # Errors
+    /// Any [`Error`]. The quota may have been set even so.
+    pub fn set_quota(&self, quota: Quota) -> Result<Revision, Error> {
+        self.shared.maintain(Maintenance::Quota(quota))
     }
 
     /// Returns a handle by which another thread can cancel this Clerk's calls.

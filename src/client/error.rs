@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::kv::{Revision, SessionId};
-use crate::wire::client::{Doubt, NotLeader};
+use crate::kv::{OVER_QUOTA, Revision, SessionId};
+use crate::wire::client::{DISK_FULL, Doubt, NotLeader};
 
 /// Why a call failed. [`Error::kind`] tells whether a write may have been executed anyway.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -163,6 +163,13 @@ pub enum Kind {
 impl Error {
     pub(crate) fn bad_answer(answer: &dyn fmt::Debug, to: &str) -> Self {
         Error::BadAnswer(format!("{} to {to}", shortened(answer)))
+    }
+
+    /// Whether a write was refused because the store has reached its memory quota or filled its
+    /// disk. Deletes still work, and make room.
+    pub fn is_store_full(&self) -> bool {
+        let prefixes = [OVER_QUOTA, DISK_FULL];
+        matches!(self, Error::No { reason, .. } if prefixes.iter().any(|it| reason.starts_with(it)))
     }
 
     /// The class of this error: whether the request was executed, and whether to try again.

@@ -89,13 +89,13 @@ impl ClerkInner {
         }
     }
 
-    /// Repeating the command only makes another checkpoint, so it needs no session.
-    pub(super) fn checkpoint(&self) -> Result<Revision, Error> {
+    /// Repeating such a command does no harm, so it needs no session.
+    pub(super) fn maintain(&self, command: Maintenance) -> Result<Revision, Error> {
         let mut call = self.begin(Idempotency::Harmless);
-        let ask = Ask::Submit(Maintenance::Checkpoint.to_bytes());
+        let ask = Ask::Submit(command.to_bytes());
         match self.run(&mut call, &ask, &self.stop())? {
             AttemptOutcome::Reply(Reply::Transacted(done)) => Ok(done.revision),
-            other => Err(Error::bad_answer(&other, "a checkpoint")),
+            other => Err(Error::bad_answer(&other, "a maintenance command")),
         }
     }
 
@@ -192,6 +192,9 @@ impl ClerkInner {
         ask: &Ask,
         stop: &Stop,
     ) -> Result<AttemptOutcome, Error> {
+        if let (Ask::Submit(command), 0) = (ask, call.attempts()) {
+            call.allow_for(command.len());
+        }
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {

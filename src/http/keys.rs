@@ -247,6 +247,9 @@ fn failed(error: &Error) -> Response {
             (Status::Unauthorized, reason.clone())
         }
         (Error::Denied { reason, .. }, _) => (Status::Forbidden, reason.clone()),
+        (Error::No { reason, .. }, _) if error.is_store_full() => {
+            (Status::InsufficientStorage, reason.clone())
+        }
         (Error::No { reason, .. }, _) => (Status::BadRequest, reason.clone()),
         (_, Kind::Unknown) => (Status::GatewayTimeout, error.to_string()),
         (_, Kind::No) => (Status::BadRequest, error.to_string()),

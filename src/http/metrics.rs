@@ -309,6 +309,31 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "raftkv_store_bytes",
         "The size of all keys and values.",
     ),
+    (
+        "used_bytes",
+        "raftkv_quota_used_bytes",
+        "What counts against the memory quota: keys, values and their overhead.",
+    ),
+    (
+        "quota_bytes",
+        "raftkv_quota_bytes",
+        "The memory quota; 0 if there is none.",
+    ),
+    (
+        "memory_limit_bytes",
+        "raftkv_memory_limit_bytes",
+        "Memory that this node may use; 0 if unknown.",
+    ),
+    (
+        "disk_reserve_bytes",
+        "raftkv_disk_reserve_bytes",
+        "Disk space kept free for snapshots and deletes.",
+    ),
+    (
+        "disk_low",
+        "raftkv_disk_low",
+        "1 if only that reserve is left, even after compaction.",
+    ),
     ("sessions", "raftkv_sessions", "Open client sessions."),
     (
         "reply_bytes",

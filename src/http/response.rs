@@ -20,6 +20,7 @@ pub enum Status {
     /// The outcome of the request is unknown.
     GatewayTimeout = 504,
     VersionNotSupported = 505,
+    InsufficientStorage = 507,
 }
 
 impl Status {
@@ -37,6 +38,7 @@ impl Status {
             Self::ContentTooLarge => "Content Too Large",
             Self::Misdirected => "Misdirected Request",
             Self::HeadersTooLarge => "Request Header Fields Too Large",
+            Self::InsufficientStorage => "Insufficient Storage",
             Self::Unavailable => "Service Unavailable",
             Self::GatewayTimeout => "Gateway Timeout",
             Self::VersionNotSupported => "HTTP Version Not Supported",

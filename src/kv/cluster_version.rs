@@ -1,6 +1,6 @@
 //! Cluster versions (*levels* in the API): which commands all replicas can execute.
 
-use super::maintenance;
+use super::maintenance::{self, Maintenance};
 use crate::users::Principal;
 use crate::wire::codec;
 
@@ -13,8 +13,15 @@ pub(super) const DETAILED: u32 = 2;
 /// Also forks and checkpoints.
 pub(super) const MAINTENANCE: u32 = 3;
 
+/// Also the quota. Keys and leases expire in the order of their deadlines, and at the pace of
+/// writes.
+pub(super) const QUOTA: u32 = 4;
+
 /// The highest cluster version that this release supports.
-pub(super) const NEWEST: u32 = MAINTENANCE;
+pub(super) const NEWEST: u32 = QUOTA;
+
+/// The variant number of [`CommandOf::Execute`](super::CommandOf::Execute).
+pub(super) const EXECUTE: u32 = 3;
 
 /// The cluster version that a command needs. This is on the hot path, so it decodes only the
 /// variant numbers of [`CommandOf`](super::CommandOf) and [`OpOf`](super::OpOf), which are stable.
@@ -27,7 +34,6 @@ pub(super) fn of(command: &[u8]) -> u32 {
 }
 
 fn of_anonymous(command: &[u8]) -> u32 {
-    const EXECUTE: u32 = 3;
     const RAISE: u32 = 4;
     const CAS: u32 = 4;
     let first = codec::decode_prefix::<u32>(command);
@@ -42,7 +48,12 @@ fn of_anonymous(command: &[u8]) -> u32 {
             }
         }
         Ok(RAISE) => codec::decode_prefix::<(u32, u32)>(command).map_or(NEWEST, |(_, level)| level),
-        Ok(variant) if variant == u32::from(maintenance::PREFIX) => MAINTENANCE,
+        Ok(variant) if variant == u32::from(maintenance::PREFIX) => {
+            match Maintenance::decode(command) {
+                Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => QUOTA,
+                _ => MAINTENANCE,
+            }
+        }
         _ => DETAILED,
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::digest::Digest;
 use super::key::Key;
+use super::quota::DEADLINE_OVERHEAD;
 use super::stamp::{LeaseId, Until};
 use super::transaction::{Failure, MAX_LEASE_KEYS};
 use super::tree::Tree;
@@ -44,6 +45,7 @@ pub(super) struct Deadlines {
     /// the map.
     leases: Tree<LeaseId, Arc<Lease>>,
     leases_by_end: Tree<(u64, LeaseId), ()>,
+    index_bytes: u64,
 }
 
 impl Deadlines {
@@ -55,14 +57,36 @@ impl Deadlines {
         end.checked_add(1)
     }
 
-    /// A key or else a lease that has expired at `now_ms`.
+    /// The key or lease that has expired first at `now_ms`; of equals, the lease.
     pub fn due(&self, now_ms: u64) -> Option<Due> {
-        let key = self.keys_by_end.nth(0).map(|(first, ())| first);
-        let key = key.filter(|(end, _)| *end < now_ms);
-        let lease = self.leases_by_end.nth(0).map(|(first, ())| first);
-        let lease = lease.filter(|(end, _)| *end < now_ms);
-        key.map(|(_, key)| Due::Key(key.clone()))
-            .or(lease.map(|(_, id)| Due::Lease(*id)))
+        let first_key = self.keys_by_end.nth(0).map(|((end, _), ())| *end);
+        match self.leases_by_end.nth(0) {
+            Some((&(end, id), ())) if first_key.is_none_or(|key| end <= key) => {
+                (end < now_ms).then_some(Due::Lease(id))
+            }
+            _ => self.due_key_first(now_ms),
+        }
+    }
+
+    /// A key or else a lease that has expired at `now_ms`.
+    pub fn due_key_first(&self, now_ms: u64) -> Option<Due> {
+        match (self.keys_by_end.nth(0), self.leases_by_end.nth(0)) {
+            (Some(((end, key), ())), _) if *end < now_ms => Some(Due::Key(key.clone())),
+            (_, Some(((end, id), ()))) if *end < now_ms => Some(Due::Lease(*id)),
+            _ => None,
+        }
+    }
+
+    /// Whether more than `count` keys, or more than `count` leases, have expired at `now_ms`.
+    pub fn are_more_due(&self, count: usize, now_ms: u64) -> bool {
+        let key = self.keys_by_end.nth(count).map(|((end, _), ())| *end);
+        let lease = self.leases_by_end.nth(count).map(|((end, _), ())| *end);
+        key.into_iter().chain(lease).any(|end| end < now_ms)
+    }
+
+    /// What the keys with a TTL or a lease add to the store's usage.
+    pub fn index_bytes(&self) -> u64 {
+        self.index_bytes
     }
 
     /// Updates the indexes for a key whose expiry changes.
@@ -70,6 +94,9 @@ impl Deadlines {
         if from == to {
             return;
         }
+        let bytes = DEADLINE_OVERHEAD + key.len() as u64;
+        self.index_bytes += bytes * u64::from(to != Until::Deleted);
+        self.index_bytes -= bytes * u64::from(from != Until::Deleted);
         match from {
             Until::Deleted => {}
             Until::Time(end) => drop(self.keys_by_end.remove(&(end, Key::new(key)))),

@@ -1,4 +1,4 @@
-//! The commands of cluster version 3, which concern the store as a whole: forks and checkpoints.
+//! The commands that concern the store as a whole: forks, checkpoints and the quota.
 //!
 //! # Forks
 //!
@@ -11,6 +11,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::quota::{Quota, QuotaState};
 use super::stamp::Revision;
 use crate::users::Principal;
 use crate::wire::codec;
@@ -38,6 +39,15 @@ pub enum Maintenance {
     /// Makes all replicas compare their state as of this command. Needs an administrator. The reply
     /// is that of an empty transaction, with the revision.
     Checkpoint,
+    /// Sets the memory quota. Needs an administrator, and cluster version 4. The reply is as for a
+    /// checkpoint.
+    Quota(Quota),
+    /// Records the memory limit of the smallest member, from which the automatic quota is derived.
+    /// Only nodes may submit it. Needs cluster version 4.
+    MemoryLimit {
+        /// `None` if no member has a limit.
+        bytes: Option<u64>,
+    },
 }
 
 impl Maintenance {
@@ -56,13 +66,15 @@ impl Maintenance {
     }
 }
 
-/// The state that cluster version 3 adds.
+/// The state that cluster versions 3 and 4 add.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MaintenanceState {
     /// Revision minus log index; 0 until the first fork.
     pub offset: u64,
     /// The cluster time of the last checkpoint, or of the raise to cluster version 3.
     pub checkpoint_ms: u64,
+    /// `None` below cluster version 4.
+    pub quota: Option<QuotaState>,
 }
 
 /// The revision of a fork that would otherwise have had the revision `next`.

@@ -9,8 +9,9 @@
 //!
 //! # Cluster versions
 //! Replicas must agree even during a rolling upgrade, so the log decides which commands are
-//! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, and 3
-//! adds [`Maintenance`]. The leader proposes [`Command::Raise`] when all members support a version.
+//! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, 3
+//! adds [`Maintenance`], and 4 the [`Quota`] and expiry in the order of deadlines. The leader
+//! proposes [`Command::Raise`] when all members support a version.
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every
@@ -19,11 +20,8 @@
 //!   the original. So a copy of one moment, a [`Snapshot`], can be written to disk while later
 //!   commands are applied.
 //!
-//! Left out:
-//! - The size of the whole store has no limit. All of it is in memory; the gauge `bytes` shows how
-//!   much there is.
-//! - A part of a value cannot be read. A value that grew by appends is copied into one piece for
-//!   each read, so a read costs as much as the value is long. So does writing over a part of it.
+//! A part of a value cannot be read. A value that grew by appends is copied into one piece for each
+//! read, so a read costs as much as the value is long. So does writing over a part of it.
 
 mod authorize;
 mod cluster_version;
@@ -37,6 +35,7 @@ mod history;
 mod key;
 mod limits;
 mod maintenance;
+mod quota;
 mod replicated;
 mod scan;
 mod seek;
@@ -55,6 +54,8 @@ pub(crate) use digest::Digest;
 pub use events::Events;
 pub use limits::{Limits, LimitsError, MAX_MESSAGE};
 pub use maintenance::Maintenance;
+pub(crate) use quota::OVER_QUOTA;
+pub use quota::Quota;
 pub use replicated::Kv;
 pub use scan::{Item, Page, Scan};
 pub(crate) use seek::Seek;

@@ -18,21 +18,27 @@ use super::digest::Digest;
 use super::events::Events;
 use super::limits::Limits;
 use super::maintenance::{Maintenance, MaintenanceState, fork_revision};
+use super::quota::QuotaState;
 use super::scan::Page;
 use super::seek::Seek;
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use super::stamp::Revision;
-use super::store::Store;
+use super::store::{EXPIRED_AT_ONCE, Store};
 use super::transaction::{Transacted, Transaction};
-use crate::machine::{At, Gate, StateMachine};
+use crate::machine::{At, Gate, Resources, StateMachine};
 use crate::users::{Principal, Users};
 use crate::wire::codec;
+use crate::wire::replica::gauge;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
 /// value or the page in it. Without this overhead, any number of empty replies would count as no
 /// work.
 const REPLY_OVERHEAD: usize = 64;
+
+/// While anything has a deadline, the leader logs a command at least this often, in milliseconds.
+/// Only the log keeps cluster time, so this bounds what a restart of all nodes adds to a TTL.
+const LOG_TIME_MS: u64 = 1000;
 
 /// The key/value store that the cluster replicates. A clone is made in O(1).
 ///
@@ -73,6 +79,8 @@ pub struct Kv {
     maintenance: Option<MaintenanceState>,
     /// A setting of this replica, which counts while it leads.
     verify_interval: Option<Duration>,
+    /// A setting of this replica.
+    memory_limit: Option<u64>,
     /// The latest checkpoint with its log index, until the node takes it.
     checkpoint: Option<Box<(u64, Snapshot)>>,
 }
@@ -101,6 +109,7 @@ impl Kv {
             },
             maintenance: None,
             verify_interval: Some(Self::VERIFY_INTERVAL),
+            memory_limit: None,
             checkpoint: None,
         }
     }
@@ -109,6 +118,15 @@ impl Kv {
     #[must_use]
     pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
         self.verify_interval = interval;
+        self
+    }
+
+    /// Sets how much memory this replica's process may use, such as
+    /// [`memory_limit()`](crate::node::memory_limit). The smallest member's limit determines the
+    /// [automatic quota](super::Quota::Automatic). By default there is none.
+    #[must_use]
+    pub fn with_memory_limit(mut self, bytes: Option<u64>) -> Self {
+        self.memory_limit = bytes;
         self
     }
 
@@ -146,10 +164,13 @@ impl Kv {
             self.store.raise(self.last);
         }
         if level >= cluster_version::MAINTENANCE {
-            self.maintenance.get_or_insert(MaintenanceState {
-                offset: 0,
+            let state = self.maintenance.get_or_insert(MaintenanceState {
                 checkpoint_ms: self.last.time_ms,
+                ..MaintenanceState::default()
             });
+            if level >= cluster_version::QUOTA {
+                state.quota.get_or_insert_default();
+            }
         }
         Reply::Done
     }
@@ -177,13 +198,42 @@ impl Kv {
                 }
                 state.checkpoint_ms = self.last.time_ms;
                 self.checkpoint = Some(Box::new((self.last().index, self.snapshot())));
-                Reply::Transacted(Transacted {
-                    revision: self.last.index,
-                    held: true,
-                    outcomes: Vec::new(),
-                })
+                self.empty_transaction()
+            }
+            Maintenance::Quota(setting) => {
+                let Some(quota) = &mut state.quota else {
+                    return Reply::NotYet;
+                };
+                if let Err(why) = self.users.allow_all(principal) {
+                    return Reply::Denied(why);
+                }
+                quota.setting = setting;
+                self.empty_transaction()
+            }
+            Maintenance::MemoryLimit { .. } if principal != Principal::Node => {
+                Reply::Denied("only a node can report a memory limit".into())
+            }
+            Maintenance::MemoryLimit { bytes } => {
+                let Some(quota) = &mut state.quota else {
+                    return Reply::NotYet;
+                };
+                quota.memory = bytes;
+                Reply::Done
             }
         }
+    }
+
+    fn empty_transaction(&self) -> Reply {
+        Reply::Transacted(Transacted {
+            revision: self.last.index,
+            held: true,
+            outcomes: Vec::new(),
+        })
+    }
+
+    /// `None` below cluster version 4.
+    fn quota(&self) -> Option<QuotaState> {
+        self.maintenance?.quota
     }
 
     /// The cluster time at which the next periodic checkpoint is due.
@@ -226,6 +276,7 @@ impl StateMachine for Kv {
 
     fn level(&self) -> u32 {
         match self.store.details() {
+            Some(_) if self.quota().is_some() => cluster_version::QUOTA,
             Some(_) if self.maintenance.is_some() => cluster_version::MAINTENANCE,
             Some(_) => cluster_version::DETAILED,
             None => cluster_version::PLAIN,
@@ -269,7 +320,7 @@ impl StateMachine for Kv {
         if let Some((principal, command)) = Maintenance::decode(command) {
             return self.maintain(principal, command);
         }
-        let limits = &self.limits;
+        let (limits, quota) = (&self.limits, self.quota());
         // The gate has admitted this command with the same function and the same limits on every
         // node, before the entry was appended. Otherwise the log or this program is faulty, and
         // to skip the command might make this replica differ from the others.
@@ -302,13 +353,28 @@ impl StateMachine for Kv {
                 // The session decides whether `execute` is called: at most once for each sequence
                 // number.
                 let (store, users) = (&mut self.store, &mut self.users);
-                let execute = || execute(store, users, (at, principal), (command, op), limits);
+                let execute = || {
+                    execute(
+                        store,
+                        users,
+                        (at, principal),
+                        (command, op),
+                        (limits, quota),
+                    )
+                };
                 let (session, number) = ((principal, session), (seq, lowest_unanswered));
-                self.sessions.once(at, session, number, limits, execute)
+                let reply = self.sessions.once(at, session, number, limits, execute);
+                if let Some(bytes) = quota.and_then(|quota| quota.reply_bytes(limits)) {
+                    self.sessions.limit_replies(bytes);
+                }
+                reply
             }
             CommandOf::Raise { level } => self.raise_to(level),
             CommandOf::Expire => {
-                self.store.expire(at, limits);
+                match quota {
+                    Some(_) => self.store.expire_earliest(at, EXPIRED_AT_ONCE, limits),
+                    None => self.store.expire_keys_first(at, limits),
+                }
                 Reply::Done
             }
             CommandOf::Begin { name, password } => {
@@ -326,10 +392,38 @@ impl StateMachine for Kv {
         static CHECKPOINT: LazyLock<Bytes> =
             LazyLock::new(|| Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()));
         let expiry = self.store.details()?.deadlines.first();
+        let expiry = expiry.map(|first| first.min(self.last.time_ms.saturating_add(LOG_TIME_MS)));
         match self.checkpoint_due() {
             Some(due) if expiry.is_none_or(|first| due < first) => Some((due, CHECKPOINT.clone())),
             _ => Some((expiry?, Command::Expire.to_bytes())),
         }
+    }
+
+    fn resources(&self) -> Option<Resources> {
+        let history = self.store.details().map_or(0, |it| it.history.bytes());
+        // A key's overhead in memory exceeds its overhead in a snapshot.
+        let snapshot_bytes = self.store.usage() + history as u64 + self.sessions.kept().bytes;
+        Some(Resources {
+            memory_limit: self.memory_limit,
+            snapshot_bytes,
+            is_shared: self.quota().is_some(),
+            smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
+        })
+    }
+
+    fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
+        Some(Principal::Node.with_header(&Maintenance::MemoryLimit { bytes }.to_bytes()))
+    }
+
+    fn may_grow(command: &[u8]) -> bool {
+        let command = Principal::read(command).map(|(_, command)| CommandOf::decode(command));
+        matches!(command, Ok(Ok(CommandOf::Execute { op, .. })) if op.may_grow())
+    }
+
+    fn request_id(command: &[u8]) -> Option<u128> {
+        let (_, command) = Principal::read(command).ok()?;
+        let (variant, session, seq) = codec::decode_prefix::<(u32, u64, u64)>(command).ok()?;
+        (variant == cluster_version::EXECUTE).then(|| u128::from(session) << 64 | u128::from(seq))
     }
 
     fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {
@@ -500,6 +594,7 @@ impl StateMachine for Kv {
             last,
             maintenance,
             verify_interval: self.verify_interval,
+            memory_limit: self.memory_limit,
             checkpoint: None,
         })
     }
@@ -514,6 +609,9 @@ impl StateMachine for Kv {
         if let Some(state) = self.maintenance {
             digest.number(state.offset);
             digest.number(state.checkpoint_ms);
+            if let Some(quota) = &state.quota {
+                digest.bytes(&codec::to_bytes(quota));
+            }
         }
         self.store.digest(&mut digest);
         if !self.users.is_empty() {
@@ -525,6 +623,7 @@ impl StateMachine for Kv {
 
     fn gauges(&self) -> Vec<(&'static str, u64)> {
         let (kept, details) = (self.sessions.kept(), self.store.details());
+        let quota = self.quota().unwrap_or_default();
         vec![
             ("keys", self.store.len() as u64),
             ("bytes", self.store.bytes()),
@@ -545,6 +644,13 @@ impl StateMachine for Kv {
                 "change_bytes",
                 details.map_or(0, |it| it.history.bytes() as u64),
             ),
+            (gauge::USED_BYTES, self.store.usage()),
+            (gauge::QUOTA_BYTES, quota.bytes(&self.limits).unwrap_or(0)),
+            (
+                gauge::AUTOMATIC_QUOTA_BYTES,
+                quota.automatic(&self.limits).unwrap_or(0),
+            ),
+            (gauge::MEMORY_LIMIT_BYTES, self.memory_limit.unwrap_or(0)),
         ]
     }
 }
@@ -555,7 +661,7 @@ fn execute(
     users: &mut Users,
     (at, principal): (At, Principal),
     (command, op): (&Bytes, OpOf<&[u8]>),
-    limits: &Limits,
+    (limits, quota): (&Limits, Option<QuotaState>),
 ) -> Reply {
     let authorizer = Authorizer {
         users,
@@ -569,7 +675,13 @@ fn execute(
             Err(why) => Reply::Refused(why),
         },
         (Ok(()), op) => {
-            let reply = store.execute(at, command, op, limits);
+            if quota.is_some() {
+                store.keep_pace(at, &op, limits);
+            }
+            let reply = match quota.and_then(|quota| quota.bytes(limits)) {
+                Some(bytes) => store.execute_within(bytes, at, (command, op), limits),
+                None => store.execute(at, command, op, limits),
+            };
             if let Some(user) = principal.user() {
                 // A lease has the index of the command that made it.
                 store.set_lease_owner(at.index, user);

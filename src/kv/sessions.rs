@@ -187,13 +187,16 @@ impl Sessions {
             }
         });
         self.duplicates += u64::from(duplicate);
-        // The loop removes least recently used sessions first, so never the session that this
-        // command used. That session stays even if its own replies exceed the limit: a client must
-        // not lose its session because of replies that it waits for.
-        while self.kept.bytes > limits.max_reply_bytes && self.len() > 1 {
+        self.limit_replies(limits.max_reply_bytes);
+        reply
+    }
+
+    /// Removes the least recently used sessions until the rest keep at most `bytes` of replies. The
+    /// last one stays: a client must not lose its session because of replies that it waits for.
+    pub fn limit_replies(&mut self, bytes: u64) {
+        while self.kept.bytes > bytes && self.len() > 1 {
             self.remove_oldest();
         }
-        reply
     }
 
     /// The sessions that have not expired, in ascending order of their ids.

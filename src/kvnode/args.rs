@@ -12,6 +12,8 @@ use crate::node::{Config, Timing, check_address, parse_members};
 use crate::raft::{MemberRole, NodeId};
 use crate::{http, redis};
 
+const MIN_MEMORY: u64 = 64 << 20;
+
 /// One node of a replicated key/value store.
 ///
 /// To try it out, run `kvnode --dev`, then `kvcli` in another terminal.
@@ -141,6 +143,11 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_HISTORY_BYTES",
           default_value_t = Limits::default().history_bytes, value_name = "BYTES")]
     pub history_bytes: usize,
+    /// Memory that this node may use, if it shares the machine. The smallest member's limit
+    /// determines the automatic quota (kvcli quota). Default: the lowest of RAM, cgroup limit and
+    /// ulimit. 0: unlimited.
+    #[arg(long, env = "RAFTKV_MEMORY_LIMIT", value_name = "SIZE", value_parser = memory_size)]
+    pub memory_limit: Option<u64>,
     /// Take a snapshot when the log has grown by this many bytes, or by the size of the last
     /// snapshot if that is larger. -1: only on request (kvcli snapshot); the log grows until then.
     #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", default_value_t = 64 << 20,
@@ -175,6 +182,16 @@ pub(super) struct Args {
     pub tls: tls::TlsArgs,
     #[command(flatten)]
     pub auth: auth::AuthArgs,
+}
+
+/// A missing unit would give a quota of a few bytes, for the whole cluster.
+fn memory_size(text: &str) -> Result<u64, String> {
+    match parse_size::parse_size(text).map_err(|_| "expected a size such as 4GiB")? {
+        bytes @ 1..MIN_MEMORY => Err(format!(
+            "{bytes} bytes is less than the 64MiB that a node needs: add a unit, as in 4GiB"
+        )),
+        bytes => Ok(bytes),
+    }
 }
 
 /// Validates the options and builds the node's configuration. Errors name the option to change.

@@ -1,12 +1,13 @@
 //! Logging to standard error.
 
-use std::io::{self, Write};
-use std::thread;
+use std::io::{self, IsTerminal, Write};
+use std::{env, thread};
 
-use env_logger::{Builder, Env};
+use env_logger::{Builder, Env, Target, WriteStyle};
 use log::Record;
 use serde_json::json;
 
+use super::stderr::{self, Stderr};
 use super::throttle::Throttled;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -18,8 +19,15 @@ pub enum LogFormat {
 }
 
 /// Installs the logger. `RUST_LOG` sets the filter; the default is `info`.
-pub fn init(format: LogFormat, node: u64) {
+pub fn init(format: LogFormat, node: u64) -> io::Result<()> {
+    stderr::start()?;
     let mut builder = Builder::from_env(Env::default().default_filter_or("info"));
+    builder.target(Target::Pipe(Box::new(Stderr)));
+    // The logger detects a terminal only if it writes to it itself.
+    let is_styled = ["RUST_LOG_STYLE", "NO_COLOR"].map(env::var_os) != [None, None];
+    if io::stderr().is_terminal() && !is_styled {
+        builder.write_style(WriteStyle::Always);
+    }
     match format {
         LogFormat::Text => builder.format_timestamp_millis(),
         LogFormat::Json => builder.format(move |out, record| {
@@ -33,9 +41,8 @@ pub fn init(format: LogFormat, node: u64) {
     let logger: &'static Throttled = Box::leak(Box::new(logger));
     log::set_logger(logger).expect("the program sets one logger, here");
     let report = move || logger.report(&woken);
-    if let Err(error) = thread::Builder::new().name("log".into()).spawn(report) {
-        log::warn!("cannot start the thread that reports suppressed warnings: {error}");
-    }
+    thread::Builder::new().name("log".into()).spawn(report)?;
+    Ok(())
 }
 
 fn write_object(out: &mut dyn Write, time: &str, node: u64, record: &Record) -> io::Result<()> {

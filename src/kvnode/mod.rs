@@ -16,10 +16,12 @@ mod output;
 mod recover;
 mod self_repair;
 mod settings;
+mod stderr;
 mod systemd;
 mod throttle;
 mod tls;
 
+use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -35,7 +37,7 @@ use signal_hook::iterator::Signals;
 
 use crate::kv::{Command, Kv};
 use crate::machine::StateMachine;
-use crate::node::{Config, Handle, Node, NodeError, StartError};
+use crate::node::{Config, Handle, Node, NodeError, StartError, memory_limit};
 use crate::raft::Fault;
 use crate::storage::{Disk, QuarantineCause, StorageError};
 
@@ -73,16 +75,19 @@ pub fn main(open_disk: impl Fn(&Path) -> Result<Arc<dyn Disk>, StorageError>) ->
         eprintln!("kvnode: cannot catch a signal: {error}");
         return Exit::Failed.into();
     }
-    logging::init(args.log_format, args.id);
+    if let Err(error) = logging::init(args.log_format, args.id) {
+        eprintln!("kvnode: cannot start a thread for logging: {error}");
+        return Exit::Failed.into();
+    }
     raise_file_limit();
     let ended = run(args, open_disk);
     log::logger().flush();
-    ended
-        .unwrap_or_else(|(exit, message)| {
-            eprintln!("kvnode: {message}");
-            exit
-        })
-        .into()
+    let exit = ended.unwrap_or_else(|(exit, message)| {
+        let _ = stderr::Stderr.write_all(format!("kvnode: {message}\n").as_bytes());
+        exit
+    });
+    stderr::drain();
+    exit.into()
 }
 
 /// Raises the soft limit on open files to the hard limit.
@@ -108,6 +113,7 @@ fn run(
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(|message| (Exit::Usage, message))?;
     let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
+    let memory = args.memory_limit.or_else(memory_limit).filter(|it| *it > 0);
     let (config, limits) = configured(args).map_err(|message| (Exit::Usage, message))?;
     if is_dev {
         dev::check(&config)?;
@@ -115,11 +121,8 @@ fn run(
     // Registered first, so that a signal during startup still leads to a clean shutdown.
     let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
-    let node = start(
-        &config,
-        &Kv::new(limits).with_verify_interval(interval),
-        open_disk,
-    )?;
+    let store = Kv::new(limits).with_verify_interval(interval);
+    let node = start(&config, &store.with_memory_limit(memory), open_disk)?;
     match (
         serve(&node, &config, admin, is_dev, signals),
         node.quarantined(),
@@ -136,6 +139,7 @@ fn run(
 fn restart() -> (Exit, String) {
     log::warn!("restarting to rebuild this replica from the others");
     log::logger().flush();
+    stderr::drain();
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default();
     let error = std::process::Command::new(program).args(args).exec();

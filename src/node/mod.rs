@@ -60,6 +60,7 @@ pub use handle::Handle;
 pub use membership::parse::{check_address, parse_members};
 pub use outcome::{Outcome, Pending};
 pub use replica::output::End;
+pub use runtime::memory::memory_limit;
 pub use startup::Node;
 pub use transport::{ProbeCallback, Transport};
 

@@ -8,7 +8,7 @@ use crate::machine::StateMachine;
 use crate::net::{Replies, ReplyTo, RequestInfo};
 use crate::raft::EntryId;
 use crate::storage::Shortage;
-use crate::wire::client::{Answer, Doubt, NotLeader};
+use crate::wire::client::{Answer, DISK_FULL, Doubt, NotLeader};
 
 /// How a command or a query ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +127,22 @@ pub(super) fn answer(
         }),
         End::Unknown(doubt) => Answer::Unknown(doubt),
     }
+}
+
+/// The answer for a growing command that would use the disk's reserve. `low` are the nodes that
+/// compaction cannot help. Without them the refusal is temporary.
+pub(super) fn without_space(low: Option<Vec<crate::raft::NodeId>>) -> Answer {
+    let Some(low) = low else {
+        return Answer::NoSpace(
+            "writes are waiting for compaction to free disk space or memory".into(),
+        );
+    };
+    let low: Vec<String> = low.iter().map(|id| format!("node {id}")).collect();
+    Answer::Invalid(format!(
+        "{DISK_FULL}: only the reserve for snapshots and deletes is left on {}. Delete keys, or \
+         enlarge the disk",
+        low.join(" and ")
+    ))
 }
 
 /// Receives the answer to a request. Must not block.

@@ -25,7 +25,7 @@ use super::metrics::counters::Counters;
 use super::metrics::slow_log::SlowLog;
 use super::metrics::stages::Stages;
 use super::nudge::{TASKS, Task, Wake};
-use super::outcome::{Outcome, Waiter, answer, encode};
+use super::outcome::{Outcome, Waiter, answer, encode, without_space};
 use super::replica::Replica;
 use super::replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets};
 use super::replica::disk_health::DiskNotice;
@@ -311,6 +311,9 @@ impl<S: StateMachine> Shared<S> {
             End::NoSpace => self.files.spares.shortage(),
             _ => None,
         };
+        if end == End::NoSpace && shortage.is_none() {
+            return without_space(self.replica().nodes_without_space());
+        }
         answer(end, self.config.id, shortage, |id| {
             self.membership.address_of(id)
         })
@@ -457,6 +460,13 @@ impl<S: StateMachine> Shared<S> {
     pub(super) fn compact_log(&self) {
         self.files.cut_log();
         self.wake(Task::Replicate);
+    }
+
+    /// Has the I/O worker check the disk's [reserve](super::disk::reserve).
+    pub(super) fn check_space(&self) {
+        if self.files.want_space_check() {
+            self.wake(Task::Carry);
+        }
     }
 
     /// Stops the node for a fault that the core has found. If the fault proves that the data

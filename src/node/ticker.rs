@@ -6,6 +6,7 @@ use super::NodeError;
 use super::auth::confirmer;
 use super::config::Timing;
 use super::nudge::Task;
+use super::replica::resources::Space;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
 use crate::machine::StateMachine;
@@ -21,10 +22,14 @@ pub struct Ticker {
     retry_every: u64,
     /// Ticks until the next retry.
     retry_in: u64,
+    retries: u64,
 }
 
 /// How often a full disk is checked for space.
 const SPACE_RETRY: Duration = Duration::from_millis(500);
+
+/// A disk with enough space is checked at every so many retries: other programs may fill it.
+const RESERVE_CHECK: u64 = 20;
 
 impl Ticker {
     /// A ticker whose first tick is due one tick after `now`.
@@ -39,6 +44,7 @@ impl Ticker {
             next: now + tick,
             retry_every,
             retry_in: retry_every,
+            retries: 0,
         }
     }
 
@@ -61,6 +67,10 @@ impl Ticker {
             self.retry_in = self.retry_every;
             if let Some(task) = shared.files.retry_full_disk() {
                 shared.wake(task);
+            }
+            self.retries += 1;
+            if self.retries % RESERVE_CHECK == 1 || shared.replica().own_space() != Space::Enough {
+                shared.check_space();
             }
         }
         let disk = shared.files.disk_state();

@@ -63,6 +63,7 @@ pub fn cluster_error(error: &Error) -> Value {
         Kind::Unknown => "UNKNOWN",
     };
     Value::error(match error {
+        Error::No { reason, .. } if error.is_store_full() => format!("OOM {reason}"),
         Error::No { reason, .. } => format!("{kind} {reason}"),
         Error::Denied { reason, .. } => format!("NOPERM {reason}"),
         error => format!("{kind} {error}"),

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::members::{ChangeRequest, JoinRequest, MemberList, MembersReport};
 use crate::raft::{Index, NodeId, RoleName, Term};
 
+/// How the refusal of a write that would use the disk's reserve begins.
+pub(crate) const DISK_FULL: &str = "disk full";
+
 /// A request that a client sends to a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {

@@ -26,6 +26,18 @@ pub mod gauge {
     pub const VERIFY_MISMATCHES: &str = "verify_mismatches";
     /// 1 if the node has installed a snapshot since all members last had equal digests, else 0.
     pub const VERIFY_COPIED: &str = "verify_copied";
+    /// The bytes that count against the memory quota.
+    pub const USED_BYTES: &str = "used_bytes";
+    /// The memory quota; 0 if there is none.
+    pub const QUOTA_BYTES: &str = "quota_bytes";
+    /// The quota that the smallest member's memory allows; 0 if unknown.
+    pub const AUTOMATIC_QUOTA_BYTES: &str = "automatic_quota_bytes";
+    /// The memory that this node may use; 0 if unknown.
+    pub const MEMORY_LIMIT_BYTES: &str = "memory_limit_bytes";
+    /// The free disk space that this node keeps for snapshots and deletes.
+    pub const DISK_RESERVE_BYTES: &str = "disk_reserve_bytes";
+    /// 1 if compaction cannot restore that reserve, so that growing writes are refused; else 0.
+    pub const DISK_LOW: &str = "disk_low";
 
     /// The first 52 bits of a number, which JSON readers keep exact.
     pub fn shorten(number: u64) -> u64 {

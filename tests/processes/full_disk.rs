@@ -155,3 +155,41 @@ fn where_the_leaders_file_system_is_full_another_node_leads_and_no_client_notice
         assert_eq!(kept.as_deref(), Some(&value[..]), "{number}");
     }
 }
+
+/// Bytes that do not compress.
+fn noise(mut state: u64) -> Vec<u8> {
+    let next = |_| {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        ((state >> 32) as u32).to_le_bytes()
+    };
+    (0..64 << 10).flat_map(next).collect()
+}
+
+#[test]
+#[ignore = "needs mount"]
+fn a_store_that_has_filled_its_disk_can_be_restarted_backed_up_and_emptied() {
+    let mut disk = None;
+    let mut cluster = Cluster::start_as(1, |cluster| {
+        std::fs::create_dir_all(cluster.data(1)).unwrap();
+        disk = SmallDisk::mount(&cluster.data(1), 200);
+    });
+    assert!(disk.is_some());
+    let clerk = cluster.clerk();
+    let put = |number: u64| clerk.put(format!("k{number}"), noise(number));
+    let (stored, refusal) = (0..800)
+        .find_map(|number| Some((number, put(number).err()?)))
+        .unwrap();
+    assert!(refusal.is_store_full(), "{refusal}");
+    assert!(stored > 120, "only {stored} values of 256 KiB fit");
+    assert!(cluster.doctor().contains("only its reserve left"));
+
+    assert!(clerk.delete("k0").unwrap());
+    cluster.kill([1]).unwrap();
+    cluster.restart([1]).unwrap();
+    assert_eq!(clerk.get("k1").unwrap().unwrap(), noise(1));
+    cluster.back_up("full");
+    assert!(cluster.run(&["delete", "--prefix", "k"]).status.success());
+    cluster.await_that("room for writes", || put(0).is_ok());
+}

@@ -25,6 +25,7 @@ mod joining;
 mod load;
 mod members;
 mod network;
+mod overload;
 mod package;
 mod quarantine;
 mod raw;

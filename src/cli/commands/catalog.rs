@@ -1,7 +1,8 @@
 //! The command table, which drives parsing, help, completion and hints, and the shell's built-ins.
 
 use super::{
-    backup, doctor, keys, lease, lock, member, nodes, tls, top, ttl, txn, user, verify, watch,
+    backup, doctor, keys, lease, lock, member, nodes, quota, tls, top, ttl, txn, user, verify,
+    watch,
 };
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, Format};
@@ -38,6 +39,7 @@ pub static COMMANDS: &[Spec] = &[
     top::SPEC,
     doctor::SPEC,
     verify::SPEC,
+    quota::SPEC,
     nodes::TRANSFER,
     nodes::SNAPSHOT,
     backup::args::BACKUP,

@@ -12,6 +12,7 @@ pub mod lease;
 pub mod lock;
 pub mod member;
 mod nodes;
+pub(crate) mod quota;
 pub mod snapshot;
 pub mod status;
 pub mod tls;

@@ -40,8 +40,8 @@ pub(crate) struct Node {
 /// The only gauge in the default table. It approximates the number of clients.
 const SESSIONS: &str = "sessions";
 
-/// Whether a gauge has a column in the verbose table. Identifiers and digests are left to `doctor`
-/// and `verify`.
+/// Whether a gauge has a column in the verbose table. The others are left to `doctor`, `verify`
+/// and `quota`.
 fn has_column(name: &str) -> bool {
     let others = [
         SESSIONS,
@@ -49,6 +49,11 @@ fn has_column(name: &str) -> bool {
         gauge::LINEAGE,
         gauge::INDEX_OFFSET,
         gauge::OLD_LEADER,
+        gauge::QUOTA_BYTES,
+        gauge::AUTOMATIC_QUOTA_BYTES,
+        gauge::MEMORY_LIMIT_BYTES,
+        gauge::DISK_RESERVE_BYTES,
+        gauge::DISK_LOW,
     ];
     !others.contains(&name) && !name.starts_with("verify_")
 }
@@ -242,9 +247,26 @@ impl Report {
             .expect("writing into a string does not fail");
         }
         text.extend(self.nodes.iter().flat_map(disk_lines));
+        text.extend(self.quota_line());
         text.extend(self.insecure_line());
         text.extend(self.version_line(verbose));
         text + &self.summary()
+    }
+
+    /// The usage and the quota in bytes, if the store has reached 80% of it.
+    pub fn near_quota(&self) -> Option<(u64, u64)> {
+        let status = self.statuses().max_by_key(|status| status.applied)?;
+        let quota = status.gauge(gauge::QUOTA_BYTES).filter(|it| *it > 0)?;
+        let used = status.gauge(gauge::USED_BYTES)?;
+        (percent(used, quota) >= 80).then_some((used, quota))
+    }
+
+    fn quota_line(&self) -> Option<String> {
+        let (used, quota) = self.near_quota()?;
+        let (used, quota) = (size(used), size(quota));
+        Some(format!(
+            "MEMORY: the store takes {used} of its quota of {quota}; see kvcli help quota\n"
+        ))
     }
 
     /// Warns about nodes that run with `--insecure`.

@@ -5,13 +5,16 @@
 use super::lexer::{self, Word};
 use super::parser;
 use super::request::{Command, Format, Request};
-use crate::cli::commands::{catalog, verify};
+use super::spec::Arguments;
+use crate::cli::commands::{catalog, quota, verify};
 use crate::cli::error::UsageError;
+use crate::kv::Quota;
 
 /// Any command of kvcli, with its output format.
 pub enum Invocation {
     Request(Request),
     Verify(Option<Format>),
+    Quota(Option<Quota>, Option<Format>),
 }
 
 impl Invocation {
@@ -21,9 +24,14 @@ impl Invocation {
             return Ok(None);
         };
         let request = parser::parse(words)?;
-        let is_verify = catalog::find(&first.bytes).is_some_and(|it| it.name == verify::SPEC.name);
+        let name = catalog::find(&first.bytes).map(|spec| spec.name);
         Ok(Some(match request.command {
-            Command::Doctor if is_verify => Self::Verify(request.format),
+            Command::Doctor if name == Some(verify::SPEC.name) => Self::Verify(request.format),
+            Command::Doctor if name == Some(quota::SPEC.name) => {
+                let arguments = Arguments::collect(&quota::SPEC, &words[1..]);
+                let setting = arguments.and_then(|mut it| quota::setting(&mut it));
+                Self::Quota(setting.map_err(UsageError)?, request.format)
+            }
             _ => Self::Request(request),
         }))
     }
@@ -36,14 +44,14 @@ impl Invocation {
     pub fn command(&self) -> Option<&Command> {
         match self {
             Self::Request(request) => Some(&request.command),
-            Self::Verify(_) => None,
+            Self::Verify(_) | Self::Quota(..) => None,
         }
     }
 
     pub fn format(&self) -> Option<Format> {
         match self {
             Self::Request(request) => request.format,
-            Self::Verify(format) => *format,
+            Self::Verify(format) | Self::Quota(_, format) => *format,
         }
     }
 }

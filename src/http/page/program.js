@@ -181,6 +181,9 @@ function doing(node, known) {
   if (node.isGone) return node.at ? `for ${span(performance.now() - node.at)}` : "";
   const { status } = node, sends = status.sending[0];
   if (status.no_space) return "disk full";
+  if (status.gauges.disk_low) return "disk full";
+  const quota = status.gauges.quota_bytes, share = 100 * status.gauges.used_bytes / quota;
+  if (quota && share >= 80) return `memory quota ${share | 0} % used`;
   if (status.damage) return "corrupt files";
   if (status.write_ms > 250) return `disk stalled for ${span(status.write_ms)}`;
   if (sends) return `sending snapshot to ${sends.to}: ${100 * sends.received / sends.bytes | 0} %`;
@@ -233,6 +236,7 @@ function details({ status, more }) {
     "durable index": number(status.durable), "log on disk": size(status.log_bytes),
     "snapshot index": status.snapshot_index ? number(status.snapshot_index) : "none",
     keys: number(gauges.keys), "data size": size(gauges.bytes),
+    quota: gauges.quota_bytes ? `${size(gauges.used_bytes)} of ${size(gauges.quota_bytes)}` : "none",
     sessions: number(gauges.sessions), clients: number(status.clients),
     "sync latency": sync.count ? took(sync.p50_ns) : "–", uptime: span(status.uptime_ms),
   };

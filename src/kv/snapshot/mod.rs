@@ -6,8 +6,11 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 8 | `rkvstate` |
-//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3 |
-//! | 8, 8, 4 | *in version 4:* revision minus log index; cluster time of the last checkpoint; 2 or 3, the version of all that follows |
+//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4 |
+//! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
+//! | 1 | *in version 5:* length of the quota |
+//! | | *in version 5:* the quota and the smallest memory limit, in the form of [`codec`] |
+//! | 4 | *from version 4 on:* 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
 //! | | *in version 3:* the users, ascending by their ids, in the form of [`codec`] |
@@ -49,6 +52,7 @@ use super::command::Reply;
 use super::key::Key;
 use super::limits::Limits;
 use super::maintenance::MaintenanceState;
+use super::quota::QuotaState;
 use super::session::SessionState;
 use super::sessions::Sessions;
 use super::stamp::Stamp;
@@ -72,6 +76,8 @@ const DETAILED: usize = 2;
 const WITH_USERS: usize = 3;
 /// The version of the format at cluster version 3.
 const WITH_MAINTENANCE: usize = 4;
+/// The version of the format at cluster version 4.
+const WITH_QUOTA: usize = 5;
 
 /// How many bytes the users can take.
 const MAX_USERS_BYTES: usize = 512 << 20;
@@ -134,7 +140,7 @@ impl Snapshot {
             _ => {
                 return Err(invalid(format!(
                     "it has the format version {version}; this program reads versions {PLAIN} to \
-                     {WITH_MAINTENANCE}"
+                     {WITH_QUOTA}"
                 )));
             }
         };
@@ -162,9 +168,14 @@ impl Writer<'_> {
     fn state(&mut self, state: &Snapshot) -> io::Result<()> {
         self.bytes(&MAGIC)?;
         if let Some(maintenance) = state.maintenance {
-            self.u32(WITH_MAINTENANCE)?;
+            self.u32(maintenance.quota.map_or(WITH_MAINTENANCE, |_| WITH_QUOTA))?;
             self.u64(maintenance.offset)?;
             self.u64(maintenance.checkpoint_ms)?;
+            if let Some(quota) = &maintenance.quota {
+                let quota = codec::to_bytes(quota);
+                self.bytes(&[quota.len() as u8])?;
+                self.bytes(&quota)?;
+            }
         }
         let details = state.store.details();
         let has_users = !state.users.is_empty();
@@ -255,23 +266,32 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads what cluster version 3 puts in front of the state, and the version of the rest.
+    /// Reads what cluster versions 3 and 4 put in front of the state, and the version of the rest.
     fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
         let version = self.u32()?;
-        if version != WITH_MAINTENANCE {
+        if version != WITH_MAINTENANCE && version != WITH_QUOTA {
             return Ok((version, None));
         }
         let maintenance = MaintenanceState {
             offset: self.u64()?,
             checkpoint_ms: self.u64()?,
+            quota: (version == WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
         self.is_forked = maintenance.offset > 0;
         match self.u32()? {
             version @ (DETAILED | WITH_USERS) => Ok((version, Some(maintenance))),
-            version => Err(invalid(format!(
-                "version 4 cannot contain version {version}"
+            inner => Err(invalid(format!(
+                "version {version} cannot contain version {inner}"
             ))),
         }
+    }
+
+    fn quota(&mut self) -> io::Result<QuotaState> {
+        let [len] = self.array()?;
+        let bytes = self.bytes(len.into())?;
+        let quota = codec::decode(&bytes).ok();
+        let quota = quota.filter(|quota| codec::to_bytes(quota) == bytes);
+        quota.ok_or_else(|| invalid("the quota is not in the form in which the store writes it"))
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> io::Result<()> {

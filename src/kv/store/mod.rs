@@ -20,12 +20,13 @@ use crate::users::UserId;
 
 mod budget;
 mod derived;
+mod growth;
 mod reading;
 mod steps;
 
 /// How many keys one command expires, so that mass expiry cannot stall the node. The keys of a
 /// lease always go together. Changing this needs a new cluster version.
-const EXPIRED_AT_ONCE: usize = 1024;
+pub(super) const EXPIRED_AT_ONCE: usize = 1024;
 
 /// The keys and values of the store. The map is persistent: a clone takes O(1) and shares its nodes
 /// with the original until one of the two changes them. This makes a snapshot cheap.
@@ -142,14 +143,27 @@ impl Store {
         reply
     }
 
-    /// Deletes a bounded number of expired keys and leases.
-    pub fn expire(&mut self, at: At, limits: &Limits) {
-        let mut left = EXPIRED_AT_ONCE;
+    /// Deletes a bounded number of expired keys, then leases: the order below cluster version 4.
+    pub fn expire_keys_first(&mut self, at: At, limits: &Limits) {
+        self.expire(at, EXPIRED_AT_ONCE, Deadlines::due_key_first, limits);
+    }
+
+    /// Deletes the `count` expired keys and leases that have the earliest deadlines.
+    pub fn expire_earliest(&mut self, at: At, count: usize, limits: &Limits) {
+        self.expire(at, count, Deadlines::due, limits);
+    }
+
+    fn expire(
+        &mut self,
+        at: At,
+        mut left: usize,
+        next: fn(&Deadlines, u64) -> Option<Due>,
+        limits: &Limits,
+    ) {
         while left > 0
             && let Some(due) = self
-                .details
-                .as_ref()
-                .and_then(|it| it.deadlines.due(at.time_ms))
+                .details()
+                .and_then(|it| next(&it.deadlines, at.time_ms))
         {
             let removed = match due {
                 Due::Key(key) => usize::from(self.remove(at, &key, Now::Expired)),

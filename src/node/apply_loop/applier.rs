@@ -71,6 +71,7 @@ impl Applier {
         if self.has_moved() {
             replica.has_level(machine.level());
             replica.applied(self.last.index, next);
+            replica.note_resources(machine.resources());
             self.reported = self.last;
         }
         replica.begin_snapshot(self.last, self.time_ms)

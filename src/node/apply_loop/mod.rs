@@ -22,7 +22,7 @@ use super::auth::confirmer;
 use super::nudge::Task;
 use super::outcome::Waiter;
 use super::replica::Replica;
-use super::replica::apply_batch::ApplyBudget;
+use super::replica::apply_batch::{ApplyBudget, ApplyScope};
 use super::replica::output::ReadyFilter;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
@@ -32,6 +32,10 @@ use state::{Machine, StateCopy};
 
 /// After a batch that took longer, the next one goes to the `apply` thread.
 const SLOW_BATCH: Duration = Duration::from_millis(2);
+
+/// After this time, the rest of a batch goes to the `apply` thread too. Short commands can do much
+/// work, such as filling a large value, so the size of a batch does not bound its time.
+const LONGEST_INLINE: Duration = Duration::from_millis(10);
 
 /// Implements [`Shared::begin_apply`].
 pub fn begin_apply<S: StateMachine>(shared: &Shared<S>) -> bool {
@@ -117,7 +121,9 @@ fn begin<S: StateMachine>(
     shared: &Shared<S>,
     budget: ApplyBudget,
 ) -> bool {
-    assert!(machine.taken.is_none(), "one batch at a time");
+    if machine.taken.is_some() {
+        return true;
+    }
     let Some(work) = shared.next_work(budget) else {
         return false;
     };
@@ -144,7 +150,11 @@ fn finish<S: StateMachine>(
         files.unpin();
         shared.verification.note_installed(meta.last.index);
     }
-    let unanswered = machine.execute(work, &budget);
+    let is_overdue = || budget.takes == ApplyScope::Short && now() - started > LONGEST_INLINE;
+    let unanswered = machine.execute(work, &budget, is_overdue);
+    if machine.taken.is_some() {
+        shared.wake(Task::Apply);
+    }
     let executed = sync::now();
     let replied = (!machine.replies.is_empty()).then(|| {
         machine.replies.flush();

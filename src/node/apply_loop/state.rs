@@ -6,7 +6,7 @@ use super::applier::Applier;
 use crate::machine::{Gate, StateMachine};
 use crate::net::{Replies, RequestInfo};
 use crate::node::outcome::{Waiter, reply};
-use crate::node::replica::apply_batch::{ApplyBatch, ApplyBudget, ReadyReads};
+use crate::node::replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets, ReadyReads};
 use crate::node::runtime::sync::Mutex;
 use crate::raft::{EntryId, Index, Payload, SnapshotMeta};
 use crate::users::Users;
@@ -60,7 +60,7 @@ impl<S: StateMachine> ApplyState<S> {
 pub(crate) struct Machine<S: StateMachine> {
     pub(super) state: S,
     pub(super) applier: Applier,
-    /// A batch that is taken but not applied. Only the simulator releases the lock in between.
+    /// A batch that is taken but not applied: the rest of a slow one, or any in the simulator.
     pub(super) taken: Option<(ApplyBatch<Waiter<S::Reply>>, ApplyBudget)>,
     pub(super) replies: Replies,
     /// The requests answered in this batch, for metrics.
@@ -94,13 +94,16 @@ impl<S: StateMachine> Machine<S> {
         }
     }
 
-    /// Applies the entries, then answers reads. Returns the reads that exceeded the budget.
+    /// Applies the entries, then answers reads. Returns the reads that exceeded the budget. Once
+    /// `is_overdue`, the rest of the batch is left in `taken` instead.
     pub(super) fn execute(
         &mut self,
         work: ApplyBatch<Waiter<S::Reply>>,
         budget: &ApplyBudget,
+        is_overdue: impl Fn() -> bool,
     ) -> ReadyReads<Waiter<S::Reply>> {
-        for (entry, waiter) in work.entries {
+        let mut entries = work.entries.into_iter();
+        while let Some((entry, waiter)) = entries.next() {
             if let Some(result) = self.applier.execute(&mut self.state, &entry)
                 && let Some(waiter) = waiter
             {
@@ -108,6 +111,15 @@ impl<S: StateMachine> Machine<S> {
                     self.asked.push((asked, command));
                 }
                 reply::<S>(waiter, result, &mut self.replies);
+            }
+            if entries.len() > 0 && is_overdue() {
+                let rest = ApplyBatch {
+                    install: None,
+                    entries: entries.collect(),
+                    ..work
+                };
+                self.taken = Some((rest, ApplyBudgets::default().own));
+                return ReadyReads::default();
             }
         }
         let mut reads = work.reads;

@@ -34,6 +34,9 @@ pub(crate) struct Files {
     verified_times: AtomicU64,
     /// `u64::MAX` if unknown.
     free_bytes: AtomicU64,
+    /// The free space that the [reserve](super::reserve) needs.
+    reserve_bytes: AtomicU64,
+    is_space_check_due: AtomicBool,
     /// Corruption that was found and is not repaired yet.
     damage: Mutex<Option<String>>,
     /// Obsolete segments to remove; at most one item for each snapshot.
@@ -57,6 +60,8 @@ impl Files {
             verified_bytes: AtomicU64::new(0),
             verified_times: AtomicU64::new(0),
             free_bytes: AtomicU64::new(storage.snapshots().free_bytes().unwrap_or(u64::MAX)),
+            reserve_bytes: AtomicU64::new(0),
+            is_space_check_due: AtomicBool::new(false),
             damage: Mutex::new(None),
             unneeded: Mutex::new(VecDeque::new()),
             backups: BackupQueue::default(),
@@ -133,12 +138,42 @@ impl Files {
         self.free_bytes.store(free, Ordering::Relaxed);
     }
 
+    /// `None` if the disk does not say.
+    pub fn free_bytes(&self) -> Option<u64> {
+        Some(self.free_bytes.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
+    }
+
+    pub fn note_reserve(&self, bytes: u64) {
+        self.reserve_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub fn reserve_bytes(&self) -> u64 {
+        self.reserve_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Has the I/O worker check the reserve. Returns false if the disk does not report its space.
+    pub fn want_space_check(&self) -> bool {
+        let is_known = self.free_bytes().is_some();
+        if is_known {
+            self.is_space_check_due.store(true, Ordering::SeqCst);
+        }
+        is_known
+    }
+
+    pub fn take_space_check(&self) -> bool {
+        self.is_space_check_due.swap(false, Ordering::SeqCst)
+    }
+
+    /// Whether obsolete segments have yet to be removed.
+    pub fn is_cutting(&self) -> bool {
+        self.cut_to() != 0 || !self.unneeded.lock().is_empty()
+    }
+
     /// `write_ms` is the age of the write in flight.
     pub fn disk_status(&self, write_ms: u64) -> DiskStatus {
-        let free = self.free_bytes.load(Ordering::Relaxed);
         DiskStatus {
             write_ms,
-            free_bytes: Some(free).filter(|free| *free != u64::MAX),
+            free_bytes: self.free_bytes(),
             no_space: self.spares.shortage().map(|shortage| shortage.reason),
             verified_bytes: self.verified_bytes.load(Ordering::Relaxed),
             verified_times: self.verified_times.load(Ordering::Relaxed),
@@ -192,7 +227,7 @@ impl Files {
         self.unneeded.lock().push_back(unneeded);
     }
 
-    /// Allows compaction up to the older of the two newest snapshots.
+    /// Allows compaction up to the oldest snapshot that is kept.
     pub fn cut_log(&self) {
         let index = self.snapshots.log_needed_behind();
         self.cut_to.fetch_max(index, Ordering::SeqCst);

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::reserve;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::runtime::sync::Nudged;
@@ -27,6 +28,8 @@ pub struct IoWorker {
 enum Job {
     /// Removes log segments that the snapshots cover.
     Remove(ObsoleteSegments),
+    /// Keeps the [`reserve`] free.
+    CheckSpace,
     /// Preallocates a little more of the next log segment.
     MakeSpare,
     /// Writes the address book, for a start with an unreadable log.
@@ -84,6 +87,9 @@ impl IoWorker {
         if let Some(unneeded) = shared.files.next_unneeded() {
             return Some(Job::Remove(unneeded));
         }
+        if shared.files.take_space_check() {
+            return Some(Job::CheckSpace);
+        }
         if self.waiting.is_empty() {
             let jobs = shared.next_snapshot_jobs();
             let to_send = jobs.to_send.into_iter().map(Job::Send);
@@ -109,7 +115,11 @@ impl IoWorker {
         let (last, stored) = match job {
             Job::Remove(unneeded) => {
                 unneeded.remove().map_err(NodeError::Storage)?;
-                shared.files.note_free_bytes();
+                shared.files.want_space_check();
+                return Ok(None);
+            }
+            Job::CheckSpace => {
+                reserve::check(shared);
                 return Ok(None);
             }
             Job::MakeSpare => {

@@ -14,6 +14,9 @@ use crate::node::{NodeError, apply_loop};
 use crate::raft::Write;
 use crate::storage::{Storage, StorageError};
 
+/// The free space is checked each time the log has grown by this many bytes.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
+
 /// Writes the log with group commit: entries that arrive during one write share the next.
 pub struct LogWriter {
     storage: Storage,
@@ -132,7 +135,11 @@ impl LogWriter {
                 shared.wake(Task::Carry);
             }
         }
-        shared.files.note_log_bytes(self.storage.log_bytes());
+        let (before, bytes) = (shared.files.log_bytes(), self.storage.log_bytes());
+        shared.files.note_log_bytes(bytes);
+        if bytes / SPACE_CHECK_BYTES > before / SPACE_CHECK_BYTES {
+            shared.check_space();
+        }
     }
 
     /// Runs until the node stops.

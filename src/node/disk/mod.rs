@@ -6,4 +6,5 @@
 pub(crate) mod files;
 pub(crate) mod io_worker;
 pub(crate) mod log_writer;
+pub(crate) mod reserve;
 pub(crate) mod scrubber;

@@ -4,10 +4,12 @@ use crate::machine::StateMachine;
 use crate::net::Overview;
 use crate::node::auth::access;
 use crate::node::membership::state::list_of;
+use crate::node::replica::resources::Space;
 use crate::node::shared::Shared;
 use crate::raft::Raft;
 use crate::wire::client::{AccessStatus, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
+use crate::wire::replica::gauge;
 
 /// The address of another node that leads and is still heard. A removed node or a partitioned
 /// learner remembers its last leader indefinitely.
@@ -62,6 +64,10 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
             .chain([("watches", shared.watches.count())])
             .chain(history.gauges(raft, shared.uptime()))
             .chain(verification)
+            .chain([
+                (gauge::DISK_RESERVE_BYTES, shared.files.reserve_bytes()),
+                (gauge::DISK_LOW, (replica.own_space() == Space::Low).into()),
+            ])
             .map(|(name, value)| (name.to_string(), value))
             .collect(),
         snapshot_pending: replica.snapshot_pending(),

@@ -145,7 +145,8 @@ impl<W> ReadyReads<W> {
             && let Some(read) = self.untried.pop_front()
         {
             if let Some(answer) = machine.query_within(now_ms, &read.query, budget.large_from) {
-                produced += S::weight(&answer);
+                // A long query costs time even if its answer is short.
+                produced += S::weight(&answer).max(read.query.len());
                 reply((read.waiter, read.query), answer);
             } else {
                 // The machine has gathered about this many bytes before it gave up.

@@ -122,7 +122,7 @@ impl<W> Replica<W> {
     }
 
     /// Whether this node leads and knows the current cluster version.
-    fn knows_level(&self) -> bool {
+    pub(super) fn knows_level(&self) -> bool {
         let first = self.raft().leads_since();
         first.is_some_and(|first| self.raft().applied_index() >= first)
     }

@@ -150,10 +150,23 @@ impl DiskHealth {
         }
         let why = self.trouble(raft)?;
         let to = raft.successor_by_disk(self.handed_to)?;
+        self.hand_over(to, why, raft);
+        Some(to)
+    }
+
+    /// Whether to transfer leadership now, because only the reserve is left on the disk.
+    pub fn may_hand_over(&mut self, to: NodeId, raft: &Raft) -> bool {
+        let is_allowed = self.cooldown == 0;
+        if is_allowed {
+            self.hand_over(to, DiskProblem::Full, raft);
+        }
+        is_allowed
+    }
+
+    fn hand_over(&mut self, to: NodeId, why: DiskProblem, raft: &Raft) {
         self.cooldown = COOLDOWN_MS / raft.tick_ms().max(1);
         self.handed_to = Some(to);
         self.notices.push(DiskNotice::HandsOver { to, why });
-        Some(to)
     }
 
     fn trouble(&self, raft: &Raft) -> Option<DiskProblem> {

@@ -9,6 +9,8 @@ pub(crate) mod cluster_version;
 pub(crate) mod disk_health;
 pub(crate) mod members_report;
 pub(crate) mod output;
+pub(crate) mod resources;
+mod retries;
 pub(crate) mod snapshot_policy;
 pub(crate) mod timed_proposal;
 pub(crate) mod waiters;
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::machine::StateMachine;
 use crate::raft::{
     Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index,
     MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta, StoredSnapshot,
@@ -27,7 +30,9 @@ use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
-use snapshot_policy::SnapshotPolicy;
+use resources::MemberResources;
+use retries::Retries;
+use snapshot_policy::{Outlook, SnapshotPolicy};
 use timed_proposal::TimedProposal;
 use waiters::{Reads, Writes};
 
@@ -50,6 +55,8 @@ pub struct Replica<W> {
     disk_health: DiskHealth,
     levels: ClusterVersion,
     timed: TimedProposal,
+    resources: MemberResources,
+    retries: Retries,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
     /// it would hand out ids that the old cluster has used, so a leader serves nobody.
     pub(super) awaits_fork: bool,
@@ -74,6 +81,8 @@ impl<W> Replica<W> {
             disk_health: DiskHealth::default(),
             levels: ClusterVersion::default(),
             timed: TimedProposal::default(),
+            resources: MemberResources::default(),
+            retries: Retries::default(),
             awaits_fork: false,
             stopped: false,
         }
@@ -82,6 +91,14 @@ impl<W> Replica<W> {
     /// Sets the cluster version. The default is for a state machine with a single version.
     pub fn with_levels(self, levels: ClusterVersion) -> Self {
         Self { levels, ..self }
+    }
+
+    /// Enables the policies that depend on a state machine at the applied index.
+    pub(crate) fn with_machine<S: StateMachine>(mut self, machine: &S) -> Self {
+        self.resources = MemberResources::of(machine);
+        self.retries = Retries::of::<S>();
+        self.due.restored(machine.resources());
+        self
     }
 
     /// The consensus core, for reading.
@@ -127,12 +144,15 @@ impl<W> Replica<W> {
         self.ended.extend(ends);
         self.establish_lineage();
         self.maybe_raise_version();
+        self.tick_resources();
+        self.retries.tick(&self.raft, self.applying);
         self.settle();
         self.propose_timed();
     }
 
     /// Handles a peer's message.
-    pub fn step(&mut self, envelope: Envelope) {
+    pub fn step(&mut self, mut envelope: Envelope) {
+        self.resources.take_report(&mut envelope);
         if !self.disk_health.admits(&envelope.message, &self.raft) {
             return;
         }
@@ -151,7 +171,15 @@ impl<W> Replica<W> {
         if self.stopped {
             return self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
         }
-        if self.disk_health.is_full() && self.raft.role() == RoleName::Leader {
+        if let Some(id) = self.retries.find(&self.raft, self.applying, &command) {
+            let earlier = self.writes.add(id, self.ticks + timeout, waiter);
+            let superseded = End::Unknown(Doubt::Timeout);
+            self.ended
+                .extend(earlier.map(|waiter| (waiter, superseded)));
+            return Some(id);
+        }
+        let lacks_space = self.disk_health.is_full() || self.resources.refuses(&command);
+        if lacks_space && self.raft.role() == RoleName::Leader {
             return self.refuse(waiter, End::NoSpace);
         }
         if let Err(end) = self.check_version(&command) {
@@ -332,6 +360,12 @@ impl<W> Replica<W> {
         self.due.is_pending()
     }
 
+    /// What a snapshot would take and free now; `None` if the state machine does not say.
+    pub(crate) fn snapshot_outlook(&self) -> Option<Outlook> {
+        let newest = self.raft.newest_snapshot().map_or(0, |newest| newest.bytes);
+        Some(self.due.outlook(self.resources.snapshot_bytes()?, newest))
+    }
+
     /// Whether the log has grown so much that the current snapshot should not be throttled.
     pub fn snapshot_is_late(&self) -> bool {
         self.due.is_late()
@@ -344,6 +378,7 @@ impl<W> Replica<W> {
             return None;
         }
         self.due.begun();
+        self.due.mark(self.resources.snapshot_bytes());
         let newest = self.raft.newest_snapshot();
         if applied.index <= newest.map_or(0, |newest| newest.meta.last.index) {
             // Nothing was executed since the newest snapshot.
@@ -379,7 +414,7 @@ impl<W> Replica<W> {
 
     /// Takes the `wanted` output. Call after each input, before releasing the replica lock.
     pub fn output(&mut self, wanted: ReadyFilter) -> Ready<W> {
-        let output = self.raft.output(Capacity {
+        let mut output = self.raft.output(Capacity {
             messages: wanted.messages,
             write: wanted.write,
             parts: wanted.errands,
@@ -388,6 +423,7 @@ impl<W> Replica<W> {
                 .is_some_and(|budget| budget.takes == ApplyScope::All),
             entry_bytes: wanted.work.map_or(0, |budget| budget.log_bytes),
         });
+        self.resources.add_reports(&mut output.messages);
         self.decided(output.reads);
         if output.wants_snapshot && !self.due.is_pending() {
             self.want_snapshot();

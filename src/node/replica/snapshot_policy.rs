@@ -1,5 +1,7 @@
 //! Decides when to take a snapshot.
 
+use crate::machine::Resources;
+
 /// A snapshot is late once 1/`LATE` of the next one's threshold is applied. It is then written at
 /// full speed, because state that changes meanwhile is in memory twice.
 const LATE: u64 = 16;
@@ -15,6 +17,29 @@ pub(crate) struct SnapshotPolicy {
     in_progress: bool,
     /// A client, or the core for a follower, has asked for a snapshot.
     wanted: bool,
+    /// This node's memory limit. The log after the newest snapshot has to fit in it, at the latest
+    /// when the node restarts.
+    memory: Option<u64>,
+    /// The bytes of all entries applied since the start.
+    total: u64,
+    /// When the last snapshot began, and when the newest durable one did.
+    marks: (Mark, Mark),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Mark {
+    total: u64,
+    /// The state machine's bound on the size of a snapshot.
+    bound: u64,
+}
+
+/// Estimates for a snapshot that would be taken now, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Outlook {
+    /// Its size.
+    pub bytes: u64,
+    /// The log and the deleted data that it would replace, and the last attempt did not.
+    pub frees: u64,
 }
 
 impl SnapshotPolicy {
@@ -27,6 +52,33 @@ impl SnapshotPolicy {
 
     pub fn applied(&mut self, bytes: usize) {
         self.applied += bytes as u64;
+        self.total += bytes as u64;
+    }
+
+    /// Records the resources of the state machine as it was restored.
+    pub fn restored(&mut self, resources: Option<Resources>) {
+        self.memory = resources.and_then(|it| it.memory_limit);
+        self.mark(resources.map(|it| it.snapshot_bytes));
+        self.marks.1 = self.marks.0;
+    }
+
+    /// Records that bound for the snapshot that has just begun.
+    pub fn mark(&mut self, bound: Option<u64>) {
+        self.marks.0 = Mark {
+            total: self.total,
+            bound: bound.unwrap_or(0),
+        };
+    }
+
+    /// `bound` ignores compression, so the size of the `newest` snapshot and the changes since then
+    /// may give a lower estimate.
+    pub fn outlook(&self, bound: u64, newest: u64) -> Outlook {
+        let (begun, durable) = self.marks;
+        let changes = self.total - durable.total + bound.saturating_sub(durable.bound);
+        Outlook {
+            bytes: bound.min(newest + changes),
+            frees: self.total - begun.total + begun.bound.saturating_sub(bound),
+        }
     }
 
     pub fn is_due(&self) -> bool {
@@ -39,11 +91,18 @@ impl SnapshotPolicy {
         self.in_progress && enough.is_some_and(|bytes| self.applied >= bytes.div_ceil(LATE))
     }
 
+    /// Whether writes have outrun the current snapshot, and must wait for it.
+    pub fn is_outrun(&self) -> bool {
+        let log = self.total - self.marks.1.total;
+        self.in_progress && self.memory.is_some_and(|memory| log >= memory / 3)
+    }
+
     /// The threshold in bytes of applied entries.
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;
         // At least one byte: with a threshold of 0 and nothing applied, there is nothing to save.
-        Some(bytes.max(self.last_bytes).max(1))
+        let most = self.memory.map_or(u64::MAX, |memory| memory / 6);
+        Some(bytes.max(self.last_bytes).min(most).max(1))
     }
 
     /// Whether a snapshot is being taken, or asked for.
@@ -65,12 +124,14 @@ impl SnapshotPolicy {
     pub fn taken(&mut self, bytes: u64) {
         self.in_progress = false;
         self.last_bytes = bytes;
+        self.marks.1 = self.marks.0;
     }
 
     /// A snapshot of this size, in bytes, has come from the leader.
     pub fn installed(&mut self, bytes: u64) {
         self.last_bytes = bytes;
         self.applied = 0;
+        self.marks.1.total = self.total;
     }
 
     pub fn failed(&mut self) {
@@ -81,6 +142,26 @@ impl SnapshotPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_is_kept_within_a_third_of_the_memory() {
+        let mut policy = SnapshotPolicy::new(Some(1000));
+        policy.restored(Some(Resources {
+            memory_limit: Some(600),
+            ..Resources::default()
+        }));
+        policy.applied(100);
+        assert!(policy.is_due());
+        policy.begun();
+        policy.mark(None);
+        policy.applied(99);
+        assert!(!policy.is_outrun());
+        policy.applied(1);
+        assert!(policy.is_outrun());
+        policy.taken(1);
+        policy.begun();
+        assert!(!policy.is_outrun());
+    }
 
     #[test]
     fn one_is_due_after_as_much_log_as_the_last_one_was_large() {

@@ -1,6 +1,7 @@
-//! Threads, locks, the clock and CPU scheduling.
+//! Threads, locks, the clock, the memory limit and CPU scheduling.
 
 pub(crate) mod clock;
+pub(crate) mod memory;
 pub(crate) mod permit;
 pub(crate) mod scheduling;
 pub(crate) mod sync;

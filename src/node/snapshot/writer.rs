@@ -53,6 +53,7 @@ impl<S: StateMachine> Snapshotter<S> {
                     log::info!("snapshot up to {index}: {} bytes in {took:.1?}", info.bytes);
                     shared.compact_log();
                     shared.update(|replica| replica.snapshot_taken(stored_as(info)));
+                    shared.check_space();
                 }
                 Err(error) => {
                     log_failure(index, &*error, shared.is_stopping());

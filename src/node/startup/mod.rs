@@ -29,6 +29,9 @@ use crate::wire::replica::Founding;
 use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
 use parts::assemble;
 
+/// Client buffers may take an eighth of the memory, and at least this: a few of the largest values.
+const MIN_CLIENT_BUFFERS: u64 = 64 << 20;
+
 /// Starts nodes.
 ///
 /// ```no_run
@@ -111,6 +114,9 @@ impl Node {
             tls: config.tls.clone(),
             limits: limits(),
         })?;
+        if let Some(memory) = machine.resources().and_then(|it| it.memory_limit) {
+            net.limit_client_buffers((memory / 8).max(MIN_CLIENT_BUFFERS));
+        }
         let (stopper, writer) = (net.stopper(), registry.clone());
         let on_stop = Box::new(move || {
             stopper.stop();

@@ -78,7 +78,8 @@ pub fn assemble<S: StateMachine>(
         raft.last().index
     );
     let mut replica = Replica::new(raft, config.max_waiting, config.snapshot_log_bytes)
-        .with_levels(ClusterVersion::of(&machine).with_older_founders(storage.is_older()));
+        .with_levels(ClusterVersion::of(&machine).with_older_founders(storage.is_older()))
+        .with_machine(&machine);
     history.note_index_offset(machine.index_offset());
     replica.awaits_fork = history.pending_fork(&machine, &files.snapshots).is_some();
     let machine = Machine::new(machine, applier);

@@ -18,6 +18,7 @@ use crate::redis::slow_log::SlowLog;
 use crate::redis::time::now_us;
 use crate::wire::client::Status;
 
+const MAXMEMORY: &str = "maxmemory";
 const NOTIFY_EVENTS: &str = "notify-keyspace-events";
 
 /// Fixed settings that clients and tools read. Only those of the [`SlowLog`] can change.
@@ -28,7 +29,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("cluster-enabled", "no"),
     ("databases", "1"),
     ("maxclients", "4096"),
-    ("maxmemory", "0"),
+    (MAXMEMORY, "0"),
     ("maxmemory-policy", "noeviction"),
     // All events, on both the keyspace and keyevent channels.
     (NOTIFY_EVENTS, "AKE"),
@@ -47,9 +48,10 @@ pub fn config(client: &mut ClientState, args: &[Bytes]) -> Plan {
                 let mut patterns = patterns.iter().map(|it| it.to_ascii_lowercase());
                 patterns.any(|pattern| glob::matches(&pattern, name.as_bytes()))
             };
-            let fixed = SETTINGS
-                .iter()
-                .map(|(name, value)| (*name, value.to_string()));
+            let fixed = SETTINGS.iter().map(|(name, value)| match *name {
+                MAXMEMORY if is_wanted(name) => (*name, quota(client).to_string()),
+                _ => (*name, value.to_string()),
+            });
             let all = fixed.chain(client.server.slow_log.settings());
             let found = all.filter(|(name, _)| is_wanted(name));
             Value::map(found.map(|(name, value)| (name, Value::text(value))))
@@ -61,6 +63,11 @@ pub fn config(client: &mut ClientState, args: &[Bytes]) -> Plan {
         _ => return Plan::UnknownSubcommand,
     };
     value.into()
+}
+
+fn quota(client: &ClientState) -> u64 {
+    let status = (client.server.context.look)().status;
+    status.gauge("quota_bytes").unwrap_or(0)
 }
 
 /// `CONFIG SET`. Most settings accept only their current value.
@@ -91,6 +98,9 @@ fn set(slow_log: &SlowLog, args: &[Bytes]) -> Value {
                     let why = format!("Invalid event class character. Use '{KINDS}'.");
                     return not_set(&name, &why);
                 }
+            }
+            Some((MAXMEMORY, _)) if &value[..] != b"0" => {
+                return not_set(&name, "the quota is set with kvcli quota");
             }
             Some((_, present)) if present.as_bytes() != &value[..] => {
                 return not_set(&name, "can't set immutable config");
@@ -170,7 +180,7 @@ fn sections(status: &Status, clients: usize, stats: &str) -> [(&'static str, Str
             format!("db0:keys={keys},expires={expires},avg_ttl=0\r\n")
         }
     };
-    let bytes = gauge("bytes");
+    let dataset = gauge("bytes");
     [
         ("Server", about_server(status)),
         (
@@ -179,7 +189,12 @@ fn sections(status: &Status, clients: usize, stats: &str) -> [(&'static str, Str
         ),
         (
             "Memory",
-            info_lines(&[("used_memory", &bytes), ("maxmemory", &0)]),
+            info_lines(&[
+                ("used_memory", &gauge("used_bytes")),
+                ("used_memory_dataset", &dataset),
+                ("maxmemory", &gauge("quota_bytes")),
+                ("maxmemory_policy", &"noeviction"),
+            ]),
         ),
         ("Persistence", about_disk(status)),
         ("Stats", stats.to_owned()),

@@ -240,14 +240,25 @@ impl Spares {
     pub(super) fn release(&self) -> bool {
         let Some(spare) = self.files.spare.lock().take() else {
             let used = self.files.used.lock().pop();
-            let path = used.as_ref().map(|ready| ready.file.path());
-            let name = path.and_then(|path| path.file_name());
-            return name.is_some_and(|name| self.folder.remove(&name.to_string_lossy()).is_ok());
+            return used.is_some_and(|used| self.remove(used));
         };
         let begin = spare.number * self.bytes;
         self.files.done.fetch_min(begin, Ordering::SeqCst);
         let name = unfinished(&segment::name(spare.number));
         self.folder.remove(&name).is_ok()
+    }
+
+    /// Removes the file of an old segment, unless it is the last. Returns whether it did.
+    pub(crate) fn release_surplus(&self) -> bool {
+        let mut used = self.files.used.lock();
+        let surplus = (used.len() > 1).then(|| used.pop()).flatten();
+        drop(used);
+        surplus.is_some_and(|surplus| self.remove(surplus))
+    }
+
+    fn remove(&self, used: ReadyFile) -> bool {
+        let name = used.file.path().file_name();
+        name.is_some_and(|name| self.folder.remove(&name.to_string_lossy()).is_ok())
     }
 
     /// Computes how far the file of the next segment, `number`, should be filled with zeros, now

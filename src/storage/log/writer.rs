@@ -62,6 +62,9 @@ use super::sectors::{DATA, Marks, Sectors};
 use super::segment::{self, Extent, SegmentHeader};
 use super::spares::{ReadyFile, Spares};
 
+/// The buffers of a larger record are freed, so that one burst does not keep its memory for good.
+const KEPT_BUFFER: usize = 20 << 20;
+
 /// The log of a running node, open for writing: appends records, and begins new segments.
 pub(in crate::storage) struct LogWriter {
     folder: Folder,
@@ -202,6 +205,9 @@ impl LogWriter {
         self.files.note(self.header.number, self.end);
         segment::note_record(&mut self.extents, restart, entries, len);
         self.spares.pace(self.header.number + 1, self.end);
+        if self.record.len() > KEPT_BUFFER {
+            (self.record, self.sectors) = Default::default();
+        }
         Ok(())
     }
 

@@ -13,7 +13,8 @@
 //! 2. **The older snapshot can replace the newest one**, should the newest one be found damaged,
 //!    because the log keeps all entries after the older one: see [`Snapshots::log_needed_behind`].
 //!    The older snapshot is no replacement once the log has been reset after the newest snapshot,
-//!    as it does when that snapshot came from the leader: see `recovery.rs`.
+//!    as it does when that snapshot came from the leader: see `recovery.rs`. A disk that
+//!    is low on space gives it up: see [`Snapshots::keep_only_newest`].
 //! 3. **Every byte is verified before it is used.** Damaged bytes are never taken for a state.
 //!
 //! # Files
@@ -109,6 +110,10 @@ struct SnapshotFolder {
     receiving: Mutex<Option<(u64, String)>>,
     /// How many bytes of its file the most recent [`SnapshotWriter`] has written.
     written: AtomicU64,
+    /// The bytes of all unfinished files.
+    unfinished: AtomicU64,
+    /// A snapshot that was verified so that the log may be cut up to it without an older one.
+    verified: Mutex<Option<EntryId>>,
     /// A counter from which each transfer and each unfinished file gets its number, so that no two
     /// have the same.
     counter: AtomicU64,
@@ -136,6 +141,8 @@ impl Snapshots {
                 placing: Mutex::new(()),
                 receiving: Mutex::new(None),
                 written: AtomicU64::new(0),
+                unfinished: AtomicU64::new(0),
+                verified: Mutex::new(None),
                 counter: AtomicU64::new(0),
             }),
         }
@@ -177,9 +184,33 @@ impl Snapshots {
     /// index stay, so that the older snapshot and these entries can replace the newest snapshot,
     /// unless the log has been reset between the two.
     pub fn log_needed_behind(&self) -> Index {
+        let verified = *self.shared.verified.lock();
         let kept = self.shared.kept.lock();
         let second = kept.len().checked_sub(KEPT).and_then(|at| kept.get(at));
-        second.map_or(0, |info| info.meta.last.index)
+        let only = || kept.first().filter(|info| Some(info.meta.last) == verified);
+        second.or_else(only).map_or(0, |info| info.meta.last.index)
+    }
+
+    /// Frees space: verifies the newest snapshot, removes the older one, and lets the log be cut up
+    /// to the newest. Returns false if there is no snapshot, or that was done already.
+    pub(crate) fn keep_only_newest(&self) -> Result<bool, StorageError> {
+        let Some(last) = self.newest().map(|info| info.meta.last) else {
+            return Ok(false);
+        };
+        let is_new = *self.shared.verified.lock() != Some(last);
+        if is_new {
+            self.verify(last)?;
+            (self.shared.kept.lock()).retain(|info| info.meta.last.index >= last.index);
+            *self.shared.verified.lock() = Some(last);
+        }
+        // Each time, because a file that was being backed up has stayed.
+        self.remove_before(last)?;
+        Ok(is_new)
+    }
+
+    /// The bytes of the snapshots that are being written or received.
+    pub(crate) fn unfinished_bytes(&self) -> u64 {
+        self.shared.unfinished.load(Ordering::Relaxed)
     }
 
     /// Keeps the file of this snapshot until [`unpin`](Self::unpin), even if newer snapshots come.

@@ -1,7 +1,9 @@
 //! The last step for a snapshot that this node took or received: its file gets the final name,
 //! durably.
 
-use crate::storage::disk::{Folder, NamedFile};
+use std::sync::atomic::Ordering;
+
+use crate::storage::disk::NamedFile;
 use crate::storage::error::StorageError;
 
 use super::{KEPT, SnapshotInfo, Snapshots, name};
@@ -64,13 +66,15 @@ impl Sealed {
 /// An incomplete snapshot's file, whose name ends in `.new`. The file is removed when this value is
 /// dropped, unless [`keep`](Self::keep) has renamed it.
 pub(super) struct UnfinishedFile {
-    folder: Folder,
+    snapshots: Snapshots,
     name: String,
     pub(super) file: NamedFile,
     /// How many bytes of the file are synced, and how many more may be written before the next
     /// sync.
     synced: u64,
     sync: u64,
+    /// The length of the file, as far as it is counted in [`Snapshots::unfinished_bytes`].
+    len: u64,
     kept: bool,
 }
 
@@ -79,7 +83,8 @@ impl UnfinishedFile {
         let folder = &snapshots.shared.folder;
         Ok(Self {
             file: folder.create_unfinished(&name)?,
-            folder: folder.clone(),
+            snapshots: snapshots.clone(),
+            len: 0,
             name,
             synced: 0,
             sync: snapshots.shared.writing.sync,
@@ -92,6 +97,9 @@ impl UnfinishedFile {
     pub(super) fn write(&mut self, bytes: &[u8], at: u64) -> Result<(), StorageError> {
         self.file.write(bytes, at)?;
         let end = at + bytes.len() as u64;
+        let added = end.saturating_sub(self.len);
+        self.len += added;
+        (self.snapshots.shared.unfinished).fetch_add(added, Ordering::Relaxed);
         if end - self.synced >= self.sync {
             self.file.sync()?;
             self.synced = end;
@@ -106,7 +114,7 @@ impl UnfinishedFile {
     /// Renames the file to its final name. The directory has to be synced afterwards, because a
     /// crash before that may undo the rename.
     pub(super) fn keep(mut self, name: &str) -> Result<(), StorageError> {
-        self.folder.rename(&self.name, name)?;
+        self.snapshots.shared.folder.rename(&self.name, name)?;
         self.kept = true;
         Ok(())
     }
@@ -114,9 +122,10 @@ impl UnfinishedFile {
 
 impl Drop for UnfinishedFile {
     fn drop(&mut self) {
+        (self.snapshots.shared.unfinished).fetch_sub(self.len, Ordering::Relaxed);
         if !self.kept {
             // If the file cannot be removed now, the next start removes it.
-            let _ = self.folder.remove(&self.name);
+            let _ = self.snapshots.shared.folder.remove(&self.name);
         }
     }
 }

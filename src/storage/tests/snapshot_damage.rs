@@ -104,6 +104,26 @@ fn a_damaged_snapshot_is_noted_and_set_aside_and_stays() {
 }
 
 #[test]
+fn the_older_snapshot_is_given_up_for_space_only_if_the_newest_is_valid() {
+    let (disk, memory) = node(true, 200);
+    let rotten = disk.fork();
+    let (storage, _) = open(&rotten);
+    rotten.flip_bit(NEWEST, 4100, 0);
+    assert!(storage.snapshots().keep_only_newest().is_err());
+    assert_eq!(storage.snapshots().log_needed_behind(), 4);
+    assert_holds(&rotten, &memory);
+
+    let (mut storage, _) = open(&disk);
+    let snapshots = storage.snapshots();
+    assert!(snapshots.keep_only_newest().unwrap());
+    assert!(!snapshots.keep_only_newest().unwrap());
+    assert_eq!(snapshots.log_needed_behind(), 7);
+    assert!(storage.cut(7).unwrap() > 0);
+    assert!(disk.contents(OLDER).is_none());
+    assert_holds(&disk, &memory);
+}
+
+#[test]
 fn without_a_snapshot_to_which_the_log_reaches_back_the_node_does_not_start() {
     let (disk, _) = node(true, 200);
     let both = flipped(&flipped(&disk, NEWEST, 4100), OLDER, 4100);

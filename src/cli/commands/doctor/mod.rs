@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::quota::Usage;
 use super::status::{Node, Report};
 use crate::cli::defaults;
 use crate::cli::error::exit;
 use crate::cli::output::Forms;
-use crate::cli::output::format::{duration, size};
+use crate::cli::output::format::{duration, percent, size};
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::Spec;
@@ -18,6 +19,7 @@ use crate::client::{Clerk, Error};
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::members::MembersReport;
+use crate::wire::replica::gauge;
 
 /// The `doctor` command.
 pub const SPEC: Spec = Spec {
@@ -115,6 +117,8 @@ impl Findings {
                 .filter_map(|node| unreachable_node(report, node)),
         );
         findings.extend(few_voters(report));
+        findings.extend(near_quota(report));
+        findings.extend(unsafe_quota(report));
         findings.extend(members.and_then(blocked_change));
         let applied = report.statuses().map(|status| status.applied).max();
         let level = report.statuses().map(|status| status.newest_level).max();
@@ -206,6 +210,36 @@ fn few_voters(report: &Report) -> Option<Finding> {
     Some(finding(Severity::Warning, what, meaning, advice))
 }
 
+fn near_quota(report: &Report) -> Option<Finding> {
+    let (used, quota) = report.near_quota()?;
+    let severity = match percent(used, quota) {
+        95.. => Severity::Danger,
+        _ => Severity::Warning,
+    };
+    let (used, quota) = (size(used), size(quota));
+    Some(finding(
+        severity,
+        format!("the store takes {used} of its memory quota of {quota}"),
+        "writes that would exceed the quota are refused; reads and deletes keep working",
+        "delete keys, or give every node more memory: see kvcli help quota",
+    ))
+}
+
+/// The operator has raised or removed the quota, and the store has grown past the automatic one.
+fn unsafe_quota(report: &Report) -> Option<Finding> {
+    let usage = Usage::of(report)?;
+    let safe = usage.automatic?;
+    (usage.used > safe && usage.quota != usage.automatic).then(|| {
+        let (used, safe) = (size(usage.used), size(safe));
+        finding(
+            Severity::Danger,
+            format!("the store takes {used}, and the smallest node's memory is enough for {safe}"),
+            "a node may run out of memory during a snapshot, or while another one is down",
+            "give every node more memory, or delete keys; then: kvcli quota auto",
+        )
+    })
+}
+
 fn blocked_change(members: &MembersReport) -> Option<Finding> {
     let blocker = members.blocker.as_ref()?;
     let what = format!("a membership change is blocked: {blocker}");
@@ -232,6 +266,14 @@ fn disk(status: &Status) -> Option<Finding> {
         let what = format!("node {id} has a full disk: {reason}");
         return Some(finding(Severity::Danger, what, meaning, advice));
     }
+    if status.gauge(gauge::DISK_LOW) == Some(1) {
+        return Some(finding(
+            Severity::Danger,
+            format!("node {id} has only its reserve left on the disk"),
+            "writes that add data are refused if it leads, or if a quorum needs it",
+            "delete keys, free disk space, or use a larger disk",
+        ));
+    }
     let is_hanging = disk.write_ms >= STALLED_WRITE_MS;
     is_hanging.then(|| {
         let seconds = disk.write_ms as f64 / 1000.0;
@@ -248,6 +290,8 @@ fn space(status: &Status) -> Option<Finding> {
     let free = status.disk.free_bytes?;
     // A snapshot is written beside the two that are there, and a log that grows meanwhile.
     let needed = 2 * status.snapshot_bytes + status.log_bytes + MIN_FREE_BYTES;
+    let reserve = status.gauge(gauge::DISK_RESERVE_BYTES).unwrap_or(0);
+    let needed = needed.max(reserve.saturating_add(reserve / 2));
     (free < needed && status.disk.no_space.is_none()).then(|| {
         let (id, free, needed) = (status.id, size(free), size(needed));
         finding(

@@ -13,7 +13,7 @@ impl Replica {
         replica
     }
 
-    fn apply_encoded(&mut self, command: &Bytes) -> Reply {
+    pub(super) fn apply_encoded(&mut self, command: &Bytes) -> Reply {
         self.at.index += 1;
         assert_eq!(self.kv.gate()(command), Ok(()));
         self.kv.apply(self.at, command)
@@ -25,7 +25,7 @@ impl Replica {
         bytes
     }
 
-    fn reloaded(&self) -> Self {
+    pub(super) fn reloaded(&self) -> Self {
         let kv = self.kv.restore(&mut &self.encoded()[..]).unwrap();
         assert_eq!(kv.digest(), self.kv.digest());
         Self { kv, at: self.at }
@@ -40,7 +40,7 @@ impl Replica {
         new
     }
 
-    fn take_steps(&mut self, then: Vec<Step>) -> Reply {
+    pub(super) fn take_steps(&mut self, then: Vec<Step>) -> Reply {
         let session = self.open();
         let transaction = Transaction {
             then,

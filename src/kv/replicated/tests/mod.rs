@@ -4,6 +4,7 @@
 mod expired;
 mod maintenance;
 mod model;
+mod quota;
 mod snapshots;
 mod transactions;
 mod users;

@@ -1,0 +1,76 @@
+//! The memory quota of cluster version 4.
+//!
+//! Usage is computed from the contents alone, never from the allocator, so all replicas refuse the
+//! same write. Command results depend on the numbers here: changing one needs a new cluster
+//! version.
+
+use serde::{Deserialize, Serialize};
+
+use super::limits::Limits;
+
+/// The memory that a key takes besides its name and value, in bytes.
+pub(super) const KEY_OVERHEAD: u64 = 96;
+/// What a key's entry in the index of TTLs or of a lease takes besides the name.
+pub(super) const DEADLINE_OVERHEAD: u64 = 48;
+/// What a lease takes besides its keys.
+pub(super) const LEASE_OVERHEAD: u64 = 256;
+
+/// The memory for the program, requests in flight and buffers, unless that is over half of it.
+const RESERVED: u64 = 256 << 20;
+
+/// How the refusal of a write over the quota begins.
+pub(crate) const OVER_QUOTA: &str = "memory quota exceeded";
+
+/// How much memory the store's contents may take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Quota {
+    /// Derived from the memory limit of the smallest member.
+    #[default]
+    Automatic,
+    /// This many bytes.
+    Bytes(u64),
+    /// No limit: a node that runs out of memory is killed.
+    Unlimited,
+}
+
+/// The state that cluster version 4 adds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct QuotaState {
+    pub setting: Quota,
+    /// The smallest member's memory limit; `None` if no member has one.
+    pub memory: Option<u64>,
+}
+
+impl QuotaState {
+    /// The quota in force, in bytes.
+    pub fn bytes(&self, limits: &Limits) -> Option<u64> {
+        match self.setting {
+            Quota::Automatic => self.automatic(limits),
+            Quota::Bytes(bytes) => Some(bytes),
+            Quota::Unlimited => None,
+        }
+    }
+
+    /// A third of the memory that is not reserved. The log can grow as large as the contents while
+    /// a follower is down, and so can the copy that a snapshot is written from or installed into.
+    pub fn automatic(&self, limits: &Limits) -> Option<u64> {
+        let memory = self.memory?;
+        let reserved = RESERVED.saturating_add(limits.history_bytes as u64);
+        let left = memory.saturating_sub(reserved).max(memory / 2);
+        Some(left / 3)
+    }
+
+    /// The bytes of replies that all sessions may keep, if the quota lowers that limit.
+    pub fn reply_bytes(&self, limits: &Limits) -> Option<u64> {
+        let least = limits.max_session_reply_bytes.saturating_mul(2);
+        Some((self.bytes(limits)? / 2).max(least))
+    }
+}
+
+pub(super) fn refusal(needed: u64, quota: u64) -> String {
+    format!(
+        "{OVER_QUOTA}: the store would take {needed} bytes, and the quota is {quota}. Delete keys, \
+         or raise it (kvcli quota)"
+    )
+}

@@ -1,0 +1,113 @@
+//! Keeps the store's size in check: the [quota](crate::kv::quota), and expiry under write load.
+
+use bytes::Bytes;
+
+use super::{EXPIRED_AT_ONCE, Store};
+use crate::kv::command::{OpOf, Reply};
+use crate::kv::limits::Limits;
+use crate::kv::quota::{self, KEY_OVERHEAD, LEASE_OVERHEAD};
+use crate::kv::transaction::StepOf;
+use crate::machine::At;
+
+/// An upper bound on what one step adds to the usage, besides names, values and derived values.
+const STEP_GROWTH: u64 = 512;
+
+impl Store {
+    /// The bytes that count against the quota.
+    pub fn usage(&self) -> u64 {
+        let index = self.details().map(|it| it.deadlines.index_bytes());
+        self.contents() + index.unwrap_or(0)
+    }
+
+    /// The usage without the index of deadlines. Giving a key a TTL is a way to free memory, so it
+    /// does not count as growth.
+    fn contents(&self) -> u64 {
+        let leases = self.details().map_or(0, |it| it.deadlines.leases());
+        self.bytes + self.len() as u64 * KEY_OVERHEAD + leases as u64 * LEASE_OVERHEAD
+    }
+
+    /// As [`execute`](Self::execute), but refuses an operation that would grow the store and leave
+    /// it above `quota`.
+    pub fn execute_within(
+        &mut self,
+        quota: u64,
+        at: At,
+        (source, op): (&Bytes, OpOf<&[u8]>),
+        limits: &Limits,
+    ) -> Reply {
+        // A clone makes each write copy map nodes, so it is made only near the quota.
+        if !op.may_grow() || self.usage() + most_growth(source, &op, limits) <= quota {
+            return self.execute(at, source, op, limits);
+        }
+        let before = self.clone();
+        let reply = self.execute(at, source, op, limits);
+        let needed = self.usage();
+        if needed <= quota || self.contents() <= before.contents() {
+            return reply;
+        }
+        *self = before;
+        Reply::Refused(quota::refusal(needed, quota))
+    }
+
+    /// If one expiry command could not clear the backlog, expires twice as many keys as `op` can
+    /// create. The leader proposes those commands one at a time, so writes could outrun them.
+    pub fn keep_pace(&mut self, at: At, op: &OpOf<&[u8]>, limits: &Limits) {
+        let deadlines = self.details().map(|details| &details.deadlines);
+        if deadlines.is_some_and(|it| it.are_more_due(EXPIRED_AT_ONCE, at.time_ms)) {
+            self.expire_earliest(at, 2 * op.steps(), limits);
+        }
+    }
+}
+
+fn most_growth(source: &Bytes, op: &OpOf<&[u8]>, limits: &Limits) -> u64 {
+    let is_derived = |step: &StepOf<_>| {
+        matches!(
+            step,
+            StepOf::Overwrite { .. } | StepOf::Copy { .. } | StepOf::AddDecimal { .. }
+        )
+    };
+    let derived = match op {
+        OpOf::Transact(it) if it.then.iter().chain(&it.otherwise).any(is_derived) => {
+            2 * limits.max_answers()
+        }
+        _ => 0,
+    };
+    // A key's name is also in the index of deadlines.
+    (2 * source.len() + derived) as u64 + op.steps() as u64 * STEP_GROWTH
+}
+
+impl<B> OpOf<B> {
+    /// The most steps that the operation takes.
+    fn steps(&self) -> usize {
+        match self {
+            Self::Transact(it) => it.then.len().max(it.otherwise.len()),
+            _ => 1,
+        }
+    }
+
+    /// Whether there is a state in which the operation adds to the store's contents.
+    pub(in crate::kv) fn may_grow(&self) -> bool {
+        let may_grow = |step: &StepOf<B>| match step {
+            StepOf::Get { .. }
+            | StepOf::Range { .. }
+            | StepOf::Delete { .. }
+            | StepOf::DeleteRange { .. }
+            | StepOf::Expire { .. }
+            | StepOf::Renew { .. }
+            | StepOf::Revoke { .. } => false,
+            StepOf::Put { .. }
+            | StepOf::Append { .. }
+            | StepOf::Add { .. }
+            | StepOf::Grant { .. }
+            | StepOf::Overwrite { .. }
+            | StepOf::AddDecimal { .. }
+            | StepOf::Copy { .. }
+            | StepOf::Rename { .. } => true,
+        };
+        match self {
+            Self::Get { .. } | Self::Delete { .. } | Self::ChangeUsers(_) => false,
+            Self::Put { .. } | Self::Append { .. } | Self::Cas { .. } => true,
+            Self::Transact(it) => it.then.iter().chain(&it.otherwise).any(may_grow),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Writes to standard error on a thread of its own, so that a full pipe cannot stop the node.
+//!
+//! A writer waits briefly for its line, so that a crash does not lose the last lines. While the
+//! pipe is full, lines are queued without waiting, and then dropped and counted.
+
+use std::io::{self, Write};
+use std::time::Duration;
+use std::{mem, panic, thread};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+/// How long a line is waited for.
+const PATIENCE: Duration = Duration::from_millis(20);
+
+/// How long the last lines are waited for.
+const EXIT_PATIENCE: Duration = Duration::from_secs(1);
+
+const MAX_QUEUED: usize = 1 << 20;
+
+struct Queue {
+    bytes: Vec<u8>,
+    is_writing: bool,
+    dropped: u64,
+}
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue {
+    bytes: Vec::new(),
+    is_writing: false,
+    dropped: 0,
+});
+static QUEUED: Condvar = Condvar::new();
+static WRITTEN: Condvar = Condvar::new();
+
+impl Queue {
+    fn is_busy(&self) -> bool {
+        self.is_writing || !self.bytes.is_empty()
+    }
+}
+
+/// Standard error. Each write must be whole lines.
+pub(super) struct Stderr;
+
+/// Starts the thread. If that fails, nothing is ever written.
+pub(super) fn start() -> io::Result<()> {
+    thread::Builder::new().name("stderr".into()).spawn(run)?;
+    // A thread that blocks on its panic message would never stop the node.
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        if drain() {
+            print(info);
+        }
+    }));
+    Ok(())
+}
+
+/// Waits for the queued lines, briefly. Returns whether they were written.
+pub(super) fn drain() -> bool {
+    let mut queue = QUEUE.lock();
+    WRITTEN.wait_while_for(&mut queue, |queue| queue.is_busy(), EXIT_PATIENCE);
+    !queue.is_busy()
+}
+
+fn run() {
+    let mut queue = QUEUE.lock();
+    loop {
+        QUEUED.wait_while(&mut queue, |queue| queue.bytes.is_empty());
+        let (bytes, dropped) = (mem::take(&mut queue.bytes), mem::take(&mut queue.dropped));
+        queue.is_writing = true;
+        MutexGuard::unlocked(&mut queue, || {
+            // There is nowhere to report a failure.
+            let _ = io::stderr().write_all(&bytes);
+            if dropped > 0 {
+                log::warn!("{dropped} log lines were dropped: standard error was not being read");
+            }
+        });
+        queue.is_writing = false;
+        WRITTEN.notify_all();
+    }
+}
+
+impl Write for Stderr {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        let mut queue = QUEUE.lock();
+        if queue.bytes.len() >= MAX_QUEUED {
+            queue.dropped += 1;
+            return Ok(lines.len());
+        }
+        let was_busy = queue.is_busy();
+        queue.bytes.extend_from_slice(lines);
+        QUEUED.notify_one();
+        if !was_busy {
+            WRITTEN.wait_while_for(&mut queue, |queue| queue.is_busy(), PATIENCE);
+        }
+        Ok(lines.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! Keeps enough disk space free for the next snapshot and for deletes, so that a store which has
+//! filled its disk can still be backed up and emptied.
+//!
+//! While the reserve is not free, growing commands are refused and the I/O worker compacts: it
+//! removes spare segments, then the older snapshot with its log, and then asks for a new snapshot.
+
+use crate::machine::StateMachine;
+use crate::node::nudge::Task;
+use crate::node::replica::resources::Space;
+use crate::node::shared::Shared;
+
+/// The most that is reserved for the log: writes in flight, deletes and two segments.
+const LOG_RESERVE: u64 = 256 << 20;
+
+/// Compares the free space with the reserve, and takes the next step of compaction.
+pub(super) fn check<S: StateMachine>(shared: &Shared<S>) {
+    let files = &shared.files;
+    files.note_free_bytes();
+    let outlook = shared.replica().snapshot_outlook();
+    let (Some(free), Some(outlook)) = (files.free_bytes(), outlook) else {
+        return;
+    };
+    // A snapshot in progress is the one that the reserve is for.
+    let free = free + files.snapshots.unfinished_bytes();
+    let snapshots: u64 = files.snapshots.list().iter().map(|info| info.bytes).sum();
+    let for_log = LOG_RESERVE.min((free + snapshots + files.log_bytes()) / 4);
+    let reserve = outlook.bytes + for_log;
+    files.note_reserve(reserve);
+    if free >= reserve {
+        return set(shared, Space::Enough);
+    }
+    if shared.replica().own_space() == Space::Enough {
+        set(shared, Space::Compacting);
+    }
+    if files.spares.release_surplus() {
+        files.want_space_check();
+        return;
+    }
+    let is_worthwhile = outlook.frees >= for_log / 4 && free >= outlook.bytes;
+    let goes_on = files.is_cutting()
+        || give_up_fallback(shared)
+        || shared.replica().snapshot_pending()
+        || is_worthwhile && shared.update(|replica| replica.want_snapshot());
+    set(
+        shared,
+        if goes_on {
+            Space::Compacting
+        } else {
+            Space::Low
+        },
+    );
+}
+
+/// Removes what is kept only in case the newest snapshot is corrupt. Returns whether it did.
+fn give_up_fallback<S: StateMachine>(shared: &Shared<S>) -> bool {
+    match shared.files.snapshots.keep_only_newest() {
+        Ok(false) => false,
+        Ok(true) => {
+            log::warn!("disk space is low: keeping only the newest snapshot and the log after it");
+            shared.files.cut_log();
+            shared.wake(Task::Replicate);
+            true
+        }
+        Err(error) => {
+            log::warn!("cannot free disk space: {error}");
+            false
+        }
+    }
+}
+
+fn set<S: StateMachine>(shared: &Shared<S>, space: Space) {
+    let before = shared.update(|replica| {
+        let before = replica.own_space();
+        replica.note_space(space);
+        before
+    });
+    if space == Space::Low && before != space {
+        log::warn!(
+            "only the reserve is left on the disk: writes that add data may be refused. Delete \
+             keys or enlarge the disk"
+        );
+    }
+}

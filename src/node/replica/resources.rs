@@ -1,0 +1,246 @@
+//! The members' memory and disk space, as the leader knows them.
+//!
+//! Followers report both in the upper bits of a heartbeat response's `level`, because released
+//! messages cannot get new fields. The core never sees those bits. The leader logs the smallest
+//! memory limit, and refuses growing commands while it or a quorum is short of disk space.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::machine::{Resources, StateMachine};
+use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
+
+/// Whether a disk has its [reserve](crate::node::disk::reserve) free. Ordered from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Space {
+    #[default]
+    Enough,
+    /// Not yet: compaction is in progress.
+    Compacting,
+    /// Not until keys are deleted or the disk grows.
+    Low,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Report {
+    space: Space,
+    /// 0 without a limit.
+    memory_mib: u32,
+}
+
+impl Report {
+    /// Bits 0 to 7 are the cluster version, 8 marks a report, 9 and 10 are the space.
+    const MARK: u32 = 1 << 8;
+    const SPACE_AT: u32 = 9;
+    const MEMORY_AT: u32 = 11;
+
+    fn new(space: Space, memory: Option<u64>) -> Self {
+        let most = u64::from(u32::MAX >> Self::MEMORY_AT);
+        let memory_mib = memory.map_or(0, |bytes| (bytes >> 20).clamp(1, most) as u32);
+        Self { space, memory_mib }
+    }
+
+    fn pack(self) -> u32 {
+        Self::MARK | (self.space as u32) << Self::SPACE_AT | self.memory_mib << Self::MEMORY_AT
+    }
+
+    fn unpack(level: u32) -> Option<Self> {
+        let space = match level >> Self::SPACE_AT & 3 {
+            0 => Space::Enough,
+            1 => Space::Compacting,
+            _ => Space::Low,
+        };
+        let memory_mib = level >> Self::MEMORY_AT;
+        (level & Self::MARK != 0).then_some(Self { space, memory_mib })
+    }
+
+    fn memory(self) -> Option<u64> {
+        (self.memory_mib > 0).then_some(u64::from(self.memory_mib) << 20)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct MemberResources {
+    /// `None` if the state machine takes no reports.
+    limit_memory: Option<fn(Option<u64>) -> Option<Bytes>>,
+    may_grow: fn(&[u8]) -> bool,
+    own: Option<Resources>,
+    own_space: Space,
+    /// Whether the log has outrun a snapshot, as of the last tick. That counts as compacting.
+    is_outrun: bool,
+    reports: BTreeMap<NodeId, Report>,
+    /// What growing commands meet, as of the last tick.
+    cluster_space: Space,
+    /// The last memory limit that this node proposed.
+    proposed: EntryId,
+}
+
+impl Default for MemberResources {
+    fn default() -> Self {
+        Self {
+            limit_memory: None,
+            may_grow: |_| true,
+            own: None,
+            own_space: Space::Enough,
+            is_outrun: false,
+            reports: BTreeMap::new(),
+            cluster_space: Space::Enough,
+            proposed: EntryId::ZERO,
+        }
+    }
+}
+
+impl MemberResources {
+    pub fn of<S: StateMachine>(machine: &S) -> Self {
+        Self {
+            limit_memory: S::limit_memory(None).map(|_| S::limit_memory as _),
+            may_grow: S::may_grow,
+            own: machine.resources(),
+            ..Self::default()
+        }
+    }
+
+    /// The state machine's bound on the size of a snapshot.
+    pub fn snapshot_bytes(&self) -> Option<u64> {
+        self.own.map(|own| own.snapshot_bytes)
+    }
+
+    /// Whether a leader must refuse this command for lack of disk space.
+    pub fn refuses(&self, command: &[u8]) -> bool {
+        self.cluster_space != Space::Enough && (self.may_grow)(command)
+    }
+
+    fn space(&self) -> Space {
+        match self.own_space {
+            Space::Enough if self.is_outrun => Space::Compacting,
+            space => space,
+        }
+    }
+
+    /// `None` until the cluster version allows reports.
+    fn own_report(&self) -> Option<Report> {
+        let own = self.own.filter(|own| own.is_shared)?;
+        Some(Report::new(self.space(), own.memory_limit))
+    }
+
+    pub fn add_reports(&self, messages: &mut [Envelope]) {
+        let Some(report) = self.limit_memory.and(self.own_report()) else {
+            return;
+        };
+        for envelope in messages {
+            if let Message::HeartbeatReply { level, .. } = &mut envelope.message {
+                *level |= report.pack();
+            }
+        }
+    }
+
+    pub fn take_report(&mut self, envelope: &mut Envelope) {
+        if self.limit_memory.is_some()
+            && let Message::HeartbeatReply { level, .. } = &mut envelope.message
+            && let Some(report) = Report::unpack(*level)
+        {
+            *level &= Report::MARK - 1;
+            self.reports.insert(envelope.from, report);
+        }
+    }
+}
+
+impl<W> Replica<W> {
+    /// Records the state machine's resources at the applied index.
+    pub(crate) fn note_resources(&mut self, own: Option<Resources>) {
+        let was_shared = self.resources.own_report().is_some();
+        self.resources.own = own;
+        // At once, so that no client's write slips in between the cluster version and the quota.
+        if !was_shared {
+            self.propose_memory_limit();
+        }
+    }
+
+    pub(crate) fn note_space(&mut self, space: Space) {
+        self.resources.own_space = space;
+    }
+
+    pub(crate) fn own_space(&self) -> Space {
+        self.resources.own_space
+    }
+
+    /// The nodes that are low on disk space, if growing commands are refused until that changes.
+    pub(crate) fn nodes_without_space(&self) -> Option<Vec<NodeId>> {
+        let members = self.raft.configuration().configuration.contacts();
+        let low = members.filter(|member| self.space_of(member) == Space::Low);
+        (self.resources.cluster_space == Space::Low).then(|| low.map(|it| it.id).collect())
+    }
+
+    fn space_of(&self, member: &Member) -> Space {
+        if member.id == self.raft.id() {
+            return self.resources.space();
+        }
+        let report = self.resources.reports.get(&member.id);
+        report.map_or(Space::Enough, |report| report.space)
+    }
+
+    pub(super) fn tick_resources(&mut self) {
+        self.resources.is_outrun = self.due.is_outrun();
+        let members = &self.raft.configuration().configuration;
+        (self.resources.reports).retain(|id, _| members.contact(*id).is_some());
+        if self.raft.role() != RoleName::Leader {
+            self.resources.cluster_space = Space::Enough;
+            return;
+        }
+        let quorum_has = |space| members.has_quorum(|member| self.space_of(member) <= space);
+        let of_quorum = [Space::Enough, Space::Compacting];
+        let of_quorum = of_quorum.into_iter().find(|space| quorum_has(*space));
+        self.resources.cluster_space = match self.successor_with_space() {
+            Some(to) => {
+                if self.disk_health.may_hand_over(to, &self.raft) {
+                    self.raft.transfer(Some(to));
+                }
+                Space::Compacting
+            }
+            None => of_quorum.map_or(Space::Low, |space| space.max(self.resources.space())),
+        };
+        self.propose_memory_limit();
+    }
+
+    /// A voter that should lead, because this node is low on space and a live quorum is not.
+    fn successor_with_space(&self) -> Option<NodeId> {
+        if self.own_space() != Space::Low {
+            return None;
+        }
+        let (members, active) = (&self.raft.configuration().configuration, self.raft.active());
+        let is_able = |it: &Member| self.space_of(it) == Space::Enough && active.contains(&it.id);
+        let able = members.voters().find(|voter| is_able(voter))?;
+        members.has_quorum(is_able).then_some(able.id)
+    }
+
+    /// Lowers the logged limit at once. Raises it only when every member has reported, because a
+    /// silent one may be the smallest.
+    fn propose_memory_limit(&mut self) {
+        let resources = &self.resources;
+        let (Some(command), Some(own)) = (resources.limit_memory, resources.own_report()) else {
+            return;
+        };
+        let proposed = resources.proposed;
+        let is_pending =
+            proposed.term == self.raft.term() && proposed.index > self.raft.applied_index();
+        if is_pending || !self.knows_level() || self.awaits_lineage() {
+            return;
+        }
+        let logged = resources.own.and_then(|own| own.smallest_memory_limit);
+        let members = self.raft.configuration().configuration.contacts();
+        let others = members.filter(|member| member.id != self.raft.id());
+        let reports = others.map(|member| resources.reports.get(&member.id));
+        let limits = reports.map(|report| report.map_or(logged, |report| report.memory()));
+        let smallest = limits.chain([own.memory()]).flatten().min();
+        if smallest != logged
+            && let Some(id) = command(smallest).and_then(|command| self.enter(command))
+        {
+            self.resources.proposed = id;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

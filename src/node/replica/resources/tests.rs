@@ -1,0 +1,185 @@
+//! A leader of the store whose followers say what the test wants.
+
+use super::*;
+use crate::kv::{Command, Kv, Limits, Op};
+use crate::machine::At;
+use crate::node::{ApplyBudget, ClusterVersion, End, ReadyFilter};
+use crate::raft::{Config, Configuration, HardState, MemberId, Payload, Raft, Term};
+use crate::users::Principal;
+use crate::wire::client::Doubt;
+
+const GIB: u64 = 1 << 30;
+
+struct Leader {
+    replica: Replica<&'static str>,
+    kv: Kv,
+}
+
+impl Leader {
+    /// With 8 GiB, at the newest cluster version.
+    fn new() -> Self {
+        let kv = Kv::new(Limits::default()).with_memory_limit(Some(8 * GIB));
+        let config = Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
+        let raft = Raft::new(config, HardState::default(), Vec::new());
+        let levels = ClusterVersion::of(&kv).with_older_founders(false);
+        let replica = Replica::new(raft, 10, None).with_levels(levels);
+        let replica = replica.with_machine(&kv);
+        let mut leader = Self { replica, kv };
+        while leader.replica.raft().role() == RoleName::Follower {
+            leader.replica.tick();
+        }
+        let (next_term, granted) = (1, true);
+        leader.hears(2, 0, Message::PreVoteReply { next_term, granted });
+        leader.hears(2, 1, Message::VoteReply { granted });
+        leader.commit();
+        let level = leader.kv.newest_level();
+        for id in [2, 3] {
+            leader.hears(id, 1, Message::HeartbeatReply { round: 0, level });
+        }
+        leader.replica.tick();
+        leader.commit();
+        assert_eq!(leader.kv.level(), level);
+        leader
+    }
+
+    fn hears(&mut self, from: NodeId, term: Term, message: Message) {
+        self.replica.step(Envelope {
+            from,
+            from_folder: MemberId::plain(from).folder,
+            to: 1,
+            to_folder: Some(MemberId::plain(1).folder),
+            term,
+            message,
+        });
+    }
+
+    fn is_told(&mut self, from: NodeId, space: Space, gib: u64) {
+        let level = self.kv.newest_level() | Report::new(space, Some(gib * GIB)).pack();
+        self.hears(from, 1, Message::HeartbeatReply { round: 0, level });
+        self.replica.tick();
+    }
+
+    /// Commits and applies the log as it is now. Returns the waiters that get a reply.
+    fn commit(&mut self) -> Vec<&'static str> {
+        while let Some(write) = self.replica.output(ReadyFilter::WRITE).write {
+            self.replica.durable(write.id);
+        }
+        let matched = self.replica.raft().last().index;
+        self.hears(2, 1, Message::Accepted { matched });
+        let work = ReadyFilter::work(ApplyBudget::EVERYTHING);
+        let mut answered = Vec::new();
+        for (entry, waiter) in self.replica.output(work).work.entries {
+            let (index, time_ms) = (entry.id.index, entry.time_ms);
+            if let Payload::Command(command) = &entry.payload {
+                self.kv.apply(At { index, time_ms }, command);
+            }
+            answered.extend(waiter);
+        }
+        self.replica.has_level(self.kv.level());
+        self.replica.applied(matched, None);
+        self.replica.note_resources(self.kv.resources());
+        answered
+    }
+
+    fn smallest_gib(&mut self) -> Option<u64> {
+        self.commit();
+        Some(self.kv.resources()?.smallest_memory_limit? / GIB)
+    }
+
+    /// Whether a put and a delete enter the log.
+    fn takes(&mut self) -> [bool; 2] {
+        let (key, value) = (Bytes::from("k"), Bytes::from("v"));
+        let delete = Op::Delete { key: key.clone() };
+        let taken = [Op::Put { key, value }, delete];
+        let taken = taken.map(|op| self.replica.submit(numbered(1, op), 1000, "").is_some());
+        self.commit();
+        taken
+    }
+}
+
+fn numbered(seq: u64, op: Op) -> Bytes {
+    let command = Command::Execute {
+        session: 9,
+        seq,
+        lowest_unanswered: 1,
+        op,
+    };
+    command.to_bytes()
+}
+
+#[test]
+fn the_memory_limit_falls_at_once_and_rises_only_when_all_members_have_reported() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.smallest_gib(), Some(8), "without waiting for a tick");
+    leader.is_told(2, Space::Enough, 2);
+    assert_eq!(leader.smallest_gib(), Some(2));
+    leader.is_told(2, Space::Enough, 6);
+    assert_eq!(leader.smallest_gib(), Some(2), "node 3 may have 2 GiB too");
+    leader.is_told(3, Space::Enough, 4);
+    assert_eq!(leader.smallest_gib(), Some(4));
+    let last = leader.replica.raft().last();
+    leader.is_told(3, Space::Enough, 4);
+    assert_eq!(leader.replica.raft().last(), last);
+    let levels = leader.replica.raft().member_progress();
+    assert!(levels.iter().all(|it| it.level == Some(leader.kv.level())));
+}
+
+#[test]
+fn nothing_is_reported_to_a_leader_that_may_run_an_older_release() {
+    let mut kv = Kv::new(Limits::default()).with_memory_limit(Some(GIB));
+    let mut reported_at = |level: u32| {
+        let (index, time_ms) = (level.into(), 0);
+        kv.apply(At { index, time_ms }, &Command::Raise { level }.to_bytes());
+        let mut messages = [Envelope {
+            from: 2,
+            from_folder: MemberId::plain(2).folder,
+            to: 1,
+            to_folder: None,
+            term: 1,
+            message: Message::HeartbeatReply { round: 0, level: 4 },
+        }];
+        MemberResources::of(&kv).add_reports(&mut messages);
+        messages[0].message != Message::HeartbeatReply { round: 0, level: 4 }
+    };
+    assert_eq!([2, 3, 4].map(&mut reported_at), [false, false, true]);
+}
+
+#[test]
+fn only_deletes_are_taken_while_the_leader_or_a_quorum_lacks_disk_space() {
+    let mut leader = Leader::new();
+    leader.is_told(3, Space::Low, 8);
+    assert_eq!(leader.takes(), [true, true]);
+    leader.is_told(2, Space::Compacting, 8);
+    assert_eq!(leader.takes(), [false, true]);
+    assert_eq!(leader.replica.nodes_without_space(), None);
+    leader.is_told(2, Space::Low, 8);
+    assert_eq!(leader.takes(), [false, true]);
+    assert_eq!(leader.replica.nodes_without_space(), Some(vec![2, 3]));
+    leader.replica.note_space(Space::Low);
+    leader.is_told(2, Space::Enough, 8);
+    assert_eq!(leader.takes(), [false, true]);
+    assert_eq!(leader.replica.nodes_without_space(), Some(vec![1, 3]));
+
+    leader.is_told(3, Space::Enough, 8);
+    let messages = leader.replica.output(ReadyFilter::MESSAGES).messages;
+    assert!(messages.iter().any(|it| it.message == Message::TimeoutNow));
+}
+
+#[test]
+fn a_retry_waits_for_the_entry_in_progress_unless_it_is_another_users() {
+    let mut leader = Leader::new();
+    leader.commit();
+    let command = numbered(1, Op::Delete { key: "k".into() });
+    let first = leader.replica.submit(command.clone(), 1000, "first");
+    leader.replica.tick();
+    leader.replica.tick();
+    assert_eq!(leader.replica.submit(command.clone(), 1000, "retry"), first);
+    let ended = leader.replica.output(ReadyFilter::NOTHING).ended;
+    assert_eq!(ended, [("first", End::Unknown(Doubt::Timeout))]);
+
+    let guessed = Principal::User(7).with_header(&command);
+    assert_ne!(leader.replica.submit(guessed, 1000, "other"), first);
+    assert_eq!(leader.commit(), ["retry", "other"]);
+    assert_ne!(leader.replica.submit(command, 1000, "late"), first);
+    assert_eq!(leader.commit(), ["late"]);
+}

@@ -1,0 +1,84 @@
+//! Finds the log entry of a request that is retried while it is still in progress.
+//!
+//! Appending the retry would add load exactly when the cluster is slow. Entries are indexed only
+//! once they are a tick old, so a cluster that keeps up pays nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use crate::machine::StateMachine;
+use crate::raft::{EntryId, Index, Payload, Raft, RoleName};
+
+#[derive(Debug)]
+pub(crate) struct Retries {
+    request_id: fn(&[u8]) -> Option<u128>,
+    /// The leader's unapplied entries up to `indexed`, by request id.
+    by_id: BTreeMap<u128, Index>,
+    /// The same in log order.
+    in_order: VecDeque<(Index, u128)>,
+    indexed: Index,
+    /// The last index at the previous tick.
+    last_at_tick: Index,
+}
+
+impl Default for Retries {
+    fn default() -> Self {
+        Self::with(|_| None)
+    }
+}
+
+impl Retries {
+    pub fn of<S: StateMachine>() -> Self {
+        Self::with(S::request_id)
+    }
+
+    fn with(request_id: fn(&[u8]) -> Option<u128>) -> Self {
+        Self {
+            request_id,
+            by_id: BTreeMap::new(),
+            in_order: VecDeque::new(),
+            indexed: 0,
+            last_at_tick: 0,
+        }
+    }
+
+    /// Entries up to `applying` have been handed to the state machine.
+    pub fn tick(&mut self, raft: &Raft, applying: Index) {
+        if raft.role() != RoleName::Leader {
+            *self = Self::with(self.request_id);
+            return;
+        }
+        while let Some((_, id)) = self.in_order.pop_front_if(|(index, _)| *index <= applying) {
+            self.by_id.remove(&id);
+        }
+        for index in self.indexed.max(applying) + 1..=self.last_at_tick {
+            if let Some((_, command)) = command_at(raft, index)
+                && let Some(id) = (self.request_id)(command)
+            {
+                self.by_id.insert(id, index);
+                self.in_order.push_back((index, id));
+            }
+        }
+        self.indexed = std::mem::replace(&mut self.last_at_tick, raft.last().index);
+    }
+
+    /// The leader's entry after `applying` that holds this command.
+    pub fn find(&self, raft: &Raft, applying: Index, command: &Bytes) -> Option<EntryId> {
+        if self.by_id.is_empty() || raft.role() != RoleName::Leader {
+            return None;
+        }
+        let index = *self.by_id.get(&(self.request_id)(command)?)?;
+        let (entry, logged) = command_at(raft, index)?;
+        // Ids can be guessed. Equal bytes also mean the same principal.
+        (index > applying && logged == command).then_some(entry)
+    }
+}
+
+fn command_at(raft: &Raft, index: Index) -> Option<(EntryId, &Bytes)> {
+    let entry = raft.entry(index)?;
+    match &entry.payload {
+        Payload::Command(command) => Some((entry.id, command)),
+        _ => None,
+    }
+}

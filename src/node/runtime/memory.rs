@@ -1,0 +1,69 @@
+//! Finds out how much memory this process may use.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::{Resource, getrlimit};
+
+/// The smallest of the machine's RAM, the limits of this process's cgroups and its resource limits,
+/// in bytes. `None` if none is known.
+pub fn memory_limit() -> Option<u64> {
+    let rlimits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
+    let others = [ram(), of_cgroups(Path::new("/"))];
+    rlimits.into_iter().chain(others).flatten().min()
+}
+
+/// Not from `/proc/meminfo`, which the systemd unit hides.
+#[cfg(target_os = "linux")]
+fn ram() -> Option<u64> {
+    let info = rustix::system::sysinfo();
+    u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn ram() -> Option<u64> {
+    None
+}
+
+fn of_cgroups(root: &Path) -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let mut limits = Vec::new();
+    for line in read(Path::new("proc/self/cgroup")).lines() {
+        let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
+            [_, "memory", group] => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        // A parent's limit applies too. In a container, the own group may be mounted as the root.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let limit = read(&Path::new(mount).join(group).join(file));
+            limits.extend(limit.trim().parse::<u64>());
+        }
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_smallest_limit_of_all_enclosing_cgroups_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let limit_after = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+            of_cgroups(root.path())
+        };
+        let groups = "4:memory:/docker/1\n0::/system.slice/raftkv.service\n";
+        assert_eq!(limit_after("proc/self/cgroup", groups), None);
+        let own = "sys/fs/cgroup/system.slice/raftkv.service/memory.max";
+        assert_eq!(limit_after(own, "max\n"), None);
+        assert_eq!(limit_after(own, "7000\n"), Some(7000));
+        let parent = "sys/fs/cgroup/system.slice/memory.max";
+        assert_eq!(limit_after(parent, "6000\n"), Some(6000));
+        let version_1 = "sys/fs/cgroup/memory/memory.limit_in_bytes";
+        assert_eq!(limit_after(version_1, "5000\n"), Some(5000));
+    }
+}

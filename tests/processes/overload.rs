@@ -1,0 +1,230 @@
+//! Too much data, large values, slow links and slow readers: nodes refuse or slow down, and stay.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
+
+use raftkv::client::Clerk;
+use raftkv::kv::{Life, Step, Transaction};
+use raftkv::raft::NodeId;
+use raftkv::testkit::Quality;
+use raftkv::wire::client::Status;
+
+use super::cluster::{Cluster, PATIENCE, text};
+
+const MIB: usize = 1 << 20;
+
+fn status(cluster: &Cluster, id: NodeId) -> Status {
+    let clerk = cluster.clerk();
+    let mut status = None;
+    cluster.await_that("a status", || {
+        status = clerk.status_of(&cluster.address(id).to_string()).ok();
+        status.is_some()
+    });
+    status.unwrap()
+}
+
+fn gauge(cluster: &Cluster, id: NodeId, name: &str) -> u64 {
+    status(cluster, id).gauge(name).unwrap()
+}
+
+fn send(cluster: &Cluster, id: NodeId, bytes: &[u8]) -> BufReader<TcpStream> {
+    let mut socket = TcpStream::connect(cluster.address(id)).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.write_all(bytes).unwrap();
+    BufReader::new(socket)
+}
+
+fn line(mut socket: BufReader<TcpStream>) -> String {
+    let mut line = String::new();
+    socket.read_line(&mut line).unwrap();
+    line
+}
+
+#[test]
+fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
+    let mut cluster = Cluster::start_as(3, |cluster| {
+        let limited = "ulimit -d 393216; exec \"$0\" \"$@\"";
+        cluster.run_under(3, &["bash", "-c", limited]);
+    });
+    cluster.await_that("the quota", || {
+        gauge(&cluster, 1, "quota_bytes") == 64 << 20
+    });
+    let grow = |key| format!("SETRANGE k{key} 8388607 x\r\n");
+    let sent: Vec<_> = (0..60)
+        .map(|key| send(&cluster, 1, grow(key).as_bytes()))
+        .collect();
+    let answers: Vec<_> = sent.into_iter().map(line).collect();
+    assert!(
+        answers.iter().any(|it| it.starts_with("-OOM memory quota")),
+        "{answers:?}"
+    );
+    assert_eq!(gauge(&cluster, cluster.leader(), "keys"), 7, "{answers:?}");
+
+    let clerk = cluster.clerk();
+    assert!(
+        clerk
+            .put("more", vec![0; 8 * MIB])
+            .unwrap_err()
+            .is_store_full()
+    );
+    let head = format!(
+        "PUT /keys/more HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n",
+        8 * MIB
+    );
+    let put = [head.as_bytes(), &vec![0; 8 * MIB]].concat();
+    assert!(line(send(&cluster, 2, &put)).starts_with("HTTP/1.1 507 "));
+    assert!(cluster.doctor().contains("of its memory quota of 64.0 MiB"));
+
+    cluster.kill(1..=3).unwrap();
+    cluster.restart(1..=3).unwrap();
+    let lowered = cluster.run(&["quota", "1MiB"]);
+    assert!(
+        text(&lowered.stdout).contains("quota=1048576 automatic=67108864"),
+        "{lowered:?}"
+    );
+    assert!(clerk.put("small", "1").unwrap_err().is_store_full());
+    assert!(cluster.run(&["delete", "--prefix", "k"]).status.success());
+    clerk.put("small", "1").unwrap();
+    assert_eq!(cluster.run(&["quota", "64"]).status.code(), Some(2));
+    let applied = status(&cluster, cluster.leader()).applied;
+    cluster.await_that("the small node", || status(&cluster, 3).applied >= applied);
+}
+
+/// On one connection, heartbeats would wait for twice the longest election timeout.
+#[test]
+fn a_large_value_crosses_a_slow_link_once_and_without_an_election() {
+    let mut cables = Default::default();
+    let cluster = Cluster::start_as(3, |cluster| {
+        (1..=3).for_each(|id| cluster.give(id, &["--election-ms", "1000"]));
+        cables = cluster.link_all().unwrap();
+    });
+    cluster.settle();
+    let (clerk, leader) = (cluster.clerk(), cluster.leader());
+    let from_leader = || cables.iter().filter(|((from, _), _)| *from == leader);
+    cluster.await_that("the second connections", || {
+        clerk.put("small", "1").unwrap();
+        from_leader().all(|(_, cable)| cable.counts().connections >= 2)
+    });
+    let slow = Quality {
+        bytes_per_second: MIB as u64 / 2,
+        ..Quality::default()
+    };
+    from_leader().for_each(|(_, cable)| cable.set(slow));
+    clerk.put("small", "2").unwrap();
+    let before = status(&cluster, leader);
+    // Its attempts time out while the entry is still on its way.
+    clerk.put("large", vec![7; 2 * MIB]).unwrap();
+    let after = status(&cluster, leader);
+    assert_eq!(
+        (after.term, after.last_index),
+        (before.term, before.last_index + 1)
+    );
+}
+
+#[test]
+fn many_clients_with_large_values_all_succeed_within_a_small_memory() {
+    let cluster = Cluster::start_as(3, |cluster| {
+        let limited = "ulimit -d 409600; exec \"$0\" \"$@\"";
+        for id in 1..=3 {
+            cluster.run_under(id, &["bash", "-c", limited]);
+            cluster.give(id, &["--election-ms", "2000"]);
+        }
+    });
+    cluster.settle();
+    cluster.clerk().put("k", "").unwrap();
+    let term = status(&cluster, cluster.leader()).term;
+    let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 4 * MIB);
+    let set = [head.as_bytes(), &vec![7; 4 * MIB], b"\r\n"].concat();
+    thread::scope(|scope| {
+        for client in 0..48 {
+            let (cluster, set) = (&cluster, &set);
+            scope.spawn(move || assert_eq!(line(send(cluster, client % 3 + 1, set)), "+OK\r\n"));
+        }
+    });
+    assert!((1..=3).all(|id| status(&cluster, id).term == term));
+}
+
+#[test]
+fn clients_that_do_not_read_are_disconnected_before_the_memory_is_full() {
+    let cluster = Cluster::start_with(1, &["--memory-limit", "400MiB"]);
+    let clerk = cluster.clerk();
+    clerk.put("k", vec![7; 8 * MIB]).unwrap();
+    let mut readers: Vec<_> = (0..30).map(|_| send(&cluster, 1, b"GET k\r\n")).collect();
+    // Each has been answered or disconnected before any is read from.
+    readers
+        .iter()
+        .for_each(|reader| drop(reader.get_ref().peek(&mut [0])));
+    let mut reply = vec![0; 8 * MIB];
+    readers.retain_mut(|reader| reader.read_exact(&mut reply).is_ok());
+    assert!((1..=8).contains(&readers.len()), "{}", readers.len());
+    assert_eq!(clerk.get("k").unwrap().unwrap().len(), 8 * MIB);
+}
+
+fn left_ms(clerk: &Clerk) -> u64 {
+    let found = clerk.get_versioned("k").unwrap();
+    found.unwrap().expiry.left_ms()
+}
+
+#[test]
+fn a_restart_of_a_quiet_cluster_does_not_rewind_ttls() {
+    const TTL_MS: u64 = 600_000;
+    let mut cluster = Cluster::start(1);
+    let clerk = cluster.clerk();
+    let (key, value, life) = ("k".into(), "v".into(), Life::For(TTL_MS));
+    let then = vec![Step::Put { key, value, life }];
+    clerk
+        .transact(Transaction {
+            then,
+            ..Transaction::default()
+        })
+        .unwrap();
+    let written = status(&cluster, 1).commit;
+    cluster.await_that("three seconds", || {
+        status(&cluster, 1).commit >= written + 3
+    });
+    cluster.kill([1]).unwrap();
+    cluster.restart([1]).unwrap();
+    assert!(left_ms(&clerk) <= TTL_MS - 3000);
+}
+
+#[test]
+fn a_node_whose_log_nobody_reads_serves_and_stops() {
+    let mut cluster = Cluster::not_started(1);
+    let (_unread, mut pipe) = std::io::pipe().unwrap();
+    let stderr = pipe.try_clone().unwrap();
+    // Blocks once the pipe is full, until `_unread` is dropped.
+    thread::spawn(move || pipe.write_all(&vec![b'\n'; 4 * MIB]));
+    let mut command = cluster.command(1);
+    let mut node = command
+        .env("RUST_LOG", "debug")
+        .stderr(stderr)
+        .spawn()
+        .unwrap();
+    let served = cluster.clerk().put("k", "v");
+    raftkv::testkit::signal(node.id(), "TERM").unwrap();
+    let deadline = std::time::Instant::now() + PATIENCE;
+    while node.try_wait().unwrap().is_none() && std::time::Instant::now() < deadline {
+        crossbeam::channel::after(Duration::from_millis(20))
+            .recv()
+            .unwrap();
+    }
+    node.kill().unwrap();
+    assert!(node.wait().unwrap().success());
+    served.unwrap();
+    cluster.restart([1]).unwrap();
+    assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
+}
+
+#[test]
+fn hundreds_of_clients_connect_while_the_node_is_paused() {
+    let cluster = Cluster::start(1);
+    let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+    let count = allowed.trim().parse::<usize>().unwrap().min(400);
+    cluster.node(1).signal("STOP").unwrap();
+    let connect = |_| TcpStream::connect_timeout(&cluster.address(1), Duration::from_secs(5));
+    let connected: Result<Vec<_>, _> = (0..count).map(connect).collect();
+    cluster.node(1).signal("CONT").unwrap();
+    assert_eq!(connected.unwrap().len(), count);
+}
