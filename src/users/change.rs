@@ -117,9 +117,10 @@ impl Users {
             return Err("the ids of the users are out of order, or too large".into());
         }
         let all = Self(Arc::new(users));
+        let mut names = BTreeSet::new();
         for user in all.iter() {
             user.check()?;
-            if all.named(&user.name).is_some_and(|it| it.id != user.id) {
+            if !names.insert(&user.name) {
                 return Err(format!("there are two users \"{}\"", user.name));
             }
         }

@@ -29,7 +29,7 @@ pub use password::{MAX_PASSWORD, hash, is_password};
 pub use principal::ConnectionIdentity;
 pub use principal::{Principal, UserId};
 pub use range::Range;
-pub(crate) use range::prefix_end;
+pub(crate) use range::{at_prefixes, prefix_end};
 
 // The names in 0.2.0.
 #[doc(hidden)]

@@ -1,5 +1,8 @@
 //! Key ranges and prefixes, shared by authorization and by scans.
 
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+
 use bytes::Bytes;
 
 /// The keys in `start..end`.
@@ -54,9 +57,45 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     Some(end.into())
 }
 
+/// The entries of `map` whose keys are prefixes of `key`, longest first. Each lookup finds
+/// one or shortens the candidate, so the work does not grow with unrelated entries.
+pub(crate) fn at_prefixes<'a, V>(
+    map: &'a BTreeMap<Bytes, V>,
+    key: &[u8],
+) -> impl Iterator<Item = (&'a Bytes, &'a V)> {
+    let mut longest = Some(key.len());
+    std::iter::from_fn(move || {
+        loop {
+            let mut below = map.range::<[u8], _>((Unbounded, Included(&key[..longest?])));
+            let (entry, value) = below.next_back()?;
+            if key.starts_with(entry) {
+                longest = entry.len().checked_sub(1);
+                return Some((entry, value));
+            }
+            longest = Some(entry.iter().zip(key).take_while(|(a, b)| a == b).count());
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exactly_the_prefixes_of_a_key_are_found() {
+        let keys = ["", "a", "aa", "aab", "ab", "aba", "abb", "b", "ba"];
+        for subset in 0..1 << keys.len() {
+            let chosen = (0..keys.len()).filter(|bit| subset >> bit & 1 == 1);
+            let map: BTreeMap<Bytes, &str> = chosen.map(|at| (keys[at].into(), keys[at])).collect();
+            for key in keys.iter().chain(&["abab", "c"]) {
+                let expected = map
+                    .iter()
+                    .rev()
+                    .filter(|(_, prefix)| key.starts_with(**prefix));
+                assert!(at_prefixes(&map, key.as_bytes()).eq(expected), "{key}");
+            }
+        }
+    }
 
     #[test]
     fn the_range_of_a_prefix_holds_exactly_the_keys_that_start_with_it() {

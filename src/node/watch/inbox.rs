@@ -13,12 +13,18 @@ use crate::node::runtime::sync::{AtomicU64, Mutex};
 /// Further watches are refused as busy.
 const MAX_WATCHES: u64 = 65_536;
 
+/// Requests above [`SHORT`] bytes are also refused once they take this much together.
+const MAX_BYTES: u64 = 64 << 20;
+const SHORT: usize = 1 << 10;
+
 /// What the `watch` thread shares with the other threads.
 pub(crate) struct Inbox<R> {
     /// `None` once the node has stopped.
     arrived: Mutex<Option<Vec<Arrival<R>>>>,
     /// All watches, queued or registered.
     count: Arc<AtomicU64>,
+    /// The total length of the requests above [`SHORT`].
+    bytes: Arc<AtomicU64>,
     /// The uptime at which the next sweep is due.
     wake_at_ms: AtomicU64,
 }
@@ -32,7 +38,16 @@ pub(super) struct Arrival<R> {
 
 pub(super) struct Client<R> {
     pub waiter: Waiter<R>,
-    pub _permit: Permit,
+    pub _permit: (Permit, Option<Share>),
+}
+
+/// A long request's part of [`MAX_BYTES`]. Dropping it frees the bytes.
+pub(super) struct Share(Arc<AtomicU64>, u64);
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::SeqCst);
+    }
 }
 
 impl<R> Inbox<R> {
@@ -40,6 +55,7 @@ impl<R> Inbox<R> {
         Self {
             arrived: Mutex::new(Some(Vec::new())),
             count: Arc::new(AtomicU64::new(0)),
+            bytes: Arc::new(AtomicU64::new(0)),
             wake_at_ms: AtomicU64::new(u64::MAX),
         }
     }
@@ -64,9 +80,15 @@ impl<R> Inbox<R> {
         arrived.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Counts a new watch; `None` if there are too many.
-    pub(super) fn reserve(&self) -> Option<Permit> {
-        Permit::take(&self.count, MAX_WATCHES)
+    /// Counts a new watch whose request has `len` bytes; `None` if there is no room for it.
+    pub(super) fn reserve(&self, len: usize) -> Option<(Permit, Option<Share>)> {
+        let permit = Permit::take(&self.count, MAX_WATCHES)?;
+        if len <= SHORT {
+            return Some((permit, None));
+        }
+        let share = Share(self.bytes.clone(), len as u64);
+        let before = self.bytes.fetch_add(share.1, Ordering::SeqCst);
+        (before + share.1 <= MAX_BYTES).then_some((permit, Some(share)))
     }
 
     /// Refuses further watches, and returns those that were not taken.
@@ -82,5 +104,20 @@ impl<R> Inbox<R> {
     /// Whether the ticker has to wake the thread.
     pub fn is_due(&self, uptime: Duration) -> bool {
         uptime.as_millis() >= u128::from(self.wake_at_ms.load(Ordering::SeqCst))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_requests_take_bounded_memory_and_do_not_keep_out_short_ones() {
+        let inbox = Inbox::<()>::new();
+        let mut held: Vec<_> = (0..100).filter_map(|_| inbox.reserve(1 << 20)).collect();
+        assert_eq!((held.len(), inbox.count()), (64, 64));
+        assert!(inbox.reserve(SHORT).is_some());
+        held.pop();
+        assert!(inbox.reserve(1 << 20).is_some());
     }
 }

@@ -58,7 +58,7 @@ pub fn watch<S: StateMachine>(
     timeout: Duration,
     waiter: Waiter<S::Reply>,
 ) {
-    let Some(permit) = shared.watches.reserve() else {
+    let Some(permit) = shared.watches.reserve(question.len()) else {
         return shared.end_all(vec![(waiter, End::Busy)]);
     };
     let timeout = timeout.min(shared.config.max_request_time);

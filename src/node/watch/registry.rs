@@ -1,7 +1,7 @@
 //! The waiting watches, indexed by name. Pure.
 //!
-//! Identical requests form a group and share one answer. Watches on a single name are found by
-//! lookup; range watches are scanned.
+//! Identical requests form a group and share one answer. Watches on a single name or a prefix are
+//! found by lookup; those on other ranges are scanned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
@@ -10,18 +10,24 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::machine::Names;
+use crate::users::{at_prefixes, prefix_end};
 
 /// `Q` is a decoded watch request, and `W` its waiter.
 pub(crate) struct WatchRegistry<Q, W> {
     /// Keyed by the encoded request.
     waiting: BTreeMap<Bytes, Group<Q, W>>,
     /// The watches on each single name.
-    by_name: BTreeMap<Bytes, BTreeSet<Bytes>>,
-    /// The watches on ranges.
+    by_name: Index,
+    /// The watches on each prefix.
+    by_prefix: Index,
+    /// The watches on other ranges.
     ranges: BTreeSet<Bytes>,
     /// A lower bound on all deadlines.
     earliest: Option<Duration>,
 }
+
+/// Encoded requests by name or prefix.
+type Index = BTreeMap<Bytes, BTreeSet<Bytes>>;
 
 struct Group<Q, W> {
     question: Q,
@@ -35,6 +41,7 @@ impl<Q, W> WatchRegistry<Q, W> {
         Self {
             waiting: BTreeMap::new(),
             by_name: BTreeMap::new(),
+            by_prefix: BTreeMap::new(),
             ranges: BTreeSet::new(),
             earliest: None,
         }
@@ -58,13 +65,11 @@ impl<Q, W> WatchRegistry<Q, W> {
     ) {
         let ends = waiters.iter().map(|(end, _)| *end);
         self.earliest = self.earliest.into_iter().chain(ends).min();
-        match &names {
-            Names::One(name) => {
-                let of_name = self.by_name.entry(name.clone()).or_default();
-                of_name.insert(asked.clone());
-            }
-            Names::Range { .. } => drop(self.ranges.insert(asked.clone())),
+        match self.index_of(&names) {
+            Some((index, name)) => index.entry(name.clone()).or_default(),
+            None => &mut self.ranges,
         }
+        .insert(asked.clone());
         let new = || Group {
             question,
             names,
@@ -74,9 +79,25 @@ impl<Q, W> WatchRegistry<Q, W> {
         group.waiters.extend(waiters);
     }
 
+    /// The index that holds watches on these names, and their key in it.
+    fn index_of<'a>(&mut self, names: &'a Names) -> Option<(&mut Index, &'a Bytes)> {
+        match names {
+            Names::One(name) => Some((&mut self.by_name, name)),
+            Names::Range { start, end } if *end == prefix_end(start) => {
+                Some((&mut self.by_prefix, start))
+            }
+            Names::Range { .. } => None,
+        }
+    }
+
     /// The watches that match any of these names.
     pub fn about(&self, names: &BTreeSet<Vec<u8>>) -> Vec<Bytes> {
         let of_one = names.iter().filter_map(|name| self.by_name.get(&name[..]));
+        // Many names may share a prefix, whose watches must be listed only once.
+        let prefixes = names
+            .iter()
+            .flat_map(|name| at_prefixes(&self.by_prefix, name));
+        let prefixes: BTreeMap<_, _> = prefixes.collect();
         let ranges = self.ranges.iter().filter(|asked| {
             matches!(&self.waiting[*asked].names, Names::Range { start, end } if {
                 let mut from_start = names.range::<[u8], _>((Included(&start[..]), Unbounded));
@@ -84,7 +105,8 @@ impl<Q, W> WatchRegistry<Q, W> {
                 first.is_some_and(|name| end.as_ref().is_none_or(|end| name[..] < end[..]))
             })
         });
-        of_one.flatten().chain(ranges).cloned().collect()
+        let found = of_one.chain(prefixes.into_values()).flatten();
+        found.chain(ranges).cloned().collect()
     }
 
     pub fn all(&self) -> Vec<Bytes> {
@@ -100,16 +122,16 @@ impl<Q, W> WatchRegistry<Q, W> {
         let Some(group) = self.waiting.remove(asked) else {
             return Vec::new();
         };
-        match group.names {
-            Names::One(name) => {
-                if let Some(questions) = self.by_name.get_mut(&name) {
+        match self.index_of(&group.names) {
+            Some((index, name)) => {
+                if let Some(questions) = index.get_mut(name) {
                     questions.remove(asked);
                     if questions.is_empty() {
-                        self.by_name.remove(&name);
+                        index.remove(name);
                     }
                 }
             }
-            Names::Range { .. } => drop(self.ranges.remove(asked)),
+            None => drop(self.ranges.remove(asked)),
         }
         group
             .waiters

@@ -79,3 +79,20 @@ fn a_wait_ends_in_time_or_when_its_client_has_left() {
     assert!(waiting.is_empty() && waiting.earliest().is_none());
     assert!(waiting.by_name.is_empty() && waiting.ranges.is_empty());
 }
+
+#[test]
+fn watches_on_prefixes_are_not_scanned() {
+    let mut waiting = Waiting::new();
+    for (prefix, end) in [("", None), ("a", Some("b")), ("ab", Some("ac"))] {
+        let question = (prefix, range(prefix, end));
+        waiting.add(prefix.into(), question, vec![(Duration::ZERO, 1)]);
+    }
+    assert!(waiting.ranges.is_empty());
+    assert_eq!(about(&waiting, &["ab", "abc", "ac"]), ["", "a", "ab"]);
+    assert_eq!(about(&waiting, &["ac"]), ["", "a"]);
+    assert_eq!(about(&waiting, &["b"]), [""]);
+    for asked in waiting.all() {
+        waiting.take(&asked);
+    }
+    assert!(waiting.by_prefix.is_empty());
+}
