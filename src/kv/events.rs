@@ -2,12 +2,18 @@
 //!
 //! A response says where to resume. All replicas have the same history, so the next request may go
 //! to any node without missing or repeating a change.
+//!
+//! A watch reads all changes since its position, which is cheapest if there are few of either. Once
+//! watches have read as much as sorting the history costs, it is indexed by key for the others.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::authorize;
 use super::command::Reply;
-use super::history::{Event, History, Now};
+use super::history::{Event, History, KeyIndex, Now};
 use super::stamp::Revision;
 use super::store::Details;
 use super::value::ValueRef;
@@ -21,6 +27,9 @@ const MAX_BYTES: usize = 1 << 20;
 /// What a change counts for in an answer besides its key and values, in bytes.
 const CHANGE_OVERHEAD: usize = 64;
 
+/// Indexing a change takes about as long as reading this many.
+const INDEX_COST: usize = 16;
+
 /// The latest changes of the store, as they are after one command. A copy is made in O(1).
 #[derive(Clone, Debug)]
 pub struct Events {
@@ -32,6 +41,14 @@ pub struct Events {
     users: Users,
     /// `None` at cluster version 1.
     history: Option<History>,
+    lookup: Arc<Lookup>,
+}
+
+#[derive(Debug, Default)]
+struct Lookup {
+    /// How many changes watches have read without the index.
+    read: AtomicUsize,
+    index: OnceLock<KeyIndex>,
 }
 
 impl Events {
@@ -46,6 +63,7 @@ impl Events {
             offset,
             users: users.clone(),
             history: details.map(|details| details.history.clone()),
+            lookup: Arc::default(),
         }
     }
 
@@ -67,27 +85,49 @@ impl Events {
         if from.revision <= history.forgotten() {
             return Some(Reply::Forgotten(history.forgotten() + 1));
         }
+        if self.lookup.read.load(Ordering::Relaxed) > INDEX_COST * history.len() {
+            let index = self.lookup.index.get_or_init(|| KeyIndex::new(history));
+            // In a range with many changes, reading soon fills the response.
+            if let Some(found) = index.find(history, watch, from, history.len() / INDEX_COST) {
+                return self.page(watch, found);
+            }
+        }
+        let (mut place, mut read) = (from, 0);
+        let events = history.since(from.revision, from.skip as usize);
+        let found = events.filter_map(|event| {
+            let position = place.max(Position::before(event.revision));
+            place = Position {
+                skip: position.skip + 1,
+                ..position
+            };
+            read += 1;
+            watch.contains(event.key).then_some((position, event))
+        });
+        let reply = self.page(watch, found);
+        self.lookup.read.fetch_add(read, Ordering::Relaxed);
+        reply
+    }
+
+    /// The response with as many of these changes as fit; `None` if there are none.
+    fn page<'a>(
+        &self,
+        watch: &Watch,
+        found: impl Iterator<Item = (Position, Event<'a>)>,
+    ) -> Option<Reply> {
         let mut next = self.nothing_for(watch).next;
-        let mut place = from;
         let mut room = match watch.limit_bytes as usize {
             0 => MAX_BYTES,
             requested => requested.min(MAX_BYTES),
         };
         let mut changes = Vec::new();
-        for event in history.since(from.revision, from.skip as usize) {
-            if place.revision != event.revision {
-                place = Position::before(event.revision);
+        for (position, event) in found {
+            let weight = event.weight_in(watch);
+            if weight > room && !changes.is_empty() {
+                next = position;
+                break;
             }
-            if watch.contains(event.key) {
-                let weight = event.weight_in(watch);
-                if weight > room && !changes.is_empty() {
-                    next = place;
-                    break;
-                }
-                room = room.saturating_sub(weight);
-                changes.push(event.change(watch.values));
-            }
-            place.skip += 1;
+            room = room.saturating_sub(weight);
+            changes.push(event.change(watch.values));
         }
         (!changes.is_empty()).then_some(Reply::Changes(Changes { changes, next }))
     }
@@ -173,6 +213,66 @@ impl<'a> Event<'a> {
                 Now::Expired => Changed::Expired,
             },
             previous: self.previous_for(values).map(ValueRef::to_bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Ten transactions that each delete the same 1,000 keys. The first two are compacted.
+    fn events() -> Events {
+        let mut history = History::after(0);
+        for (revision, number) in (1..=10).flat_map(|it| (0..1000).map(move |key| (it, key))) {
+            history.push(Event {
+                revision,
+                key: format!("{:03}", number * 7 % 1000).as_bytes(),
+                now: Now::Deleted,
+                previous: None,
+            });
+        }
+        history.trim(history.bytes() / 10 * 8);
+        Events {
+            history: Some(history),
+            ..Events::new(10, 0, None, &Users::default())
+        }
+    }
+
+    #[test]
+    fn many_watches_do_not_each_read_all_changes() {
+        let events = events();
+        for number in 0..1000 {
+            let reply = events.answer_watch(&Watch::key(format!("{number:03}"), 3), None);
+            assert!(matches!(reply, Some(Reply::Changes(it)) if it.changes.len() == 8));
+        }
+        assert!(events.lookup.read.load(Ordering::Relaxed) <= (INDEX_COST + 1) * 8000);
+    }
+
+    #[test]
+    fn the_index_gives_the_same_answers() {
+        let (plain, indexed) = (events(), events());
+        indexed.lookup.read.store(1 << 30, Ordering::Relaxed);
+        for range in [
+            Watch::key("500", 0),
+            Watch::key("x", 0),
+            Watch::prefix("12", 0),
+            Watch::prefix("", 0),
+            Watch::range("990", None, 0),
+            Watch::range("7", Some("6".into()), 0),
+        ] {
+            for (revision, skip) in [(2, 0), (3, 0), (3, 500), (4, 5000), (10, 999), (11, 0)] {
+                for (limit_bytes, looked) in [(0, None), (300, None), (1, Some(5))] {
+                    let watch = Watch {
+                        from: Position { revision, skip },
+                        limit_bytes,
+                        ..range.clone()
+                    };
+                    plain.lookup.read.store(0, Ordering::Relaxed);
+                    let expected = plain.answer_watch(&watch, looked);
+                    assert_eq!(indexed.answer_watch(&watch, looked), expected, "{watch:?}");
+                }
+            }
         }
     }
 }

@@ -105,6 +105,11 @@ impl Block {
         self.heads[place..].iter().map(|head| self.event(head))
     }
 
+    /// The change at this index.
+    pub fn at(&self, place: usize) -> Event<'_> {
+        self.event(&self.heads[place])
+    }
+
     fn event(&self, head: &Head) -> Event<'_> {
         let (key, rest) = self.bytes[head.start as usize..].split_at(head.key_len as usize);
         let (kind, value, rest) = self.value(rest);

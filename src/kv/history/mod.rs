@@ -15,9 +15,11 @@ use super::digest::Digest;
 use super::stamp::Revision;
 use block::Block;
 pub(super) use event::{Event, Now};
+pub(super) use index::KeyIndex;
 
 mod block;
 mod event;
+mod index;
 
 /// A heavier transaction keeps one change per key. Changing this needs a new cluster version.
 const HEAVY: usize = 4 << 20;
