@@ -1,11 +1,13 @@
 //! `CLIENT` and `ACL`.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::caching;
+use super::limits::{check_names, shown};
 use crate::redis::client::info::{ClientInfo, DEFAULT_USER};
 use crate::redis::client::state::{ClientState, ReplyMode};
 use crate::redis::errors::SYNTAX;
@@ -13,6 +15,10 @@ use crate::redis::exec::plan::Plan;
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::{Value, Version};
 use crate::users::{User, UserId, Users};
+
+/// Byte limit on a client's name, and on its library's name and version. `CLIENT LIST` repeats them
+/// for all clients.
+const MAX_NAME: usize = 1024;
 
 /// `CLIENT subcommand ...`
 pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
@@ -23,7 +29,7 @@ pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
             name => Value::Bulk(name),
         },
         (b"SETNAME", [name]) => refused_name(name).unwrap_or_else(|| {
-            client.info.attrs.lock().name = name.clone();
+            client.info.attrs.lock().name = Bytes::copy_from_slice(name);
             Value::OK
         }),
         (b"SETINFO", [what, text]) => set_info(&client.info, what, text),
@@ -97,13 +103,22 @@ fn name_of(info: &ClientInfo, users: &Users) -> String {
 
 /// The error for a name that would break the `CLIENT LIST` format.
 pub fn refused_name(name: &[u8]) -> Option<Value> {
+    if name.len() > MAX_NAME {
+        let error = format!("ERR Client names are limited to {MAX_NAME} bytes.");
+        return Some(Value::error(error));
+    }
     let is_plain = name.iter().all(|byte| (b'!'..=b'~').contains(byte));
     let error = "ERR Client names cannot contain spaces, newlines or special characters.";
     (!is_plain).then(|| Value::error(error))
 }
 
 fn set_info(info: &ClientInfo, what: &Bytes, text: &Bytes) -> Value {
+    let what = shown(what);
     let name = what.to_ascii_lowercase();
+    if text.len() > MAX_NAME {
+        let name = name.escape_ascii();
+        return Value::error(format!("ERR {name} is limited to {MAX_NAME} bytes."));
+    }
     if refused_name(text).is_some() {
         let name = name.escape_ascii();
         return Value::error(format!(
@@ -112,8 +127,8 @@ fn set_info(info: &ClientInfo, what: &Bytes, text: &Bytes) -> Value {
     }
     let library = &mut info.attrs.lock().library;
     match &name[..] {
-        b"lib-name" => library.0 = text.clone(),
-        b"lib-ver" => library.1 = text.clone(),
+        b"lib-name" => library.0 = Bytes::copy_from_slice(text),
+        b"lib-ver" => library.1 = Bytes::copy_from_slice(text),
         _ => return Value::error(format!("ERR Unrecognized option '{}'", what.escape_ascii())),
     }
     Value::OK
@@ -199,6 +214,9 @@ fn kill(client: &ClientState, args: &[Bytes]) -> Plan {
         if !rest.is_empty() || pairs.is_empty() {
             return Value::error(SYNTAX).into();
         }
+        if let Err(error) = check_names(pairs.len(), "filters") {
+            return error.into();
+        }
         for [name, value] in pairs {
             match (
                 &name.to_ascii_uppercase()[..],
@@ -241,7 +259,7 @@ fn kill(client: &ClientState, args: &[Bytes]) -> Plan {
 
 /// A condition by which `CLIENT LIST` and `CLIENT KILL` choose clients.
 enum Filter {
-    Ids(Vec<i64>),
+    Ids(BTreeSet<i64>),
     Address(Bytes),
     Kind(Kind),
     /// User ids; 0 matches unauthenticated clients.
@@ -265,7 +283,7 @@ impl Kind {
             b"pubsub" => Ok(Self::PubSub),
             b"master" | b"replica" | b"slave" => Ok(Self::Server),
             _ => {
-                let arg = arg.escape_ascii();
+                let arg = shown(arg).escape_ascii();
                 Err(Value::error(format!("ERR Unknown client type '{arg}'")))
             }
         }
@@ -277,7 +295,7 @@ impl Filter {
     fn read(client: &ClientState, name: &Bytes, value: &Bytes) -> Result<Self, Value> {
         Ok(match &name.to_ascii_uppercase()[..] {
             b"ID" => match integer_arg(value) {
-                Ok(id) if id > 0 => Self::Ids(vec![id]),
+                Ok(id) if id > 0 => Self::Ids([id].into()),
                 _ => return Err(Value::error("ERR client-id should be greater than 0")),
             },
             b"ADDR" => Self::Address(value.clone()),
@@ -289,7 +307,7 @@ impl Filter {
                 let ids = known.filter(|(name, _)| name.as_bytes() == &value[..]);
                 match ids.map(|(_, id)| id).collect::<Vec<_>>() {
                     ids if ids.is_empty() => {
-                        let name = value.escape_ascii();
+                        let name = shown(value).escape_ascii();
                         return Err(Value::error(format!("ERR No such user '{name}'")));
                     }
                     ids => Self::Users(ids),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::limits::shown;
 use super::pubsub;
 use crate::net::LoginError;
 use crate::redis::client::info::DEFAULT_USER;
@@ -134,11 +135,11 @@ pub fn hello(client: &mut ClientState, args: &[Bytes]) -> Plan {
                     if let Some(error) = super::client::refused_name(wanted) {
                         return error.into();
                     }
-                    name = Some(wanted.clone());
+                    name = Some(wanted);
                     after
                 }
                 _ => {
-                    let option = option.escape_ascii();
+                    let option = shown(option).escape_ascii();
                     let error = format!("ERR Syntax error in HELLO option '{option}'");
                     return Value::error(error).into();
                 }
@@ -157,12 +158,12 @@ pub fn hello(client: &mut ClientState, args: &[Bytes]) -> Plan {
 }
 
 /// Applies `HELLO` and builds its reply.
-fn greet(client: &mut ClientState, version: Version, name: Option<Bytes>) -> Value {
+fn greet(client: &mut ClientState, version: Version, name: Option<&Bytes>) -> Value {
     client.version = version;
     let mut attrs = client.info.attrs.lock();
     attrs.version = version;
     if let Some(name) = name {
-        attrs.name = name;
+        attrs.name = Bytes::copy_from_slice(name);
     }
     let role = if (client.server.context.leader_elsewhere)().is_some() {
         "replica"

@@ -65,10 +65,10 @@ pub fn redact(args: &[Bytes]) -> Option<Vec<Bytes>> {
     let (most, room) = SHOWN;
     let is_data = matches!(find(args).ok()?.handler, Handler::Store(_));
     let is_before_secret = |arg: &Bytes| {
-        let arg = arg.to_ascii_lowercase();
-        !is_data && BEFORE_SECRETS.contains(&&*arg)
+        let mut words = BEFORE_SECRETS.iter();
+        !is_data && words.any(|word| arg.eq_ignore_ascii_case(word))
     };
-    let secret = args.iter().position(is_before_secret);
+    let secret = args.iter().take(most).position(is_before_secret);
     let copy = |(index, arg): (usize, &Bytes)| match arg.len() {
         _ if secret.is_some_and(|before| index > before) => Bytes::from_static(b"(redacted)"),
         len if len > room => {

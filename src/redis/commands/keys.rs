@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::limits::shown;
 use crate::kv::{Comparison, Condition, Expiry, Life, Step, Test, Versioned};
 use crate::redis::errors::SYNTAX;
 use crate::redis::exec::plan;
@@ -153,7 +154,7 @@ impl ExpireFlags {
                 b"GT" => only.longer = true,
                 b"LT" => only.shorter = true,
                 _ => {
-                    let arg = arg.escape_ascii();
+                    let arg = shown(arg).escape_ascii();
                     return Err(Value::error(format!("ERR Unsupported option {arg}")));
                 }
             }

@@ -10,6 +10,7 @@ pub(crate) mod connection;
 pub(crate) mod guards;
 pub(crate) mod keys;
 pub(crate) mod keyspace;
+pub(crate) mod limits;
 pub(crate) mod pubsub;
 pub(crate) mod scan;
 pub(crate) mod scripting;

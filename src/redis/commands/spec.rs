@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::limits::shown;
 use crate::redis::client::state::ClientState;
 use crate::redis::errors::wrong_arity;
 use crate::redis::exec::plan::Plan;
@@ -50,7 +51,7 @@ impl Spec {
         if let Some(name) = names.find(|known| known.as_bytes().eq_ignore_ascii_case(name)) {
             return wrong_arity(&format!("{command}|{name}").to_ascii_lowercase());
         }
-        let name = String::from_utf8_lossy(&name[..name.len().min(128)]);
+        let name = String::from_utf8_lossy(shown(name));
         Value::error(format!(
             "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."
         ))

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::spec::{Handler, NO_MULTI, Spec, arity};
 use super::{
-    client, cluster, connection, keys, keyspace, pubsub, scripting, server, slowlog, strings,
-    transactions,
+    client, cluster, connection, keys, keyspace, limits, pubsub, scripting, server, slowlog,
+    strings, transactions,
 };
 use crate::redis::client::state::ClientState;
 use crate::redis::errors::{unknown_command, wrong_arity};
@@ -316,7 +316,7 @@ pub fn by_name(name: &[u8]) -> Option<&'static Spec> {
     found.ok().map(|index| &COMMANDS[index])
 }
 
-/// Looks up a command and checks its arity, or returns the error reply.
+/// Looks up a command and checks its arity and size, or returns the error reply.
 pub fn find(args: &[Bytes]) -> Result<&'static Spec, Value> {
     let Some(spec) = args.first().and_then(|name| by_name(name)) else {
         return Err(unknown_command(args));
@@ -324,7 +324,7 @@ pub fn find(args: &[Bytes]) -> Result<&'static Spec, Value> {
     let count = args.len() as i64;
     match spec.arity {
         arity if arity >= 0 && count != arity || count < -arity => Err(wrong_arity(spec.name)),
-        _ => Ok(spec),
+        _ => limits::check_size(spec, args).map(|()| spec),
     }
 }
 

@@ -10,7 +10,7 @@ pub struct Tokens<'a> {
     compares: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Token<'a> {
     kind: Kind,
     bytes: &'a [u8],

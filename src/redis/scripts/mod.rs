@@ -16,6 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
+use super::commands::limits::check_keys;
 use super::commands::strings::increment_by;
 use super::exec::plan::{Plan, exists};
 use super::resp::parser::integer_arg;
@@ -235,12 +236,14 @@ static SCRIPTS: &[Script] = &[
 impl Script {
     /// Finds the script with this text, ignoring whitespace, comments and quote style.
     fn recognise(text: &[u8]) -> Option<&'static Self> {
-        let is_same = |script: &&Self| {
+        if text.len() > MAX_TEXT {
+            return None;
+        }
+        let tokens: Vec<_> = Tokens::of(text).collect();
+        SCRIPTS.iter().find(|script| {
             let parts = script.text.iter().map(|part| Tokens::of(part.as_bytes()));
-            parts.flatten().eq(Tokens::of(text))
-        };
-        let is_short = text.len() <= MAX_TEXT;
-        is_short.then(|| SCRIPTS.iter().find(is_same)).flatten()
+            parts.flatten().eq(tokens.iter().copied())
+        })
     }
 
     /// Plans a call from `numkeys key... arg...`.
@@ -254,6 +257,9 @@ impl Script {
             let error = "ERR Number of keys can't be greater than number of args";
             return Value::error(error).into();
         };
+        if let Err(error) = check_keys(keys.len()) {
+            return error.into();
+        }
         if keys.len() < self.needs.0 || args.len() < self.needs.1 {
             return Value::error("ERR this script needs more keys or arguments").into();
         }
