@@ -10,8 +10,8 @@ use crate::kv::{Outcome, Query, Reply, Step};
 use crate::redis::errors::{SYNTAX, cluster_error, step_failure, unexpected_reply};
 use crate::redis::exec::batch::{PagedScan, ScanOperation};
 use crate::redis::exec::plan::{Operation, Plan, Round};
-use crate::redis::glob;
-use crate::redis::resp::value::Value;
+use crate::redis::glob::Pattern;
+use crate::redis::resp::value::{Strings, Value};
 
 /// How many keys one step reads.
 pub const PAGE: u32 = 10_000;
@@ -21,22 +21,25 @@ const MAX_ANSWER: usize = 64 << 20;
 
 /// `KEYS pattern`
 pub fn find(args: &[Bytes]) -> Plan {
-    let pattern = args[1].clone();
-    let (start, end) = glob::range(&pattern);
+    let pattern = match Pattern::new(&args[1]) {
+        Ok(pattern) => pattern,
+        Err(error) => return error.into(),
+    };
+    let (start, end) = pattern.range();
     ScanOperation::plan(Find {
         pattern,
         start,
         end,
-        found: Vec::new(),
+        found: Strings::default(),
         bytes: 0,
     })
 }
 
 struct Find {
-    pattern: Bytes,
+    pattern: Pattern,
     start: Bytes,
     end: Option<Bytes>,
-    found: Vec<Value>,
+    found: Strings,
     /// The reply size so far.
     bytes: usize,
 }
@@ -51,12 +54,9 @@ impl PagedScan for Find {
             Ok(page) => page,
             Err(error) => return Some(error),
         };
-        for key in records
-            .into_iter()
-            .filter(|key| glob::matches(&self.pattern, key))
-        {
+        for key in records.into_iter().filter(|key| self.pattern.matches(key)) {
             self.bytes += key.len() + 8;
-            self.found.push(Value::Bulk(key));
+            self.found.push(&key);
         }
         if self.bytes > MAX_ANSWER {
             return Some(Value::error("ERR too many keys for one reply: use SCAN"));
@@ -66,7 +66,7 @@ impl PagedScan for Find {
                 self.start = next;
                 None
             }
-            None => Some(Value::Array(std::mem::take(&mut self.found))),
+            None => Some(Value::Strings(std::mem::take(&mut self.found))),
         }
     }
 }

@@ -12,10 +12,10 @@ use crate::redis::client::state::ClientState;
 use crate::redis::errors::unexpected_reply;
 use crate::redis::exec::batch::transacted;
 use crate::redis::exec::plan::{Operation, Plan, Round};
-use crate::redis::glob;
+use crate::redis::glob::Pattern;
 use crate::redis::pubsub::notifier::Subscriptions;
 use crate::redis::pubsub::subscriptions::Name;
-use crate::redis::resp::value::Value;
+use crate::redis::resp::value::{Strings, Value};
 use crate::redis::server::Server;
 
 /// `SUBSCRIBE channel...`
@@ -57,12 +57,8 @@ pub fn pubsub(client: &mut ClientState, args: &[Bytes]) -> Plan {
         let names = subscriptions.names();
         vec![match &part[..] {
             b"CHANNELS" => {
-                let is_wanted = |text: &Bytes| rest.iter().all(|it| glob::matches(it, text));
-                let channels = names.filter_map(|name| match name {
-                    Name::Channel(text) if is_wanted(text) => Some(Value::Bulk(text.clone())),
-                    _ => None,
-                });
-                Value::Array(channels.collect())
+                let pattern = rest.first().map_or(&b"*"[..], |text| text);
+                channels(names, pattern).unwrap_or_else(|error| error)
             }
             b"NUMPAT" => {
                 let patterns = names.filter(|name| matches!(name, Name::Pattern(_)));
@@ -77,6 +73,18 @@ pub fn pubsub(client: &mut ClientState, args: &[Bytes]) -> Plan {
             }
         }]
     })
+}
+
+/// The reply to `PUBSUB CHANNELS`.
+fn channels<'a>(names: impl Iterator<Item = &'a Name>, pattern: &[u8]) -> Result<Value, Value> {
+    let (pattern, mut found) = (Pattern::new(pattern)?, Strings::default());
+    for name in names {
+        match name {
+            Name::Channel(text) if pattern.matches(text) => found.push(text),
+            _ => {}
+        }
+    }
+    Ok(Value::Strings(found))
 }
 
 /// Removes all of the client's subscriptions, then replies.

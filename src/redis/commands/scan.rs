@@ -19,7 +19,7 @@ use crate::kv::{Digest, Outcome, Step};
 use crate::redis::errors::SYNTAX;
 use crate::redis::exec::batch::{PagedScan, ScanOperation};
 use crate::redis::exec::plan::{Plan, TxnFragment};
-use crate::redis::glob;
+use crate::redis::glob::Pattern;
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
 use crate::users::Principal;
@@ -88,7 +88,7 @@ pub fn scan(cursors: &Arc<Cursors>, principal: Principal, args: &[Bytes]) -> Pla
         Ok(options) => options,
         Err(error) => return error.into(),
     };
-    let (first, end) = glob::range(&pattern);
+    let (first, end) = pattern.range();
     let known = match cursor {
         0 => Some(first.clone()),
         cursor => cursors
@@ -121,7 +121,7 @@ pub fn scan(cursors: &Arc<Cursors>, principal: Principal, args: &[Bytes]) -> Pla
 struct Scan {
     cursors: Arc<Cursors>,
     principal: Principal,
-    pattern: Bytes,
+    pattern: Pattern,
     count: u32,
     is_string: bool,
     start: Bytes,
@@ -137,7 +137,7 @@ impl Scan {
     fn to_reply(&self, outcome: Outcome) -> Result<Value, Value> {
         let (keys, next) = page(outcome)?;
         let keys = keys.into_iter();
-        let found = keys.filter(|key| self.is_string && glob::matches(&self.pattern, key));
+        let found = keys.filter(|key| self.is_string && self.pattern.matches(key));
         let cursor = next.map_or(0, |next| self.cursors.issue(self.principal, next));
         Ok(Value::Array(vec![
             Value::text(cursor.to_string()),
@@ -180,7 +180,7 @@ impl PagedScan for Search {
 }
 
 /// Parses `MATCH`, `COUNT`, and whether `TYPE` admits strings.
-fn options(args: &[Bytes]) -> Result<(Bytes, u32, bool), Value> {
+fn options(args: &[Bytes]) -> Result<(Pattern, u32, bool), Value> {
     let (mut pattern, mut count, mut is_string) = (Bytes::from_static(b"*"), 10, true);
     let (pairs, rest) = args.as_chunks::<2>();
     for [option, value] in pairs {
@@ -195,7 +195,7 @@ fn options(args: &[Bytes]) -> Result<(Bytes, u32, bool), Value> {
         }
     }
     match rest {
-        [] => Ok((pattern, count, is_string)),
+        [] => Ok((Pattern::new(&pattern)?, count, is_string)),
         _ => Err(Value::error(SYNTAX)),
     }
 }

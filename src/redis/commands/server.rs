@@ -5,6 +5,7 @@ use std::fmt::{Display, Write};
 use bytes::Bytes;
 
 use super::connection::REDIS_VERSION;
+use super::limits::{check_names, shown};
 use super::spec::{Spec, keys_of};
 use super::table::{COMMANDS, by_name, find};
 use super::{keys as of_keys, scan};
@@ -12,7 +13,7 @@ use crate::raft::RoleName;
 use crate::redis::client::state::ClientState;
 use crate::redis::errors::wrong_arity;
 use crate::redis::exec::plan::Plan;
-use crate::redis::glob;
+use crate::redis::glob::{MAX_PATTERN, Pattern};
 use crate::redis::resp::value::Value;
 use crate::redis::slow_log::SlowLog;
 use crate::redis::time::now_us;
@@ -44,17 +45,7 @@ const SETTINGS: &[(&str, &str)] = &[
 pub fn config(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET", patterns) if !patterns.is_empty() => {
-            let is_wanted = |name: &str| {
-                let mut patterns = patterns.iter().map(|it| it.to_ascii_lowercase());
-                patterns.any(|pattern| glob::matches(&pattern, name.as_bytes()))
-            };
-            let fixed = SETTINGS.iter().map(|(name, value)| match *name {
-                MAXMEMORY if is_wanted(name) => (*name, quota(client).to_string()),
-                _ => (*name, value.to_string()),
-            });
-            let all = fixed.chain(client.server.slow_log.settings());
-            let found = all.filter(|(name, _)| is_wanted(name));
-            Value::map(found.map(|(name, value)| (name, Value::text(value))))
+            get(client, patterns).unwrap_or_else(|error| error)
         }
         (b"SET", _) if let Err(error) = client.check_admin() => error,
         (b"SET", pairs) if !pairs.is_empty() => set(&client.server.slow_log, pairs),
@@ -65,9 +56,26 @@ pub fn config(client: &mut ClientState, args: &[Bytes]) -> Plan {
     value.into()
 }
 
-fn quota(client: &ClientState) -> u64 {
-    let status = (client.server.context.look)().status;
-    status.gauge("quota_bytes").unwrap_or(0)
+/// `CONFIG GET`
+fn get(client: &ClientState, patterns: &[Bytes]) -> Result<Value, Value> {
+    check_names(patterns.len(), "patterns")?;
+    if patterns.iter().map(Bytes::len).sum::<usize>() > MAX_PATTERN {
+        let error = format!("ERR the patterns are limited to {MAX_PATTERN} bytes together");
+        return Err(Value::error(error));
+    }
+    let compile = |text: &Bytes| Pattern::new(&text.to_ascii_lowercase());
+    let patterns: Vec<Pattern> = patterns.iter().map(compile).collect::<Result<_, _>>()?;
+    let is_wanted = |name: &str| patterns.iter().any(|it| it.matches(name.as_bytes()));
+    let quota = || (client.server.context.look)().status.gauge("quota_bytes");
+    let fixed = SETTINGS.iter().map(|(name, value)| match *name {
+        MAXMEMORY if is_wanted(name) => (*name, quota().unwrap_or(0).to_string()),
+        _ => (*name, value.to_string()),
+    });
+    let all = fixed.chain(client.server.slow_log.settings());
+    let found = all.filter(|(name, _)| is_wanted(name));
+    Ok(Value::map(
+        found.map(|(name, value)| (name, Value::text(value))),
+    ))
 }
 
 /// `CONFIG SET`. Most settings accept only their current value.
@@ -77,7 +85,7 @@ fn set(slow_log: &SlowLog, args: &[Bytes]) -> Value {
         return wrong_arity("config|set");
     }
     for [name, value] in pairs {
-        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+        let name = String::from_utf8_lossy(shown(name)).to_ascii_lowercase();
         if let Some(done) = slow_log.set(&name, value) {
             match done {
                 Ok(()) => continue,
@@ -141,6 +149,9 @@ pub fn memory(_: &mut ClientState, args: &[Bytes]) -> Plan {
 
 /// `INFO [section...]`
 pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    if let Err(error) = check_names(args.len() - 1, "sections") {
+        return error.into();
+    }
     let wanted: Vec<Vec<u8>> = args[1..]
         .iter()
         .map(|arg| arg.to_ascii_lowercase())
@@ -312,6 +323,7 @@ pub fn command(_: &mut ClientState, args: &[Bytes]) -> Plan {
     let value = match (&part.to_ascii_uppercase()[..], names) {
         (b"COUNT", []) => Value::Int(COMMANDS.len() as i64),
         (b"LIST", []) => Value::Array(COMMANDS.iter().map(|spec| Value::text(spec.name)).collect()),
+        (b"INFO" | b"DOCS", _) if let Err(error) = check_names(names.len(), "names") => error,
         (b"INFO", []) => Value::Array(COMMANDS.iter().map(described).collect()),
         (b"INFO", names) => {
             let found = names.iter().map(|name| by_name(name));

@@ -3,6 +3,7 @@
 //! Each change is published on two channels: `__keyspace@0__:KEY` carries the event, and
 //! `__keyevent@0__:EVENT` carries the key.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,8 +11,9 @@ use bytes::Bytes;
 
 use super::tracking::Tracking;
 use crate::kv::{Change, Changed, Revision};
-use crate::redis::glob;
+use crate::redis::glob::Pattern;
 use crate::redis::resp::value::Value;
+use crate::users::at_prefixes;
 
 /// Byte limit on one client's channel names and patterns, including [`NAME_OVERHEAD`].
 const MAX_NAMES: usize = 1 << 20;
@@ -30,6 +32,8 @@ pub struct Registry<T> {
     clients: BTreeMap<u64, Client<T>>,
     /// Subscribers by client id, each with the revision after which its notifications start.
     names: BTreeMap<Name, BTreeMap<u64, Revision>>,
+    /// The subscribed patterns by their literal prefix, so that a change is matched against few.
+    patterns: BTreeMap<Bytes, BTreeMap<Name, Pattern>>,
     /// Tracking clients by id, each with the revision after which its invalidations start.
     trackers: BTreeMap<u64, (Revision, T, Arc<Tracking>)>,
 }
@@ -48,6 +52,13 @@ impl Name {
         }
     }
 
+    fn copied(&self) -> Self {
+        match self {
+            Self::Channel(text) => Self::Channel(Bytes::copy_from_slice(text)),
+            Self::Pattern(text) => Self::Pattern(Bytes::copy_from_slice(text)),
+        }
+    }
+
     /// The reply to a subscribe or unsubscribe. `left` is the client's subscription count.
     fn confirm(verb: &'static str, text: Value, left: usize) -> Value {
         Value::Push(vec![Value::text(verb), text, Value::Int(left as i64)])
@@ -59,6 +70,7 @@ impl<T> Default for Registry<T> {
         Self {
             clients: BTreeMap::new(),
             names: BTreeMap::new(),
+            patterns: BTreeMap::new(),
             trackers: BTreeMap::new(),
         }
     }
@@ -103,6 +115,11 @@ impl<T> Registry<T> {
             let error = format!("ERR a client can subscribe to {MAX_NAMES} bytes of names at most");
             return vec![Value::error(error)];
         }
+        // A slice would keep the whole input buffer alive.
+        let names: Vec<Name> = names.iter().map(Name::copied).collect();
+        if let Err(error) = self.add_patterns(&names) {
+            return vec![error];
+        }
         let client = self.clients.entry(id).or_insert_with(|| Client {
             handle,
             names: BTreeSet::new(),
@@ -121,6 +138,39 @@ impl<T> Registry<T> {
             Name::confirm(verb, Value::Bulk(name.text().clone()), client.names.len())
         };
         names.into_iter().map(confirm).collect()
+    }
+
+    /// Compiles the new patterns among `names`: all of them, or none if one is refused.
+    fn add_patterns(&mut self, names: &[Name]) -> Result<(), Value> {
+        let is_new = |name: &&Name| matches!(name, Name::Pattern(_)) && self.subscribers(name) == 0;
+        let compile = |name: &Name| Ok((name.clone(), Pattern::new(name.text())?));
+        let new: Result<Vec<_>, Value> = names.iter().filter(is_new).map(compile).collect();
+        for (name, pattern) in new? {
+            let alike = self.patterns.entry(pattern.prefix()).or_default();
+            alike.insert(name, pattern);
+        }
+        Ok(())
+    }
+
+    fn remove_pattern(&mut self, name: &Name) {
+        if let Name::Pattern(text) = name
+            && let Ok(pattern) = Pattern::new(text)
+            && let Entry::Occupied(mut alike) = self.patterns.entry(pattern.prefix())
+        {
+            alike.get_mut().remove(name);
+            if alike.get().is_empty() {
+                alike.remove();
+            }
+        }
+    }
+
+    /// The subscribed patterns that match a channel, sorted.
+    fn matching(&self, channel: &[u8]) -> Vec<&Name> {
+        let candidates = at_prefixes(&self.patterns, channel).flat_map(|(_, alike)| alike);
+        let found = candidates.filter(|(_, pattern)| pattern.matches(channel));
+        let mut names: Vec<&Name> = found.map(|(name, _)| name).collect();
+        names.sort();
+        names
     }
 
     /// Unsubscribes from `texts`, or from everything of that `kind` if empty. Returns the replies.
@@ -161,6 +211,7 @@ impl<T> Registry<T> {
             others.remove(&id);
             if others.is_empty() {
                 self.names.remove(name);
+                self.remove_pattern(name);
             }
         }
     }
@@ -223,8 +274,8 @@ impl<T> Registry<T> {
                     &mut deliver,
                 );
             }
-            for (name, clients) in self.names.range(Name::Pattern(Bytes::new())..) {
-                if glob::matches(name.text(), &channel) {
+            for name in self.matching(&channel) {
+                if let Some(clients) = self.names.get(name) {
                     let start = [Value::text("pmessage"), Value::Bulk(name.text().clone())];
                     let message = start.into_iter().chain(end.clone());
                     self.send(
@@ -325,6 +376,28 @@ mod tests {
         assert_eq!(channels.count(2), 1);
         channels.unsubscribe(2, Name::Pattern, &["a".into()]);
         assert!(channels.is_empty() && channels.clients.is_empty());
+        assert!(channels.patterns.is_empty());
+    }
+
+    #[test]
+    fn a_refused_pattern_subscribes_to_nothing() {
+        let mut channels = Registry::default();
+        let complex = format!("*{}*", "?".repeat(1000));
+        let patterns = vec![Name::Pattern("*".into()), Name::Pattern(complex.into())];
+        let replies = channels.subscribe((1, ""), patterns, 0);
+        assert!(matches!(replies[..], [Value::Error(_)]));
+        assert!(channels.is_empty() && channels.patterns.is_empty());
+    }
+
+    #[test]
+    fn a_subscription_does_not_keep_its_input_buffer() {
+        let (mut channels, input) = (Registry::default(), Bytes::from(vec![b'a'; 1000]));
+        let names = vec![
+            Name::Channel(input.slice(..1)),
+            Name::Pattern(input.slice(..1)),
+        ];
+        channels.subscribe((1, ""), names, 0);
+        assert!(input.is_unique());
     }
 
     #[test]

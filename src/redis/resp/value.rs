@@ -29,10 +29,26 @@ pub enum Value {
     Null,
     NullArray,
     Array(Vec<Value>),
+    /// An array of bulk strings.
+    Strings(Strings),
     Set(Vec<Value>),
     Map(Vec<(Value, Value)>),
     /// An out-of-band message.
     Push(Vec<Value>),
+}
+
+/// Bulk strings that are encoded as they are added, so that sending millions is a single copy.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Strings {
+    count: usize,
+    encoded: Vec<u8>,
+}
+
+impl Strings {
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.count += 1;
+        bulk(&mut self.encoded, bytes);
+    }
 }
 
 impl Value {
@@ -63,6 +79,23 @@ impl Value {
         )
     }
 
+    /// The approximate memory that the value takes, in bytes.
+    pub fn weight(&self) -> usize {
+        const OVERHEAD: usize = 64;
+        let content = match self {
+            Self::Simple(text) | Self::Error(text) => text.len(),
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Text(text) => text.len(),
+            Self::Strings(strings) => strings.encoded.len(),
+            Self::Int(_) | Self::Null | Self::NullArray => 0,
+            Self::Array(items) | Self::Set(items) | Self::Push(items) => {
+                items.iter().map(Self::weight).sum()
+            }
+            Self::Map(pairs) => pairs.iter().map(|it| it.0.weight() + it.1.weight()).sum(),
+        };
+        OVERHEAD + content
+    }
+
     /// Appends the value to `out`.
     pub fn write(&self, version: Version, out: &mut Vec<u8>) {
         let is_new = version == Version::Three;
@@ -82,6 +115,10 @@ impl Value {
             Self::Null => out.extend_from_slice(b"$-1\r\n"),
             Self::NullArray => out.extend_from_slice(b"*-1\r\n"),
             Self::Array(items) => list(out, b'*', items, version),
+            Self::Strings(strings) => {
+                head(out, b'*', strings.count as i64);
+                out.extend_from_slice(&strings.encoded);
+            }
             Self::Push(items) => list(out, if is_new { b'>' } else { b'*' }, items, version),
             Self::Set(items) => list(out, if is_new { b'~' } else { b'*' }, items, version),
             Self::Map(pairs) => {
