@@ -21,7 +21,7 @@ pub fn track(client: &mut ClientState, args: &[Bytes]) -> Plan {
     };
     let tracking = options(&args[1..]).and_then(|prefixes| match &client.tracking {
         Some(tracking) if is_on => tracking.extend(prefixes).map(|()| tracking.clone()),
-        _ => Ok(Arc::new(Tracking::new(prefixes))),
+        _ => Tracking::new(prefixes).map(Arc::new),
     });
     let tracking = match tracking {
         Ok(tracking) => tracking,

@@ -236,6 +236,8 @@ impl Progress {
                         }
                     });
                     let trackers = subscriptions.trackers(change.revision);
+                    // Checked first, so that a change does not lock every tracker's connection.
+                    let trackers = trackers.filter(|(_, tracking)| tracking.may_have(&change.key));
                     for (client, tracking) in trackers.filter(|(client, _)| may_read(client)) {
                         client.push(|_, out| tracking.changed(&change.key, out), replies);
                     }

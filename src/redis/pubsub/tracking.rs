@@ -6,18 +6,20 @@
 //! An invalidation must not overtake the reply to an earlier read, or the client would cache the
 //! stale value permanently. So invalidations are deferred while a reply is pending.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::redis::resp::value::{Value, Version};
+use crate::users::at_prefixes;
 
 /// The bitmap size in 64-bit words: 8 KiB.
 const TABLE: usize = 1024;
 /// With more deferred keys than this, the client's whole cache is invalidated.
 const MAX_DEFERRED: usize = 1024;
-/// How many prefixes a client can accumulate by repeating `CLIENT TRACKING ON`, and how many bytes.
+/// How many prefixes a client can track, and how many bytes.
 const MAX_PREFIXES: usize = 1024;
 const MAX_PREFIX_BYTES: usize = 1 << 20;
 
@@ -30,20 +32,21 @@ pub struct Tracking {
 
 enum Mode {
     /// Keys that begin with one of these.
-    Prefixes(Mutex<Vec<Bytes>>),
+    Prefixes(Mutex<BTreeMap<Bytes, ()>>),
     /// Keys that the client has read: a bit for each hash.
     Read(Box<[AtomicU64]>),
 }
 
 impl Tracking {
-    pub fn new(prefixes: Option<Vec<Bytes>>) -> Self {
-        let table = || (0..TABLE).map(|_| AtomicU64::new(0)).collect();
-        Self {
-            mode: prefixes
-                .map(Mutex::new)
-                .map_or_else(|| Mode::Read(table()), Mode::Prefixes),
-            deferred: Mutex::new(None),
-        }
+    /// Tracks these prefixes, or without any the keys that the client reads.
+    pub fn new(prefixes: Option<Vec<Bytes>>) -> Result<Self, &'static str> {
+        let mode = match prefixes {
+            Some(_) => Mode::Prefixes(Mutex::default()),
+            None => Mode::Read((0..TABLE).map(|_| AtomicU64::new(0)).collect()),
+        };
+        let deferred = Mutex::new(None);
+        let tracking = Self { mode, deferred };
+        tracking.extend(prefixes).map(|()| tracking)
     }
 
     /// Handles a repeated `CLIENT TRACKING ON`. The client still has its cache, so everything that
@@ -53,14 +56,17 @@ impl Tracking {
             (Mode::Read(_), None) => Ok(()),
             (Mode::Prefixes(prefixes), Some(more)) => {
                 let mut all = prefixes.lock().clone();
-                // A slice would keep the whole input buffer alive.
-                all.extend(more.iter().map(|prefix| Bytes::copy_from_slice(prefix)));
-                all.sort();
-                all.dedup();
-                if all.len() > MAX_PREFIXES
-                    || all.iter().map(Bytes::len).sum::<usize>() > MAX_PREFIX_BYTES
-                {
-                    return Err("ERR too many tracked prefixes: use fewer and shorter ones");
+                let mut bytes: usize = all.keys().map(Bytes::len).sum();
+                for prefix in more {
+                    if all.contains_key(&prefix) {
+                        continue;
+                    }
+                    bytes += prefix.len();
+                    if all.len() == MAX_PREFIXES || bytes > MAX_PREFIX_BYTES {
+                        return Err("ERR too many tracked prefixes: use fewer and shorter ones");
+                    }
+                    // A slice would keep the whole input buffer alive.
+                    all.insert(Bytes::copy_from_slice(&prefix), ());
                 }
                 *prefixes.lock() = all;
                 Ok(())
@@ -75,7 +81,7 @@ impl Tracking {
     /// The prefixes, in `BCAST` mode.
     pub fn prefixes(&self) -> Option<Vec<Bytes>> {
         match &self.mode {
-            Mode::Prefixes(prefixes) => Some(prefixes.lock().clone()),
+            Mode::Prefixes(prefixes) => Some(prefixes.lock().keys().cloned().collect()),
             Mode::Read(_) => None,
         }
     }
@@ -88,11 +94,10 @@ impl Tracking {
         }
     }
 
-    fn may_have(&self, key: &Bytes) -> bool {
+    /// Whether the client may have cached this key.
+    pub fn may_have(&self, key: &Bytes) -> bool {
         match &self.mode {
-            Mode::Prefixes(prefixes) => {
-                prefixes.lock().iter().any(|prefix| key.starts_with(prefix))
-            }
+            Mode::Prefixes(prefixes) => at_prefixes(&prefixes.lock(), key).next().is_some(),
             Mode::Read(table) => {
                 let (slot, bit) = slot(key);
                 table[slot].load(Ordering::SeqCst) & bit != 0
@@ -155,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_client_is_told_of_what_it_has_read_and_of_no_more_than_a_few_others() {
-        let tracking = Tracking::new(None);
+        let tracking = Tracking::new(None).unwrap();
         tracking.record(&"a".into());
         let sent = told(|out| tracking.changed(&"a".into(), out));
         assert_eq!(sent, ">2 $10 invalidate *1 $1 a ");
@@ -166,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_change_does_not_overtake_the_answer_to_an_earlier_read() {
-        let tracking = Tracking::new(Some(vec!["a".into()]));
+        let tracking = Tracking::new(Some(vec!["a".into()])).unwrap();
         tracking.wait();
         assert_eq!(
             told(|out| tracking.changed(&"ab".into(), out)),
