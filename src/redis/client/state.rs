@@ -1,5 +1,6 @@
 //! The state that commands read and change on their own connection.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,8 +8,9 @@ use parking_lot::Mutex;
 
 use super::info::ClientInfo;
 use super::responder::Responder;
+use crate::kv::{MAX_MESSAGE, MAX_STEPS};
 use crate::net::LoginError;
-use crate::redis::commands::spec::{NO_MULTI, Spec};
+use crate::redis::commands::spec::{NO_MULTI, Spec, keys_of};
 use crate::redis::exec::batch::WatchedKey;
 use crate::redis::pubsub::tracking::Tracking;
 use crate::redis::resp::value::{Value, Version};
@@ -117,14 +119,16 @@ impl ClientState {
     }
 }
 
-/// Byte limit on the commands queued by `MULTI`.
-const MAX_QUEUE: usize = 16 << 20;
+/// Byte limit on the commands queued by `MULTI`, and on the replies that need no store.
+pub const MAX_QUEUE: usize = 16 << 20;
 
 /// The commands queued by `MULTI`.
 #[derive(Default)]
 pub struct Queue {
     pub commands: Vec<(&'static Spec, Vec<Bytes>)>,
     bytes: usize,
+    /// One for each command, or for each key of a command that takes any number of them.
+    steps: usize,
     /// Whether a command was rejected, so that `EXEC` aborts.
     pub is_broken: bool,
 }
@@ -137,12 +141,20 @@ impl Queue {
             return Value::error("ERR Command not allowed inside a transaction");
         }
         self.bytes += args.iter().map(|arg| arg.len() + 32).sum::<usize>();
-        if self.bytes > MAX_QUEUE {
+        self.steps += match spec.keys {
+            (_, -1, _) => keys_of(spec, &args).count(),
+            _ => 1,
+        };
+        if self.bytes > MAX_QUEUE || self.steps > MAX_STEPS {
             self.is_broken = true;
             self.commands.clear();
-            return Value::error(format!("ERR a transaction is limited to {MAX_QUEUE} bytes"));
+            return Value::error(if self.bytes > MAX_QUEUE {
+                format!("ERR a transaction is limited to {MAX_QUEUE} bytes")
+            } else {
+                format!("ERR a transaction is limited to {MAX_STEPS} commands or keys")
+            });
         }
-        self.commands.push((spec, args));
+        self.commands.push((spec, detached(&args)));
         Value::Simple("QUEUED".into())
     }
 
@@ -164,6 +176,26 @@ impl Queue {
     }
 }
 
+/// Copies arguments into one allocation. As slices, each could keep a whole input buffer alive.
+fn detached(args: &[Bytes]) -> Vec<Bytes> {
+    let mut block = Bytes::from(args.concat());
+    args.iter().map(|arg| block.split_to(arg.len())).collect()
+}
+
+/// How many keys a client can watch, and how many bytes of keys. `EXEC` has two conditions for each
+/// key, so the store would refuse a transaction with more.
+pub const MAX_WATCHED: (usize, usize) = (MAX_STEPS / 2, MAX_MESSAGE / 2);
+
 /// The keys that a client watches.
 #[derive(Clone, Default)]
-pub struct Watched(pub Arc<Mutex<Vec<WatchedKey>>>);
+pub struct Watched(pub Arc<Mutex<WatchedKeys>>);
+
+#[derive(Default)]
+pub struct WatchedKeys {
+    pub keys: BTreeMap<Bytes, WatchedKey>,
+    /// The total length of the keys.
+    pub bytes: usize,
+    /// Whether a `WATCH` exceeded the limits. `EXEC` then aborts, because a client that pipelines
+    /// has not seen the error.
+    pub is_broken: bool,
+}

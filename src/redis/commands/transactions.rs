@@ -2,13 +2,17 @@
 //!
 //! A transaction is one log entry, conditional on the revisions of the watched keys.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::spec::Handler;
 use super::table::find;
 use crate::client::{Error, RequestKind};
 use crate::kv::{Command, Digest, Reply, SessionId};
-use crate::redis::client::state::{ClientState, Queue, Watched};
+use crate::redis::client::state::{
+    ClientState, MAX_QUEUE, MAX_WATCHED, Queue, Watched, WatchedKeys,
+};
 use crate::redis::errors::{cluster_error, unexpected_reply, wrong_arity};
 use crate::redis::exec::batch::{Batch, WatchedKey};
 use crate::redis::exec::plan::{Operation, Plan, Round, TxnFragment, peek};
@@ -82,19 +86,29 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let Some(queue) = client.queue.take() else {
         return Value::error("ERR EXEC without MULTI").into();
     };
-    let watched = std::mem::take(&mut client.watched);
-    if queue.is_broken {
+    let watched = std::mem::take(&mut *client.watched.0.lock());
+    if queue.is_broken || watched.is_broken {
         let error = "EXECABORT Transaction discarded because of previous errors.";
         return Value::error(error).into();
     }
-    let commands = queue.commands.into_iter();
-    let plans = commands.map(|(spec, args)| match spec.plan(client, &args) {
-        // Do not close before the other commands have replied.
-        Plan::Close(value) => value.into(),
-        plan => plan,
-    });
-    let plans = plans.collect();
-    let watched = std::mem::take(&mut *watched.0.lock());
+    let (mut plans, mut bytes) = (Vec::with_capacity(queue.len()), 0);
+    for (spec, args) in queue.commands {
+        let plan = match spec.plan(client, &args) {
+            // Do not close before the other commands have replied.
+            Plan::Close(value) => value.into(),
+            plan => plan,
+        };
+        // The store limits its own replies, but not those of `COMMAND` or `CLIENT LIST`.
+        if let Plan::Reply(value) = &plan {
+            bytes += value.weight();
+        }
+        if bytes > MAX_QUEUE {
+            let error = "ERR the replies of the transaction are too large; no key was changed";
+            return Value::error(error).into();
+        }
+        plans.push(plan);
+    }
+    let watched = watched.keys.into_values().collect();
     Plan::Operation(Box::new(Batch::transaction(plans, watched)))
 }
 
@@ -103,8 +117,13 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
     if client.queue.is_some() {
         return Value::error("ERR WATCH inside MULTI is not allowed").into();
     }
-    let keys = args[1..].to_vec();
     let watched = client.watched.clone();
+    let Some(keys) = unwatched(&watched.0.lock(), &args[1..]) else {
+        client.watched.0.lock().is_broken = true;
+        let (keys, bytes) = MAX_WATCHED;
+        let error = format!("ERR a client can watch at most {keys} keys of {bytes} bytes together");
+        return Value::error(error).into();
+    };
     let fragment = TxnFragment::new(keys.iter().map(peek).collect(), move |done| {
         let mut seen = Vec::with_capacity(keys.len());
         for key in keys {
@@ -112,16 +131,30 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
         }
         let mut watched = watched.0.lock();
         for seen in seen {
-            // The first WATCH of a key counts.
-            if !watched.iter().any(|known| known.key == seen.key) {
-                watched.push(seen);
-            }
+            watched.bytes += seen.key.len();
+            watched.keys.insert(seen.key.clone(), seen);
         }
         Ok(Value::OK)
     });
     // Never batched: all writes in a transaction share a revision, so a write after this read would
     // look like one before it.
     Plan::Operation(Box::new(Batch::new(vec![fragment.into()])))
+}
+
+/// The keys that are not watched yet, as only the first `WATCH` of a key counts. `None` if they
+/// exceed the limits.
+fn unwatched(watched: &WatchedKeys, keys: &[Bytes]) -> Option<Vec<Bytes>> {
+    let (mut new, mut bytes) = (BTreeSet::new(), watched.bytes);
+    for key in keys {
+        if !watched.keys.contains_key(key) && new.insert(&key[..]) {
+            bytes += key.len();
+        }
+        if watched.keys.len() + new.len() > MAX_WATCHED.0 || bytes > MAX_WATCHED.1 {
+            return None;
+        }
+    }
+    // A slice would keep the whole input buffer alive.
+    Some(new.into_iter().map(Bytes::copy_from_slice).collect())
 }
 
 /// `UNWATCH`

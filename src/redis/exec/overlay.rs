@@ -57,9 +57,18 @@ impl Overlay {
         Self { keys, guards }
     }
 
-    /// The conditions under which all decisions remain valid.
+    /// The conditions under which all decisions remain valid, with only the strictest bounds on
+    /// each TTL. After a `RENAME`, every short command could otherwise repeat the long former name.
     pub fn guards(self) -> Vec<Condition> {
-        self.guards
+        let mut by_key: BTreeMap<Bytes, Vec<Condition>> = BTreeMap::new();
+        for guard in self.guards {
+            let kept = by_key.entry(guard.key.clone()).or_default();
+            if !kept.iter().any(|other| implies(other, &guard)) {
+                kept.retain(|other| !implies(&guard, other));
+                kept.push(guard);
+            }
+        }
+        by_key.into_values().flatten().collect()
     }
 
     /// Evaluates conditions on existence or TTL.
@@ -136,6 +145,16 @@ impl Overlay {
             index.get_or_insert(Ttl::PERSISTENT);
         }
     }
+}
+
+/// Whether `other` holds whenever `one` does. Both concern the same key.
+fn implies(one: &Condition, other: &Condition) -> bool {
+    one.is == other.is
+        && match (one.is, &one.test, &other.test) {
+            (Comparison::Less, Test::TimeLeft(one), Test::TimeLeft(other)) => one <= other,
+            (Comparison::Greater, Test::TimeLeft(one), Test::TimeLeft(other)) => one >= other,
+            (_, one, other) => one == other,
+        }
 }
 
 /// The condition that a TTL comparison still yields `holds`; `None` if it always does.

@@ -152,6 +152,7 @@ impl TxnFragment {
             | Step::AddDecimal { key, amount: value } => key.len() + value.len(),
             Step::Get { key } | Step::Delete { key } | Step::Expire { key, .. } => key.len(),
             Step::Copy { from, to } | Step::Rename { from, to } => from.len() + to.len(),
+            Step::Range { start, end, .. } => start.len() + end.as_ref().map_or(0, Bytes::len),
             _ => 0,
         });
         let count = self.then.len() + self.otherwise.len() + self.conditions.len();

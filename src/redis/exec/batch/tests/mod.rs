@@ -429,3 +429,31 @@ fn answers_are_told_as_soon_as_they_are_there() {
     assert!(told.iter().all(|count| *count <= 2), "{told:?}");
     assert!(told.iter().sum::<usize>() >= 14, "{told:?}");
 }
+
+#[test]
+fn conditions_on_a_renamed_key_do_not_each_repeat_its_former_name() {
+    let (mut store, long) = (Store::new(), "k".repeat(64 << 10));
+    store.run(&[&format!("SET {long} 1 EX 100000")]);
+    let mut commands = vec![format!("RENAME {long} a")];
+    commands.extend((1..=300).map(|seconds| format!("EXPIRE a {seconds} GT")));
+    commands.push("EXPIRE a 200000 GT".into());
+    let commands: Vec<&str> = commands.iter().map(String::as_str).collect();
+    let mut batch = transaction(&commands, &[]);
+    let Round::Request(read) = batch.next(None) else {
+        panic!("the keys are read first");
+    };
+    let Round::Request(RequestKind::Write(Op::Transact(write))) =
+        batch.next(Some(store.answer(read)))
+    else {
+        panic!("then they are written");
+    };
+    let bounds = write.conditions.iter().filter_map(|it| match it.test {
+        Test::TimeLeft(ms) => Some((it.is, ms)),
+        _ => None,
+    });
+    let strictest = [
+        (Comparison::Greater, 299_999),
+        (Comparison::Less, 200_000_000),
+    ];
+    assert_eq!(bounds.collect::<Vec<_>>(), strictest);
+}
