@@ -4,6 +4,7 @@
 
 #[path = "../common/users.rs"]
 mod common;
+mod limits;
 mod node;
 mod observing;
 mod once;

@@ -1,0 +1,176 @@
+//! Commands at and beyond their limits.
+
+use std::iter::repeat_n;
+
+use super::node::Nodes;
+use super::resp::{Client, encoded, words};
+
+/// Sends the words of `start`, followed by `rest`.
+fn ask(client: &mut Client, start: &str, rest: impl Iterator<Item = String>) -> String {
+    let mut all = words(start);
+    all.extend(rest.map(String::into_bytes));
+    client.write(&encoded(&all));
+    client.answer()
+}
+
+fn keys(numbers: std::ops::Range<usize>) -> impl Iterator<Item = String> {
+    numbers.map(|number| format!("k{number}"))
+}
+
+#[track_caller]
+fn assert_refused(reply: &str, why: &str) {
+    let start: String = reply.chars().take(300).collect();
+    assert!(reply.starts_with('-') && start.contains(why), "{start}");
+}
+
+/// Forms whose last arguments can repeat. Every command is also sent with its name alone in front.
+const FORMS: &[&str] = &[
+    "CLIENT CAPA",
+    "CLIENT KILL | TYPE master",
+    "CLIENT LIST ID | 1",
+    "CLIENT TRACKING ON BCAST | PREFIX",
+    "COMMAND DOCS | set",
+    "COMMAND GETKEYS MGET",
+    "COMMAND INFO | set",
+    "CONFIG GET | *?a*",
+    "CONFIG SET | timeout 0",
+    "COPY a b | REPLACE",
+    "EXPIRE a 100 | XX",
+    "HELLO 2 | SETNAME a",
+    "LATENCY RESET",
+    "PUBSUB NUMSUB",
+    "SCAN 0 | MATCH *?a*",
+    "SCRIPT EXISTS",
+    "SET a b | GET",
+];
+
+/// Sends every command in the table with each of these numbers of arguments, each of `len` bytes
+/// or more, and checks that the leader replies and stays in office.
+fn send_every_command(shapes: &[(usize, usize)]) {
+    let nodes = Nodes::start(3);
+    let leader = nodes.leader();
+    let term = || {
+        let info = nodes.client(leader).ask("INFO raft");
+        let line = info.lines().find(|line| line.starts_with("raft_term:"));
+        line.expect("INFO has the term").to_string()
+    };
+    let (before, table) = (term(), nodes.client(leader).ask("COMMAND LIST"));
+    let names: Vec<&str> = table.lines().skip(2).step_by(2).collect();
+    assert!(names.len() > 70, "{table}");
+    for (count, len) in shapes {
+        let distinct: Vec<Vec<u8>> = keys(0..*count)
+            .map(|key| (key + &"x".repeat(*len)).into_bytes())
+            .collect();
+        let plain = encoded(&distinct);
+        for form in names.iter().chain(FORMS) {
+            let (start, rest) = match form.split_once(" | ") {
+                None => (words(form), plain.clone()),
+                Some((start, "PREFIX")) => {
+                    let pairs = distinct.iter().map(|it| [b"PREFIX".to_vec(), it.clone()]);
+                    let rest: Vec<_> = pairs.flatten().take(*count).collect();
+                    (words(start), encoded(&rest))
+                }
+                Some((start, unit)) => {
+                    let rest: Vec<_> = words(unit).into_iter().cycle().take(*count).collect();
+                    (words(start), encoded(&rest))
+                }
+            };
+            let mut client = nodes.client(leader);
+            client.write(format!("*{}\r\n", start.len() + count).as_bytes());
+            for part in [encoded(&start), rest] {
+                let header = part.iter().position(|byte| *byte == b'\n').unwrap();
+                client.write(&part[header + 1..]);
+            }
+            let reply = client.try_answer();
+            let reply = reply.unwrap_or_else(|error| panic!("{form} with {count}: {error}"));
+            let is_error = reply.starts_with('-');
+            assert!(!is_error || reply.len() < 500, "{form} with {count}");
+            assert_eq!(term(), before, "{form} with {count}");
+        }
+    }
+}
+
+#[test]
+fn every_command_is_answered_with_the_most_keys() {
+    send_every_command(&[(1024, 0), (10_000, 0), (20_000, 0)]);
+}
+
+#[test]
+fn every_command_is_answered_with_the_most_arguments_and_bytes() {
+    let most = [(99_990, 0), ((1 << 20) - 8, 0)];
+    send_every_command(&[most[0], most[1], (1, 31 << 20), (2, 8 << 20), (250, 65_000)]);
+}
+
+#[test]
+fn a_client_watches_as_many_keys_as_a_transaction_can_check() {
+    let nodes = Nodes::start(1);
+    let (mut client, mut other) = (nodes.client(0), nodes.client(0));
+    for _ in 0..2 {
+        assert_eq!(ask(&mut client, "WATCH", keys(0..5000)), "+OK\r\n");
+        other.ask("SET k4999 changed");
+    }
+    client.ask("MULTI");
+    assert_eq!(client.ask("EXEC"), "*-1\r\n");
+
+    assert_eq!(ask(&mut client, "WATCH", keys(0..4000)), "+OK\r\n");
+    assert_refused(&ask(&mut client, "WATCH", keys(4000..5001)), "at most 5000");
+    client.ask("MULTI");
+    client.ask("SET unguarded 1");
+    assert_refused(&client.ask("EXEC"), "EXECABORT");
+    client.ask("MULTI");
+    client.ask("EXISTS unguarded");
+    assert_eq!(client.ask("EXEC"), "*1\r\n:0\r\n");
+}
+
+#[test]
+fn a_transaction_is_limited_in_keys_and_in_replies() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    client.ask("MULTI");
+    assert_eq!(ask(&mut client, "DEL", keys(0..10_000)), "+QUEUED\r\n");
+    assert_eq!(client.ask("EXEC"), "*1\r\n:0\r\n");
+    client.ask("MULTI");
+    ask(&mut client, "DEL", keys(0..10_000));
+    assert_refused(&client.ask("GET a"), "limited to 10000");
+    assert_refused(&client.ask("EXEC"), "EXECABORT");
+
+    client.ask("MULTI");
+    client.ask("SET a 1");
+    for _ in 0..1000 {
+        client.ask("COMMAND");
+    }
+    assert_refused(&client.ask("EXEC"), "too large");
+    assert_eq!(client.ask("EXISTS a"), ":0\r\n");
+}
+
+#[test]
+fn arguments_beyond_a_limit_get_an_error_that_names_it() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    let complex = format!("*{}*", "?".repeat(257));
+    let long = "n".repeat(1025);
+    for (start, word, count, why) in [
+        ("MGET", "k", 10_001, "at most 10000 keys"),
+        ("MSET", "k", 20_002, "at most 10000 keys"),
+        ("UNSUBSCRIBE", "c", 100_001, "at most 100000 arguments"),
+        ("COMMAND INFO", "set", 1025, "at most 1024 names"),
+        ("COMMAND DOCS", "set", 1025, "at most 1024 names"),
+        ("CONFIG GET", "*", 1025, "at most 1024 patterns"),
+        ("INFO", "all", 1025, "at most 1024 sections"),
+        ("CLIENT KILL", "ID", 2050, "at most 1024 filters"),
+        ("CLIENT SETNAME", &long, 1, "limited to 1024 bytes"),
+        ("CLIENT SETINFO lib-name", &long, 1, "limited to 1024 bytes"),
+        ("HELLO 2 SETNAME", &long, 1, "limited to 1024 bytes"),
+        ("KEYS", &complex, 1, "too complex"),
+        ("SCAN 0 MATCH", &complex, 1, "too complex"),
+        ("PSUBSCRIBE", &complex, 1, "too complex"),
+        ("PUBSUB CHANNELS", &complex, 1, "too complex"),
+        ("CONFIG GET", &complex, 1, "too complex"),
+    ] {
+        let reply = ask(&mut client, start, repeat_n(word.to_string(), count));
+        assert_refused(&reply, why);
+    }
+    let prefixes = keys(0..1025).flat_map(|key| ["PREFIX".to_string(), key]);
+    let reply = ask(&mut client, "CLIENT TRACKING ON BCAST", prefixes);
+    assert_refused(&reply, "too many tracked prefixes");
+}
