@@ -51,3 +51,16 @@ fn a_scan_whose_place_is_gone_begins_again_at_another_node() {
     assert_eq!(page(&mut clients[0], &cursor).1, keys[12..23]);
     assert_eq!(page(&mut clients[1], &cursor).1, keys[..11]);
 }
+
+#[test]
+fn a_random_key_is_any_of_the_keys_at_every_node() {
+    let nodes = Nodes::start(2);
+    let mut clients = [0, 1].map(|place| nodes.client(place));
+    assert_eq!(clients[0].ask("RANDOMKEY"), "$-1\r\n");
+    clients[0].ask("MSET a 1 b 1 c 1");
+    for client in &mut clients {
+        let drawn: BTreeSet<String> = (0..100).map(|_| client.ask("RANDOMKEY")).collect();
+        let all = ["a", "b", "c"].map(|key| format!("$1\r\n{key}\r\n"));
+        assert_eq!(drawn, all.into());
+    }
+}

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::keys::next_keys;
 use crate::client::{Error, RequestKind};
-use crate::kv::{Outcome, Query, Reply, Step};
+use crate::kv::{Outcome, Query, Reply, Seek, Step};
 use crate::redis::errors::{SYNTAX, cluster_error, step_failure, unexpected_reply};
 use crate::redis::exec::batch::{PagedScan, ScanOperation};
 use crate::redis::exec::plan::{Operation, Plan, Round};
@@ -73,7 +73,48 @@ impl PagedScan for Find {
 
 /// `RANDOMKEY`
 pub fn random(_: &[Bytes]) -> Plan {
-    ScanOperation::plan(Random::default())
+    Plan::Operation(Box::new(RandomRank { fallback: None }))
+}
+
+/// Picks the key at a random rank.
+struct RandomRank {
+    /// Takes over if the leader cannot read by rank.
+    fallback: Option<ScanOperation<Random>>,
+}
+
+impl Operation for RandomRank {
+    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
+        if let Some(scan) = &mut self.fallback {
+            return scan.next(answer);
+        }
+        let reply = match answer {
+            None => {
+                return Round::Seek(Seek {
+                    start: Bytes::new(),
+                    end: None,
+                    skip: random_number(),
+                    wraps: true,
+                    limit: 1,
+                });
+            }
+            Some(Err(Error::No { .. })) => {
+                let scan = ScanOperation(Random::default());
+                return self.fallback.insert(scan).next(None);
+            }
+            Some(Ok(Reply::Page(mut page))) => page
+                .items
+                .pop()
+                .map_or(Value::Null, |item| Value::Bulk(item.key)),
+            Some(Ok(_)) => unexpected_reply("expected a page"),
+            Some(Err(error)) => cluster_error(&error),
+        };
+        Round::Reply(vec![reply])
+    }
+}
+
+/// The standard library has no random numbers, but random hashes.
+fn random_number() -> u64 {
+    RandomState::new().hash_one(0)
 }
 
 /// Picks a key uniformly by reservoir sampling.
@@ -95,8 +136,7 @@ impl PagedScan for Random {
             Err(error) => return Some(error),
         };
         self.seen += keys.len() as u64;
-        // The standard library has no random numbers, but random hashes.
-        let drawn = RandomState::new().hash_one(self.seen) % self.seen.max(1);
+        let drawn = random_number() % self.seen.max(1);
         if let Some(key) = keys.get(drawn as usize) {
             self.chosen = Some(key.clone());
         }

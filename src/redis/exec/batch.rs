@@ -453,7 +453,7 @@ pub trait PagedScan: Send {
 }
 
 /// Runs each step of a [`PagedScan`] as a separate transaction.
-pub struct ScanOperation<W>(W);
+pub struct ScanOperation<W>(pub W);
 
 impl<W: PagedScan + 'static> ScanOperation<W> {
     pub fn plan(scan: W) -> Plan {

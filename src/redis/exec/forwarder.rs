@@ -179,6 +179,11 @@ impl Forwarder {
                     (self.context.wake)();
                 }
             }
+            Round::Seek(seek) => {
+                let (principal, now) = (in_flight.principal, self.now());
+                let mut dispatcher = self.dispatcher.lock();
+                dispatcher.begin_query(principal, now, seek.to_bytes(), in_flight);
+            }
             Round::Reply(values) => {
                 let mut values = &values[..];
                 for (responder, count) in in_flight.clients {

@@ -9,7 +9,7 @@ use std::vec::IntoIter;
 use bytes::Bytes;
 
 use crate::client::{Error, RequestKind};
-use crate::kv::{Comparison, Condition, Life, Outcome, Reply, Step, Test, Versioned};
+use crate::kv::{Comparison, Condition, Life, Outcome, Reply, Seek, Step, Test, Versioned};
 use crate::redis::client::responder::Responder;
 use crate::redis::errors::{step_failure, unexpected_reply};
 use crate::redis::resp::value::Value;
@@ -58,6 +58,8 @@ pub trait Operation: Send {
 /// An operation's next action.
 pub enum Round {
     Request(RequestKind),
+    /// Read keys by rank. A leader of an older release answers [`Error::No`].
+    Seek(Seek),
     /// Finish with exactly one reply for each remaining command, in order.
     Reply(Vec<Value>),
     /// Let another thread reply.

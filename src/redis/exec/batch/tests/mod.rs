@@ -98,6 +98,7 @@ impl Store {
                     meanwhile(self);
                     answer = Some(self.answer(request));
                 }
+                Round::Seek(_) => panic!("a batch reads nothing by rank"),
                 Round::Handoff(_) => panic!("nobody else is there to answer"),
                 Round::Split(plans) => return format!("{} go on alone", plans.len()),
             }
