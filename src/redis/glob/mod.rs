@@ -34,6 +34,8 @@ pub struct Pattern {
     /// For each byte value, a bit for each element of a wild segment that accepts it (Shift-And).
     /// One table per 64 elements.
     masks: Vec<[u64; 256]>,
+    /// The bits that `masks` holds inverted, so that `?` or `[^a]` need not set one in every entry.
+    inverted: [u64; MAX_WILD / 64],
 }
 
 enum Element {
@@ -81,6 +83,7 @@ impl Pattern {
             inner: Vec::new(),
             borders: Vec::new(),
             masks: Vec::new(),
+            inverted: [0; MAX_WILD / 64],
         };
         let mut wild = 0;
         for place in stars.windows(2).map(|pair| pair[0]..pair[1]) {
@@ -115,8 +118,17 @@ impl Pattern {
         let bits = first_bit..first_bit + place.len();
         self.masks.resize(bits.end.div_ceil(64), [0; 256]);
         for (bit, element) in bits.clone().zip(&self.elements[place]) {
-            for (byte, mask) in (0..=u8::MAX).zip(&mut self.masks[bit / 64]) {
-                *mask |= u64::from(element.accepts(byte)) << (bit % 64);
+            let (word, flag) = (bit / 64, 1 << (bit % 64));
+            let mut set = element.set();
+            if set.iter().map(|bits| bits.count_ones()).sum::<u32>() > 128 {
+                self.inverted[word] |= flag;
+                set = set.map(|bits| !bits);
+            }
+            for (mut bits, masks) in set.into_iter().zip(self.masks[word].chunks_mut(64)) {
+                while bits != 0 {
+                    masks[bits.trailing_zeros() as usize] |= flag;
+                    bits &= bits - 1;
+                }
             }
         }
         self.inner.push(Segment::Wild(bits));
@@ -157,10 +169,9 @@ impl Pattern {
                 let (first, last) = (bits.start, bits.end - 1);
                 text.iter().position(|byte| {
                     let mut carry = 1 << (first % 64);
-                    for word in first / 64..=last / 64 {
-                        let shifted = state[word] << 1 | carry;
-                        carry = state[word] >> 63;
-                        state[word] = shifted & self.masks[word][usize::from(*byte)];
+                    for (word, state) in (first / 64..).zip(&mut state[first / 64..=last / 64]) {
+                        let mask = self.masks[word][usize::from(*byte)] ^ self.inverted[word];
+                        (*state, carry) = ((*state << 1 | carry) & mask, *state >> 63);
                     }
                     state[last / 64] >> (last % 64) & 1 == 1
                 })
@@ -192,6 +203,17 @@ impl Element {
         match self {
             Self::Byte(byte) => Some(*byte),
             Self::Any | Self::Class(_) => None,
+        }
+    }
+
+    /// A bit for each byte value that it accepts.
+    fn set(&self) -> [u64; 4] {
+        match self {
+            Self::Byte(byte) => {
+                [0, 1, 2, 3].map(|word| u64::from(byte / 64 == word) << (byte % 64))
+            }
+            Self::Any => [u64::MAX; 4],
+            Self::Class(bits) => **bits,
         }
     }
 

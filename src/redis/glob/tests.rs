@@ -165,6 +165,23 @@ fn wild_segments_may_cross_words_of_the_masks() {
     }
 }
 
+#[test]
+fn a_class_between_stars_accepts_the_same_bytes() {
+    for class in [
+        &b"[^a]"[..],
+        b"[\0-\x7f]",
+        b"[?-\xc1]",
+        b"[^?-\xc1]",
+        b"[]",
+        b"[^]",
+    ] {
+        let pattern = [b"*x", class, b"*"].concat();
+        for text in (0..=u8::MAX).map(|byte| [b'x', byte]) {
+            assert_eq!(matches(&pattern, &text), backtracks(&pattern, &text));
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
