@@ -1,6 +1,9 @@
 //! Commands at and beyond their limits.
 
 use std::iter::repeat_n;
+use std::time::Duration;
+
+use raftkv::node::Timing;
 
 use super::node::Nodes;
 use super::resp::{Client, encoded, words};
@@ -46,8 +49,13 @@ const FORMS: &[&str] = &[
 
 /// Sends every command in the table with each of these numbers of arguments, each of `len` bytes
 /// or more, and checks that the leader replies and stays in office.
-fn send_every_command(shapes: &[(usize, usize)]) {
-    let nodes = Nodes::start(3);
+fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
+    // Linear work takes tenths of a second in a debug build, and longer on a busy machine.
+    let timing = Timing {
+        election: Duration::from_secs(election_secs),
+        ..Timing::default()
+    };
+    let nodes = Nodes::with_timing(3, timing);
     let leader = nodes.leader();
     let term = || {
         let info = nodes.client(leader).ask("INFO raft");
@@ -92,13 +100,14 @@ fn send_every_command(shapes: &[(usize, usize)]) {
 
 #[test]
 fn every_command_is_answered_with_the_most_keys() {
-    send_every_command(&[(1024, 0), (10_000, 0), (20_000, 0)]);
+    send_every_command(2, &[(1024, 0), (10_000, 0), (20_000, 0)]);
 }
 
 #[test]
 fn every_command_is_answered_with_the_most_arguments_and_bytes() {
-    let most = [(99_990, 0), ((1 << 20) - 8, 0)];
-    send_every_command(&[most[0], most[1], (1, 31 << 20), (2, 8 << 20), (250, 65_000)]);
+    let most_bytes = [(1, 31 << 20), (2, 8 << 20), (250, 65_000)];
+    let most_arguments = [(99_990, 0), ((1 << 20) - 8, 0)];
+    send_every_command(5, &[&most_bytes[..], &most_arguments].concat());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use raftkv::kv::{Kv, Limits};
-use raftkv::node::{Config, Handle, Node};
+use raftkv::node::{Config, Handle, Node, Timing};
 use raftkv::testkit::free_addresses;
 use tempfile::TempDir;
 
@@ -17,6 +17,10 @@ pub struct Nodes {
 impl Nodes {
     /// Founds a cluster, and waits until every command may be used.
     pub fn start(size: usize) -> Self {
+        Self::with_timing(size, Timing::default())
+    }
+
+    pub fn with_timing(size: usize, timing: Timing) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let addresses = free_addresses(size).unwrap();
         let members = || (1..).zip(addresses.iter().map(SocketAddr::to_string));
@@ -24,6 +28,7 @@ impl Nodes {
             let data = folder.path().join(id.to_string());
             let mut config = Config::new(id, members(), data);
             config.hosts = vec![raftkv::redis::host];
+            config.timing = timing;
             Node::start(config, Kv::new(Limits::default())).unwrap()
         };
         let nodes = Self {
