@@ -29,7 +29,6 @@ use super::transaction::{Transacted, Transaction};
 use crate::machine::{At, Gate, Resources, StateMachine};
 use crate::users::{Principal, Users};
 use crate::wire::codec;
-use crate::wire::replica::gauge;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
 /// value or the page in it. Without this overhead, any number of empty replies would count as no
@@ -223,6 +222,14 @@ impl Kv {
         }
     }
 
+    fn expire(&mut self, at: At) -> Reply {
+        match self.quota() {
+            Some(_) => (self.store).expire_earliest(at, EXPIRED_AT_ONCE, &self.limits),
+            None => self.store.expire_keys_first(at, &self.limits),
+        }
+        Reply::Done
+    }
+
     fn empty_transaction(&self) -> Reply {
         Reply::Transacted(Transacted {
             revision: self.last.index,
@@ -353,15 +360,8 @@ impl StateMachine for Kv {
                 // The session decides whether `execute` is called: at most once for each sequence
                 // number.
                 let (store, users) = (&mut self.store, &mut self.users);
-                let execute = || {
-                    execute(
-                        store,
-                        users,
-                        (at, principal),
-                        (command, op),
-                        (limits, quota),
-                    )
-                };
+                let bounds = (limits, quota);
+                let execute = || execute(store, users, (at, principal), (command, op), bounds);
                 let (session, number) = ((principal, session), (seq, lowest_unanswered));
                 let reply = self.sessions.once(at, session, number, limits, execute);
                 if let Some(bytes) = quota.and_then(|quota| quota.reply_bytes(limits)) {
@@ -370,13 +370,7 @@ impl StateMachine for Kv {
                 reply
             }
             CommandOf::Raise { level } => self.raise_to(level),
-            CommandOf::Expire => {
-                match quota {
-                    Some(_) => self.store.expire_earliest(at, EXPIRED_AT_ONCE, limits),
-                    None => self.store.expire_keys_first(at, limits),
-                }
-                Reply::Done
-            }
+            CommandOf::Expire => self.expire(at),
             CommandOf::Begin { name, password } => {
                 match self.users.begin(at.index, &name, &password) {
                     Ok(()) => Reply::Done,
@@ -453,15 +447,7 @@ impl StateMachine for Kv {
         let room = room.saturating_sub(REPLY_OVERHEAD);
         // A query does not pass the gate, so it may be malformed. That is the client's fault:
         // answer with a refusal, and do not panic.
-        let decoded = Principal::read(query).and_then(|(principal, query)| {
-            let seek = Seek::decode(query);
-            let decoded = match &seek {
-                Some(seek) => Query::Scan(seek.as_scan()),
-                None => Query::decode(query).map_err(|error| error.to_string())?,
-            };
-            Ok((principal, decoded, seek))
-        });
-        let (principal, query, seek) = match decoded {
+        let (principal, query, seek) = match decode_query(query) {
             Ok(decoded) => decoded,
             Err(error) => {
                 let reason = format!("this is not a query of the store: {error}");
@@ -644,15 +630,26 @@ impl StateMachine for Kv {
                 "change_bytes",
                 details.map_or(0, |it| it.history.bytes() as u64),
             ),
-            (gauge::USED_BYTES, self.store.usage()),
-            (gauge::QUOTA_BYTES, quota.bytes(&self.limits).unwrap_or(0)),
+            ("used_bytes", self.store.usage()),
+            ("quota_bytes", quota.bytes(&self.limits).unwrap_or(0)),
             (
-                gauge::AUTOMATIC_QUOTA_BYTES,
+                "automatic_quota_bytes",
                 quota.automatic(&self.limits).unwrap_or(0),
             ),
-            (gauge::MEMORY_LIMIT_BYTES, self.memory_limit.unwrap_or(0)),
+            ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
         ]
     }
+}
+
+/// A [`Seek`] comes with the scan of its range.
+fn decode_query(query: &[u8]) -> Result<(Principal, Query, Option<Seek>), String> {
+    let (principal, query) = Principal::read(query)?;
+    let seek = Seek::decode(query);
+    let decoded = match &seek {
+        Some(seek) => Query::Scan(seek.as_scan()),
+        None => Query::decode(query).map_err(|error| error.to_string())?,
+    };
+    Ok((principal, decoded, seek))
 }
 
 /// Authorizes and executes an operation.

@@ -34,6 +34,9 @@ use crate::wire::client::Answer;
 /// How many commands are parsed at a time.
 const MAX_BACKLOG: usize = 4096;
 
+/// The bytes of immediate replies after which the client's backpressure is checked again.
+const MAX_GATHERED: usize = 256 << 10;
+
 /// Byte limit on an unauthenticated client's incomplete command.
 const MAX_LOGIN: usize = 16 << 10;
 
@@ -242,8 +245,10 @@ impl Connection {
         out: &mut Vec<u8>,
         builder: &mut BatchBuilder,
     ) -> (Option<Plan>, Vec<Bytes>) {
-        let mut first = Vec::new();
-        while let Some(args) = self.backlog.pop_front() {
+        let (mut first, mut held) = (Vec::new(), 0);
+        while out.len() + held < MAX_GATHERED
+            && let Some(args) = self.backlog.pop_front()
+        {
             if !builder.plans.is_empty() && self.must_wait(&args) {
                 self.backlog.push_front(args);
                 break;
@@ -252,7 +257,10 @@ impl Connection {
                 Next::Reply(value) if builder.plans.is_empty() => {
                     self.answer(&args, now, &value, out);
                 }
-                Next::Reply(value) => builder.plans.push(Plan::Reply(value)),
+                Next::Reply(value) => {
+                    held += value.weight();
+                    builder.plans.push(Plan::Reply(value));
+                }
                 Next::Plan(Plan::Txn(fragment))
                     if builder.plans.is_empty() || builder.has_room_for(&fragment) =>
                 {
@@ -325,6 +333,19 @@ impl Connection {
         })
     }
 
+    /// Handles input that holds no complete command.
+    fn await_rest(&self, input: &mut ReadBuffer) -> ReadOutcome {
+        let expected = self.parser.expected_len();
+        if input.bytes().len().max(expected) > MAX_LOGIN {
+            if !self.client.needs_auth() {
+                input.expect_len(expected);
+            } else if input.bytes().len() > MAX_LOGIN {
+                return self.refuse(&ProtocolError::Stranger);
+            }
+        }
+        ReadOutcome::Incomplete
+    }
+
     /// Reports a protocol error and closes, because the next command boundary is unknown.
     fn refuse(&self, error: &ProtocolError) -> ReadOutcome {
         let reply = Value::error(format!("ERR Protocol error: {error}"));
@@ -361,14 +382,7 @@ impl ConnectionHandler for Connection {
             return self.refuse(&error);
         }
         if self.backlog.is_empty() {
-            return if input.bytes().len() > MAX_LOGIN && self.client.needs_auth() {
-                self.refuse(&ProtocolError::Stranger)
-            } else {
-                if !self.client.needs_auth() {
-                    input.expect_len(self.parser.expected_len());
-                }
-                ReadOutcome::Incomplete
-            };
+            return self.await_rest(input);
         }
         let (before, now) = (self.backlog.len(), Instant::now());
         let (mut out, mut builder) = (Vec::new(), BatchBuilder::default());

@@ -8,12 +8,13 @@ use bytes::Bytes;
 
 use crate::kv::{Command, Kv, Limits, Query, Reply};
 use crate::machine::{At, Gate, StateMachine};
-use crate::net::{NodeContext, ProtocolServer, ReplyTo, Service, TestConnection};
-use crate::raft::{Envelope, NodeId, RoleName};
+use crate::net::{NodeContext, Overview, ProtocolServer, ReplyTo, Service, TestConnection, Totals};
+use crate::raft::{Envelope, LoggedConfiguration, NodeId, RoleName};
 use crate::redis::host_alone;
 use crate::users::Users;
 use crate::wire::client::{AccessStatus, Answer, Ask, DiskStatus, Request, Status};
 use crate::wire::handshake::{Hello, PeerWelcome, Welcome};
+use crate::wire::members::MembersReport;
 
 /// Where the node says that it is.
 const ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 7001);
@@ -58,20 +59,6 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn new(limits: Limits) -> io::Result<Self> {
-        let address = SocketAddr::from(ADDRESS);
-        let host = host_alone(NodeContext {
-            cluster: "alone".into(),
-            address: address.to_string(),
-            listens: address,
-            admin: None,
-            names: Vec::new(),
-            tls: None,
-            users: Arc::new(Users::default),
-            requires_login: false,
-            leader_elsewhere: Arc::new(|| None),
-            look: Arc::new(|| panic!("Redis clients do not use the operator overview")),
-            wake: Arc::new(|| {}),
-        })?;
         let kv = Kv::new(limits);
         let mut leader = Leader {
             gate: kv.gate(),
@@ -82,6 +69,20 @@ impl RedisNode {
         };
         let level = leader.kv.newest_level();
         leader.execute(Command::Raise { level }.to_bytes());
+        let (address, status) = (SocketAddr::from(ADDRESS), leader.status());
+        let host = host_alone(NodeContext {
+            cluster: "alone".into(),
+            address: address.to_string(),
+            listens: address,
+            admin: None,
+            names: Vec::new(),
+            tls: None,
+            users: Arc::new(Users::default),
+            requires_login: false,
+            leader_elsewhere: Arc::new(|| None),
+            look: Arc::new(move || overview(status.clone())),
+            wake: Arc::new(|| {}),
+        })?;
         Ok(Self {
             host,
             clients: Vec::new(),
@@ -237,4 +238,27 @@ impl Service for Leader {
     }
 
     fn flush(&mut self) {}
+}
+
+/// Redis clients read only settings from it, which never change here.
+fn overview(status: Status) -> Overview {
+    let members = MembersReport {
+        id: status.id,
+        leader: status.leader,
+        term: status.term,
+        commit: status.commit,
+        last_index: status.last_index,
+        configuration: LoggedConfiguration::default(),
+        committed: 0,
+        blocker: None,
+        members: Vec::new(),
+    };
+    Overview {
+        durable: status.commit,
+        status,
+        members,
+        totals: Totals::default(),
+        clients: 0,
+        waiting: (0, 0),
+    }
 }

@@ -47,6 +47,7 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
     let mut cluster = Cluster::start_as(3, |cluster| {
         let limited = "ulimit -d 393216; exec \"$0\" \"$@\"";
         cluster.run_under(3, &["bash", "-c", limited]);
+        (1..=3).for_each(|id| cluster.give(id, &["--election-ms", "1000"]));
     });
     cluster.await_that("the quota", || {
         gauge(&cluster, 1, "quota_bytes") == 64 << 20
@@ -56,13 +57,22 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
         .map(|key| send(&cluster, 1, grow(key).as_bytes()))
         .collect();
     let answers: Vec<_> = sent.into_iter().map(line).collect();
-    assert!(
-        answers.iter().any(|it| it.starts_with("-OOM memory quota")),
-        "{answers:?}"
-    );
-    assert_eq!(gauge(&cluster, cluster.leader(), "keys"), 7, "{answers:?}");
-
     let clerk = cluster.clerk();
+    let stored = || {
+        clerk.get("k").unwrap();
+        gauge(&cluster, cluster.leader(), "keys")
+    };
+    assert!(stored() <= 7, "{answers:?}");
+    // On a busy machine, some of those commands may have timed out.
+    for key in 60.. {
+        let answer = line(send(&cluster, 1, grow(key).as_bytes()));
+        assert!(key < 100, "{answer}");
+        if answer.starts_with("-OOM memory quota") {
+            break;
+        }
+    }
+    assert_eq!(stored(), 7);
+
     assert!(
         clerk
             .put("more", vec![0; 8 * MIB])

@@ -86,10 +86,11 @@ impl Store {
         let end = start + part.len();
         let len = len.max(end);
         budget.copy(len)?;
-        let mut value = Vec::with_capacity(len);
-        let pieces = present.into_iter().flat_map(Value::pieces);
-        pieces.for_each(|piece| value.extend_from_slice(piece));
-        value.resize(len, 0);
+        let (mut value, mut filled) = (vec![0; len], 0);
+        for piece in present.into_iter().flat_map(Value::pieces) {
+            value[filled..][..piece.len()].copy_from_slice(piece);
+            filled += piece.len();
+        }
         value[start..end].copy_from_slice(part);
         let value = Bytes::from(value);
         self.put(at, &value, key, &value, None);

@@ -55,26 +55,7 @@ struct Outcome {
 
 fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
     let poll = Poll::new().unwrap();
-    let signals = LoopSignals::new(Waker::new(poll.registry(), Token(0)).unwrap());
-    let config = config(1);
-    let signals = Arc::new(signals);
-    let local = Local {
-        id: 1,
-        cluster: config.cluster,
-        machine: config.machine,
-        folder: config.folder,
-        address: config.address,
-        has_older_peers: config.has_older_peers,
-        limits: config.limits,
-        servers: Vec::new(),
-        has_admin: false,
-        announced: Arc::new(Advertised::new(config.founding)),
-        directory: Arc::default(),
-        native_admission: Admission::new(&signals),
-        plugin_admission: Admission::new(&signals),
-        signals,
-        tls: None,
-    };
+    let local = local(&poll);
     let writer = Arc::new(Writer::new(Bounds {
         queue: 0,
         when_full: WhenFull::Abort,
@@ -89,7 +70,7 @@ fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>
             service: &mut service,
             local: &local,
             writer: &writer,
-            address: config.listen,
+            address: config(1).listen,
             is_admin: false,
             is_encrypted: false,
             room_for_client: true,
@@ -205,5 +186,29 @@ proptest! {
         }
         let outcome = feed(protocol(stream), [&bytes[..]]);
         prop_assert!(outcome.requests.len() + outcome.envelopes.len() >= 2);
+    }
+}
+
+fn local(poll: &Poll) -> Local {
+    let signals = Arc::new(LoopSignals::new(
+        Waker::new(poll.registry(), Token(0)).unwrap(),
+    ));
+    let config = config(1);
+    Local {
+        id: 1,
+        cluster: config.cluster,
+        machine: config.machine,
+        folder: config.folder,
+        address: config.address,
+        has_older_peers: config.has_older_peers,
+        limits: config.limits,
+        servers: Vec::new(),
+        has_admin: false,
+        announced: Arc::new(Advertised::new(config.founding)),
+        directory: Arc::default(),
+        native_admission: Admission::new(&signals),
+        plugin_admission: Admission::new(&signals),
+        signals,
+        tls: None,
     }
 }
