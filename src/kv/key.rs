@@ -5,11 +5,12 @@
 //! stored within them; a longer key takes one allocation. The map compares short keys without
 //! following a pointer.
 
-use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
+
+use super::tree::Lookup;
 
 /// The longest key that is stored within the [`Key`] itself, in bytes. A [`Key`] takes 24 bytes,
 /// because it may hold an `Arc<[u8]>` of 16 bytes and needs a tag; tag and length leave 22 bytes
@@ -38,6 +39,7 @@ impl Key {
 impl Deref for Key {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
             Self::Inline { len, bytes } => &bytes[..usize::from(*len)],
@@ -46,12 +48,27 @@ impl Deref for Key {
     }
 }
 
-/// Lets a map of keys be searched by a plain slice. `Borrow` requires that keys have the equality
-/// and the order of their slices, as they do here.
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        self
+impl Lookup<Key> for [u8] {
+    #[inline]
+    fn comparator(&self) -> impl Fn(&Key) -> Ordering {
+        let head = head(self);
+        move |key| match key {
+            Key::Inline { bytes, .. } if self::head(bytes) != head => self::head(bytes).cmp(&head),
+            _ => (**key).cmp(self),
+        }
     }
+}
+
+/// The first 16 bytes, padded with zeros. If the heads of two keys differ, they have the keys'
+/// order, and are compared without a call.
+#[inline]
+fn head(bytes: &[u8]) -> u128 {
+    let head = bytes.first_chunk().copied().unwrap_or_else(|| {
+        let mut head = [0; 16];
+        head[..bytes.len()].copy_from_slice(bytes);
+        head
+    });
+    u128::from_be_bytes(head)
 }
 
 impl PartialEq for Key {
@@ -63,8 +80,17 @@ impl PartialEq for Key {
 impl Eq for Key {}
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        (**self).cmp(&**other)
+        match other {
+            Self::Inline { bytes: theirs, .. }
+                if let Self::Inline { bytes, .. } = self
+                    && head(bytes) != head(theirs) =>
+            {
+                head(bytes).cmp(&head(theirs))
+            }
+            _ => (**self).cmp(&**other),
+        }
     }
 }
 
@@ -98,6 +124,19 @@ mod tests {
         }
         assert!(keys.is_sorted_by(|a, b| a < b));
         assert!(Key::new(b"b") > keys[100]);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn keys_compare_as_their_bytes_do(
+            shared in 0..25usize,
+            a in proptest::collection::vec(0..2u8, 0..4),
+            b in proptest::collection::vec(0..2u8, 0..4),
+        ) {
+            let [a, b] = [a, b].map(|end| [vec![1; shared], end].concat());
+            assert_eq!(Key::new(&a).cmp(&Key::new(&b)), a.cmp(&b));
+            assert_eq!(b[..].comparator()(&Key::new(&a)), a.cmp(&b));
+        }
     }
 
     #[test]

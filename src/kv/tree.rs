@@ -5,7 +5,7 @@
 //!
 //! Equal contents can have different shapes, as after a restore. No result depends on the shape.
 
-use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::sync::Arc;
 use std::{fmt, mem, slice};
 
@@ -17,6 +17,21 @@ const MIN: usize = MAX / 4;
 
 /// A leaf's allocation grows by this many entries. Doubling would leave a third of it unused.
 const GROWTH: usize = MAX / 8;
+
+/// The square root of [`MAX`], roughly.
+const STRIDE: usize = if cfg!(test) { 3 } else { 8 };
+
+/// What a tree with keys `K` can be searched by.
+pub(super) trait Lookup<K> {
+    /// A function that tells how a key compares with `self`.
+    fn comparator(&self) -> impl Fn(&K) -> Ordering;
+}
+
+impl<K: Ord> Lookup<K> for K {
+    fn comparator(&self) -> impl Fn(&K) -> Ordering {
+        move |key| key.cmp(self)
+    }
+}
 
 /// A map, or a subtree of one.
 pub(super) struct Tree<K, V> {
@@ -76,10 +91,7 @@ impl<K, V> Tree<K, V> {
         }
     }
 
-    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
-    where
-        K: Borrow<Q>,
-    {
+    pub fn get<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
         match &*self.node {
             Node::Leaf(entries) => Some(&entries[search(entries, key).ok()?].1),
             Node::Branch {
@@ -90,10 +102,7 @@ impl<K, V> Tree<K, V> {
     }
 
     /// The number of keys below `key`.
-    pub fn rank<Q: Ord + ?Sized>(&self, key: &Q) -> usize
-    where
-        K: Borrow<Q>,
-    {
+    pub fn rank<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> usize {
         match &*self.node {
             Node::Leaf(entries) => search(entries, key).unwrap_or_else(|place| place),
             Node::Branch {
@@ -135,24 +144,18 @@ impl<K, V> Tree<K, V> {
     }
 
     /// The entries from `start` on, and below `end` if there is one.
-    pub fn range<'a, Q: Ord + ?Sized>(
+    pub fn range<'a, Q: Lookup<K> + ?Sized>(
         &'a self,
         start: &Q,
         end: Option<&'a Q>,
-    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V>
-    where
-        K: Borrow<Q>,
-    {
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V> {
         let entries = self.iter_from(self.rank(start));
-        entries.take_while(move |(key, _)| end.is_none_or(|end| (*key).borrow() < end))
+        entries.take_while(move |(key, _)| end.is_none_or(|end| end.comparator()(key).is_lt()))
     }
 }
 
 impl<K: Ord + Clone, V: Clone> Tree<K, V> {
-    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
-    where
-        K: Borrow<Q>,
-    {
+    pub fn get_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
         match Arc::make_mut(&mut self.node) {
             Node::Leaf(entries) => {
                 let place = search(entries, key).ok()?;
@@ -204,10 +207,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         replaced
     }
 
-    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
-    where
-        K: Borrow<Q>,
-    {
+    pub fn remove<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
         let removed = self.remove_below(key);
         if let Node::Branch { children, .. } = &*self.node
             && let [only] = &children[..]
@@ -218,10 +218,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     }
 
     /// May leave the top node too narrow.
-    fn remove_below<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
-    where
-        K: Borrow<Q>,
-    {
+    fn remove_below<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
         let removed = match Arc::make_mut(&mut self.node) {
             Node::Leaf(entries) => {
                 let removed = entries.remove(search(entries, key).ok()?);
@@ -306,13 +303,28 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     }
 }
 
-fn search<K: Borrow<Q>, V, Q: Ord + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
-    entries.binary_search_by(|(other, _)| other.borrow().cmp(key))
+fn search<K, V, Q: Lookup<K> + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
+    let compare = key.comparator();
+    let place = count_while(entries, |(other, _)| compare(other).is_lt());
+    match entries.get(place) {
+        Some((other, _)) if compare(other).is_eq() => Ok(place),
+        _ => Err(place),
+    }
 }
 
 /// The child that would hold `key`.
-fn child_of<K: Borrow<Q>, Q: Ord + ?Sized>(separators: &[K], key: &Q) -> usize {
-    separators.partition_point(|separator| separator.borrow() <= key)
+fn child_of<K, Q: Lookup<K> + ?Sized>(separators: &[K], key: &Q) -> usize {
+    let compare = key.comparator();
+    count_while(separators, |separator| compare(separator).is_le())
+}
+
+/// As `partition_point`, in two passes whose loads do not depend on each other. A binary search
+/// would wait for one cache miss after the other.
+fn count_while<T>(items: &[T], holds: impl Fn(&T) -> bool) -> usize {
+    let groups = items.chunks_exact(STRIDE);
+    let start = STRIDE * groups.filter(|group| holds(&group[STRIDE - 1])).count();
+    let group = items[start..].iter().take(STRIDE - 1);
+    start + group.filter(|item| holds(item)).count()
 }
 
 /// The child that holds `rank`, which becomes the rank within that child.
