@@ -51,7 +51,8 @@ pub fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) {
 
 /// Returns the encoding of `value` in a new buffer.
 pub fn to_bytes<T: Serialize>(value: &T) -> bytes::Bytes {
-    let mut out = Vec::new();
+    // Exact, because the log and the store may keep the buffer.
+    let mut out = Vec::with_capacity(encoded_len(value));
     encode(value, &mut out);
     out.into()
 }

@@ -50,6 +50,11 @@ impl Leader {
         others.fold(common.log.durable(), Index::min)
     }
 
+    /// Lets the log evict what every member has. The last to have it may be this node.
+    pub(crate) fn note_matched_by_all(&self, common: &mut Common) {
+        common.log.set_matched_by_all(self.matched_by_all(common));
+    }
+
     /// Sends the follower snapshot chunks, a probe or entries, as its [`Progress`] allows.
     pub(crate) fn send_appends(&mut self, common: &mut Common, id: NodeId) {
         let Some(progress) = self.progress.get_mut(&id) else {
@@ -102,7 +107,7 @@ impl Leader {
         // Ignore an index beyond the log: counting it would commit entries that do not exist yet.
         if matched <= common.log.last().index && progress.accepted(matched) {
             self.advance_commit(common);
-            common.log.set_matched_by_all(self.matched_by_all(common));
+            self.note_matched_by_all(common);
             self.finish_transfer(common);
         }
     }

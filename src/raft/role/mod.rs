@@ -90,6 +90,7 @@ impl Role {
             // The leader's own disk counts as one of the quorum that commits (thesis 10.2.1).
             Role::Leader(leader) => {
                 leader.advance_commit(common);
+                leader.note_matched_by_all(common);
                 leader.advance_configuration(common)
             }
         };
