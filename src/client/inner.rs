@@ -193,7 +193,7 @@ impl ClerkInner {
         stop: &Stop,
     ) -> Result<AttemptOutcome, Error> {
         if let (Ask::Submit(command), 0) = (ask, call.attempts()) {
-            call.allow_for(command.len());
+            call.allow_for(command.len(), 0);
         }
         let mut state = self.state.lock();
         loop {

@@ -52,8 +52,8 @@ impl QuotaState {
         }
     }
 
-    /// A third of the memory that is not reserved. The log can grow as large as the contents while
-    /// a follower is down, and so can the copy that a snapshot is written from or installed into.
+    /// A third of the memory that is not reserved. A snapshot is written from, or installed into,
+    /// a second copy, and the log stays in memory while a follower is down.
     pub fn automatic(&self, limits: &Limits) -> Option<u64> {
         let memory = self.memory?;
         let reserved = RESERVED.saturating_add(limits.history_bytes as u64);

@@ -45,7 +45,7 @@ fn line(mut socket: BufReader<TcpStream>) -> String {
 #[test]
 fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
     let mut cluster = Cluster::start_as(3, |cluster| {
-        let limited = "ulimit -d 393216; exec \"$0\" \"$@\"";
+        let limited = "ulimit -d 524288; exec \"$0\" \"$@\"";
         cluster.run_under(3, &["bash", "-c", limited]);
         (1..=3).for_each(|id| cluster.give(id, &["--election-ms", "1000"]));
     });
@@ -79,12 +79,6 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
             .unwrap_err()
             .is_store_full()
     );
-    let head = format!(
-        "PUT /keys/more HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n",
-        8 * MIB
-    );
-    let put = [head.as_bytes(), &vec![0; 8 * MIB]].concat();
-    assert!(line(send(&cluster, 2, &put)).starts_with("HTTP/1.1 507 "));
     assert!(cluster.doctor().contains("of its memory quota of 64.0 MiB"));
 
     cluster.kill(1..=3).unwrap();
@@ -95,6 +89,9 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
         "{lowered:?}"
     );
     assert!(clerk.put("small", "1").unwrap_err().is_store_full());
+    let put = b"PUT /keys/small HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\n1";
+    let answer = line(send(&cluster, 2, put));
+    assert!(answer.starts_with("HTTP/1.1 507 "), "{answer}");
     assert!(cluster.run(&["delete", "--prefix", "k"]).status.success());
     clerk.put("small", "1").unwrap();
     assert_eq!(cluster.run(&["quota", "64"]).status.code(), Some(2));

@@ -178,12 +178,14 @@ impl Call {
         }
     }
 
-    /// Lengthens attempts by the time that `bytes` of requests may need, but to at most half of the
-    /// call's time. Sending a large request again would only slow down the copy in progress.
-    pub(crate) fn allow_for(&mut self, bytes: usize) {
+    /// Gives attempts time for a request of `bytes`, which waits behind `queued` bytes of others.
+    /// Sending it again would only slow down the copy in progress. Its own size takes at most half
+    /// of the call's time, which leaves the rest for finding a new leader.
+    pub(crate) fn allow_for(&mut self, bytes: usize, queued: usize) {
         let half = (self.deadline - self.started) / 2;
         let longer = self.attempt_timeout.saturating_add(transfer_time(bytes));
-        self.attempt_timeout = self.attempt_timeout.max(longer.min(half));
+        let own = self.attempt_timeout.max(longer.min(half));
+        self.attempt_timeout = own.saturating_add(transfer_time(queued));
     }
 
     /// The time at which the call ends at the latest.

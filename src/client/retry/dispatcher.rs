@@ -237,7 +237,7 @@ impl<T> Dispatcher<T> {
         let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
         // Small requests are cheap to repeat, and find a new leader sooner.
         if own > 0 {
-            call.allow_for(self.large_bytes);
+            call.allow_for(own, self.large_bytes - own);
         }
         let id = self.add(client, call, work, Some(context));
         self.in_flight

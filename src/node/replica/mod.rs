@@ -30,7 +30,7 @@ use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
-use resources::MemberResources;
+use resources::{Held, MemberResources};
 use retries::Retries;
 use snapshot_policy::{Outlook, SnapshotPolicy};
 use timed_proposal::TimedProposal;
@@ -56,6 +56,7 @@ pub struct Replica<W> {
     levels: ClusterVersion,
     timed: TimedProposal,
     resources: MemberResources,
+    held: Held<W>,
     retries: Retries,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
     /// it would hand out ids that the old cluster has used, so a leader serves nobody.
@@ -82,6 +83,7 @@ impl<W> Replica<W> {
             levels: ClusterVersion::default(),
             timed: TimedProposal::default(),
             resources: MemberResources::default(),
+            held: Held::default(),
             retries: Retries::default(),
             awaits_fork: false,
             stopped: false,
@@ -147,6 +149,7 @@ impl<W> Replica<W> {
         self.tick_resources();
         self.retries.tick(&self.raft, self.applying);
         self.settle();
+        self.release_held();
         self.propose_timed();
     }
 
@@ -513,6 +516,7 @@ impl<W> Replica<W> {
     /// Ends all pending requests, and later ones at once, because no tick would expire them.
     pub fn abandon(&mut self) {
         self.stopped = true;
+        self.release_held();
         let all = self.writes.take_all().chain(self.reads.take_all());
         let ends = all.map(|waiter| (waiter, End::Unknown(Doubt::ShuttingDown)));
         self.ended.extend(ends);

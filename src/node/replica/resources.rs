@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Replica;
+use super::output::End;
 use crate::machine::{Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
 
@@ -147,7 +148,59 @@ impl MemberResources {
     }
 }
 
+/// The bytes of commands that may wait for compaction: all large ones that a node admits.
+const MAX_HELD: usize = 36 << 20;
+
+/// Limits the number of small commands too, since each tick looks at all.
+const HELD_OVERHEAD: usize = 8 << 10;
+
+/// Commands that wait for compaction, each with its deadline in ticks.
+#[derive(Debug)]
+pub(super) struct Held<W> {
+    commands: Vec<(Bytes, u64, W)>,
+    bytes: usize,
+}
+
+impl<W> Default for Held<W> {
+    fn default() -> Self {
+        Self {
+            commands: Vec::new(),
+            bytes: 0,
+        }
+    }
+}
+
 impl<W> Replica<W> {
+    /// As [`submit`](Self::submit), but a command that only has to wait for compaction is held
+    /// until then. A refusal would make its client send it again and again.
+    pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
+        let waits = self.resources.cluster_space == Space::Compacting
+            && self.resources.refuses(&command)
+            && self
+                .retries
+                .find(&self.raft, self.applying, &command)
+                .is_none();
+        let bytes = self.held.bytes + command.len() + HELD_OVERHEAD;
+        if waits && bytes <= MAX_HELD && !self.stopped {
+            self.held.bytes = bytes;
+            self.held
+                .commands
+                .push((command, self.ticks + timeout, waiter));
+        } else {
+            self.submit(command, timeout, waiter);
+        }
+    }
+
+    /// Submits the held commands that need not or may not wait any longer.
+    pub(super) fn release_held(&mut self) {
+        for (command, deadline, waiter) in std::mem::take(&mut self.held).commands {
+            match deadline.saturating_sub(self.ticks) {
+                0 => self.ended.push((waiter, End::NoSpace)),
+                timeout => self.submit_or_hold(command, timeout, waiter),
+            }
+        }
+    }
+
     /// Records the state machine's resources at the applied index.
     pub(crate) fn note_resources(&mut self, own: Option<Resources>) {
         let was_shared = self.resources.own_report().is_some();

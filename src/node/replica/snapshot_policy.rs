@@ -94,14 +94,14 @@ impl SnapshotPolicy {
     /// Whether writes have outrun the current snapshot, and must wait for it.
     pub fn is_outrun(&self) -> bool {
         let log = self.total - self.marks.1.total;
-        self.in_progress && self.memory.is_some_and(|memory| log >= memory / 3)
+        self.in_progress && self.memory.is_some_and(|memory| log >= memory / 5)
     }
 
     /// The threshold in bytes of applied entries.
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;
         // At least one byte: with a threshold of 0 and nothing applied, there is nothing to save.
-        let most = self.memory.map_or(u64::MAX, |memory| memory / 6);
+        let most = self.memory.map_or(u64::MAX, |memory| memory / 10);
         Some(bytes.max(self.last_bytes).min(most).max(1))
     }
 
@@ -144,10 +144,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_kept_within_a_third_of_the_memory() {
-        let mut policy = SnapshotPolicy::new(Some(1000));
+    fn the_log_is_kept_within_a_fifth_of_the_memory() {
+        let mut policy = SnapshotPolicy::new(Some(5000));
         policy.restored(Some(Resources {
-            memory_limit: Some(600),
+            memory_limit: Some(1000),
             ..Resources::default()
         }));
         policy.applied(100);

@@ -97,7 +97,7 @@ impl<S: StateMachine> Intake<S> {
                     Input::Absent(peer) => replica.absent(peer),
                     Input::Message(envelope) => replica.step(envelope),
                     Input::Submit(command, ticks, waiter) => {
-                        replica.submit(command, ticks, waiter);
+                        replica.submit_or_hold(command, ticks, waiter);
                     }
                     Input::Query(query, ticks, waiter) => replica.query(query, ticks, waiter),
                 }

@@ -5,10 +5,12 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-/// The smallest of the machine's RAM, the limits of this process's cgroups and its resource limits,
-/// in bytes. `None` if none is known.
+/// The smallest of the machine's RAM, the limits of this process's cgroups and three quarters of its
+/// resource limits, in bytes. `None` if none is known.
 pub fn memory_limit() -> Option<u64> {
     let rlimits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
+    // These count address space that is never touched, such as most of each thread's stack.
+    let rlimits = rlimits.map(|limit| limit.map(|bytes| bytes / 4 * 3));
     let others = [ram(), of_cgroups(Path::new("/"))];
     rlimits.into_iter().chain(others).flatten().min()
 }

@@ -348,7 +348,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         "MULTI\nSET a 1\nSETNX a 2\nINCRBYFLOAT a 0.5\nRENAME a b\nEXISTS a b\nGETDEL b\nEXEC\n",
         "SET a 1\nWATCH a\nINCR a\nMULTI\nGET a\nEXEC\nWATCH a b\nMULTI\nDECRBY a 2\nKEYS *\n\
          EXEC\n",
-        "MSET a 1 b 2 c 3 d 4 e 5\nSCAN 0 COUNT 2\nSCAN 1088845177285257\nSCAN 2\nKEYS [a-c]\n\
+        "MSET a 1 b 2 c 3 d 4 e 5\nSCAN 0 COUNT 2\nSCAN 6925735553673\nSCAN 2\nKEYS [a-c]\n\
          DBSIZE\n",
         "SET a 1 PX 50\nEXPIRE a 9 GT\nSET b 2 EX 1\nPTTL a\nLATER 60\nTTL a\nPERSIST b\n\
          GETEX b EX 3\nLATER 2000\nSET c 1 XX GET\nCOPY b d REPLACE\nTTL d\nLATER 5000\nEXISTS b\n",

@@ -166,6 +166,25 @@ fn only_deletes_are_taken_while_the_leader_or_a_quorum_lacks_disk_space() {
 }
 
 #[test]
+fn a_write_is_held_during_compaction_but_not_beyond_its_deadline() {
+    let mut leader = Leader::new();
+    leader.replica.note_space(Space::Compacting);
+    leader.replica.tick();
+    for (seq, timeout, name) in [(1, 1, "hurried"), (2, 1000, "patient")] {
+        let (key, value) = ("k".into(), "v".into());
+        let put = numbered(seq, Op::Put { key, value });
+        leader.replica.submit_or_hold(put, timeout, name);
+    }
+    leader.replica.tick();
+    let ended = leader.replica.output(ReadyFilter::NOTHING).ended;
+    assert_eq!(ended, [("hurried", End::NoSpace)]);
+    assert!(leader.commit().is_empty());
+    leader.replica.note_space(Space::Enough);
+    leader.replica.tick();
+    assert_eq!(leader.commit(), ["patient"]);
+}
+
+#[test]
 fn a_retry_waits_for_the_entry_in_progress_unless_it_is_another_users() {
     let mut leader = Leader::new();
     leader.commit();
