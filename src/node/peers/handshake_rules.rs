@@ -327,6 +327,18 @@ pub enum WelcomeVerdict {
 
 /// Evaluates a welcome.
 pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
+    // A hello names only a committed lineage, so after a restore a node of the old cluster may
+    // answer it. The indexes of that cluster's log say nothing about this one.
+    let (ours, theirs) = (own.newest.configuration.lineage(), welcome.lineage);
+    match by_standing(welcome, own) {
+        WelcomeVerdict::Removed if ours != 0 && theirs != 0 && ours != theirs => {
+            WelcomeVerdict::Nothing
+        }
+        verdict => verdict,
+    }
+}
+
+fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     let Standing::Stranger {
         configuration,
         known,

@@ -386,6 +386,23 @@ fn a_node_draws_conclusions_only_from_what_is_committed_later_than_what_it_has()
     assert_eq!(learned(stranger(6, None), &before, false), Outside);
 }
 
+#[test]
+fn a_node_of_another_lineage_cannot_say_that_this_one_was_replaced() {
+    let (founds, log) = (founding(), logged(5, &[(1, 10), (2, 20)]));
+    let own = OwnMembership {
+        me: who(2, 20),
+        newest: &log,
+        committed: &founds,
+        seated: 5,
+        is_admitted: true,
+    };
+    let replaced = logged(9, &[(1, 10), (2, 21)]);
+    let mut welcome = view(&replaced, &replaced).welcome(Some(own.me));
+    assert_eq!(learn(&welcome, &own), WelcomeVerdict::Removed);
+    welcome.lineage += 1;
+    assert_eq!(learn(&welcome, &own), WelcomeVerdict::Nothing);
+}
+
 /// A leader that knows the node's id alone has sent it the log.
 #[test]
 fn a_founder_with_a_new_directory_that_has_read_the_log_learns_it_is_not_a_member() {
