@@ -63,6 +63,8 @@ pub(super) struct DiskState {
     stop_at: Option<u64>,
     fail_at: Option<u64>,
     capacity: Option<u64>,
+    reports_free_bytes: bool,
+    written_bytes: u64,
     unreadable: Unreadable,
     /// The names of the files of which a read has failed; that of the directory is empty.
     failed_reads: BTreeSet<String>,
@@ -80,6 +82,8 @@ impl SimDisk {
             stop_at: None,
             fail_at: None,
             capacity: None,
+            reports_free_bytes: false,
+            written_bytes: 0,
             unreadable: Unreadable::Nothing,
             failed_reads: BTreeSet::new(),
         };
@@ -140,6 +144,8 @@ impl SimDisk {
             stop_at: None,
             fail_at: None,
             capacity: state.capacity,
+            reports_free_bytes: state.reports_free_bytes,
+            written_bytes: 0,
             unreadable: state.unreadable.clone(),
             failed_reads: BTreeSet::new(),
         })
@@ -175,6 +181,17 @@ impl SimDisk {
     /// Limits how many bytes all files may hold together; `None` for no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state.lock().capacity = bytes;
+    }
+
+    /// Makes [`Disk::free_bytes`] report what is left of the [capacity](Self::set_capacity), so
+    /// that a node keeps its reserve. Otherwise the disk fills up without warning.
+    pub fn report_free_bytes(&self) {
+        self.state.lock().reports_free_bytes = true;
+    }
+
+    /// How many bytes have been written since the disk was made, or last crashed.
+    pub fn written_bytes(&self) -> u64 {
+        self.state.lock().written_bytes
     }
 
     /// How many bytes all files have together.
@@ -376,6 +393,12 @@ impl Disk for SimDisk {
     fn now_ms(&self) -> u64 {
         self.operations()
     }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let state = self.state.lock();
+        let capacity = state.capacity.filter(|_| state.reports_free_bytes)?;
+        Some(capacity.saturating_sub(state.used()))
+    }
 }
 
 impl DiskFile for SimFile {
@@ -405,6 +428,7 @@ impl DiskFile for SimFile {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let done = if fails { bytes.len() / 2 } else { bytes.len() };
+        state.written_bytes += done as u64;
         state.files[self.id].write(&bytes[..done], offset as usize);
         if fails { Err(failure()) } else { Ok(()) }
     }
