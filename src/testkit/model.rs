@@ -154,6 +154,31 @@ impl Model {
         }
     }
 
+    /// As [`execute`](Self::execute), under a memory quota. Returns `None`, and changes nothing, if
+    /// the operation would add data and leave the store above the quota.
+    pub fn execute_within(&mut self, quota: u64, at: At, op: &Op) -> Option<Reply> {
+        let before = (self.keys.clone(), self.leases.clone(), self.changes.len());
+        let contents = self.contents();
+        let reply = self.execute(at, op);
+        let keys = self.keys.iter();
+        let expiring = keys.filter(|(_, record)| record.until != Until::Deleted);
+        let index: u64 = expiring.map(|(key, _)| 48 + key.len() as u64).sum();
+        if self.contents() <= contents || self.contents() + index <= quota {
+            return Some(reply);
+        }
+        let told;
+        (self.keys, self.leases, told) = before;
+        self.changes.truncate(told);
+        None
+    }
+
+    /// What keys, values and leases count against the quota, in bytes.
+    fn contents(&self) -> u64 {
+        let keys = self.keys.iter();
+        let keys = keys.map(|(key, record)| 96 + key.len() + record.value.len());
+        (keys.sum::<usize>() + 256 * self.leases.len()) as u64
+    }
+
     /// The answer to a transaction that only reads, after the command at `at.index`.
     pub fn read(&self, at: At, transaction: &Transaction) -> Reply {
         let mut copy = Self {
