@@ -93,6 +93,12 @@ impl World {
         };
         let others = at_work.iter().copied().filter(|other| *other != n);
         let others: Vec<usize> = others.collect();
+        // A founder cannot welcome one that it has not met without writing. Nor does it transfer
+        // leadership then, because it hears no quorum of the others.
+        let is_founding = self.checks.members.newest().is_none();
+        if is_founding && !others.iter().all(|other| self.is_connected(*other, n)) {
+            return;
+        }
         let node = &self.nodes[n];
         let was_in_order = |running: &Running| !running.had_bad_disk && !node.has_bad_disk;
         if node.running.as_ref().is_some_and(was_in_order) && self.are_enough(&others) {
