@@ -18,6 +18,8 @@ const FEWEST: u64 = 400;
 const MEMBERS: u64 = 100;
 /// How many seeds are run in which an operator forks the history.
 const FORKS: u64 = 150;
+/// How many seeds are run in which clients overload the cluster.
+const OVERLOAD: u64 = 24;
 
 /// What those seeds must bring about, ten times at least.
 const FORK_EVENTS: &[&str] = &[
@@ -121,6 +123,7 @@ fn thousands_of_clusters_keep_every_promise_under_every_fault() {
     assert!(sum(|report| report.stats.refused) > 0);
     assert!(per_hundred(|report| report.stats.changes) > 100);
     assert!(per_hundred(|report| report.stats.verified) > 300);
+    assert!(per_hundred(|report| report.stats.store_full) > 100);
     let latest = reports.iter().map(|report| report.stats.led_after_us).max();
     println!("led after {} us at the latest", latest.unwrap_or(0));
 }
@@ -176,6 +179,33 @@ fn restores_recoveries_and_operator_mistakes_keep_every_promise() {
     }
     for what in FORK_EVENTS {
         assert!(occurred.get(what) >= Some(&10), "{what}: {occurred:?}");
+    }
+}
+
+#[test]
+fn overloaded_and_full_clusters_keep_their_leader_and_recover() {
+    let mut occurred = BTreeMap::new();
+    for seed in 1..=OVERLOAD {
+        let report = run(Options {
+            seed,
+            scenario: Scenario::Overload,
+            ..Options::default()
+        });
+        if let Some(failure) = &report.failure {
+            let again = "again, with a trace: scripts/sim.sh --overload --seed";
+            panic!("seed {seed}: {failure}\n{again} {seed}");
+        }
+        for (what, count) in report.occurred {
+            *occurred.entry(what).or_insert(0) += count;
+        }
+    }
+    // What never happens is never tested.
+    for what in [
+        "refused by the quota",
+        "refused by a full disk",
+        "snapshot installed",
+    ] {
+        assert!(occurred.get(what) >= Some(&3), "{what}: {occurred:?}");
     }
 }
 

@@ -16,6 +16,12 @@ pub struct Peers {
 }
 
 impl Peers {
+    /// Whether a message travels on the second connection to its peer. For the simulator.
+    #[doc(hidden)]
+    pub fn is_bulk(envelope: &Envelope) -> bool {
+        Bulk::carries(envelope)
+    }
+
     /// Sends each message to the node that it is addressed to. Appends and snapshot chunks keep
     /// their order, and so do the other messages, which may overtake them.
     ///

@@ -14,15 +14,16 @@ use raftkv_verify::sim::{self, Failure, Options, Report, Scenario, Trace};
 const USAGE: &str = "\
 Runs whole clusters in virtual time, one for each seed, and checks what must hold.
 
-Usage: kvsim [--members | --forks] [--seeds N] [--start SEED] [--threads T]
-       kvsim [--members | --forks] --seed SEED      one seed, with a trace
+Usage: kvsim [--members | --forks | --overload] [--seeds N] [--start SEED] [--threads T]
+       kvsim [--members | --forks | --overload] --seed SEED    one seed, with a trace
        kvsim --moments [--seeds N] [--start SEED] [--threads T]
        kvsim --moments --seed SEED --at NUMBER
        kvsim --distances [--seeds N]      how long writes and elections take between continents
 
 With --members the members change all the time in each run, else in some. With --moments one member
 is replaced, added or removed, and each node goes down in turn at each moment of that. With --forks
-an operator restores and recovers the cluster, with mistakes, and users change.";
+an operator restores and recovers the cluster, with mistakes, and users change. With --overload
+clients offer more than links, disks and memory can take.";
 
 /// After so many failures the rest of the seeds is left out.
 const MOST_FAILURES: usize = 10;
@@ -82,6 +83,10 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
         }
         if name == "--forks" {
             parsed.scenario = Scenario::Forks;
+            continue;
+        }
+        if name == "--overload" {
+            parsed.scenario = Scenario::Overload;
             continue;
         }
         if name == "--distances" {
@@ -294,6 +299,7 @@ fn many(arguments: &Arguments) -> bool {
                     Scenario::Drawn => "",
                     Scenario::Members => "--members ",
                     Scenario::Forks => "--forks ",
+                    Scenario::Overload => "--overload ",
                 };
                 println!("  again, with a trace: scripts/sim.sh {flag}--seed {seed}");
                 total.failures.push(seed);

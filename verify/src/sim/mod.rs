@@ -6,8 +6,8 @@
 //! time.
 //!
 //! `world` is the event loop. It drives `node`, `network`, `client` and `membership`, injects
-//! `faults` and runs `check`. `forks`, `moments` and `lab` are scripted scenarios. See
-//! `docs/simulator.md` for usage and limits.
+//! `faults` and runs `check`. `forks`, `overload`, `moments` and `lab` are scripted scenarios.
+//! See `docs/simulator.md` for usage and limits.
 
 mod check;
 mod client;
@@ -18,6 +18,7 @@ mod membership;
 pub mod moments;
 mod network;
 mod node;
+mod overload;
 mod world;
 
 use std::collections::BTreeMap;
@@ -57,6 +58,8 @@ pub enum Scenario {
     Members,
     /// An operator restores and recovers the cluster, with mistakes, and users change.
     Forks,
+    /// Clients offer more than links, disks and memory can take.
+    Overload,
 }
 
 /// How a run went.
@@ -68,7 +71,7 @@ pub struct Report {
     pub failure: Option<Failure>,
     /// What happened, in numbers.
     pub stats: Stats,
-    /// How often each kind of event of [`Scenario::Forks`] occurred.
+    /// How often each kind of event of [`Scenario::Forks`] or [`Scenario::Overload`] occurred.
     pub occurred: BTreeMap<&'static str, u64>,
     /// The hash of the trace, where [`Trace::Hash`] was asked for.
     pub trace_hash: u64,
@@ -88,7 +91,7 @@ impl Failure {
     fn new(check: &'static str, sentence: impl fmt::Display) -> Self {
         Self {
             check,
-            sentence: sentence.to_string(),
+            sentence: world::trace::shortened(&sentence.to_string()).into_owned(),
         }
     }
 }
@@ -96,8 +99,10 @@ impl Failure {
 /// Runs one seed to its end, or to the first promise that is broken. A panic anywhere in the
 /// product or in the simulator counts as one.
 pub fn run(options: Options) -> Report {
-    if options.scenario == Scenario::Forks {
-        return forks::run(options);
+    match options.scenario {
+        Scenario::Forks => return forks::run(options),
+        Scenario::Overload => return overload::run(options),
+        Scenario::Drawn | Scenario::Members => {}
     }
     let mut world = World::new(options);
     let failure = caught(|| world.run()).err();

@@ -11,6 +11,7 @@ mod linear;
 mod members;
 mod model;
 mod promised;
+pub(crate) mod quota;
 mod replay;
 
 pub(super) use cluster::Checks;

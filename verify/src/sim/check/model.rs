@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 
 use super::Checks;
+use super::quota::{self, LoggedQuota};
 use crate::sim::client::history::{Action, Record};
 use crate::sim::client::watch::{Told, Watcher};
 use crate::sim::client::workload::ACCOUNTS;
 use crate::sim::{Failure, Time};
 use raftkv::kv::{
-    Change, Changed, Command, Expiry, Kv, Maintenance, Outcome, Query, Reply, Revision, SessionId,
-    Step, Transacted, Transaction, Values,
+    Change, Changed, Command, Expiry, Kv, Limits, Outcome, Query, Reply, Revision, SessionId, Step,
+    Transacted, Transaction, Values,
 };
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
 use raftkv::testkit::Model;
-use raftkv::users::Principal;
 use raftkv::wire::codec;
 
 /// What is over must be gone when so much more cluster time has passed. To remove it takes the
@@ -26,8 +26,9 @@ const MOST_LATE_MS: u64 = 5000;
 pub struct Twin<'a> {
     model: Model,
     last: At,
-    /// What the operations answered that were executed.
-    executed: BTreeMap<(SessionId, u64), Reply>,
+    quota: LoggedQuota,
+    /// What the operations answered that were executed; `None` if the quota refused them.
+    executed: BTreeMap<(SessionId, u64), Option<Reply>>,
     /// What clients have read, by the revision that they were told.
     reads: BTreeMap<Revision, Vec<Read<'a>>>,
 }
@@ -44,7 +45,7 @@ struct Read<'a> {
 
 impl<'a> Twin<'a> {
     /// Nothing is executed yet.
-    pub fn new(checks: &Checks, records: &'a [Record]) -> Self {
+    pub fn new(checks: &Checks, records: &'a [Record], limits: &Limits) -> Self {
         let mut reads: BTreeMap<Revision, Vec<Read>> = BTreeMap::new();
         for record in records {
             if let Action::Read(transaction) = &record.action
@@ -65,6 +66,7 @@ impl<'a> Twin<'a> {
                 index: 0,
                 time_ms: 0,
             },
+            quota: LoggedQuota::new(limits),
             executed: BTreeMap::new(),
             reads,
         }
@@ -75,7 +77,7 @@ impl<'a> Twin<'a> {
     pub fn execute(&mut self, at: At, command: &[u8], reply: &Reply) -> Result<(), Failure> {
         self.reads_before(at.index)?;
         self.last = at;
-        if command == Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()) {
+        if self.quota.follow(command) {
             return Ok(());
         }
         let command: Command = codec::decode(command).expect("the store has executed it");
@@ -84,10 +86,13 @@ impl<'a> Twin<'a> {
             Command::Expire => self.model.expire(at),
             Command::Execute {
                 session, seq, op, ..
-            } if super::replay::was_executed(reply) => {
+            } if super::replay::was_executed(reply) || quota::is_refusal(reply) => {
                 let executed = self.executed.entry((session, seq));
-                let right = executed.or_insert_with(|| self.model.execute(at, &op));
-                if right != reply {
+                let right = executed.or_insert_with(|| match self.quota.bytes() {
+                    Some(quota) => self.model.execute_within(quota, at, &op),
+                    None => Some(self.model.execute(at, &op)),
+                });
+                if right.as_ref() != Some(reply).filter(|reply| !quota::is_refusal(reply)) {
                     let sentence = format!(
                         "entry {} is {op:?}; the store answers {reply:?}, and the model {right:?}",
                         at.index

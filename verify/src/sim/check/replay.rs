@@ -33,7 +33,7 @@ impl Replay {
     pub fn of(checks: &Checks, records: &[Record], limits: &Limits) -> Result<Self, Failure> {
         let mut machine = Kv::new(limits.clone());
         let mut executed = BTreeMap::new();
-        let mut twin = Twin::new(checks, records);
+        let mut twin = Twin::new(checks, records, limits);
         let mut scans = scans(checks, records);
         let mut true_at = |machine: &Kv, index: usize| {
             scans.retain(|scan| {

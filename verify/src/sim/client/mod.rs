@@ -175,6 +175,8 @@ impl World {
             match step {
                 Step::Ask(attempt) => self.ask(c, attempt),
                 Step::Done(record, result) => {
+                    let is_full = result.as_ref().is_err_and(Error::is_store_full);
+                    self.stats.store_full += u64::from(is_full);
                     let end = result.map_or_else(|error| failed(&error), End::Reply);
                     ended.push((record, !matches!(end, End::NotExecuted(_))));
                     self.finish(c, record, end);
@@ -233,6 +235,7 @@ impl World {
         };
         match arrival {
             Some(at) => {
+                let at = self.after_request_transfer((place, server), at, &ask);
                 let timeout = timeout.as_micros() as u64;
                 let packet = Packet::Request { from, timeout, ask };
                 self.queue.add(at, Event::Packet(server, packet));

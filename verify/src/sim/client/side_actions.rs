@@ -1,12 +1,13 @@
-//! Other client actions: crashing, and requesting snapshots and leadership transfers.
+//! Other client actions: crashing, and requesting snapshots, quotas and leadership transfers.
 
 use std::time::Duration;
 
 use super::Client;
+use crate::sim::check::quota::used_bytes;
 use crate::sim::node::Waiter;
 use crate::sim::world::World;
 use crate::sim::world::trace::trace;
-use raftkv::kv::Command;
+use raftkv::kv::{Command, Maintenance, Quota};
 use raftkv::wire::client::Ask;
 
 impl World {
@@ -34,6 +35,19 @@ impl World {
             attempt: 0,
         };
         self.request(nobody, server, 0, Duration::from_secs(1), Ask::Snapshot);
+    }
+
+    /// Asks a node to set the quota, mostly to about what the store holds.
+    pub(in crate::sim) fn ask_for_quota(&mut self, server: usize) {
+        let used = used_bytes(self.checks.latest());
+        let near = Quota::Bytes(self.random.between(used * 3 / 4, used * 5 / 4));
+        let quotas = [near, near, Quota::Automatic, Quota::Unlimited];
+        let ask = Ask::Submit(Maintenance::Quota(*self.random.pick(&quotas)).to_bytes());
+        let nobody = Waiter {
+            client: 0,
+            attempt: 0,
+        };
+        self.request(nobody, server, 0, Duration::from_secs(1), ask);
     }
 
     /// Asks a node to hand its leadership over.

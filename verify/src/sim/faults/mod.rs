@@ -84,6 +84,7 @@ impl World {
             Fault::RotRunningLog | Fault::RotRunningSnapshot => self.rot_under(n, fault),
             Fault::FailReads => self.reads_fail(n, until),
             Fault::Change => self.operate(),
+            Fault::SetQuota => self.ask_for_quota(n),
         }
     }
 

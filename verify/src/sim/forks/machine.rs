@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftkv::kv::{self, Command, Kv, Limits, Op, Reply};
-use raftkv::machine::{At, Gate, StateMachine};
+use raftkv::machine::{At, Gate, Resources, StateMachine};
 use raftkv::raft::Index;
 use raftkv::users::{Principal, Users};
 use raftkv::wire::codec;
@@ -139,6 +139,22 @@ impl StateMachine for Tracked {
 
     fn due(&self) -> Option<(u64, Bytes)> {
         self.kv.due()
+    }
+
+    fn resources(&self) -> Option<Resources> {
+        self.kv.resources()
+    }
+
+    fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
+        Kv::limit_memory(bytes)
+    }
+
+    fn may_grow(command: &[u8]) -> bool {
+        Kv::may_grow(command)
+    }
+
+    fn request_id(command: &[u8]) -> Option<u128> {
+        Kv::request_id(command)
     }
 
     fn fork(&self, after: Index, unix_ms: u64) -> Option<Bytes> {

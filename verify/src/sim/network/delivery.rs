@@ -37,7 +37,13 @@ impl World {
         let way = (n, to, kind);
         let arrivals = self.network.arrivals(way, self.now, &mut self.random);
         self.desk.traffic.note(way, bytes.len(), arrivals.len());
+        if let Some(copies) = &mut self.copies
+            && self.nodes[to].running.is_some()
+        {
+            copies.note(&envelope, self.nodes[to].life);
+        }
         for at in arrivals {
+            let at = self.after_peer_transfer((n, to), at, (&envelope, bytes.len()));
             self.nodes[n].heard_until = self.nodes[n].heard_until.max(at);
             if let Some(bytes) = self.after_transit(n, to, &bytes) {
                 self.queue.add(at, Event::Packet(to, Packet::Peer(bytes)));
@@ -74,10 +80,11 @@ impl World {
         let place: Place = self.nodes.len() + to.client;
         let way = (n, place, Kind::Reply);
         let arrivals = self.network.arrivals(way, self.now, &mut self.random);
-        match arrivals.first() {
-            Some(at) => self.queue.add(*at, Event::Answer(to, result)),
-            None => self.lost(to, n),
-        }
+        let Some(&at) = arrivals.first() else {
+            return self.lost(to, n);
+        };
+        let at = self.after_answer_transfer((n, place), at, result.as_ref().ok());
+        self.queue.add(at, Event::Answer(to, result));
     }
 
     /// Something arrives at a node that does not run. A caller may learn that nobody listens, or

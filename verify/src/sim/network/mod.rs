@@ -4,6 +4,7 @@
 //! direction. A link that is cut loses every packet. A link that is clogged keeps all packets, and
 //! delivers them together when it is free again.
 
+mod bandwidth;
 pub(crate) mod delivery;
 pub(crate) mod handshake;
 
@@ -11,6 +12,7 @@ use std::collections::BTreeSet;
 
 use super::Time;
 use super::lab::Law;
+use super::world::capacity::Pipe;
 use super::world::random::Random;
 
 /// A place on the network: nodes from 0 on, clients behind them.
@@ -59,6 +61,8 @@ struct Link {
     last_arrival: Time,
     cut_until: Time,
     clogged_until: Time,
+    /// The first connection, and the one for entries and snapshots.
+    connections: [Pipe; 2],
 }
 
 /// All links.
@@ -87,6 +91,7 @@ impl Network {
                 last_arrival: 0,
                 cut_until: 0,
                 clogged_until: 0,
+                connections: Default::default(),
             }
         };
         Self {

@@ -12,16 +12,17 @@ use std::time::Duration;
 use super::clock::{self, Board};
 use super::environment::{Outside, Watched};
 use super::{Node, Running};
-use crate::sim::Failure;
 use crate::sim::check::durable::{Damage, Durable};
 use crate::sim::check::{Promised, member};
 use crate::sim::faults::snapshot_of;
 use crate::sim::network::handshake::Handshakes;
+use crate::sim::world::capacity::Pipe;
 use crate::sim::world::trace::trace;
 use crate::sim::world::{Event, TICK, World};
+use crate::sim::{Failure, Time};
 use raftkv::kv::Kv;
 use raftkv::machine::StateMachine;
-use raftkv::node::steps;
+use raftkv::node::steps::{self, Task};
 use raftkv::node::{self, ApplyBudget, ApplyBudgets, ApplyScope, NodeError, Timing};
 use raftkv::raft::{self, EntryId, NodeId, Write};
 use raftkv::storage::{self, Identity, Parent, Recovered, SimDisk, Storage, StorageError};
@@ -72,6 +73,7 @@ impl Node {
             leads_since: 0,
             has_bad_disk: false,
             slowness: 1,
+            background: Pipe::default(),
             fail_next: None,
             durable: Durable::new(),
             promised: Promised::default(),
@@ -105,7 +107,7 @@ impl World {
             // It got an empty directory, and starts later.
             return Ok(());
         }
-        let machine = self.empty_machine();
+        let machine = self.empty_machine(n);
         let identity = self.identity(n);
         let disk = self.nodes[n].disk.clone();
         self.failed_reads(n);
@@ -139,10 +141,11 @@ impl World {
         }
     }
 
-    fn empty_machine(&self) -> Watched {
+    fn empty_machine(&self, n: usize) -> Watched {
         let plan = &self.plan;
         let interval = plan.verify_interval.map(Duration::from_micros);
         let machine = Kv::new(plan.limits.clone()).with_verify_interval(interval);
+        let machine = machine.with_memory_limit(plan.capacity.memory_of(n));
         Watched::new(machine, plan.compare_every, plan.newest_level)
     }
 
@@ -151,14 +154,15 @@ impl World {
         Identity {
             cluster: CLUSTER.into(),
             node: n as NodeId + 1,
-            machine: self.empty_machine().identity(),
+            machine: self.empty_machine(n).identity(),
         }
     }
 
     pub(crate) fn storage_options(&self) -> storage::Options {
         storage::Options {
             segment_bytes: self.plan.segment_bytes,
-            allocate_bytes: 4 << 10,
+            // In small steps, a disk of limited bandwidth would never have a segment ready.
+            allocate_bytes: self.plan.capacity.disk_rate.map_or(4 << 10, |_| 64 << 10),
             snapshot_piece_bytes: self.plan.snapshots.piece_bytes,
             snapshot_sync_bytes: self.plan.snapshots.sync_bytes,
         }
@@ -307,6 +311,23 @@ impl World {
         config.snapshot_part_bytes = snapshots.part_bytes;
         config.snapshot_window_bytes = snapshots.window_bytes;
         config
+    }
+
+    /// How much the disk's bandwidth delays the next step of a task. The log writer pays for a
+    /// write before it is durable. The others pay afterwards, for what exceeds `written_before`.
+    pub(crate) fn writing_time(&mut self, n: usize, task: Task, written_before: u64) -> Time {
+        let Some(rate) = self.plan.capacity.disk_rate else {
+            return 0;
+        };
+        if task == Task::Replicate {
+            let write = self.running(n).log_writer.under_way();
+            let entries = write.iter().flat_map(|write| &write.entries);
+            let bytes: usize = entries.map(raft::Entry::weight).sum();
+            return Pipe::default().pass(0, bytes as u64, rate);
+        }
+        let node = &mut self.nodes[n];
+        let bytes = node.disk.written_bytes() - written_before;
+        node.background.pass(self.now, bytes, rate) - self.now
     }
 
     /// If something on a disk is to fail next, it is what comes now.

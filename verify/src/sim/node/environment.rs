@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftkv::kv::{self, Kv, Reply};
-use raftkv::machine::{At, Gate, StateMachine};
+use raftkv::machine::{At, Gate, Resources, StateMachine};
 use raftkv::net::Advertised;
 use raftkv::node::steps::{Clock, Environment, Exclusion, Task, Waiter as ToAnswer};
 use raftkv::node::{ApplyBudgets, Outcome, ProbeCallback, Transport};
@@ -221,6 +221,22 @@ impl StateMachine for Watched {
 
     fn due(&self) -> Option<(u64, Bytes)> {
         self.kv.due()
+    }
+
+    fn resources(&self) -> Option<Resources> {
+        self.kv.resources()
+    }
+
+    fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
+        Kv::limit_memory(bytes)
+    }
+
+    fn may_grow(command: &[u8]) -> bool {
+        Kv::may_grow(command)
+    }
+
+    fn request_id(command: &[u8]) -> Option<u128> {
+        Kv::request_id(command)
     }
 
     fn fork(&self, after: Index, unix_ms: u64) -> Option<Bytes> {

@@ -31,6 +31,7 @@ use super::faults::bit_rot::SentParts;
 use super::faults::self_repair::Inquiry;
 use super::membership::{Joining, Talk};
 use super::network::handshake::{Called, Handshakes, Welcomed};
+use super::world::capacity::Pipe;
 use super::world::trace::trace;
 use super::world::{Event, TICK, World};
 use super::{Failure, Time};
@@ -112,6 +113,8 @@ pub(super) struct Node {
     pub has_bad_disk: bool,
     /// How many times longer than usual its disk takes.
     pub slowness: Time,
+    /// What its tasks other than the log writer are writing.
+    pub background: Pipe,
     /// The next write is to fail at this operation, counted from its start.
     pub fail_next: Option<u64>,
     pub durable: Durable,
@@ -408,15 +411,17 @@ impl World {
         if is_busy {
             self.let_disk_fail(n);
         }
+        let written = self.nodes[n].disk.written_bytes();
         let stepped = match task {
             Task::Replicate => self.replicate(n)?,
             Task::Carry => self.carry(n)?,
             _ => Ok(self.take_snapshot(n)?),
         };
         self.nodes[n].disk.heal();
+        let writing = self.writing_time(n, task, written);
         Ok(stepped.map(|goes_on| {
             if goes_on {
-                let took = self.disk_time(n);
+                let took = self.disk_time(n) + writing;
                 self.later(n, took, Step::Run(task));
             } else {
                 self.fall_asleep(n, task);

@@ -1,6 +1,7 @@
 //! The state and event loop of one run. The seed determines a `plan`, and `phases` takes events
 //! from the `queue` until the run ends.
 
+pub(crate) mod capacity;
 pub(crate) mod phases;
 pub(crate) mod plan;
 pub(crate) mod queue;
@@ -20,6 +21,7 @@ use super::membership::Probing;
 use super::moments::Count;
 use super::network::Network;
 use super::node::{Node, Packet, Step, Waiter};
+use super::overload::Copies;
 use super::{Failure, Options, Scenario, Time};
 use plan::{Fault, Plan};
 use queue::Queue;
@@ -90,6 +92,8 @@ pub struct Stats {
     pub watched: u64,
     /// Requests that were repeated though nobody waited any more.
     pub repeats: u64,
+    /// Writes that were refused because of the memory quota or a full disk.
+    pub store_full: u64,
     /// Terms that had a leader.
     pub elections: u64,
     /// Entries that were committed.
@@ -193,6 +197,8 @@ pub(super) struct World {
     pub count: Option<Count>,
     /// What a script asked of nodes directly.
     pub desk: Desk,
+    /// How often data was sent to each node, in runs that lose no messages.
+    pub copies: Option<Copies>,
 }
 
 impl World {
@@ -250,6 +256,7 @@ impl World {
             probings: BTreeMap::new(),
             count: None,
             desk: Desk::default(),
+            copies: None,
         }
     }
 

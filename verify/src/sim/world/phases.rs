@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Whether a node has executed all that is committed, and its log holds nothing else.
-    fn is_level(&self, n: usize) -> bool {
+    pub(crate) fn is_level(&self, n: usize) -> bool {
         let last = self.checks.last().index;
         let running = self.nodes[n].running.as_ref();
         running.is_some_and(|running| {

@@ -4,6 +4,7 @@
 //! A run in which all faults happen seldom gets far. Runs that each have only some of the faults
 //! together reach deeper states.
 
+use super::capacity::Capacity;
 use super::random::Random;
 use crate::sim::Time;
 use crate::sim::network::Quality;
@@ -74,6 +75,8 @@ pub(crate) enum Fault {
     HangDisk,
     /// Somebody asks for a change of members.
     Change,
+    /// Somebody sets the memory quota, often below what the store holds.
+    SetQuota,
 }
 
 const FAULTS: [(Fault, Time); 24] = [
@@ -138,6 +141,7 @@ pub(crate) struct Plan {
     /// How long one write takes, on average.
     pub sync: Time,
     pub segment_bytes: u64,
+    pub capacity: Capacity,
     /// The faults of this run with the mean time between two of a kind.
     pub faults: Vec<(Fault, Time)>,
     pub mean_outage: Time,
@@ -189,6 +193,18 @@ pub(crate) struct Snapshots {
     pub window_bytes: u64,
 }
 
+impl Snapshots {
+    const CALM: Self = Self {
+        log_bytes: None,
+        trailing_bytes: 0,
+        keeps_matched: true,
+        piece_bytes: 4 << 10,
+        sync_bytes: 512 << 10,
+        part_bytes: 4 << 10,
+        window_bytes: 16 << 10,
+    };
+}
+
 impl Plan {
     pub fn draw(random: &mut Random) -> Self {
         let nodes = *random.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 5, 7]);
@@ -217,6 +233,7 @@ impl Plan {
             network: network(random),
             sync: *random.pick(&[100, MS, 5 * MS, 20 * MS]),
             segment_bytes: *random.pick(&[5 << 10, 8 << 10, 32 << 10, 1 << 20]),
+            capacity: Capacity::default(),
             snapshots: snapshots(random),
             faults: faults(random),
             lasting: random.chance(0.6),
@@ -262,7 +279,7 @@ impl Plan {
             append_keys: 1,
             mixed_keys: 1,
             // To raise the cluster version takes an entry, which the course's limits do not know.
-            newest_level: if clients > 0 { 3 } else { 1 },
+            newest_level: if clients > 0 { 4 } else { 1 },
             verify_interval: None,
             watchers: 0,
             value_bytes: 20,
@@ -276,15 +293,8 @@ impl Plan {
             },
             sync: 5 * MS,
             segment_bytes: 8 << 10,
-            snapshots: Snapshots {
-                log_bytes: None,
-                trailing_bytes: 0,
-                keeps_matched: true,
-                piece_bytes: 4 << 10,
-                sync_bytes: 512 << 10,
-                part_bytes: 4 << 10,
-                window_bytes: 16 << 10,
-            },
+            capacity: Capacity::default(),
+            snapshots: Snapshots::CALM,
             faults: Vec::new(),
             mean_outage: 0,
             lasting: false,
@@ -352,8 +362,13 @@ impl Plan {
             self.watchers = random.below(4) as usize;
             let all = Limits::default().history_bytes;
             self.limits.history_bytes = *random.pick(&[all, all, all, 4000]);
-            self.newest_level = *random.pick(&[2, 3, 3, 3]);
+            self.newest_level = *random.pick(&[2, 3, 4, 4]);
             self.verify_interval = *random.pick(&[None, Some(SECOND), Some(3 * SECOND)]);
+        }
+        if self.newest_level >= 4 && random.chance(0.5) {
+            let limits = [None, Some(1 << 20), Some(2 << 20), Some(4 << 30)];
+            self.capacity.memory = (0..MOST_NODES).map(|_| *random.pick(&limits)).collect();
+            self.faults.push((Fault::SetQuota, 2 * SECOND));
         }
     }
 

@@ -1,6 +1,10 @@
 //! The trace of a run: one line for each thing that happens.
 
+use std::borrow::Cow;
 use std::io::{self, Write};
+
+/// How much is shown of each end of a text that holds large values, in bytes.
+const SHOWN: usize = 2000;
 
 /// Where the lines of a trace go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +41,7 @@ impl Tracer {
             Trace::Off => {}
             Trace::Print => {
                 let ms = now as f64 / 1000.0;
+                let line = shortened(line);
                 // Whoever closed the output does not want to see it.
                 let _ = writeln!(io::stdout(), "{ms:>10.3} ms  {line}");
             }
@@ -52,6 +57,16 @@ impl Tracer {
     pub fn hash(&self) -> u64 {
         self.hash
     }
+}
+
+/// The text without its middle, if it is very long.
+pub(crate) fn shortened(text: &str) -> Cow<'_, str> {
+    if text.len() <= 2 * SHOWN {
+        return text.into();
+    }
+    let (start, end) = text.as_bytes().split_at(text.len() - SHOWN);
+    let [start, end] = [&start[..SHOWN], end].map(String::from_utf8_lossy);
+    format!("{start} [...] {end}").into()
 }
 
 /// Adds a line to the trace of a world, if anybody wants it.

@@ -1,0 +1,86 @@
+//! Checks that entries and snapshot chunks are not sent over and over when a link is only slow.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftkv::raft::{Envelope, Index, Message, NodeId, Term};
+
+use crate::sim::Failure;
+use crate::sim::world::plan::Plan;
+
+/// An entry is sent again if the follower has restarted and rejects it.
+const MOST_ENTRY_COPIES: u64 = 2;
+/// Chunks that queue behind entries look lost to the sender's timer. It sends the window again, and
+/// those copies delay the next chunks in turn.
+const MOST_CHUNK_COPIES: u64 = 3;
+/// What the timer may send besides, while it backs off before the first answer.
+const EXTRA_WINDOWS: u64 = 4;
+
+/// What leaders have sent to nodes that were up.
+#[derive(Default)]
+pub(crate) struct Copies {
+    /// By the sender's term, the receiver and its life.
+    flows: BTreeMap<(Term, NodeId, u64), Flow>,
+}
+
+#[derive(Default)]
+struct Flow {
+    entries: Volume<Index>,
+    /// By the snapshot's last index and the offset.
+    chunks: Volume<(Index, u64)>,
+}
+
+#[derive(Default)]
+struct Volume<K> {
+    seen: BTreeSet<K>,
+    distinct_bytes: u64,
+    sent_bytes: u64,
+}
+
+impl<K: Ord> Volume<K> {
+    fn add(&mut self, what: K, bytes: usize) {
+        self.sent_bytes += bytes as u64;
+        if self.seen.insert(what) {
+            self.distinct_bytes += bytes as u64;
+        }
+    }
+
+    fn check(&self, what: &str, to: NodeId, copies: u64, slack: u64) -> Result<(), Failure> {
+        let (sent, distinct) = (self.sent_bytes, self.distinct_bytes);
+        if sent <= copies * distinct + slack {
+            return Ok(());
+        }
+        let sentence = format!("node {to} was sent {sent} bytes for {distinct} bytes of {what}");
+        Err(Failure::new("nothing is sent over and over", sentence))
+    }
+}
+
+impl Copies {
+    /// A message leaves for a node that is in this life.
+    pub fn note(&mut self, envelope: &Envelope, life: u64) {
+        let key = (envelope.term, envelope.to, life);
+        match &envelope.message {
+            Message::Append { entries, .. } => {
+                let volume = &mut self.flows.entry(key).or_default().entries;
+                for entry in entries {
+                    volume.add(entry.id.index, entry.weight());
+                }
+            }
+            Message::Snapshot {
+                meta, offset, data, ..
+            } => {
+                let volume = &mut self.flows.entry(key).or_default().chunks;
+                volume.add((meta.last.index, *offset), data.len());
+            }
+            _ => {}
+        }
+    }
+
+    pub fn check(&self, plan: &Plan) -> Result<(), Failure> {
+        let slack = EXTRA_WINDOWS * plan.snapshots.window_bytes;
+        self.flows.iter().try_for_each(|((_, to, _), flow)| {
+            flow.entries.check("entries", *to, MOST_ENTRY_COPIES, 0)?;
+            flow.chunks
+                .check("snapshots", *to, MOST_CHUNK_COPIES, slack)
+        })
+    }
+}
