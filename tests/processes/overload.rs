@@ -150,7 +150,9 @@ fn many_clients_with_large_values_all_succeed_within_a_small_memory() {
             scope.spawn(move || assert_eq!(line(send(cluster, client % 3 + 1, set)), "+OK\r\n"));
         }
     });
-    assert!((1..=3).all(|id| status(&cluster, id).term == term));
+    let logs = [1, 2, 3].map(|id| std::fs::read_to_string(cluster.log(id)).unwrap());
+    let terms = [1, 2, 3].map(|id| status(&cluster, id).term);
+    assert_eq!(terms, [term; 3], "{}", logs.join("\n"));
 }
 
 #[test]

@@ -124,6 +124,8 @@ pub struct Call {
     deadline: Duration,
     /// How long the next attempt waits for its answer. Never decreases during the call.
     attempt_timeout: Duration,
+    /// [`LONGEST_PAUSE`], or more for a request that is expensive to send.
+    longest_pause: Duration,
     /// The time at which the last attempt began.
     asked_at: Duration,
     /// Whether a copy of the request may have been executed without its reply having arrived.
@@ -164,6 +166,7 @@ impl Call {
             started: now,
             deadline: now.saturating_add(within),
             attempt_timeout: attempt_timeout.max(Duration::from_millis(1)),
+            longest_pause: LONGEST_PAUSE,
             asked_at: now,
             doubt: false,
             attempts: 0,
@@ -186,6 +189,7 @@ impl Call {
         let longer = self.attempt_timeout.saturating_add(transfer_time(bytes));
         let own = self.attempt_timeout.max(longer.min(half));
         self.attempt_timeout = own.saturating_add(transfer_time(queued));
+        self.longest_pause = LONGEST_PAUSE.max(transfer_time(bytes / 4));
     }
 
     /// The time at which the call ends at the latest.
@@ -332,7 +336,7 @@ impl Call {
     fn pause(&mut self, now: Duration, routes: &mut Routes) {
         let full = FIRST_PAUSE
             .saturating_mul(1 << self.rounds.min(16))
-            .min(LONGEST_PAUSE);
+            .min(self.longest_pause);
         let half = (full / 2).as_micros() as u64;
         self.not_before = now + full - Duration::from_micros(routes.below(half + 1));
         self.rounds = self.rounds.saturating_add(1);

@@ -49,8 +49,11 @@ impl Retries {
             *self = Self::with(self.request_id);
             return;
         }
-        while let Some((_, id)) = self.in_order.pop_front_if(|(index, _)| *index <= applying) {
-            self.by_id.remove(&id);
+        while let Some((index, id)) = self.in_order.pop_front_if(|(index, _)| *index <= applying) {
+            // A later copy may have taken its place.
+            if self.by_id.get(&id) == Some(&index) {
+                self.by_id.remove(&id);
+            }
         }
         for index in self.indexed.max(applying) + 1..=self.last_at_tick {
             if let Some((_, command)) = command_at(raft, index)

@@ -53,7 +53,10 @@ mod tests {
     impl Node {
         /// Starts with this log, and is elected.
         fn new(left: usize, hard_state: HardState, log: Vec<Entry>) -> Self {
-            let config = Config::new(1, Configuration::of_voters([1]), 1);
+            let config = Config {
+                keeps_matched: true,
+                ..Config::new(1, Configuration::of_voters([1]), 1)
+            };
             let raft = Raft::new(config, hard_state, log);
             let mut node = Self {
                 replica: Replica::new(raft, 10, None),

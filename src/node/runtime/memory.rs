@@ -5,8 +5,8 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-/// The smallest of the machine's RAM, the limits of this process's cgroups and three quarters of its
-/// resource limits, in bytes. `None` if none is known.
+/// The smallest of the machine's RAM, the limits of this process's cgroups and three quarters of
+/// its resource limits, in bytes. `None` if none is known.
 pub fn memory_limit() -> Option<u64> {
     let rlimits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
     // These count address space that is never touched, such as most of each thread's stack.

@@ -123,6 +123,9 @@ impl SnapshotSender {
             // The follower probably restarted. If the reply is merely stale, resending is harmless.
             self.received = 0;
             self.sent = 0;
+        } else if let Acks::Silence { heartbeats } = &mut self.answers {
+            // Copies of earlier chunks are still arriving, and the next one waits behind them.
+            *heartbeats = 0;
         }
     }
 
@@ -240,6 +243,21 @@ mod tests {
         sending.heartbeat_due();
         sending.heartbeat_due();
         assert_eq!(sending.next_chunk(10, 20), None);
+    }
+
+    #[test]
+    fn chunks_that_wait_behind_copies_are_not_taken_for_lost() {
+        let mut sending = sending(1000);
+        let mut resent = |reply: bool| {
+            sending.heartbeat_due();
+            if reply {
+                sending.answered(LAST, 0);
+            }
+            sending.next_chunk(10, 10).is_some()
+        };
+        assert_eq!([false; 2].map(&mut resent), [true, true]);
+        assert_eq!([true; 8].map(&mut resent), [false; 8]);
+        assert_eq!([false; 2].map(&mut resent), [false, true]);
     }
 
     #[test]

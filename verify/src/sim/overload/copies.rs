@@ -9,9 +9,8 @@ use crate::sim::world::plan::Plan;
 
 /// An entry is sent again if the follower has restarted and rejects it.
 const MOST_ENTRY_COPIES: u64 = 2;
-/// Chunks that queue behind entries look lost to the sender's timer. It sends the window again, and
-/// those copies delay the next chunks in turn.
-const MOST_CHUNK_COPIES: u64 = 3;
+/// Chunks that queue behind entries look lost to the sender's timer, which sends the window again.
+const MOST_CHUNK_COPIES: u64 = 2;
 /// What the timer may send besides, while it backs off before the first answer.
 const EXTRA_WINDOWS: u64 = 4;
 
