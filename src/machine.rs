@@ -124,8 +124,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Identifies a command that the machine executes at most once, however often it is logged. If
-    /// a retry finds the same bytes still unapplied in the log, it gets that entry's reply instead
-    /// of an entry of its own.
+    /// a remote client's retry finds the same bytes still unapplied in the log, it gets that
+    /// entry's reply instead of an entry of its own.
     fn request_id(command: &[u8]) -> Option<u128> {
         let _ = command;
         None

@@ -174,13 +174,6 @@ impl<W> Replica<W> {
         if self.stopped {
             return self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
         }
-        if let Some(id) = self.retries.find(&self.raft, self.applying, &command) {
-            let earlier = self.writes.add(id, self.ticks + timeout, waiter);
-            let superseded = End::Unknown(Doubt::Timeout);
-            self.ended
-                .extend(earlier.map(|waiter| (waiter, superseded)));
-            return Some(id);
-        }
         let lacks_space = self.disk_health.is_full() || self.resources.refuses(&command);
         if lacks_space && self.raft.role() == RoleName::Leader {
             return self.refuse(waiter, End::NoSpace);

@@ -12,6 +12,7 @@ use super::Replica;
 use super::output::End;
 use crate::machine::{Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
+use crate::wire::client::Doubt;
 
 /// Whether a disk has its [reserve](crate::node::disk::reserve) free. Ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -171,15 +172,20 @@ impl<W> Default for Held<W> {
 }
 
 impl<W> Replica<W> {
-    /// As [`submit`](Self::submit), but a command that only has to wait for compaction is held
-    /// until then. A refusal would make its client send it again and again.
+    /// As [`submit`](Self::submit), for a client that retries. A retry waits for the entry of its
+    /// first copy. A command that only has to wait for compaction is held until then, because a
+    /// refusal would make its client send it again and again.
     pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
-        let waits = self.resources.cluster_space == Space::Compacting
-            && self.resources.refuses(&command)
-            && self
-                .retries
-                .find(&self.raft, self.applying, &command)
-                .is_none();
+        let in_progress = self.retries.find(&self.raft, self.applying, &command);
+        if let Some(id) = in_progress.filter(|_| !self.stopped) {
+            let earlier = self.writes.add(id, self.ticks + timeout, waiter);
+            let superseded = End::Unknown(Doubt::Timeout);
+            self.ended
+                .extend(earlier.map(|waiter| (waiter, superseded)));
+            return;
+        }
+        let waits =
+            self.resources.cluster_space == Space::Compacting && self.resources.refuses(&command);
         let bytes = self.held.bytes + command.len() + HELD_OVERHEAD;
         if waits && bytes <= MAX_HELD && !self.stopped {
             self.held.bytes = bytes;

@@ -6,7 +6,6 @@ use crate::machine::At;
 use crate::node::{ApplyBudget, ClusterVersion, End, ReadyFilter};
 use crate::raft::{Config, Configuration, HardState, MemberId, Payload, Raft, Term};
 use crate::users::Principal;
-use crate::wire::client::Doubt;
 
 const GIB: u64 = 1 << 30;
 
@@ -189,16 +188,21 @@ fn a_retry_waits_for_the_entry_in_progress_unless_it_is_another_users() {
     let mut leader = Leader::new();
     leader.commit();
     let command = numbered(1, Op::Delete { key: "k".into() });
-    let first = leader.replica.submit(command.clone(), 1000, "first");
+    let submit = |leader: &mut Leader, command: &Bytes, name| {
+        let before = leader.replica.raft().last().index;
+        leader.replica.submit_or_hold(command.clone(), 1000, name);
+        leader.replica.raft().last().index - before
+    };
+    assert_eq!(submit(&mut leader, &command, "first"), 1);
     leader.replica.tick();
     leader.replica.tick();
-    assert_eq!(leader.replica.submit(command.clone(), 1000, "retry"), first);
+    assert_eq!(submit(&mut leader, &command, "retry"), 0);
     let ended = leader.replica.output(ReadyFilter::NOTHING).ended;
     assert_eq!(ended, [("first", End::Unknown(Doubt::Timeout))]);
 
     let guessed = Principal::User(7).with_header(&command);
-    assert_ne!(leader.replica.submit(guessed, 1000, "other"), first);
+    assert_eq!(submit(&mut leader, &guessed, "other"), 1, "another user's");
     assert_eq!(leader.commit(), ["retry", "other"]);
-    assert_ne!(leader.replica.submit(command, 1000, "late"), first);
+    assert_eq!(submit(&mut leader, &command, "late"), 1);
     assert_eq!(leader.commit(), ["late"]);
 }
