@@ -15,6 +15,7 @@ use crate::net::config::Limits;
 use crate::net::conn::admission::Admission;
 use crate::net::conn::protocol::{Local, Next, Protocol, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
+use crate::net::conn::usage::BufferUsage;
 use crate::net::conn::writer::Writer;
 use crate::net::event_loop::client_bounds;
 use crate::net::event_loop::signals::LoopSignals;
@@ -118,8 +119,8 @@ fn local() -> io::Result<Local> {
         servers: Vec::new(),
         has_admin: false,
         directory: Arc::default(),
-        native_admission: Admission::new(&signals),
-        plugin_admission: Admission::new(&signals),
+        native_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
+        plugin_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
         signals,
         tls: None,
     })

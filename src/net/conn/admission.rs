@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::usage::BufferUsage;
 use crate::net::event_loop::signals::LoopSignals;
 
 /// A request of more bytes needs a [`Permit`].
@@ -17,14 +18,20 @@ pub(crate) const LARGE: usize = 64 << 10;
 /// The bytes of large requests that may be in progress. A larger one proceeds alone.
 const BUDGET: usize = 17 << 20;
 
-/// A request that takes longer to arrive stops counting until it is complete, so that slow clients
-/// cannot hold up the others. [`BufferUsage`](super::usage::BufferUsage) bounds its memory.
+/// A request that takes longer to arrive leaves the budget until it is complete, so that slow
+/// clients do not hold up the others. It still counts against a share of the buffer limit: all
+/// requests arrive slowly at a node that is short of CPU or bandwidth.
 const SLOW: Duration = Duration::from_millis(500);
+
+/// A request that makes no progress for this long does not count at all. Its connection is the
+/// first to be closed for memory.
+pub(crate) const STALLED: Duration = Duration::from_secs(2);
 
 /// One queue of large requests.
 pub(crate) struct Admission {
     state: Mutex<State>,
     signals: Arc<LoopSignals>,
+    buffers: Arc<BufferUsage>,
 }
 
 #[derive(Default)]
@@ -38,6 +45,7 @@ struct Admitted {
     bytes: usize,
     /// When it was admitted; `None` once it has arrived.
     arriving_since: Option<Instant>,
+    progressed: Instant,
 }
 
 /// A request's place in the queue, and then its share of the budget. Dropping it frees both.
@@ -47,10 +55,11 @@ pub(crate) struct Permit {
 }
 
 impl Admission {
-    pub fn new(signals: &Arc<LoopSignals>) -> Arc<Self> {
+    pub fn new(signals: &Arc<LoopSignals>, buffers: &Arc<BufferUsage>) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::default(),
             signals: signals.clone(),
+            buffers: buffers.clone(),
         })
     }
 
@@ -74,21 +83,29 @@ impl Permit {
     pub fn allows(&self, bytes: usize, now: Instant) -> bool {
         let mut state = self.admission.state.lock();
         if let Some(admitted) = state.admitted.get_mut(&self.id) {
-            admitted.bytes = bytes;
+            (admitted.bytes, admitted.progressed) = (bytes, now);
             return true;
         }
         if state.waiting.front() != Some(&self.id) {
             return false;
         }
-        let counts = |it: &&Admitted| it.arriving_since.is_none_or(|since| now < since + SLOW);
-        let used: usize = (state.admitted.values().filter(counts).map(|it| it.bytes)).sum();
-        if used > 0 && used + bytes > BUDGET {
+        let (mut prompt, mut all) = (0, 0);
+        for other in state.admitted.values() {
+            let is_slow = other.arriving_since.is_some_and(|it| now >= it + SLOW);
+            let is_stalled = is_slow && now >= other.progressed + STALLED;
+            prompt += if is_slow { 0 } else { other.bytes };
+            all += if is_stalled { 0 } else { other.bytes };
+        }
+        let share = BUDGET.max(self.admission.buffers.limit() / 4);
+        let exceeds = |used: usize, limit| used > 0 && used + bytes > limit;
+        if exceeds(prompt, BUDGET) || exceeds(all, share) {
             return false;
         }
         state.waiting.pop_front();
         let admitted = Admitted {
             bytes,
             arriving_since: Some(now),
+            progressed: now,
         };
         state.admitted.insert(self.id, admitted);
         self.wake_next(&state);
@@ -129,7 +146,8 @@ mod tests {
     fn admission() -> (Arc<Admission>, Poll) {
         let poll = Poll::new().unwrap();
         let signals = LoopSignals::new(Waker::new(poll.registry(), Token(0)).unwrap());
-        (Admission::new(&Arc::new(signals)), poll)
+        let signals = Arc::new(signals);
+        (Admission::new(&signals, &BufferUsage::new(&signals)), poll)
     }
 
     #[test]
@@ -144,6 +162,17 @@ mod tests {
         drop(gone);
         assert!(small.allows(1, now));
         assert!(!admission.has_waiting());
+    }
+
+    #[test]
+    fn slow_requests_stay_within_the_buffer_limit_unless_they_stall() {
+        let ((admission, _poll), now) = (admission(), Instant::now());
+        admission.buffers.set_limit(4 * BUDGET);
+        let [slow, second] = [(); 2].map(|()| admission.enqueue());
+        assert!(slow.allows(BUDGET, now));
+        assert!(slow.allows(BUDGET, now + STALLED));
+        assert!(!second.allows(1, now + STALLED + SLOW));
+        assert!(second.allows(1, now + 2 * STALLED));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use mio::net::TcpStream;
 use mio::{Interest, Token};
@@ -12,6 +12,7 @@ use super::accept::Take;
 use super::{EventLoop, socket_options};
 use crate::net::config::Limits;
 use crate::net::conn::Connection;
+use crate::net::conn::admission::STALLED;
 use crate::net::conn::handshake::Handshake;
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
@@ -25,9 +26,6 @@ const MAX_ADMIN_CONNECTIONS: usize = 64;
 const EVICTIONS_PER_ROUND: usize = 8;
 /// The capacity that a client's empty write buffer retains. Small, because clients are many.
 const CLIENT_KEEPS: usize = 16 << 10;
-
-/// A connection without an event for this long has stalled.
-const STALLED: Duration = Duration::from_secs(1);
 
 impl EventLoop {
     pub(super) fn accept(&mut self) {

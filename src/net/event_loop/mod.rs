@@ -105,6 +105,7 @@ impl EventLoop {
             registry.register(listener, ADMIN_LISTENER, Interest::READABLE)?;
         }
         let signals = Arc::new(LoopSignals::new(Waker::new(registry, WAKER)?));
+        let buffers = BufferUsage::new(&signals);
         let mut event_loop = Self {
             address: listener.local_addr()?,
             poll,
@@ -120,8 +121,8 @@ impl EventLoop {
                 servers: Vec::new(),
                 has_admin: admin.is_some(),
                 directory: Arc::default(),
-                native_admission: Admission::new(&signals),
-                plugin_admission: Admission::new(&signals),
+                native_admission: Admission::new(&signals, &buffers),
+                plugin_admission: Admission::new(&signals, &buffers),
                 signals: signals.clone(),
                 tls: config.tls,
             },
@@ -139,7 +140,7 @@ impl EventLoop {
             runnable: Vec::new(),
             suspended: BTreeSet::new(),
             resume_at: Instant::now(),
-            buffers: BufferUsage::new(&signals),
+            buffers,
             absent: Vec::new(),
             clients: 0,
             next_token: FIRST_CONNECTION,

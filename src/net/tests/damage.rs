@@ -11,6 +11,7 @@ use crate::net::conn::admission::Admission;
 use crate::net::conn::handshake::Handshake;
 use crate::net::conn::protocol::{Local, Next, Protocol, Stage, Turn};
 use crate::net::conn::read_buffer::ReadBuffer;
+use crate::net::conn::usage::BufferUsage;
 use crate::net::conn::writer::{Bounds, WhenFull, Writer};
 use crate::net::error::Close;
 use crate::net::event_loop::signals::LoopSignals;
@@ -206,8 +207,8 @@ fn local(poll: &Poll) -> Local {
         has_admin: false,
         announced: Arc::new(Advertised::new(config.founding)),
         directory: Arc::default(),
-        native_admission: Admission::new(&signals),
-        plugin_admission: Admission::new(&signals),
+        native_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
+        plugin_admission: Admission::new(&signals, &BufferUsage::new(&signals)),
         signals,
         tls: None,
     }
