@@ -24,6 +24,9 @@ use crate::wire::codec;
 /// This many windows fill up only if the cluster is in trouble. Further writes then wait.
 const MAX_SESSIONS: usize = 64;
 
+/// The bytes of other nodes' large writes that may be ahead of one at the leader.
+const FROM_OTHER_NODES: usize = 16 << 20;
+
 /// What a request does.
 #[derive(Clone, Debug)]
 pub enum RequestKind {
@@ -232,7 +235,8 @@ impl<T> Dispatcher<T> {
         let (idempotency, work) = work;
         let own = work.large_bytes();
         self.large_bytes += own;
-        let extra = transfer_time(self.large_bytes) * u32::from(self.is_patient);
+        let ahead = self.large_bytes + if own > 0 { FROM_OTHER_NODES } else { 0 };
+        let extra = transfer_time(ahead) * u32::from(self.is_patient);
         let within = self.timeout.saturating_add(extra);
         let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
         // Small requests are cheap to repeat, and find a new leader sooner.
