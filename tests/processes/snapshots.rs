@@ -299,7 +299,8 @@ fn a_node_that_has_applied_nothing_has_nothing_to_take_a_snapshot_of() {
     let mut command = kvnode();
     command.args(["--id", "1", "--cluster", &members.join(","), "--data"]);
     let node = Process::spawn(command.arg(folder.path())).unwrap();
-    node.line("starts in term");
+    // Logged once the node serves.
+    node.line("only programs on this machine reach this node");
     let address = addresses[0].to_string();
     let words = ["--cluster", &address, "-o", "table", "snapshot", "1"];
     let output = kvcli().args(words).output().unwrap();
