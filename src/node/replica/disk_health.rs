@@ -1,7 +1,8 @@
-//! Reacts to a full or stalled local disk. Pure, and counted in ticks.
+//! Reacts to a full, slow or stalled local disk. Pure, and counted in ticks.
 //!
 //! - *Full:* the node refuses commands, serves reads, and transfers leadership to a voter with the
 //!   whole log. Writes in flight still fit, because preallocation fails a segment early.
+//! - *Behind:* the others commit without the leader's disk, so its backlog needs a limit.
 //! - *Stalled:* the leader transfers leadership if the others have committed what it cannot write.
 //!
 //! The core picks the successor ([`Raft::successor_by_disk`]), and the transfer writes nothing
@@ -10,10 +11,13 @@
 
 use std::fmt;
 
-use crate::raft::{Message, NodeId, Raft, RoleName, WriteId};
+use crate::raft::{Entry, Message, NodeId, Raft, RoleName, Write, WriteId};
 
 /// A write is stalled after this many election timeouts: one second by default.
 const STALL_TIMEOUTS: u64 = 4;
+
+/// A write gets one more timeout for this many bytes: load alone must not depose a leader.
+const STALL_BYTES: u64 = 1 << 20;
 
 /// The minimum time between two transfers because of the disk.
 const COOLDOWN_MS: u64 = 60_000;
@@ -97,6 +101,10 @@ pub(crate) struct DiskHealth {
     state: DiskState,
     /// The age of the write in flight.
     write_ticks: u64,
+    /// The bytes of the last write that was handed out, until it is durable.
+    write_bytes: usize,
+    /// The bytes of commands that were proposed since.
+    proposed_bytes: usize,
     /// Ticks until the next transfer is allowed.
     cooldown: u64,
     /// The target of the last transfer.
@@ -125,6 +133,25 @@ impl DiskHealth {
         self.write_ticks
     }
 
+    pub fn note_proposal(&mut self, bytes: usize) {
+        self.proposed_bytes += bytes;
+    }
+
+    /// A write of all pending entries was handed out.
+    pub fn note_write(&mut self, write: &Write) {
+        self.write_bytes = write.entries.iter().map(Entry::weight).sum();
+        self.proposed_bytes = 0;
+    }
+
+    pub fn note_durable(&mut self) {
+        self.write_bytes = 0;
+    }
+
+    /// The bytes that wait for the disk.
+    pub fn backlog(&self) -> usize {
+        self.write_bytes + self.proposed_bytes
+    }
+
     pub fn take_notices(&mut self) -> Vec<DiskNotice> {
         std::mem::take(&mut self.notices)
     }
@@ -140,7 +167,7 @@ impl DiskHealth {
         self.cooldown = self.cooldown.saturating_sub(1);
         if self.state.write.is_some() {
             self.write_ticks += 1;
-            if self.write_ticks == stall_ticks(raft) && !self.state.is_full {
+            if self.write_ticks == self.stall_ticks(raft) && !self.state.is_full {
                 let ms = self.write_ticks * raft.tick_ms();
                 self.notices.push(DiskNotice::Hangs { ms });
             }
@@ -174,13 +201,14 @@ impl DiskHealth {
         if self.state.is_full {
             Some(DiskProblem::Full)
         } else {
-            (self.write_ticks >= stall_ticks(raft)).then_some(DiskProblem::Hangs { ms })
+            (self.write_ticks >= self.stall_ticks(raft)).then_some(DiskProblem::Hangs { ms })
         }
     }
-}
 
-fn stall_ticks(raft: &Raft) -> u64 {
-    STALL_TIMEOUTS * u64::from(raft.election_ticks())
+    fn stall_ticks(&self, raft: &Raft) -> u64 {
+        let timeouts = STALL_TIMEOUTS + self.write_bytes as u64 / STALL_BYTES;
+        timeouts * u64::from(raft.election_ticks())
+    }
 }
 
 #[cfg(test)]

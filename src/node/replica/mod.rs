@@ -7,6 +7,7 @@
 pub(crate) mod apply_batch;
 pub(crate) mod cluster_version;
 pub(crate) mod disk_health;
+mod held;
 pub(crate) mod members_report;
 pub(crate) mod output;
 pub(crate) mod resources;
@@ -29,12 +30,16 @@ use crate::wire::client::Doubt;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
+use held::Held;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
-use resources::{Held, MemberResources};
+use resources::MemberResources;
 use retries::Retries;
 use snapshot_policy::{Outlook, SnapshotPolicy};
 use timed_proposal::TimedProposal;
 use waiters::{Reads, Writes};
+
+/// A leader refuses commands while this many bytes wait for its own disk.
+const MAX_BACKLOG: usize = 64 << 20;
 
 /// The Raft core and the requests that wait for it.
 #[derive(Debug)]
@@ -68,8 +73,10 @@ pub struct Replica<W> {
 impl<W> Replica<W> {
     /// Wraps a core. For the limits, see the fields of the same names in [`Config`](super::Config).
     pub fn new(raft: Raft, max_waiting: usize, snapshot_log_bytes: Option<u64>) -> Self {
+        let last_bytes = raft.newest_snapshot().map_or(0, |newest| newest.bytes);
+        let to_replay = raft.last().index - raft.applied_index();
         Self {
-            due: SnapshotPolicy::new(snapshot_log_bytes),
+            due: SnapshotPolicy::new(snapshot_log_bytes).after_restart(last_bytes, to_replay),
             applying: raft.applied_index(),
             raft,
             ticks: 0,
@@ -181,13 +188,16 @@ impl<W> Replica<W> {
         if let Err(end) = self.check_version(&command) {
             return self.refuse(waiter, end);
         }
-        let accepted = if self.is_overloaded() || self.is_forking() {
+        let bytes = command.len();
+        let accepted = if self.is_overloaded() || self.is_forking() || self.has_backlog(MAX_BACKLOG)
+        {
             Err(ProposeError::Busy)
         } else {
             self.raft.propose(command)
         };
         match accepted {
             Ok(id) => {
+                self.disk_health.note_proposal(bytes);
                 let replaced = self.writes.add(id, self.ticks + timeout, waiter);
                 let lost = End::Unknown(Doubt::LeadershipLost);
                 self.ended.extend(replaced.map(|waiter| (waiter, lost)));
@@ -263,6 +273,11 @@ impl<W> Replica<W> {
         self.raft.role() == RoleName::Leader && writes + reads >= self.max_waiting
     }
 
+    /// Whether this node leads, and at least this many bytes wait for its disk.
+    fn has_backlog(&self, bytes: usize) -> bool {
+        self.disk_health.backlog() >= bytes && self.raft.role() == RoleName::Leader
+    }
+
     /// Proposes the state machine's timed command if it is due. The next tick retries a refusal.
     fn propose_timed(&mut self) {
         if let Some(command) = self.timed.due(&self.raft)
@@ -303,7 +318,9 @@ impl<W> Replica<W> {
     /// All writes up to this one are durable.
     pub fn durable(&mut self, write: WriteId) {
         self.raft.durable(write);
+        self.disk_health.note_durable();
         self.settle();
+        self.release_held();
     }
 
     /// Records the applied index and the [next timed command](crate::machine::StateMachine::due).
@@ -420,6 +437,9 @@ impl<W> Replica<W> {
             entry_bytes: wanted.work.map_or(0, |budget| budget.log_bytes),
         });
         self.resources.add_reports(&mut output.messages);
+        if let Some(write) = &output.write {
+            self.disk_health.note_write(write);
+        }
         self.decided(output.reads);
         if output.wants_snapshot && !self.due.is_pending() {
             self.want_snapshot();
@@ -475,6 +495,7 @@ impl<W> Replica<W> {
         if let Some(last) = entries.last() {
             self.applying = last.id.index;
         }
+        self.due.count_entries(entries.len());
         self.due.applied(entries.iter().map(Entry::weight).sum());
         let entries = entries.into_iter().map(|entry| {
             let waiter = match self.writes.take(entry.id) {

@@ -9,10 +9,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Replica;
-use super::output::End;
 use crate::machine::{Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
-use crate::wire::client::Doubt;
 
 /// Whether a disk has its [reserve](crate::node::disk::reserve) free. Ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,6 +112,11 @@ impl MemberResources {
         self.cluster_space != Space::Enough && (self.may_grow)(command)
     }
 
+    /// Whether it is refused only until compaction ends.
+    pub fn delays(&self, command: &[u8]) -> bool {
+        self.cluster_space == Space::Compacting && self.refuses(command)
+    }
+
     fn space(&self) -> Space {
         match self.own_space {
             Space::Enough if self.is_outrun => Space::Compacting,
@@ -149,64 +152,7 @@ impl MemberResources {
     }
 }
 
-/// The bytes of commands that may wait for compaction: all large ones that a node admits.
-const MAX_HELD: usize = 36 << 20;
-
-/// Limits the number of small commands too, since each tick looks at all.
-const HELD_OVERHEAD: usize = 8 << 10;
-
-/// Commands that wait for compaction, each with its deadline in ticks.
-#[derive(Debug)]
-pub(super) struct Held<W> {
-    commands: Vec<(Bytes, u64, W)>,
-    bytes: usize,
-}
-
-impl<W> Default for Held<W> {
-    fn default() -> Self {
-        Self {
-            commands: Vec::new(),
-            bytes: 0,
-        }
-    }
-}
-
 impl<W> Replica<W> {
-    /// As [`submit`](Self::submit), for a client that retries. A retry waits for the entry of its
-    /// first copy. A command that only has to wait for compaction is held until then, because a
-    /// refusal would make its client send it again and again.
-    pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
-        let in_progress = self.retries.find(&self.raft, self.applying, &command);
-        if let Some(id) = in_progress.filter(|_| !self.stopped) {
-            let earlier = self.writes.add(id, self.ticks + timeout, waiter);
-            let superseded = End::Unknown(Doubt::Timeout);
-            self.ended
-                .extend(earlier.map(|waiter| (waiter, superseded)));
-            return;
-        }
-        let waits =
-            self.resources.cluster_space == Space::Compacting && self.resources.refuses(&command);
-        let bytes = self.held.bytes + command.len() + HELD_OVERHEAD;
-        if waits && bytes <= MAX_HELD && !self.stopped {
-            self.held.bytes = bytes;
-            self.held
-                .commands
-                .push((command, self.ticks + timeout, waiter));
-        } else {
-            self.submit(command, timeout, waiter);
-        }
-    }
-
-    /// Submits the held commands that need not or may not wait any longer.
-    pub(super) fn release_held(&mut self) {
-        for (command, deadline, waiter) in std::mem::take(&mut self.held).commands {
-            match deadline.saturating_sub(self.ticks) {
-                0 => self.ended.push((waiter, End::NoSpace)),
-                timeout => self.submit_or_hold(command, timeout, waiter),
-            }
-        }
-    }
-
     /// Records the state machine's resources at the applied index.
     pub(crate) fn note_resources(&mut self, own: Option<Resources>) {
         let was_shared = self.resources.own_report().is_some();

@@ -15,6 +15,9 @@ pub(crate) struct SnapshotPolicy {
     last_bytes: u64,
     applied: u64,
     in_progress: bool,
+    /// The entries still to apply of those that the node started with. A snapshot would slow their
+    /// replay, and leave the rest to be replayed again.
+    to_replay: u64,
     /// A client, or the core for a follower, has asked for a snapshot.
     wanted: bool,
     /// This node's memory limit. The log after the newest snapshot has to fit in it, at the latest
@@ -50,6 +53,19 @@ impl SnapshotPolicy {
         }
     }
 
+    /// For a node that starts with a snapshot of this size, followed by this many entries.
+    pub fn after_restart(self, last_bytes: u64, to_replay: u64) -> Self {
+        Self {
+            last_bytes,
+            to_replay,
+            ..self
+        }
+    }
+
+    pub fn count_entries(&mut self, count: usize) {
+        self.to_replay = self.to_replay.saturating_sub(count as u64);
+    }
+
     pub fn applied(&mut self, bytes: usize) {
         self.applied += bytes as u64;
         self.total += bytes as u64;
@@ -82,7 +98,7 @@ impl SnapshotPolicy {
     }
 
     pub fn is_due(&self) -> bool {
-        let enough = self.enough();
+        let enough = self.enough().filter(|_| self.to_replay == 0);
         !self.in_progress && (self.wanted || enough.is_some_and(|bytes| self.applied >= bytes))
     }
 
@@ -130,7 +146,7 @@ impl SnapshotPolicy {
     /// A snapshot of this size, in bytes, has come from the leader.
     pub fn installed(&mut self, bytes: u64) {
         self.last_bytes = bytes;
-        self.applied = 0;
+        (self.applied, self.to_replay) = (0, 0);
         self.marks.1.total = self.total;
     }
 
@@ -180,6 +196,19 @@ mod tests {
         due.taken(2000);
         assert!(!due.is_due());
         due.applied(1000);
+        assert!(due.is_due());
+    }
+
+    #[test]
+    fn after_a_restart_one_is_due_by_the_size_of_the_last_and_not_during_the_replay() {
+        let mut due = SnapshotPolicy::new(Some(100)).after_restart(1000, 0);
+        due.applied(999);
+        assert!(!due.is_due());
+        let mut due = SnapshotPolicy::new(Some(100)).after_restart(1000, 3);
+        due.applied(5000);
+        due.count_entries(2);
+        assert!(!due.is_due());
+        due.count_entries(1);
         assert!(due.is_due());
     }
 

@@ -82,6 +82,9 @@ pub(super) struct RecordContents {
 /// they enter the log.
 pub(super) fn fill(restart: Option<EntryId>, entries: &[Entry], out: &mut Vec<u8>) {
     out.clear();
+    // Growing by doubling would take up to three times the record's size.
+    let weight: usize = entries.iter().map(Entry::weight).sum();
+    out.reserve_exact((weight + 2 * DATA).next_multiple_of(16 * DATA));
     out.extend_from_slice(&[0; HEADER]);
     if let Some(EntryId { term, index }) = restart {
         out.extend_from_slice(&term.to_le_bytes());

@@ -144,7 +144,9 @@ impl Sectors {
         assert!(data.len().is_multiple_of(DATA), "a sector would be left");
         self.len = data.len() / DATA * SECTOR;
         if self.memory.len() < self.len + SECTOR {
-            self.memory.resize(self.len + SECTOR, 0);
+            // Freed first, and not doubled: a record can be large.
+            self.memory = Vec::new();
+            self.memory = vec![0; self.len + SECTOR];
         }
         self.start = self.memory.as_ptr().align_offset(SECTOR).min(SECTOR);
         let sectors = self.memory[self.start..][..self.len].chunks_exact_mut(SECTOR);

@@ -99,7 +99,7 @@ impl Trio {
     }
 
     fn stall_ticks(&self) -> u64 {
-        stall_ticks(self.replicas[0].raft())
+        DiskHealth::default().stall_ticks(self.replicas[0].raft())
     }
 }
 
@@ -198,4 +198,29 @@ fn where_all_disks_are_full_leadership_stays_where_it_is_but_for_one_try_a_minut
     }
     assert_eq!(trio.leader(), Some(other));
     assert!(trio.put(other));
+}
+
+#[test]
+fn commands_wait_while_the_leaders_disk_is_behind_and_a_large_write_is_no_stall() {
+    let mut trio = Trio::new();
+    let leader = trio.leader().unwrap();
+    let before = trio.replica(leader).raft().last().index;
+    let logged = |trio: &mut Trio| trio.replica(leader).raft().commit() - before;
+    trio.hung.push(leader);
+    let command = bytes::Bytes::from(vec![0; 8 << 20]);
+    for _ in 0..6 {
+        (trio.replica(leader)).submit_or_hold(command.clone(), 1000, "put");
+        trio.settle();
+    }
+    assert_eq!(logged(&mut trio), 2, "the backlog has no limit");
+    (trio.replica(leader)).submit_or_hold(command, 1000, "one too many");
+    let ended = trio.replica(leader).output(ReadyFilter::NOTHING).ended;
+    assert_eq!(ended, [("one too many", crate::node::End::Busy)]);
+
+    // One and a half times as long as a small write may take.
+    (0..150).for_each(|_| trio.tick());
+    assert_eq!((trio.leader(), &trio.notices[..]), (Some(leader), &[][..]));
+    trio.hung.clear();
+    trio.settle();
+    assert_eq!(logged(&mut trio), 6);
 }

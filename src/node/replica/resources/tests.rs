@@ -6,6 +6,7 @@ use crate::machine::At;
 use crate::node::{ApplyBudget, ClusterVersion, End, ReadyFilter};
 use crate::raft::{Config, Configuration, HardState, MemberId, Payload, Raft, Term};
 use crate::users::Principal;
+use crate::wire::client::Doubt;
 
 const GIB: u64 = 1 << 30;
 
