@@ -7,16 +7,24 @@
 
 use std::cmp::Ordering;
 use std::sync::Arc;
-use std::{fmt, mem, slice};
+use std::{fmt, hint, mem, slice};
 
 /// The most entries of a leaf, and children of a branch. Tests use small nodes to get deep trees.
-const MAX: usize = if cfg!(test) { 8 } else { 64 };
+const MAX: usize = if cfg!(test) { 8 } else { 63 };
 
 /// A node that shrinks below this is merged with a neighbour.
-const MIN: usize = MAX / 4;
+const MIN: usize = MAX / 3;
 
-/// A leaf's allocation grows by this many entries. Doubling would leave a third of it unused.
-const GROWTH: usize = MAX / 8;
+/// The capacity of all leaves but the root. With one size, the allocator can reuse every leaf that
+/// a snapshot releases.
+const CAPACITY: usize = MAX + 1;
+
+/// A full leaf moves entries to a neighbour that has room for this many, instead of splitting. That
+/// keeps leaves about 85% full under random inserts, instead of 69%.
+const ROOM: usize = if cfg!(test) { 2 } else { 4 };
+
+/// The most keys of one [`Tree::prefetch`].
+pub(super) const PREFETCHED: usize = 16;
 
 /// The square root of [`MAX`], roughly.
 const STRIDE: usize = if cfg!(test) { 3 } else { 8 };
@@ -39,7 +47,6 @@ pub(super) struct Tree<K, V> {
     node: Arc<Node<K, V>>,
 }
 
-#[derive(Clone)]
 enum Node<K, V> {
     Leaf(Vec<(K, V)>),
     /// At least two children of equal height. `separators[i]` is above all keys of `children[i]`,
@@ -48,6 +55,35 @@ enum Node<K, V> {
         separators: Vec<K>,
         children: Vec<Tree<K, V>>,
     },
+}
+
+impl<K: Clone, V: Clone> Clone for Node<K, V> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Leaf(entries) => {
+                let mut copy = Vec::with_capacity(entries.capacity());
+                copy.extend_from_slice(entries);
+                Self::Leaf(copy)
+            }
+            Self::Branch {
+                separators,
+                children,
+            } => Self::Branch {
+                separators: separators.clone(),
+                children: children.clone(),
+            },
+        }
+    }
+}
+
+impl<K, V> Node<K, V> {
+    /// A key of a leaf, or a separator of a branch.
+    fn key(&self, place: usize) -> Option<&K> {
+        match self {
+            Self::Leaf(entries) => entries.get(place).map(|(key, _)| key),
+            Self::Branch { separators, .. } => separators.get(place),
+        }
+    }
 }
 
 impl<K, V> Clone for Tree<K, V> {
@@ -99,6 +135,48 @@ impl<K, V> Tree<K, V> {
                 children,
             } => children[child_of(separators, key)].get(key),
         }
+    }
+
+    /// Loads the paths to the first [`PREFETCHED`] of these keys into the CPU's cache, with their
+    /// values. The searches advance together, so their cache misses overlap. `read_key` and
+    /// `read_value` return anything that depends on the memory to load.
+    pub fn prefetch<Q: Lookup<K> + ?Sized>(
+        &self,
+        keys: &[&Q],
+        read_key: impl Fn(&K) -> usize,
+        read_value: impl Fn(&V) -> usize,
+    ) {
+        let read = |node: &Node<K, V>, place| node.key(place).map_or(0, &read_key);
+        let samples = || (STRIDE - 1..MAX).step_by(STRIDE);
+        let mut nodes = [&*self.node; PREFETCHED];
+        let nodes = &mut nodes[..keys.len().min(PREFETCHED)];
+        let mut values = [None; PREFETCHED];
+        let (mut loaded, mut has_children) = (0, true);
+        while mem::take(&mut has_children) {
+            for node in &*nodes {
+                loaded ^= samples().fold(0, |all, place| all ^ read(node, place));
+            }
+            for (node, key) in nodes.iter().zip(keys) {
+                let compare = key.comparator();
+                let is_below =
+                    |place: &usize| node.key(*place).is_some_and(|it| compare(it).is_lt());
+                let start = STRIDE * samples().filter(is_below).count();
+                loaded ^= (start..start + STRIDE).fold(0, |all, place| all ^ read(node, place));
+            }
+            for ((node, key), value) in nodes.iter_mut().zip(keys).zip(&mut values) {
+                match *node {
+                    Node::Leaf(entries) => {
+                        *value = search(entries, *key).ok().map(|it| &entries[it].1)
+                    }
+                    Node::Branch {
+                        separators,
+                        children,
+                    } => (*node, has_children) = (&children[child_of(separators, *key)].node, true),
+                }
+            }
+        }
+        let values = values.into_iter().flatten();
+        hint::black_box(values.fold(loaded, |all, value| all ^ read_value(value)));
     }
 
     /// The number of keys below `key`.
@@ -187,7 +265,8 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
                 Ok(place) => Some(mem::replace(&mut entries[place].1, value)),
                 Err(place) => {
                     if entries.len() == entries.capacity() {
-                        entries.reserve_exact(entries.len().clamp(1, GROWTH));
+                        let len = entries.len();
+                        entries.reserve_exact(len.clamp(1, CAPACITY - len));
                     }
                     entries.insert(place, (key, value));
                     None
@@ -199,6 +278,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
             } => {
                 let place = child_of(separators, &key);
                 let replaced = children[place].insert_below(key, value);
+                share_with_neighbour(separators, children, place);
                 split_child(separators, children, place);
                 replaced
             }
@@ -222,7 +302,8 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         let removed = match Arc::make_mut(&mut self.node) {
             Node::Leaf(entries) => {
                 let removed = entries.remove(search(entries, key).ok()?);
-                if entries.capacity() > entries.len() + 2 * GROWTH {
+                // Only the root gets this small.
+                if entries.len() < entries.capacity() / 8 {
                     entries.shrink_to_fit();
                 }
                 removed
@@ -255,8 +336,9 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
         let half = self.width() / 2;
         let (separator, right) = match Arc::make_mut(&mut self.node) {
             Node::Leaf(entries) => {
-                let upper = entries.split_off(half);
-                entries.shrink_to_fit();
+                let mut upper = Vec::with_capacity(CAPACITY);
+                upper.extend(entries.drain(half..));
+                entries.shrink_to(CAPACITY);
                 (upper[0].0.clone(), Node::Leaf(upper))
             }
             Node::Branch {
@@ -336,6 +418,41 @@ fn child_at<K, V>(children: &[Tree<K, V>], rank: &mut usize) -> usize {
     place
 }
 
+/// Evens out a leaf that is too wide with its emptier neighbour, if that has room.
+fn share_with_neighbour<K: Clone, V: Clone>(
+    separators: &mut [K],
+    children: &mut [Tree<K, V>],
+    place: usize,
+) {
+    if children[place].len <= MAX || !matches!(*children[place].node, Node::Leaf(_)) {
+        return;
+    }
+    let neighbours = [place.wrapping_sub(1), place + 1].into_iter();
+    let with_room =
+        neighbours.filter(|it| children.get(*it).is_some_and(|it| it.len + ROOM <= MAX));
+    let Some(other) = with_room.min_by_key(|it| children[*it].len) else {
+        return;
+    };
+    let first = place.min(other);
+    let [left, right, ..] = &mut children[first..] else {
+        unreachable!("both are children");
+    };
+    let nodes = (
+        Arc::make_mut(&mut left.node),
+        Arc::make_mut(&mut right.node),
+    );
+    let (Node::Leaf(lower), Node::Leaf(upper)) = nodes else {
+        unreachable!("neighbours have equal height");
+    };
+    let half = (lower.len() + upper.len()) / 2;
+    match half.checked_sub(lower.len()) {
+        Some(missing) => lower.extend(upper.drain(..missing)),
+        None => drop(upper.splice(..0, lower.drain(half..))),
+    }
+    separators[first] = upper[0].0.clone();
+    (left.len, right.len) = (lower.len(), upper.len());
+}
+
 fn split_child<K: Ord + Clone, V: Clone>(
     separators: &mut Vec<K>,
     children: &mut Vec<Tree<K, V>>,
@@ -401,8 +518,8 @@ impl<K: Clone, V> Builder<K, V> {
     /// `key` must be above all earlier ones.
     pub fn push(&mut self, key: K, value: V) {
         // Full leaves would all split at the first writes after a restart.
-        const FILL: usize = MAX - GROWTH;
-        self.entries.reserve_exact(FILL - self.entries.len());
+        const FILL: usize = MAX - ROOM / 2;
+        self.entries.reserve_exact(CAPACITY - self.entries.len());
         self.entries.push((key, value));
         if self.entries.len() == FILL {
             self.end_leaf();

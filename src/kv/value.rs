@@ -146,6 +146,16 @@ impl Value {
         }
     }
 
+    /// Reads a byte from each of the first cache lines of a small value.
+    pub fn sample(&self) -> usize {
+        let Self::Small(bytes) = self else {
+            return 0;
+        };
+        let last = bytes.len() - 1;
+        let bytes = [0, 64, 128, 192].map(|place| bytes[last.min(place)]);
+        u32::from_ne_bytes(bytes) as usize
+    }
+
     /// See [`ValueRef::stamp`].
     pub fn stamp(&self) -> Option<Stamp> {
         self.by_ref().stamp()

@@ -16,6 +16,7 @@ use crate::kv::transaction::{
     Comparison, ConditionOf, Expiry, Failure, Life, OUTCOME_OVERHEAD, OnFailure, Outcome, StepOf,
     TestOf, Transacted, TransactionOf, Versioned,
 };
+use crate::kv::tree::PREFETCHED;
 use crate::kv::value::Value;
 use crate::machine::At;
 
@@ -56,8 +57,9 @@ impl Store {
         let heard = self.details_mut().history.bytes();
         let mut budget = Budget::new(limits, usize::MAX);
         let mut outcomes = Vec::with_capacity(steps.len());
-        for (number, step) in steps.into_iter().enumerate() {
-            let outcome = self.step(at, source, step, &mut budget, limits);
+        for (number, step) in steps.iter().enumerate() {
+            self.prefetch(&steps, number);
+            let outcome = self.step(at, source, step.clone(), &mut budget, limits);
             let outcome = match outcome {
                 Err(failure) if !goes_on || failure.concerns_all() => {
                     if let Some(before) = before {
@@ -97,6 +99,7 @@ impl Store {
         let mut budget = Budget::new(limits, max_weight);
         let mut outcomes = Vec::with_capacity(steps.len());
         for (number, step) in (1..).zip(steps) {
+            self.prefetch(steps, number as usize - 1);
             match self.reading_step(now_ms, step, &mut budget, limits) {
                 Ok(outcome) => outcomes.push(outcome),
                 Err(_) if !budget.is_whole => return None,
@@ -112,6 +115,24 @@ impl Store {
             held,
             outcomes,
         }))
+    }
+
+    /// At the first of each group of steps, loads their keys into the CPU's cache.
+    fn prefetch<B: Deref<Target = [u8]>>(&self, steps: &[StepOf<B>], next: usize) {
+        if !next.is_multiple_of(PREFETCHED) {
+            return;
+        }
+        let (mut keys, mut count) = ([&[][..]; PREFETCHED], 0);
+        for step in steps[next..].iter().take(PREFETCHED) {
+            if let StepOf::Get { key } | StepOf::Put { key, .. } | StepOf::Delete { key } = step {
+                keys[count] = key;
+                count += 1;
+            }
+        }
+        // With fewer, there is too little to overlap.
+        if count >= 4 {
+            (self.map).prefetch(&keys[..count], |key| key.len(), Value::sample);
+        }
     }
 
     /// Whether a condition holds at the cluster time `now_ms`.

@@ -96,3 +96,48 @@ fn a_tree_of_any_size_is_built_and_can_be_emptied_in_any_order() {
         }
     }
 }
+
+fn leaf_capacities(tree: &Tree<u16, u32>) -> Vec<usize> {
+    match &*tree.node {
+        Node::Leaf(entries) => vec![entries.capacity()],
+        Node::Branch { children, .. } => children.iter().flat_map(leaf_capacities).collect(),
+    }
+}
+
+#[test]
+fn leaves_have_one_capacity_and_stay_mostly_full_in_any_order_of_inserts() {
+    for stride in [1u16, u16::MAX, 40_503] {
+        let (mut tree, mut clone) = (Tree::default(), Tree::default());
+        for step in 0..5000u16 {
+            tree.insert(step.wrapping_mul(stride), 0);
+            if step % 700 == 0 {
+                clone = tree.clone();
+            }
+        }
+        let capacities = leaf_capacities(&tree);
+        assert!(capacities.iter().all(|it| *it == CAPACITY), "{stride}");
+        assert!(4 * tree.len() >= 3 * MAX * capacities.len(), "{stride}");
+        height(&clone);
+    }
+}
+
+#[test]
+fn a_prefetch_reads_the_values_of_the_keys_that_exist() {
+    let mut tree = Tree::default();
+    let read = |tree: &Tree<u16, u32>, keys: &[&u16]| {
+        let values = std::cell::RefCell::new(Vec::new());
+        let read_value = |value: &u32| {
+            values.borrow_mut().push(*value);
+            0
+        };
+        tree.prefetch(keys, |key| usize::from(*key), read_value);
+        values.into_inner()
+    };
+    assert!(read(&tree, &[&1]).is_empty());
+    for key in 0..500 {
+        tree.insert(2 * key, u32::from(key));
+    }
+    assert!(read(&tree, &[]).is_empty());
+    assert_eq!(read(&tree, &[&998, &7, &0, &2000, &40]), [499, 0, 20]);
+    assert_eq!(read(&tree, &[&2; 99]).len(), PREFETCHED);
+}
