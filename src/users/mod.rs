@@ -24,6 +24,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use change::{Change, MAX_GRANTS, MAX_NAME, MAX_PREFIX, MAX_USERS};
+pub(crate) use password::UNMATCHED;
 pub use password::{MAX_PASSWORD, hash, is_password};
 #[doc(hidden)]
 pub use principal::ConnectionIdentity;

@@ -34,6 +34,10 @@ pub fn hash(password: &str) -> Result<String, String> {
     Ok(hash.to_string())
 }
 
+/// A hash that no known password matches, and that takes as long to verify as those of [`hash`].
+pub(crate) const UNMATCHED: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$\
+                                    AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+
 /// Verifies a password against a hash.
 pub fn is_password(password: &str, hash: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else {
@@ -43,4 +47,19 @@ pub fn is_password(password: &str, hash: &str) -> bool {
     let is_cheap = cost("m") <= MAX_COST.0 && cost("t") <= MAX_COST.1;
     let verified = || Argon2::default().verify_password(password.as_bytes(), &hash);
     is_cheap && password.len() <= MAX_PASSWORD && verified().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_unmatched_hash_costs_what_a_real_one_does() {
+        let cost = |text: &str| {
+            let hash = PasswordHash::new(text).unwrap();
+            (hash.algorithm, hash.version, hash.params, text.len())
+        };
+        assert_eq!(cost(UNMATCHED), cost(&hash("secret").unwrap()));
+        assert!(!is_password("secret", UNMATCHED));
+    }
 }

@@ -22,7 +22,7 @@ use crate::net::{ConfirmTimeout, LoginCallback, LoginError};
 use crate::node::NodeError;
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
-use crate::users::{ConnectionIdentity, User, hash, is_password};
+use crate::users::{ConnectionIdentity, UNMATCHED, User, is_password};
 use crate::wire::handshake::Login;
 
 /// The delay for the first wrong password from an address.
@@ -104,8 +104,6 @@ pub(crate) struct Authenticator {
     /// Keyed hashes of verified passwords, together with the user's id and stored hash.
     proved: HashSet<(u64, u64)>,
     keys: (RandomState, RandomState),
-    /// Verified for unknown users, so that timing does not reveal which users exist.
-    dummy_hash: String,
 }
 
 /// The wrong passwords from one address.
@@ -126,7 +124,6 @@ impl Authenticator {
             guesses: HashMap::new(),
             proved: HashSet::new(),
             keys: Default::default(),
-            dummy_hash: hash("nobody").unwrap_or_default(),
         }
     }
 
@@ -202,7 +199,8 @@ impl Authenticator {
 
     /// Whether the password is the user's. Unless `may_hash`, only a cached password counts.
     fn is_right(&mut self, login: &Login, user: Option<&User>, may_hash: bool) -> bool {
-        let kept = user.map_or(&self.dummy_hash, |user| &user.password);
+        // Timing must not reveal which users exist.
+        let kept = user.map_or(UNMATCHED, |user| &user.password);
         let proof = (user.map(|user| user.id), kept, &login.password);
         let proof = (self.keys.0.hash_one(proof), self.keys.1.hash_one(proof));
         let is_right =
@@ -263,7 +261,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::users::Users;
+    use crate::users::{Users, hash};
 
     #[test]
     fn machines_are_told_apart_by_their_networks() {
