@@ -2,6 +2,8 @@
 
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
 use raftkv::storage::RealDisk;
 
@@ -9,6 +11,17 @@ use raftkv::storage::RealDisk;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The allocator returns free memory to the system only during later allocations, so an idle node
+/// would keep what a replay or a snapshot has needed.
+fn release_free_memory() {
+    loop {
+        thread::sleep(Duration::from_secs(1));
+        mimalloc::collect(true);
+    }
+}
+
 fn main() -> ExitCode {
+    // Without this thread, the node only takes more memory.
+    let _ = (thread::Builder::new().name("purge".into())).spawn(release_free_memory);
     raftkv::kvnode::main(|folder| Ok(Arc::new(RealDisk::open(folder)?)))
 }
