@@ -62,7 +62,7 @@ def make_parser() -> argparse.ArgumentParser:
     for name, (limit, text) in NUMBERS.items():
         default = f" ({value})" if (value := getattr(Options, name)) else ""
         add("--" + name.replace("_", "-"), type=up_to(limit), metavar="N", help=text + default)
-    add("--huge", action="store_true", help="add ten million keys to the keys rows")
+    add("--huge", action="store_true", help="add ten million keys to the keys and restart rows")
     add("--old", metavar="BUILD", help="compare: a git revision or a directory of binaries")
     add("--new", metavar="BUILD", help="compare: the other build (this tree)")
     add("--out", type=Path, help="page to update (bench/RESULTS.md; none with --quick or --only)")

@@ -4,6 +4,7 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
+from itertools import product
 from pathlib import Path
 from subprocess import DEVNULL
 
@@ -44,20 +45,22 @@ def memory(run: Run) -> None:
 
 def restarts(run: Run, sizes: Table, *systems: System) -> None:
     """Fills one system at a time, once, and then kills and restarts it in each round."""
-    times, keys = run.table("restart_ms", "max_restart_ms"), run.options.keys
+    times = run.table("restart_ms", "max_restart_ms")
+    counts = sorted({run.options.keys, *[10**7] * run.options.huge})
 
-    def record_size(state: str, system: System) -> None:
+    def record_size(state: str, system: System, keys: int) -> None:
         # A write needs only a majority; the remaining node may not hold all keys yet.
         system.settle()
+        system.await_idle()
         sizes.add(f"{keys:,} keys, {state}", system.name, {"memory_mib": system.memory_mib()})
 
-    for system in systems:
+    for keys, system in product(counts, systems):
         with run.started(system, keys):
-            record_size("loaded", system)
+            record_size("loaded", system, keys)
             for _ in range(run.options.rounds):
                 figures = dict.fromkeys(times.columns, system.restart_ms())
                 times.add(f"{keys:,} keys", system.name, figures)
-                record_size("restarted", system)
+                record_size("restarted", system, keys)
 
 
 def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequence[str]) -> None:

@@ -110,6 +110,19 @@ class System(ABC):
     def pids(self) -> list[int]:
         return [child.pid for child in self.nodes.values()]
 
+    def await_idle(self) -> None:
+        """Waits until background work such as a snapshot has ended, and two seconds more."""
+
+        def used_us() -> float:
+            return sum(host.cpu_us(Path(f"/proc/{pid}")) for pid in self.pids())
+
+        def is_idle() -> bool:
+            before = used_us()
+            time.sleep(2)
+            return used_us() - before < 60_000 * self.size
+
+        host.wait_for("idle nodes", is_idle, 600)
+
     def memory_mib(self) -> float:
         return mean(int(host.proc_field(f"{pid}/status", "VmRSS")) / 1024 for pid in self.pids())
 
