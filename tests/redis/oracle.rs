@@ -5,6 +5,7 @@
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -214,6 +215,18 @@ fn allowed(commands: Vec<String>) -> Vec<String> {
 
 /// The answers of one server to these commands, which begin with an empty store.
 fn answers(client: &mut Client, commands: &[String], pipelined: bool, version: u8) -> Vec<String> {
+    // After half a second, TTL is rounded to another number. So a slow run is repeated.
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let began = Instant::now();
+        let answers = run_once(client, commands, pipelined, version);
+        if began.elapsed() < Duration::from_millis(500) || began > deadline {
+            return answers;
+        }
+    }
+}
+
+fn run_once(client: &mut Client, commands: &[String], pipelined: bool, version: u8) -> Vec<String> {
     client.ask("RESET");
     client.ask("FLUSHALL");
     client.ask(&format!("HELLO {version}"));
