@@ -8,7 +8,7 @@ use std::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Token};
 
-use super::accept::Take;
+use super::accept::{Acceptor, Take};
 use super::{EventLoop, socket_options};
 use crate::net::config::Limits;
 use crate::net::conn::Connection;
@@ -36,35 +36,42 @@ impl EventLoop {
 
     /// Accepts connections on the admin or the main port, which holds up to `limit`.
     fn accept_at(&mut self, is_admin: bool, limit: usize) {
-        let acceptor = match (is_admin, &mut self.admin) {
-            (false, _) => &mut self.acceptor,
-            (true, Some((_, acceptor))) => acceptor,
-            (true, None) => return,
-        };
         let now = Instant::now();
-        let due = acceptor.deadline().is_some_and(|due| due <= now);
-        if !acceptor.is_runnable() && !due {
+        let is_due =
+            |it: &mut Acceptor| it.is_runnable() || it.deadline().is_some_and(|d| d <= now);
+        if !self.acceptor_of(is_admin).is_some_and(is_due) {
             return;
         }
-        let accepted = self.connections.values();
-        let mut accepted = accepted.filter(|c| c.dialled.is_none() && c.is_admin == is_admin);
-        let mut room = limit.saturating_sub(accepted.clone().count());
-        // Evict unidentified connections, so that they cannot lock out clients and peers.
+        let mut room = limit.saturating_sub(self.accepted[usize::from(is_admin)]);
+        // Evict unidentified connections, so that they cannot lock out clients and peers. If that
+        // outpaced the handshakes, every new connection would be evicted before it is served.
         let take = match room {
-            0 if accepted.any(|c| c.is_silent || c.deadline.is_some()) => {
-                Take::AtMost(EVICTIONS_PER_ROUND)
+            0 if self.oldest_unidentified(is_admin).is_some() => {
+                Take::AtMost(match self.has_waiting_handshakes {
+                    true => 1,
+                    false => EVICTIONS_PER_ROUND,
+                })
             }
             0 => Take::Refuse,
             room => Take::AtMost(room),
         };
-        for (socket, address) in acceptor.accept(now, take) {
-            match room {
-                0 => self.evict_oldest(is_admin),
-                _ => room -= 1,
+        let callers = self.acceptor_of(is_admin).map(|it| it.accept(now, take));
+        for (socket, address) in callers.into_iter().flatten() {
+            if room > 0 {
+                room -= 1;
+            } else if let Some(oldest) = self.oldest_unidentified(is_admin) {
+                self.close(oldest, &Close::Crowded);
             }
             if let Err(error) = self.add_caller(socket, address, is_admin) {
                 log::warn!("cannot serve the connection from {address}: {error}");
             }
+        }
+    }
+
+    fn acceptor_of(&mut self, is_admin: bool) -> Option<&mut Acceptor> {
+        match is_admin {
+            true => self.admin.as_mut().map(|(_, acceptor)| acceptor),
+            false => Some(&mut self.acceptor),
         }
     }
 
@@ -79,8 +86,8 @@ impl EventLoop {
         }
     }
 
-    /// Closes the oldest accepted connection that is still unidentified.
-    fn evict_oldest(&mut self, is_admin: bool) {
+    /// The oldest connection to the admin or the main port that is still unidentified.
+    fn oldest_unidentified(&self, is_admin: bool) -> Option<Token> {
         let is_caller = |token: &Token| {
             let connection = self.connections.get(token);
             connection.is_some_and(|c| c.dialled.is_none() && c.is_admin == is_admin)
@@ -88,10 +95,7 @@ impl EventLoop {
         let silent = self.silent.iter().copied().find(is_caller);
         let mut begun = self.deadlines.iter().map(|(_, token)| *token);
         // Tokens ascend from connection to connection.
-        let oldest = silent.into_iter().chain(begun.find(is_caller)).min();
-        if let Some(token) = oldest {
-            self.close(token, &Close::Crowded);
-        }
+        silent.into_iter().chain(begun.find(is_caller)).min()
     }
 
     /// Closes clients while their buffers take too much memory: first those that have stopped
@@ -134,6 +138,7 @@ impl EventLoop {
         connection.is_admin = is_admin;
         connection.charge = Some(self.buffers.charge());
         self.silent.insert(token);
+        self.accepted[usize::from(is_admin)] += 1;
         self.connections.insert(token, connection);
         Ok(())
     }

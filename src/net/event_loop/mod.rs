@@ -54,9 +54,11 @@ const MESSAGES_PER_TURN: usize = 512;
 const LONGEST_ROUND: Duration = Duration::from_millis(10);
 /// How often large requests that wait for admission are reconsidered without a wake-up.
 const ADMISSION_RETRY: Duration = Duration::from_millis(100);
-/// With TLS, the limit on handshake turns per round. Each may spend some tenths of a millisecond on
-/// cryptography, which delays established connections.
+/// With TLS, a round has at least this many handshake turns. Each may spend some tenths of a
+/// millisecond on cryptography, which delays established connections.
 const HANDSHAKES_PER_ROUND: usize = 4;
+/// A round has more of them until they have taken this long: incomplete messages cost little.
+const HANDSHAKE_TIME: Duration = Duration::from_millis(1);
 /// The size in bytes of the buffer that all connections read into.
 const SCRATCH: usize = 64 << 10;
 /// The capacity that a peer's empty write buffer retains. Peers are few and their messages large.
@@ -87,6 +89,10 @@ pub(super) struct EventLoop {
     pub(super) buffers: Arc<BufferUsage>,
     /// The peers that refused a connection in this round.
     absent: Vec<NodeId>,
+    /// Whether the last round left handshakes without a turn.
+    has_waiting_handshakes: bool,
+    /// The open connections that were accepted on the main and on the admin port.
+    accepted: [usize; 2],
     clients: usize,
     next_token: usize,
     scratch: Vec<u8>,
@@ -142,6 +148,8 @@ impl EventLoop {
             resume_at: Instant::now(),
             buffers,
             absent: Vec::new(),
+            has_waiting_handshakes: false,
+            accepted: [0; 2],
             clients: 0,
             next_token: FIRST_CONNECTION,
             scratch: vec![0; SCRATCH],
@@ -326,23 +334,24 @@ impl EventLoop {
     /// Gives every runnable connection one turn. Returns whether any message was delivered.
     fn give_turns(&mut self, service: &mut dyn Service) -> bool {
         let mut delivered = false;
-        let mut handshakes = HANDSHAKES_PER_ROUND;
+        let (mut handshakes, mut handshake_time) = (0, Duration::ZERO);
+        self.has_waiting_handshakes = false;
         let (until, mut postponed) = (Instant::now() + LONGEST_ROUND, Vec::new());
         for token in std::mem::take(&mut self.runnable) {
             let Some(connection) = self.connections.get_mut(&token) else {
                 continue;
             };
-            connection.served = Instant::now();
-            if connection.served > until && connection.stage != Stage::Peer {
+            let now = Instant::now();
+            connection.served = now;
+            let is_handshake = self.local.tls.is_some() && connection.stage == Stage::Handshake;
+            let must_wait = match is_handshake {
+                true => handshakes >= HANDSHAKES_PER_ROUND && handshake_time >= HANDSHAKE_TIME,
+                false => now > until && connection.stage != Stage::Peer,
+            };
+            if must_wait {
+                self.has_waiting_handshakes |= connection.stage == Stage::Handshake;
                 postponed.push(token);
                 continue;
-            }
-            if self.local.tls.is_some() && connection.stage == Stage::Handshake {
-                if handshakes == 0 {
-                    self.runnable.push(token);
-                    continue;
-                }
-                handshakes -= 1;
             }
             connection.runnable = false;
             let writer = connection.writer.clone();
@@ -360,6 +369,10 @@ impl EventLoop {
             };
             let turned = connection.turn(&mut self.scratch, &mut turn);
             delivered |= turn.delivered;
+            if is_handshake {
+                handshakes += 1;
+                handshake_time += now.elapsed();
+            }
             let is_idle_after_tls = connection.is_idle_after_tls();
             let (before, after) = connection.advance();
             if after != before {
@@ -441,6 +454,9 @@ impl EventLoop {
         };
         self.suspended.remove(&token);
         self.silent.remove(&token);
+        if connection.dialled.is_none() {
+            self.accepted[usize::from(connection.is_admin)] -= 1;
+        }
         let now = Instant::now();
         if let Some(deadline) = connection.deadline {
             self.deadlines.remove(&(deadline, token));
