@@ -26,6 +26,8 @@ SOAK_SECONDS=${RAFTKV_SOAK_SECONDS:-30}
 SOAK_SEED=1
 # Cargo builds the programs for the tests, with all assertions.
 PROGRAMS=${CARGO_TARGET_DIR:-$ROOT/target}/debug
+# Ends a test program that hangs. The slowest needs three minutes on two cores.
+TIME_LIMIT='timeout --foreground --verbose 20m'
 FAILED=()
 # For each test that cannot run here, what it lacks.
 declare -A SKIPPED=()
@@ -92,7 +94,8 @@ runnable_tests() { # ARGUMENT...
     [[ " $* " == *" -- "* ]] || arguments+=(--)
     [[ $* == *-ignored* ]] || arguments+=(--include-ignored)
     for name in "${!SKIPPED[@]}"; do arguments+=(--skip "$name"); done
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} cargo_test "${arguments[@]}"
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} \
+        cargo_test --config "target.'cfg(all())'.runner = '$TIME_LIMIT'" "${arguments[@]}"
 }
 
 kill_nodes() { # SECONDS OPTION...

@@ -152,13 +152,13 @@ fn ten_thousand_unauthenticated_connections_do_not_block_clients() {
     for manner in [Manner::Nothing, Manner::Greeting, Manner::Drip] {
         let (open, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
         thread::scope(|scope| {
+            scopeguard::defer!(stop.store(true, Ordering::Relaxed));
             scope.spawn(|| pester(cluster.address(1), manner, &open, &stop));
             let deadline = Instant::now() + PATIENCE;
             while open.load(Ordering::Relaxed) < STRANGERS * 9 / 10 && Instant::now() < deadline {
                 thread::yield_now();
             }
             let beside = measure(&cluster, &served, clerk);
-            stop.store(true, Ordering::Relaxed);
             print(&format!("{manner:?}"), &beside);
             let [median, most, _] = beside.served;
             assert!(median < 20.0 + 5.0 * alone.served[0], "{median} ms");

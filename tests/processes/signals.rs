@@ -57,6 +57,7 @@ fn a_leader_that_was_frozen_wakes_up_without_a_stale_answer() {
     let leader = cluster.leader();
     let counter = Counter::default();
     thread::scope(|scope| {
+        scopeguard::defer!(counter.enough.store(true, Ordering::SeqCst));
         scope.spawn(|| counter.write(&cluster));
         let readers = [0; 3].map(|_| scope.spawn(|| counter.read(&cluster)));
         let load = Load::start(&cluster, 1);

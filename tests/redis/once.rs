@@ -154,7 +154,7 @@ fn each_write_of_a_plain_client_is_executed_once_whatever_happens_to_leaders() {
         let write = |name| scope.spawn(move || write(address, name, answered, ends));
         let clients: Vec<_> = (0..CLIENTS).map(write).collect();
         // Set also if this panics: otherwise the clients would go on for ever.
-        let _end = SetWhenDropped(ends);
+        scopeguard::defer!(ends.store(true, Ordering::SeqCst));
         for fault in [Fault::Killed, Fault::Frozen, Fault::CutOff, Fault::Killed] {
             let leader = cluster.leader();
             cluster.strike(fault, leader);
@@ -177,14 +177,6 @@ fn each_write_of_a_plain_client_is_executed_once_whatever_happens_to_leaders() {
     for (name, count) in counts.into_iter().enumerate() {
         let numbers: String = (1..=count).map(|number| format!("{number};")).collect();
         assert_eq!(client.ask(&format!("GET text{name}")), text(&numbers));
-    }
-}
-
-struct SetWhenDropped<'a>(&'a AtomicBool);
-
-impl Drop for SetWhenDropped<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
     }
 }
 

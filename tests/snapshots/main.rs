@@ -455,6 +455,7 @@ fn under_load(cluster: &Cluster, disturb: impl FnOnce(&mut ChaCha8Rng)) {
                 scope.spawn(move || append(clerk, key, stop))
             };
             let clients: Vec<_> = clerks.iter().zip(keys).map(work).collect();
+            scopeguard::defer!(stop.store(true, Ordering::Relaxed));
             disturb(&mut ChaCha8Rng::seed_from_u64(3));
             stop.store(true, Ordering::Relaxed);
             let joined = clients.into_iter().map(|client| client.join().unwrap());

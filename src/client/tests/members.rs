@@ -167,6 +167,7 @@ fn four_threads_write_while_each_member_is_replaced_and_no_write_fails() {
     let clerk = cluster.clerk(&[1, 2, 3]);
     let over = AtomicBool::new(false);
     let writes: u64 = thread::scope(|scope| {
+        scopeguard::defer!(over.store(true, SeqCst));
         let write = || {
             let mut count = 0;
             while !over.load(SeqCst) || count < 10 {

@@ -15,6 +15,7 @@ fn a_clerk_under_load_goes_on_when_the_nodes_1_to_3_have_become_4_to_6() {
     let clerk = cluster.clerk_over(cluster.transport(), [1, 2, 3], Default::default());
     let over = AtomicBool::new(false);
     let appended = thread::scope(|scope| {
+        scopeguard::defer!(over.store(true, SeqCst));
         let append = || {
             let mut count = 0;
             while !over.load(SeqCst) {
