@@ -25,6 +25,8 @@ fn a_machine_that_was_slow_is_left_to_the_thread_that_nobody_else_waits_for() {
     let node = leader(config(1), machine, Arc::new(SimDisk::new(1)));
     for _ in 0..10 {
         execute(&node, "takes long");
+        // A batch without commands, which must not make the machine count as quick again.
+        node.take_snapshot();
     }
     let executed_by = executed_by.lock();
     // The first command cannot be known to be slow.

@@ -144,6 +144,7 @@ fn finish<S: StateMachine>(
     let (began, started) = (sync::now(), now());
     // A snapshot install would distort the `apply` stage's latency.
     let is_batch = work.install.is_none() && !work.is_empty();
+    let runs_machine = work.runs_machine();
     let files = &shared.files.snapshots;
     if let Some(meta) = &work.install {
         machine.applier.install(&mut machine.state, files, meta)?;
@@ -172,12 +173,11 @@ fn finish<S: StateMachine>(
     let fork = shared.history.pending_fork(&machine.state, files);
     let awaits_fork = fork.is_some();
     let next = moved.then(|| machine.next_command(fork)).flatten();
-    let (applier, state) = (&mut machine.applier, &machine.state);
     let (snapshot, before, version) = shared.update(|replica| {
         let before = replica.level();
         replica.awaits_fork = awaits_fork;
         replica.give_back(unanswered);
-        let snapshot = applier.report(state, next, replica);
+        let snapshot = machine.applier.report(&machine.state, next, replica);
         (snapshot, before, replica.level())
     });
     if before != version {
@@ -190,7 +190,7 @@ fn finish<S: StateMachine>(
         let state = machine.state.snapshot();
         shared.write_snapshot(StateCopy { meta, state });
     }
-    machine.slow = now() - started > SLOW_BATCH;
+    machine.slow = now() - started > SLOW_BATCH || machine.slow && !runs_machine;
     Ok(moved)
 }
 

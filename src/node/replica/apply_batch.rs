@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::machine::StateMachine;
-use crate::raft::{Entry, Index, ReadId, SnapshotMeta};
+use crate::raft::{Entry, Index, Payload, ReadId, SnapshotMeta};
 
 /// Larger answers are left to the `apply` thread. Finding that out costs about ten small reads.
 const LARGE_FROM: usize = 16 << 10;
@@ -88,6 +88,12 @@ impl<W> ApplyBatch<W> {
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
         self.install.is_none() && self.entries.is_empty() && self.reads.is_empty()
+    }
+
+    /// Whether it has a command or a read. Other batches say nothing about the machine's speed.
+    pub(crate) fn runs_machine(&self) -> bool {
+        let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
+        !self.reads.is_empty() || self.entries.iter().any(|(entry, _)| is_command(entry))
     }
 }
 
