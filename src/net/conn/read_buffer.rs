@@ -27,6 +27,10 @@ pub struct ReadBuffer {
     permit: Option<Permit>,
 }
 
+// As in 0.2.0. The permit's lock is private, and guards only counters.
+impl std::panic::UnwindSafe for ReadBuffer {}
+impl std::panic::RefUnwindSafe for ReadBuffer {}
+
 impl ReadBuffer {
     /// The bytes that were not consumed yet.
     pub fn bytes(&self) -> &[u8] {
