@@ -33,6 +33,7 @@ pub mod client;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod http;
+mod input;
 pub mod kv;
 #[cfg(feature = "cli")]
 #[doc(hidden)]

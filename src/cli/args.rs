@@ -21,6 +21,7 @@ use super::parse::lexer::Word;
 use super::parse::request::{Command, Format};
 use super::{batch, bench, defaults, shell};
 use crate::client::{Clerk, Options};
+use crate::input;
 use crate::tls::{Credentials, Settings};
 
 /// Command-line client for raftkv. Without a command, kvcli opens an interactive shell, or reads
@@ -32,6 +33,7 @@ pub struct Args {
     #[arg(
         short,
         long,
+        alias = "endpoints",
         env = "RAFTKV_CLUSTER",
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
@@ -203,7 +205,7 @@ impl Args {
         let args = bench::args::Args::parse_from(&self.command);
         let options = self.options(None)?;
         let format = self.output.unwrap_or(Format::Table);
-        let ended = bench::run(&args, &self.cluster, &options, format);
+        let ended = bench::run(&args, &self.servers()?, &options, format);
         Ok(ended.unwrap_or_else(|failure| {
             write_line(&mut io::stderr(), &format!("kvcli bench: {failure}"));
             failure.code()
@@ -239,9 +241,24 @@ impl Args {
         credentials.transpose().map_err(UsageError)
     }
 
+    /// Refuses URLs that promise what the connection would lack: encryption or a login.
+    fn servers(&self) -> Result<Vec<String>, UsageError> {
+        for server in &self.cluster {
+            let scheme = server.trim().split_once("://").map(|(scheme, _)| scheme);
+            if matches!(scheme, Some("https" | "rediss" | "tls")) && self.tls_ca.is_none() {
+                let why = "an address in --cluster asks for TLS: name the CA with --tls-ca";
+                return Err(UsageError(why.into()));
+            }
+            if server.contains('@') {
+                let why = "an address in --cluster has a login: use --user and --password-file";
+                return Err(UsageError(why.into()));
+            }
+        }
+        Ok(input::addresses(&self.cluster))
+    }
+
     fn clerk(&self, options: Options) -> Result<Clerk, UsageError> {
-        let servers = self.cluster.iter().map(|server| server.trim());
-        Clerk::with_options(servers, options)
+        Clerk::with_options(self.servers()?, options)
             .map_err(|error| UsageError(format!("{error} (in --cluster or RAFTKV_CLUSTER)")))
     }
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::Failure;
 use crate::client::Login;
+use crate::input;
 use crate::users::MAX_PASSWORD;
 
 /// The authentication options.
@@ -59,8 +60,8 @@ pub fn given(file: Option<&Path>, variable: &str) -> Result<Option<String>, Fail
         Some(path) if path == Path::new("-") && io::stdin().is_terminal() => Ok(None),
         Some(path) => {
             let read = first_line(path).and_then(|line| {
-                let line = String::from_utf8(line).map_err(io::Error::other)?;
-                if line.is_empty() {
+                let line = input::text(line)?;
+                if line.trim_start_matches(input::BOM).is_empty() {
                     Err(io::Error::other("its first line is empty"))
                 } else {
                     Ok(Some(line))
@@ -129,7 +130,8 @@ mod tests {
         for (text, why) in [
             (&b""[..], "is empty"),
             (b"\nx", "is empty"),
-            (b"\xff", "utf-8"),
+            (b"\xff", "UTF-8"),
+            (b"\xff\xfea\0", "UTF-16"),
         ] {
             let error = read(text).unwrap_err();
             assert!(error.contains(why), "{error}");

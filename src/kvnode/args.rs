@@ -8,9 +8,9 @@ use clap::Parser;
 use super::logging::LogFormat;
 use super::{auth, tls};
 use crate::kv::{Kv, Limits};
-use crate::node::{Config, Timing, check_address, parse_members};
+use crate::node::{Config, Node, Timing, check_address, parse_members};
 use crate::raft::{MemberRole, NodeId};
-use crate::{http, redis};
+use crate::{http, input, redis};
 
 const MIN_MEMORY: u64 = 64 << 20;
 
@@ -25,7 +25,8 @@ const MIN_MEMORY: u64 = 64 << 20;
 /// has caught up. A node that lost its data directory rejoins the same way, with its old --id.
 /// After the first start the membership is in the log, and `kvcli member` shows and changes it.
 ///
-/// Flags override environment variables, which override the --config file.
+/// Flags override environment variables, which override the --config file. Sizes and times may have
+/// units: 64MB, 1GiB, 250ms, 1h30m, 7d.
 ///
 /// Offline commands, each with its own --help:
 ///   kvnode inspect DIR          show and verify the contents of a data directory
@@ -119,7 +120,8 @@ pub(super) struct Args {
         long,
         env = "RAFTKV_HEARTBEAT_MS",
         default_value_t = 50,
-        value_name = "MS"
+        value_name = "MS",
+        value_parser = millis
     )]
     pub heartbeat_ms: u64,
     /// Minimum election timeout in milliseconds. Each timeout is randomized up to twice this.
@@ -127,21 +129,24 @@ pub(super) struct Args {
         long,
         env = "RAFTKV_ELECTION_MS",
         default_value_t = 250,
-        value_name = "MS"
+        value_name = "MS",
+        value_parser = millis
     )]
     pub election_ms: u64,
     /// Maximum key size. Must be the same on all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_MAX_KEY_BYTES", default_value_t = Limits::default().max_key_bytes,
-          value_name = "BYTES")]
+          value_name = "BYTES", value_parser = bytes)]
     pub max_key_bytes: usize,
     /// Maximum value size. Must be the same on all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_MAX_VALUE_BYTES",
-          default_value_t = Limits::default().max_value_bytes, value_name = "BYTES")]
+          default_value_t = Limits::default().max_value_bytes, value_name = "BYTES",
+          value_parser = bytes)]
     pub max_value_bytes: usize,
     /// Size of the watch history. A watcher that falls further behind must read its keys again.
     /// Must be the same on all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_HISTORY_BYTES",
-          default_value_t = Limits::default().history_bytes, value_name = "BYTES")]
+          default_value_t = Limits::default().history_bytes, value_name = "BYTES",
+          value_parser = bytes)]
     pub history_bytes: usize,
     /// Memory that this node may use, if it shares the machine. The smallest member's limit
     /// determines the automatic quota (kvcli quota). Default: the lowest of RAM, cgroup limit and
@@ -151,7 +156,7 @@ pub(super) struct Args {
     /// Take a snapshot when the log has grown by this many bytes, or by the size of the last
     /// snapshot if that is larger. -1: only on request (kvcli snapshot); the log grows until then.
     #[arg(long, env = "RAFTKV_SNAPSHOT_LOG_BYTES", default_value_t = 64 << 20,
-          value_parser = clap::value_parser!(i64).range(-1..), allow_hyphen_values = true,
+          value_parser = bytes_or_never, allow_hyphen_values = true,
           value_name = "BYTES")]
     pub snapshot_log_bytes: i64,
     /// Interval in seconds for verifying the checksums of the log and snapshots. 0: never.
@@ -159,20 +164,22 @@ pub(super) struct Args {
         long,
         env = "RAFTKV_SCRUB",
         default_value_t = 86400,
-        value_name = "SECONDS"
+        value_name = "SECONDS",
+        value_parser = seconds
     )]
     pub scrub: u64,
     /// Interval in seconds for comparing the state of all replicas; the leader's setting applies.
     /// 0: only on request (kvcli verify).
     #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
-          value_name = "SECONDS")]
+          value_name = "SECONDS", value_parser = seconds)]
     pub verify_interval: u64,
     /// Log requests and disk writes that take at least this many milliseconds. 0: never.
     #[arg(
         long,
         env = "RAFTKV_SLOW_REQUEST",
         default_value_t = 500,
-        value_name = "MS"
+        value_name = "MS",
+        value_parser = millis
     )]
     pub slow_request: u64,
     /// Format of the log on standard error.
@@ -182,6 +189,39 @@ pub(super) struct Args {
     pub tls: tls::TlsArgs,
     #[command(flatten)]
     pub auth: auth::AuthArgs,
+}
+
+fn bytes(text: &str) -> Result<usize, String> {
+    let bytes = text.parse().ok().or(parse_size::parse_size(text).ok());
+    let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
+    bytes.ok_or_else(|| "expected a size such as 65536, 64KiB or 8MB".into())
+}
+
+fn bytes_or_never(text: &str) -> Result<i64, String> {
+    match text {
+        "-1" => Ok(-1),
+        _ => i64::try_from(bytes(text)?).map_err(|error| error.to_string()),
+    }
+}
+
+fn millis(text: &str) -> Result<u64, String> {
+    time(text, Duration::from_millis(1))
+}
+
+fn seconds(text: &str) -> Result<u64, String> {
+    time(text, Duration::from_secs(1))
+}
+
+/// A time in `unit`s. Rounding could give 0, which turns some settings off.
+fn time(text: &str, unit: Duration) -> Result<u64, String> {
+    if let Ok(count) = text.parse() {
+        return Ok(count);
+    }
+    let time = input::duration(text, unit).ok_or("expected a time such as 250ms, 30s or 7d")?;
+    let (time, micros) = (time.as_micros(), unit.as_micros());
+    let count = u64::try_from(time / micros).ok();
+    let whole = count.filter(|_| time.is_multiple_of(micros));
+    whole.ok_or_else(|| format!("expected a multiple of {unit:?}"))
 }
 
 /// A missing unit would give a quota of a few bytes, for the whole cluster.
@@ -195,7 +235,12 @@ fn memory_size(text: &str) -> Result<u64, String> {
 }
 
 /// Validates the options and builds the node's configuration. Errors name the option to change.
-pub(super) fn configured(args: Args) -> Result<(Config, Limits), String> {
+pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
+    args.join = input::addresses(&args.join);
+    let single = [&mut args.listen, &mut args.admin_listen, &mut args.address];
+    for address in single.into_iter().flatten() {
+        *address = input::address(address).to_string();
+    }
     // clap does not see the conflict if one of the two comes from the config file.
     if args.cluster.is_some() && !args.join.is_empty() {
         return Err("--cluster and --join cannot be used together".into());
@@ -244,6 +289,7 @@ pub(super) fn configured(args: Args) -> Result<(Config, Limits), String> {
     config.danger = args.auth.danger(&config);
     config.allows_danger = args.auth.is_insecure();
     auth::check(&config)?;
+    tls::check(&config)?;
     config.scrub = (args.scrub > 0).then(|| Duration::from_secs(args.scrub));
     let slow = Duration::from_millis(args.slow_request);
     config.slow_request = (!slow.is_zero()).then_some(slow);
@@ -252,6 +298,7 @@ pub(super) fn configured(args: Args) -> Result<(Config, Limits), String> {
         election: Duration::from_millis(args.election_ms),
         ..Timing::default()
     };
+    Node::check(&config).map_err(|error| error.to_string())?;
     Ok((config, limits))
 }
 

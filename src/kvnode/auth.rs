@@ -4,6 +4,7 @@ use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::input;
 use crate::kv::{Command, Kv};
 use crate::machine::StateMachine;
 use crate::node::{Config, Danger, Handle};
@@ -47,9 +48,12 @@ impl AuthArgs {
         let password = match &self.admin_password_file {
             None => self.admin_password.clone(),
             Some(path) => {
-                let read = std::fs::read_to_string(path);
+                let read = std::fs::read(path).and_then(input::text);
                 let text = read.map_err(|why| format!("cannot read {}: {why}", path.display()))?;
-                Some(text.lines().next().unwrap_or_default().to_string())
+                let line = text.lines().next().unwrap_or_default();
+                // A mark before a password stays, for nodes of 0.2.0 and clients with this file.
+                let is_blank = line.trim_start_matches(input::BOM).is_empty();
+                Some(if is_blank { "" } else { line }.to_string())
             }
         };
         let begin = |password: String| {

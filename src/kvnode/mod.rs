@@ -22,6 +22,7 @@ mod throttle;
 mod tls;
 
 use std::io::Write;
+use std::net::ToSocketAddrs;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -119,18 +120,53 @@ fn run(
         dev::check(&config)?;
     }
     // Registered first, so that a signal during startup still leads to a clean shutdown.
-    let signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
+    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
+    // Before the start, which may take long.
+    let files = tls::Files::read(config.tls.as_deref());
+    if !await_own_names(&config, &mut signals) {
+        return Ok(Exit::Stopped);
+    }
     let store = Kv::new(limits).with_verify_interval(interval);
     let node = start(&config, &store.with_memory_limit(memory), open_disk)?;
     match (
-        serve(&node, &config, admin, is_dev, signals),
+        serve(&node, &config, admin, is_dev, signals, files),
         node.quarantined(),
     ) {
         (Err(_), Some(QuarantineCause::Diverged)) if config.rejoins => Err(restart()),
         (Err((_, message)), Some(_)) => Err((Exit::Folder, message)),
         (ended, _) => ended,
     }
+}
+
+/// The host names to listen on that do not resolve, with the reason.
+fn unresolved(config: &Config) -> Option<String> {
+    let mut addresses = config
+        .listens_at(None)
+        .into_iter()
+        .chain(config.admin_listen.clone());
+    addresses.find_map(|address| {
+        let error = address.to_socket_addrs().err()?;
+        Some(format!("{address} does not resolve ({error})"))
+    })
+}
+
+/// Waits for DNS, where a container's name often appears after its start. Returns false if a signal
+/// has asked the node to stop.
+fn await_own_names(config: &Config, signals: &mut Signals) -> bool {
+    for attempt in 0u64.. {
+        let Some(why) = unresolved(config) else {
+            break;
+        };
+        if attempt % 20 == 0 {
+            log::warn!("this node's address {why}: waiting until it does");
+        }
+        thread::sleep(Duration::from_millis(500));
+        if signals.pending().any(|signal| signal != SIGHUP) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Replaces this process by a new run of the program, which rebuilds the quarantined data
@@ -151,12 +187,22 @@ fn restart() -> (Exit, String) {
 
 /// `--check-config`.
 fn check_config(args: Args) -> Exit {
-    let checked = configured(args).and_then(|(config, _)| {
-        let core = config.raft(0);
-        core.map(drop).map_err(|error| error.to_string())
-    });
+    // For the warnings that a start would log.
+    let _ = logging::init(args.log_format, args.id);
+    let checked = args
+        .auth
+        .first_administrator()
+        .and_then(|_| configured(args));
+    if let Some(why) = checked
+        .as_ref()
+        .ok()
+        .and_then(|(config, _)| unresolved(config))
+    {
+        log::warn!("this node's address {why}: it would wait until it does");
+    }
+    stderr::drain();
     match checked {
-        Ok(()) => {
+        Ok(_) => {
             println!("the configuration is valid");
             Exit::Stopped
         }
@@ -191,12 +237,17 @@ fn serve(
     admin: Option<Command>,
     is_dev: bool,
     mut signals: Signals,
+    files: Option<tls::Files>,
 ) -> Result<Exit, (Exit, String)> {
     let tls = config.tls.as_deref();
     let closer = signals.handle();
     let (running, stopped) = crossbeam::channel::bounded::<()>(0);
+    let stopped = &stopped;
     let ended = thread::scope(|scope| {
-        scope.spawn(move || systemd::report(node, &stopped));
+        scope.spawn(move || systemd::report(node, stopped));
+        if let Some(files) = files {
+            scope.spawn(move || files.watch(node, tls, stopped));
+        }
         scope.spawn(move || {
             if let Some(admin) = admin {
                 auth::create_admin(node, &admin);
@@ -206,7 +257,8 @@ fn serve(
             }
         });
         scope.spawn(move || {
-            let mut others = (signals.forever()).filter(|it| !tls::reload_on_sighup(*it, tls));
+            let mut others =
+                (signals.forever()).filter(|it| !tls::reload_on_sighup(*it, node, tls));
             if let Some(signal) = others.next() {
                 log::info!(
                     "signal {signal}: transferring leadership and stopping; a second signal stops \

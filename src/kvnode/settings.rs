@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use clap::builder::BoolishValueParser;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
@@ -28,7 +29,7 @@ pub(super) enum Action {
 /// Reads this process's settings. Exits on a usage error or after printing help.
 pub(super) fn read() -> Result<Action, String> {
     let words: Vec<OsString> = env::args_os().collect();
-    let mut command = Args::command();
+    let mut command = Args::command().mut_args(with_lenient_variable);
     let is_dev = words.iter().any(|word| word == "--dev");
     if is_dev {
         command = dev::without_environment(command);
@@ -66,6 +67,16 @@ pub(super) fn read() -> Result<Action, String> {
     })
 }
 
+/// Lets a flag's variable be 1, 0, yes, no, on or off. An empty one counts as unset.
+fn with_lenient_variable(option: Arg) -> Arg {
+    let value = option.get_env().and_then(env::var_os);
+    match value.filter(|_| takes_no_value(&option)) {
+        Some(value) if value.is_empty() => option.env(None),
+        Some(_) => option.value_parser(BoolishValueParser::new()),
+        None => option,
+    }
+}
+
 /// The config file, if any. Usage errors are reported later.
 fn file_of(command: &Command, words: &[OsString]) -> Option<PathBuf> {
     let matches = leniently(command, words)?;
@@ -86,7 +97,8 @@ fn leniently(command: &Command, words: &[OsString]) -> Option<ArgMatches> {
 /// The command with the settings of a file as defaults.
 fn with_file(mut command: Command, path: &Path) -> Result<Command, String> {
     let shown = path.display();
-    let text = fs::read_to_string(path).map_err(|error| format!("cannot read {shown}: {error}"))?;
+    let text = fs::read(path).and_then(crate::input::text);
+    let text = text.map_err(|error| format!("cannot read {shown}: {error}"))?;
     let at = |place: Range<usize>| {
         let line = text[..place.start].matches('\n').count() + 1;
         format!("{shown}, line {line}")
@@ -174,11 +186,11 @@ fn printed(command: &Command, matches: &ArgMatches) -> String {
             out.push_str(&format!("# {line}\n"));
         }
         let values = matches.get_raw(id);
-        let values: Vec<String> = values
-            .into_iter()
-            .flatten()
-            .map(|value| value.to_string_lossy().into_owned())
-            .collect();
+        let values = values.into_iter().flatten();
+        let values: Vec<String> = match takes_no_value(option) {
+            true => vec![matches.get_flag(id).to_string()],
+            false => values.map(|it| it.to_string_lossy().into_owned()).collect(),
+        };
         // clap sees settings from a file or --dev as defaults, so compare with the built-in ones.
         let is_default = match matches.value_source(id) {
             None => true,

@@ -51,9 +51,27 @@ pub(super) fn stopping() {
 }
 
 fn notify(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
+    if let Err(error) = notify_abstract(states).unwrap_or_else(|| sd_notify::notify(states)) {
         log::warn!("cannot notify systemd: {error}");
     }
+}
+
+/// `None` unless the socket is abstract. The library would take its name for a path.
+#[cfg(target_os = "linux")]
+fn notify_abstract(states: &[NotifyState<'_>]) -> Option<std::io::Result<()>> {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    let socket = std::env::var_os("NOTIFY_SOCKET")?;
+    let address = SocketAddr::from_abstract_name(socket.as_encoded_bytes().strip_prefix(b"@")?);
+    let text: String = states.iter().map(|state| format!("{state}\n")).collect();
+    let send = |address| UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), &address);
+    Some(address.and_then(send).map(drop))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn notify_abstract(_: &[NotifyState<'_>]) -> Option<std::io::Result<()>> {
+    None
 }
 
 fn described(raft: &Raft) -> String {

@@ -1,16 +1,23 @@
-//! TLS and cluster secret options, and their reload on SIGHUP.
+//! TLS and cluster secret options, and their reload.
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
+use crossbeam::channel::{Receiver, RecvTimeoutError};
 use signal_hook::consts::SIGHUP;
 
+use crate::kv::Kv;
+use crate::node::{Config, Handle};
 use crate::tls::{ClusterSecret, Credentials, Settings};
+
+/// How often certificate files are checked for changes.
+const FILE_CHECK: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
 pub(super) struct TlsArgs {
     /// Enable TLS with this certificate (PEM), which must name the node's advertised host. `kvcli
-    /// tls init` creates one. Reloaded on SIGHUP.
+    /// tls init` creates one. Reloaded when the files change, and on SIGHUP.
     #[arg(long, env = "RAFTKV_TLS_CERT", value_name = "FILE")]
     tls_cert: Option<PathBuf>,
     /// The private key of that certificate.
@@ -68,19 +75,68 @@ impl TlsArgs {
     }
 }
 
-/// Reloads the certificates or the secret on SIGHUP. Returns false for other signals.
-pub(super) fn reload_on_sighup(signal: i32, tls: Option<&Credentials>) -> bool {
-    if signal != SIGHUP {
-        return false;
+/// Refuses a certificate that peers would reject. A node without peers only gets a warning, and so
+/// does a wrong name if the log may hold a newer address.
+pub(super) fn check(config: &Config) -> Result<(), String> {
+    let Some(tls) = &config.tls else {
+        return Ok(());
+    };
+    let listed = config.members.get(&config.id).or(config.listen.as_ref());
+    let address = config.address.as_ref().or(listed).map(String::as_str);
+    if config.members.len() > 1 || !config.join.is_empty() {
+        let is_certain = config.address.is_some() || !config.data.exists();
+        tls.check_node(address.filter(|_| is_certain))?;
     }
+    if let Err(why) = tls.check_node(address) {
+        log::warn!("other nodes would reject this one: {why}");
+    }
+    Ok(())
+}
+
+/// The contents of the certificate files. Times would not do: mounted secrets are replaced through
+/// symbolic links.
+#[derive(PartialEq)]
+pub(super) struct Files([Option<Vec<u8>>; 3]);
+
+impl Files {
+    /// `None` without certificates.
+    pub fn read(tls: Option<&Credentials>) -> Option<Self> {
+        let settings = tls?.settings()?;
+        let (certificate, key) = settings.own.as_ref()?;
+        let paths = [&settings.authority, certificate, key];
+        Some(Self(paths.map(|path| std::fs::read(path).ok())))
+    }
+
+    /// Reloads the files when they change, until the sender of `ended` is dropped.
+    pub fn watch(mut self, node: &Handle<Kv>, tls: Option<&Credentials>, ended: &Receiver<()>) {
+        while ended.recv_timeout(FILE_CHECK) == Err(RecvTimeoutError::Timeout) {
+            if let Some(changed) = Self::read(tls).filter(|files| *files != self) {
+                self = changed;
+                reload(node, tls);
+            }
+        }
+    }
+}
+
+/// Reloads the certificates or the secret on SIGHUP. Returns false for other signals.
+pub(super) fn reload_on_sighup(signal: i32, node: &Handle<Kv>, tls: Option<&Credentials>) -> bool {
+    if signal == SIGHUP {
+        reload(node, tls);
+    }
+    signal == SIGHUP
+}
+
+fn reload(node: &Handle<Kv>, tls: Option<&Credentials>) {
+    let status = node.status();
+    let own = status.members.iter().find(|(id, _)| *id == status.id);
+    let address = own.map(|(_, address)| address.as_str());
     let what = match tls.and_then(Credentials::settings) {
         Some(_) => "certificates and keys",
         None => "cluster secrets",
     };
-    match tls.map(Credentials::reload) {
+    match tls.map(|tls| tls.reload_node(address)) {
         None => log::info!("SIGHUP: this node has no certificates and no secret to reload"),
         Some(Ok(())) => log::info!("the {what} were reloaded"),
         Some(Err(why)) => log::error!("{why}. The previous {what} remain in use"),
     }
-    true
 }

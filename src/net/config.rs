@@ -85,6 +85,16 @@ impl Default for Limits {
 const RESERVED_FILES: usize = 256;
 
 impl Limits {
+    /// Limits that fit this process's file descriptor limit.
+    pub(crate) fn of_process() -> Self {
+        let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+        Self::within(
+            files
+                .and_then(|files| files.try_into().ok())
+                .unwrap_or(usize::MAX),
+        )
+    }
+
     /// Limits that fit a file descriptor limit. A node that cannot open a log segment must stop, so
     /// connections may not take them all.
     pub fn within(open_files: usize) -> Self {

@@ -44,8 +44,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub use client::handler::{
-    ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, ReadOutcome, ReadPause,
-    ServerFactory,
+    ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReadOutcome,
+    ReadPause, ServerFactory,
 };
 pub use client::reply::{Kind, Replies, ReplyTo, RequestInfo};
 pub use client::test_connection::TestConnection;

@@ -21,6 +21,7 @@ use super::error::{explain, unusable};
 use super::secret::{self, ClusterSecret};
 use super::session::Session;
 use super::trust::{KeyChain, Trust};
+use crate::input::{self, BOM};
 
 /// With optional TLS: how long a server that failed the handshake is dialled in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(2);
@@ -92,7 +93,7 @@ impl Credentials {
         Self::of(Source::Files(settings))
     }
 
-    /// Derives node credentials from the cluster secret, in about 0.2 s. Only peers must use TLS.
+    /// Derives node credentials from the cluster secret, in about 0.4 s. Only peers must use TLS.
     ///
     /// # Errors
     /// A message that names the file, without revealing its contents.
@@ -115,6 +116,25 @@ impl Credentials {
     /// As [`read`](Self::read). Then nothing has changed.
     pub fn reload(&self) -> Result<(), String> {
         let loaded = Loaded::read(&self.source)?;
+        *self.loaded.write() = Arc::new(loaded);
+        Ok(())
+    }
+
+    /// Checks that peers accept this certificate from a node: for both key usages, and for the
+    /// host of `address` if one is given.
+    #[cfg(feature = "cli")]
+    pub(crate) fn check_node(&self, address: Option<&str>) -> Result<(), String> {
+        self.loaded.read().check_node(&self.source, address)
+    }
+
+    /// As [`reload`](Self::reload), but does not replace a certificate that peers accept from the
+    /// node at `address` with one that they reject.
+    #[cfg(feature = "cli")]
+    pub(crate) fn reload_node(&self, address: Option<&str>) -> Result<(), String> {
+        let loaded = Loaded::read(&self.source)?;
+        if self.check_node(address).is_ok() {
+            loaded.check_node(&self.source, address)?;
+        }
         *self.loaded.write() = Arc::new(loaded);
         Ok(())
     }
@@ -238,8 +258,7 @@ impl Source {
             Self::Files(settings) => settings,
         };
         let own = settings.own.as_ref().map(|(certificate, key)| {
-            let read = PrivateKeyDer::from_pem_file(key);
-            let key = read.map_err(|error| unusable(key, &error))?;
+            let key = private_key(key)?;
             Ok::<_, String>((certificates(certificate)?, key))
         });
         Ok((certificates(&settings.authority)?, own.transpose()?))
@@ -258,18 +277,27 @@ impl Source {
 }
 
 impl Loaded {
+    #[cfg(feature = "cli")]
+    fn check_node(&self, source: &Source, address: Option<&str>) -> Result<(), String> {
+        let (Source::Files(_), (_, Some(path))) = (source, source.paths()) else {
+            return Ok(());
+        };
+        let checked = self.trust.check_node(address.map(name_of).transpose()?);
+        checked.map_err(|error| unusable(path, &explain(&error)))
+    }
+
     fn read(source: &Source) -> Result<Self, String> {
         let provider = provider();
         let (authorities, own) = source.certificates()?;
         let (authority_path, own_path) = source.paths();
         let mut roots = RootCertStore::empty();
-        for certificate in authorities {
-            let added = roots.add(certificate);
+        for certificate in &authorities {
+            let added = roots.add(certificate.clone());
             added.map_err(|error| unusable(authority_path, &explain(&error)))?;
         }
         let roots = Arc::new(roots);
         let trust = Trust::new(&roots, &provider, own.as_ref().map(|(chain, _)| &chain[..]));
-        let trust = Arc::new(trust?);
+        let trust = Arc::new(trust?.with_issuers(authorities, &provider));
         if let Some(path) = own_path {
             trust.check_own(path)?;
         }
@@ -347,9 +375,41 @@ pub(super) fn server(
     Ok(config)
 }
 
+/// Without byte-order marks, of which concatenated files have several. Text between the sections
+/// may be in any 8-bit encoding.
+fn pem_text(path: &Path) -> Result<String, String> {
+    let bytes = std::fs::read(path).map_err(|error| unusable(path, &error))?;
+    let text = String::from_utf8_lossy(&bytes).replace(BOM, "");
+    match input::text(bytes) {
+        Err(error) if !text.contains("-----BEGIN") => Err(unusable(path, &error)),
+        _ => Ok(text),
+    }
+}
+
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let text = pem_text(path)?;
+    if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        let why = "the key is encrypted: decrypt it with openssl pkey -in KEY -out NEW";
+        return Err(unusable(path, &why));
+    }
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes());
+    let key = key.map_err(|error| unusable(path, &error))?;
+    if provider()
+        .key_provider
+        .load_private_key(key.clone_key())
+        .is_err()
+    {
+        let why = "the key type is not supported: use ECDSA P-256 or P-384, Ed25519, or RSA with \
+                   2048 to 4096 bits";
+        return Err(unusable(path, &why));
+    }
+    Ok(key)
+}
+
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let all: Vec<_> = read.map_err(|error| unusable(path, &error))?;
+    let text = pem_text(path)?;
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let all = read.map_err(|error| unusable(path, &error))?;
     if all.is_empty() {
         Err(unusable(path, &"there is no certificate in it"))
     } else {

@@ -20,6 +20,7 @@ use rustls::{AlertDescription, Error};
 use super::authority::{Authority, Pair};
 use super::error::{explain, is_of_another_authority, unusable};
 use super::trust::KeyChain;
+use crate::input::{self, BOM};
 
 /// The name in all certificates that are derived from a secret.
 pub(super) const NAME: &str = "raftkv-node";
@@ -55,8 +56,21 @@ impl ClusterSecret {
     pub(super) fn read(&self) -> Result<(Vec<CertificateDer<'static>>, KeyChain), String> {
         let failed = |why: String| unusable(&self.path, &why);
         let text = text_of(&self.path)?;
-        let secrets = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        let authorities = secrets.map(|secret| self.authority(secret));
+        let lines = text.lines().map(str::trim);
+        let secrets: Vec<_> = lines.filter(|line| !unmarked(line).is_empty()).collect();
+        if secrets.iter().any(|it| it.chars().count() < SHORTEST) {
+            return Err(failed(format!(
+                "a secret in it has less than {SHORTEST} characters: {HOW_TO_MAKE}"
+            )));
+        }
+        // In 0.2.0 a byte-order mark is part of the secret. So a node presents the form that its
+        // file has, and trusts both.
+        let other_forms = secrets.iter().map(|secret| match secret.starts_with(BOM) {
+            true => unmarked(secret).to_string(),
+            false => format!("{BOM}{secret}"),
+        });
+        let forms = secrets.iter().map(|it| it.to_string()).chain(other_forms);
+        let authorities = forms.map(|secret| self.authority(&secret));
         let authorities: Vec<_> = authorities.collect::<Result<_, _>>().map_err(failed)?;
         let Some(first) = authorities.first() else {
             return Err(failed(format!("there is no secret in it: {HOW_TO_MAKE}")));
@@ -72,11 +86,6 @@ impl ClusterSecret {
 
     /// The authority that all nodes make from this secret.
     fn authority(&self, secret: &str) -> Result<Authority, String> {
-        if secret.chars().count() < SHORTEST {
-            return Err(format!(
-                "a secret in it has less than {SHORTEST} characters: {HOW_TO_MAKE}"
-            ));
-        }
         let salt = format!("{PURPOSE}{}", self.cluster);
         let (memory, rounds) = COST;
         let mut seed = [0; 32];
@@ -88,6 +97,10 @@ impl ClusterSecret {
         made.map_err(|error| error.to_string())?;
         Authority::of_seed(&seed)
     }
+}
+
+fn unmarked(line: &str) -> &str {
+    line.trim_start_matches(BOM).trim()
 }
 
 fn decoded(pair: Pair) -> Result<KeyChain, String> {
@@ -107,12 +120,12 @@ fn text_of(path: &Path) -> Result<String, String> {
         let why = format!("every user of this machine can open it: chmod o= {shown}");
         return Err(unusable(path, &why));
     }
-    let mut text = String::new();
-    let len = file.take(LONGEST + 1).read_to_string(&mut text);
+    let mut bytes = Vec::new();
+    let len = file.take(LONGEST + 1).read_to_end(&mut bytes);
     if len.map_err(failed)? as u64 > LONGEST {
         Err(unusable(path, &"it is too long for a secret"))
     } else {
-        Ok(text)
+        input::text(bytes).map_err(failed)
     }
 }
 

@@ -21,6 +21,10 @@ const WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 /// An expiry more than this many seconds away counts as never.
 const FAR: u64 = 20 * 365 * 24 * 3600;
 
+/// A name that no certificate has.
+static NO_HOST: std::sync::LazyLock<ServerName<'static>> =
+    std::sync::LazyLock::new(|| ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into()));
+
 /// Verifies a server certificate's chain, validity period and host name.
 ///
 /// This program's own certificate is exempt from the name check: a node dials itself at its listen
@@ -29,6 +33,10 @@ const FAR: u64 = 20 * 365 * 24 * 3600;
 pub(super) struct Trust {
     verifier: Arc<WebPkiServerVerifier>,
     own: Vec<CertificateDer<'static>>,
+    /// The CA certificates that `own` leads to. rustls ignores their dates; most clients do not.
+    issuers: Vec<CertificateDer<'static>>,
+    #[cfg(feature = "cli")]
+    clients: Arc<dyn rustls::server::danger::ClientCertVerifier>,
 }
 
 impl Trust {
@@ -41,7 +49,66 @@ impl Trust {
         Ok(Self {
             verifier: builder.build().map_err(|error| error.to_string())?,
             own: own.unwrap_or_default().to_vec(),
+            issuers: Vec::new(),
+            #[cfg(feature = "cli")]
+            clients: rustls::server::WebPkiClientVerifier::builder_with_provider(
+                roots.clone(),
+                provider.clone(),
+            )
+            .build()
+            .map_err(|error| error.to_string())?,
         })
+    }
+
+    /// Makes the dates of the issuers among `authorities` count for [`expiry`](Self::expiry).
+    pub fn with_issuers(
+        mut self,
+        mut authorities: Vec<CertificateDer<'static>>,
+        provider: &Arc<CryptoProvider>,
+    ) -> Self {
+        let now = UnixTime::now().as_secs();
+        authorities.retain(|authority| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates([authority.clone()]);
+            let alone = Self::new(&Arc::new(roots), provider, Some(&self.own));
+            !self.own.is_empty() && alone.is_ok_and(|alone| alone.fault(now).is_none())
+        });
+        self.issuers = authorities;
+        self
+    }
+
+    /// Verifies this program's certificate as peers do: as a server's, for `name` if one is given,
+    /// and as a client's.
+    #[cfg(feature = "cli")]
+    pub fn check_node(&self, name: Option<ServerName<'_>>) -> Result<(), Error> {
+        let (own, intermediates) = self
+            .own
+            .split_first()
+            .ok_or(Error::NoCertificatesPresented)?;
+        let (now, wanted) = (UnixTime::now(), name.as_ref().unwrap_or(&*NO_HOST));
+        match (self.verifier).verify_server_cert(own, intermediates, wanted, &[], now) {
+            Err(Error::InvalidCertificate(why)) if name.is_none() && is_other_name(&why) => {}
+            Err(other) => return Err(other),
+            Ok(_) => {}
+        }
+        self.clients
+            .verify_client_cert(own, intermediates, now)
+            .map(drop)
+    }
+
+    /// Whether the chain or all its issuers have expired at the Unix time `at`.
+    fn has_expired(&self, at: u64) -> bool {
+        let time = UnixTime::since_unix_epoch(Duration::from_secs(at));
+        // Dates are checked first, so this works although a CA is no server.
+        let has_ended = |issuer| {
+            use CertificateError::{Expired, ExpiredContext};
+            let verified = (self.verifier).verify_server_cert(issuer, &[], &NO_HOST, &[], time);
+            matches!(
+                verified,
+                Err(Error::InvalidCertificate(Expired | ExpiredContext { .. }))
+            )
+        };
+        self.fault(at).is_some() || !self.issuers.is_empty() && self.issuers.iter().all(has_ended)
     }
 
     /// Checks that peers with the same CA accept this program's certificate. Warns if it expires
@@ -54,9 +121,9 @@ impl Trust {
         if let Some(error) = self.fault(now) {
             return Err(unusable(path, &explain(&error)));
         }
-        if self.fault(now + WARNING.as_secs()).is_some() {
+        if self.has_expired(now + WARNING.as_secs()) {
             log::warn!(
-                "the certificate in {} expires within 30 days",
+                "the certificate in {} expires within 30 days, or its CA's does",
                 path.display()
             );
         }
@@ -66,11 +133,10 @@ impl Trust {
     /// Why peers would reject this program's certificate at the Unix time `at`.
     fn fault(&self, at: u64) -> Option<Error> {
         let (own, intermediates) = self.own.split_first()?;
-        let name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
         let at = UnixTime::since_unix_epoch(Duration::from_secs(at));
         let verified = self
             .verifier
-            .verify_server_cert(own, intermediates, &name, &[], at);
+            .verify_server_cert(own, intermediates, &NO_HOST, &[], at);
         verified.err().filter(|error| {
             // A client certificate has no host name and no server usage.
             use CertificateError::{InvalidPurpose, InvalidPurposeContext};
@@ -90,12 +156,14 @@ impl Trust {
         // rustls only reports validity at a given time, so bisect.
         let now = UnixTime::now().as_secs();
         let (mut valid, mut over) = (now, now + FAR);
-        self.fault(over)?;
+        if !self.has_expired(over) {
+            return None;
+        }
         while valid + 1 < over {
             let middle = valid + (over - valid) / 2;
-            match self.fault(middle) {
-                None => valid = middle,
-                Some(_) => over = middle,
+            match self.has_expired(middle) {
+                false => valid = middle,
+                true => over = middle,
             }
         }
         Some(over)

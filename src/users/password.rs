@@ -5,6 +5,8 @@ use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 
+use crate::input::BOM;
+
 /// The longest password, in bytes.
 pub const MAX_PASSWORD: usize = 1024;
 
@@ -38,20 +40,39 @@ pub fn hash(password: &str) -> Result<String, String> {
 pub(crate) const UNMATCHED: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$\
                                     AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
-/// Verifies a password against a hash.
+/// Verifies a password against a hash. A leading byte-order mark does not count on either side:
+/// it comes from the editor that saved a password file.
 pub fn is_password(password: &str, hash: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else {
         return false;
     };
     let cost = |name| hash.params.get_decimal(name).unwrap_or(u32::MAX);
     let is_cheap = cost("m") <= MAX_COST.0 && cost("t") <= MAX_COST.1;
-    let verified = || Argon2::default().verify_password(password.as_bytes(), &hash);
-    is_cheap && password.len() <= MAX_PASSWORD && verified().is_ok()
+    let fits = |text: &str| {
+        Argon2::default()
+            .verify_password(text.as_bytes(), &hash)
+            .is_ok()
+    };
+    let other_form = || match password.strip_prefix(BOM) {
+        Some(rest) => rest.to_string(),
+        None => format!("{BOM}{password}"),
+    };
+    let is_legal = password.len() <= MAX_PASSWORD && !password.trim_start_matches(BOM).is_empty();
+    is_cheap && is_legal && (fits(password) || fits(&other_form()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_a_password() {
+        for kept in ["secret", "\u{feff}secret"].map(|it| hash(it).unwrap()) {
+            assert!(is_password("secret", &kept) && is_password("\u{feff}secret", &kept));
+            assert!(!is_password("\u{feff}secre", &kept));
+        }
+        assert!(!is_password("", &hash("\u{feff}").unwrap()));
+    }
 
     #[test]
     fn the_unmatched_hash_costs_what_a_real_one_does() {

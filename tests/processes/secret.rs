@@ -209,3 +209,13 @@ fn a_secret_takes_the_place_of_certificates() {
         assert!(last.contains("cannot be used with --tls-cert"), "{last}");
     }
 }
+
+#[test]
+fn a_byte_order_mark_is_no_part_of_a_secret() {
+    let mut cluster = with_files(2);
+    set(&cluster, 1, &secret(&cluster, "plain", SECRET));
+    let marked = secret(&cluster, "marked", &format!("\u{feff}{SECRET}\r\n"));
+    set(&cluster, 2, &format!("\u{feff}{marked}"));
+    cluster.restart(1..=2).unwrap();
+    cluster.clerk().put("k", "v").unwrap();
+}

@@ -206,3 +206,30 @@ fn kvcli_says_that_nobody_answers_when_nobody_does() {
         assert!(error.contains("not executed") && error.contains("None of 2 servers answers"));
     }
 }
+
+#[test]
+fn kvcli_takes_urls_and_names_its_equivalent_of_other_stores_commands() {
+    let cluster = super::cluster::Cluster::start(1);
+    cluster.clerk().put("a/1", "v").unwrap();
+    let url = format!(" http://{}/ ,", cluster.address(1));
+    let run = |url: &str, words: &[&str]| {
+        let mut command = kvcli();
+        command
+            .current_dir(cluster.folder())
+            .args(["--endpoints", url]);
+        command.args(words).output().unwrap()
+    };
+    let scanned = run(&url, &["scan", "--prefix", "a/"]);
+    assert_eq!(text(&scanned.stdout), "a/1 v\n", "{scanned:?}");
+    for (url, words, expected) in [
+        (&url, &["get", "--prefix", "a/"][..], "use scan PREFIX"),
+        (&url, &["keys", "*"], "use scan"),
+        (&url, &["snapshot", "save", "file"], "use backup FILE"),
+        (&url, &["backup", "-"], "name a file"),
+        (&url.replace("http", "https"), &["get", "a"], "--tls-ca"),
+    ] {
+        let output = run(url, words);
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+        assert!(text(&output.stderr).contains(expected), "{output:?}");
+    }
+}

@@ -146,3 +146,59 @@ fn a_log_for_programs_is_one_object_a_line() {
         }
     }
 }
+
+#[test]
+fn sizes_times_and_flags_are_read_as_people_write_them() {
+    let file = written("history-bytes = \"32MiB\"\nscrub = \"7d\"\nelection-ms = \"1.5s\"\n");
+    let variables = [
+        ("RAFTKV_INSECURE", "1"),
+        ("RAFTKV_LEARNER", ""),
+        ("RAFTKV_NO_REJOIN", "0"),
+    ];
+    let text = printed(file.path(), &[], &variables);
+    for line in [
+        "insecure = true",
+        "# learner = false",
+        "no-rejoin = false",
+        "scrub = \"7d\"",
+    ] {
+        assert!(text.lines().any(|it| it == line), "{line}: {text}");
+    }
+}
+
+#[test]
+fn a_check_refuses_what_a_start_would() {
+    let folder = tempfile::tempdir().unwrap();
+    let utf_16 = folder.path().join("password");
+    fs::write(&utf_16, b"\xff\xfea\0b\0").unwrap();
+    for (options, expected) in [
+        (["--admin-password-file", "missing"], "cannot read missing"),
+        (
+            ["--admin-password-file", utf_16.to_str().unwrap()],
+            "UTF-16",
+        ),
+        (["--listen", "7001"], "cannot listen on"),
+        (
+            ["--admin-listen", "http://127.0.0.1:7001/"],
+            "choose another port",
+        ),
+        (["--heartbeat-ms", "1m30s"], "a heartbeat every 90s"),
+    ] {
+        let mut command = kvnode();
+        command.args([
+            "--check-config",
+            "--id",
+            "1",
+            "--cluster",
+            "1=http://127.0.0.1:7001,",
+        ]);
+        let end = refusal(
+            command
+                .args(options)
+                .arg("--data")
+                .arg(folder.path().join("data")),
+        );
+        assert_eq!(end.status.code(), Some(2), "{end:#?}");
+        assert!(sentence(&end).contains(expected), "{end:#?}");
+    }
+}

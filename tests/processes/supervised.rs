@@ -53,3 +53,23 @@ fn a_node_tells_its_supervisor_when_it_serves_that_it_is_alive_and_that_it_stops
     await_line(&socket, "STOPPING=1");
     assert!(node.end().unwrap().status.success());
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_supervisors_socket_may_be_abstract() {
+    use std::os::linux::net::SocketAddrExt;
+
+    let folder = tempfile::tempdir().unwrap();
+    let address = &free_addresses(1).unwrap()[0];
+    let name = format!("raftkv-test-{address}");
+    let at = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
+    let socket = UnixDatagram::bind_addr(&at).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut command = kvnode();
+    command
+        .args(["--id", "1", "--cluster", &format!("1={address}"), "--data"])
+        .arg(folder.path().join("data"))
+        .env("NOTIFY_SOCKET", format!("@{name}"));
+    let _node = Process::spawn(&mut command).unwrap();
+    assert!(await_line(&socket, "READY=1").contains("STATUS=leads"));
+}

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use raftkv::client::{Clerk, Options};
 use raftkv::raft::NodeId;
 use raftkv::testkit::free_addresses;
-use raftkv::tls::{Credentials, Settings};
+use raftkv::tls::{Authority, Credentials, Pair, Settings};
 
-use super::cluster::{Cluster, PATIENCE, kvcli, text};
+use super::cluster::{Cluster, PATIENCE, kvcli, kvnode, text};
 
 /// Makes the certificates for the nodes of a cluster, in its directory.
 fn certificates(cluster: &Cluster, name: &str) -> PathBuf {
@@ -283,4 +283,60 @@ fn http_at_an_address_of_its_own_speaks_tls_too() {
     let words = ["curl", "-sSf", &url, "-H", "host: any.example", "--cacert"];
     let output = tool(&words, &authority);
     assert!(text(&output.stdout).starts_with('{'), "{output:?}");
+}
+
+#[test]
+fn changed_files_are_loaded_without_a_signal_unless_peers_would_reject_them() {
+    let (cluster, folder) = start(1, &[]);
+    let (node, host) = (cluster.node(1), cluster.address(1).ip().to_string());
+    clerk(&cluster, &folder).put("k", "v").unwrap();
+    let install = |authority: &Authority, pair: Pair| {
+        // With byte-order marks, as an editor on Windows saves them.
+        let ca = authority.pair().unwrap().certificate;
+        for (name, text) in [
+            ("ca", ca),
+            ("node", pair.certificate),
+            ("node-key", pair.key),
+        ] {
+            fs::write(
+                folder.join(format!("{name}.pem")),
+                format!("\u{feff}{text}"),
+            )
+            .unwrap();
+        }
+    };
+    let authority = Authority::make().unwrap();
+    install(&authority, authority.node(&["elsewhere".into()]).unwrap());
+    node.line("is for another name");
+    install(&authority, authority.client(&host).unwrap());
+    node.line("wrong key usage");
+
+    let list = format!("1={host}:1,2={host}:2");
+    let check = || {
+        let mut command = kvnode();
+        command.args([
+            "--check-config",
+            "--id",
+            "1",
+            "--cluster",
+            &list,
+            "--data",
+            "unused",
+        ]);
+        run(command.args(options(&folder, "node")))
+    };
+    assert!(text(&check().stderr).contains("wrong key usage"));
+    assert_eq!(check().status.code(), Some(2));
+
+    install(
+        &authority,
+        authority.node(std::slice::from_ref(&host)).unwrap(),
+    );
+    node.line("were reloaded");
+    clerk(&cluster, &folder).put("k", "w").unwrap();
+    assert!(check().status.success());
+    let key = fs::read_to_string(folder.join("node-key.pem")).unwrap();
+    let encrypted = key.replace("PRIVATE", "ENCRYPTED PRIVATE");
+    fs::write(folder.join("node-key.pem"), encrypted).unwrap();
+    assert!(text(&check().stderr).contains("the key is encrypted"));
 }

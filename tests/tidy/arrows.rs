@@ -5,19 +5,20 @@ use crate::source::{File, Finding, line_of};
 /// Each module at the top of the crate, and what its shipped code may import: a module, or only a
 /// part of one. What is not here must not be: a new module draws its arrows first.
 const ARROWS: &[(&str, &[&str])] = &[
+    ("input", &[]),
     ("raft", &[]),
     ("wire", &["raft"]),
-    ("users", &[]),
+    ("users", &["input"]),
     ("machine", &["raft", "users"]),
     ("kv", &["machine", "wire::codec", "users"]),
     ("storage", &["raft", "wire::codec"]),
-    ("tls", &[]),
+    ("tls", &["input"]),
     ("net", &["wire", "raft", "tls", "users"]),
     ("client", &["kv", "wire", "raft", "tls", "users"]),
     (
         "node",
         &[
-            "net", "storage", "kv", "machine", "wire", "raft", "tls", "users",
+            "net", "storage", "kv", "machine", "wire", "raft", "tls", "users", "input",
         ],
     ),
     // The names are what the status of a node is made of.
@@ -36,6 +37,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "http",
         &[
+            "input",
             "client",
             "net",
             "kv",
@@ -49,12 +51,14 @@ const ARROWS: &[(&str, &[&str])] = &[
         "kvnode",
         &[
             "node", "http", "redis", "storage", "kv", "machine", "wire", "raft", "tls", "users",
+            "input",
         ],
     ),
     // The names are what a status and a report about the members, which are `wire`'s, are made of.
     (
         "cli",
         &[
+            "input",
             "client",
             "kv",
             "wire",

@@ -283,13 +283,16 @@ fn count(text: &str) -> Result<u64, String> {
 }
 
 fn size(text: &str) -> Result<usize, String> {
-    usize::try_from(scaled(text, 1024)?).map_err(|error| error.to_string())
+    let bytes = scaled(text, 1024).or_else(|why| parse_size::parse_size(text).map_err(|_| why))?;
+    usize::try_from(bytes).map_err(|error| error.to_string())
 }
 
 fn seconds_or_none(text: &str) -> Result<Duration, String> {
     /// Bounds the memory of the time series, in seconds.
     const LONGEST: f64 = 24.0 * 3600.0;
+    let with_unit = crate::input::duration(text, Duration::from_secs(1));
     let number = text.strip_suffix('s').unwrap_or(text).parse::<f64>();
+    let number = number.or_else(|error| with_unit.map(|it| it.as_secs_f64()).ok_or(error));
     match number {
         Ok(number) if (0.0..=LONGEST).contains(&number) => Ok(Duration::from_secs_f64(number)),
         _ => Err(format!(
@@ -345,7 +348,7 @@ mod tests {
             (&["-n", "0"], "--count is at least 1"),
             (&["--rate", "0"], "--rate"),
             (&["--rate", "NaN"], "--rate"),
-            (&["-v", "1t"], "not a number"),
+            (&["-v", "1x"], "not a number"),
             (&["-v", "17m"], "--value-size is at most"),
         ] {
             let error = parsed(words).expect_err("nonsense");

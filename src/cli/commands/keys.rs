@@ -188,6 +188,7 @@ pub const SCAN: Spec = Spec {
         "scan --all -o raw",
     ],
     options: &[
+        Opt::taking("--prefix", "PREFIX", "the same as the argument PREFIX"),
         Opt::taking("--from", "KEY", "the first key, inclusive"),
         Opt::taking("--to", "KEY", "the end of the range, exclusive"),
         Opt::taking("--limit", "N", "maximum number of keys"),
@@ -231,7 +232,11 @@ fn build_cas(arguments: &mut Arguments) -> Result<Command, String> {
 
 fn build_scan(arguments: &mut Arguments) -> Result<Command, String> {
     let (from, to) = (arguments.take("--from"), arguments.take("--to"));
-    let (start, end) = match arguments.operand() {
+    let prefix = match (arguments.operand(), arguments.take("--prefix")) {
+        (Some(_), Some(_)) => return Err("PREFIX and --prefix cannot be used together".into()),
+        (operand, option) => operand.or(option),
+    };
+    let (start, end) = match prefix {
         Some(_) if from.is_some() || to.is_some() => {
             return Err("PREFIX and --from or --to cannot be used together".into());
         }

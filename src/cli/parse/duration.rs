@@ -1,31 +1,20 @@
-//! Parses and formats durations: 500ms, 10s, 1.5s, 5m, 2h.
+//! Parses and formats durations: 500ms, 10s, 1.5s, 5m, 1h30m, 7d.
 
 use std::time::Duration;
+
+use crate::input;
 
 /// The maximum duration in seconds: 100 years, so that sums cannot overflow.
 const LONGEST: f64 = 100.0 * 365.0 * 24.0 * 3600.0;
 
 /// Parses a duration; the default unit is seconds.
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration: use 500ms, 10s, 5m or 2h");
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let scale = match &text[digits.len()..] {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(wrong()),
-    };
-    let plain = digits
-        .bytes()
-        .all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let number: f64 = digits.parse().map_err(|_| wrong())?;
-    let seconds = number * scale;
-    match seconds {
-        _ if !plain => Err(wrong()),
-        _ if seconds < 0.001 => Err("the minimum duration is 1ms".into()),
-        _ if seconds > LONGEST => Err("the maximum duration is 100 years (876000h)".into()),
-        seconds => Ok(Duration::from_secs_f64(seconds)),
+    let wrong = || format!("{text:?} is not a duration: use 500ms, 10s, 5m, 1h30m or 7d");
+    let time = input::duration(text, Duration::from_secs(1)).ok_or_else(wrong)?;
+    match time.as_secs_f64() {
+        ..0.001 => Err("the minimum duration is 1ms".into()),
+        seconds if seconds > LONGEST => Err("the maximum duration is 100 years (876000h)".into()),
+        _ => Ok(time),
     }
 }
 
@@ -58,12 +47,15 @@ mod tests {
             ("1.5s", 1500),
             ("2m", 120_000),
             ("1h", 3_600_000),
+            ("1h30m", 5_400_000),
+            ("7d", 604_800_000),
             ("876000h", 876_000 * 3_600_000),
         ] {
             assert_eq!(ms(text), Ok(expected), "{text}");
         }
         for text in [
-            "", "s", "-1s", "1e3s", "inf", "NaN", "1d", "1 s", "1.2.3s", "0", "876001h", "ß",
+            "", "s", "-1s", "1e3s", "inf", "NaN", "1w", "1h30", "1 s", "1.2.3s", "0", "876001h",
+            "ß",
         ] {
             assert!(ms(text).is_err(), "{text}");
         }

@@ -39,6 +39,9 @@ pub fn parse(words: &[Word]) -> Result<Request, UsageError> {
     let (name, rest) = words
         .split_first()
         .ok_or_else(|| UsageError("a command is missing: try help".into()))?;
+    if let Some(hint) = equivalent(name, rest) {
+        return Err(UsageError(hint.into()));
+    }
     let spec = catalog::find(&name.bytes).ok_or_else(|| unknown_command(&name.bytes))?;
     let usage = |problem: String| {
         UsageError(format!(
@@ -76,6 +79,24 @@ pub fn parse(words: &[Word]) -> Result<Request, UsageError> {
     }
     let command = (spec.build)(&mut arguments).map_err(usage)?;
     Ok(Request { command, format })
+}
+
+/// The hint for a command as etcdctl or redis-cli has it.
+fn equivalent(name: &Word, rest: &[Word]) -> Option<&'static str> {
+    let options = rest.iter().filter(|word| !word.quoted);
+    let mut options = options.take_while(|word| word.bytes != b"--");
+    let first = rest.first().map(|word| &word.bytes[..]);
+    match (&name.bytes.to_ascii_lowercase()[..], first) {
+        (b"keys", _) => Some("unknown command keys: use scan [PREFIX] --keys --all"),
+        (b"get", _) if options.any(|word| word.bytes == b"--prefix") => {
+            Some("get has no option --prefix: use scan PREFIX")
+        }
+        (b"snapshot", Some(b"save")) => Some("snapshot writes no file: use backup FILE"),
+        (b"snapshot", Some(b"restore")) => {
+            Some("snapshot reads no file: use restore FILE, or kvnode restore for a new cluster")
+        }
+        _ => None,
+    }
 }
 
 fn unknown_command(name: &[u8]) -> UsageError {

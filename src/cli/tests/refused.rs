@@ -20,7 +20,7 @@ fn wrong_words_for_keys_are_refused_before_anything_is_sent() {
         ),
         (
             "put k v --ttl soon",
-            "--ttl: \"soon\" is not a duration: use 500ms, 10s, 5m or 2h",
+            "--ttl: \"soon\" is not a duration: use 500ms, 10s, 5m, 1h30m or 7d",
         ),
         ("put k v --ttl 0", "--ttl: the minimum duration is 1ms"),
         (

@@ -38,6 +38,11 @@ pub trait ProtocolServer: Send {
         false
     }
 
+    /// Called once, before the first connection. Requests to other nodes must use this.
+    fn set_dial_address(&self, dial_address: DialAddress) {
+        let _ = dial_address;
+    }
+
     /// The error to send when the client limit is reached.
     fn turn_away(&self) -> Vec<u8>;
 
@@ -46,6 +51,9 @@ pub trait ProtocolServer: Send {
         format!("{why}\r\n").into()
     }
 }
+
+/// Maps a member's advertised address to the one that this node dials, if that differs.
+pub type DialAddress = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 /// Creates a node's [`ProtocolServer`].
 pub type ServerFactory = fn(NodeContext) -> io::Result<Box<dyn ProtocolServer>>;

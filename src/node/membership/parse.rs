@@ -33,7 +33,7 @@ pub fn parse_members(list: &str) -> Result<BTreeMap<NodeId, String>, String> {
                 ));
             }
         };
-        let address = address.trim();
+        let address = crate::input::address(address);
         check_address(address)?;
         if members.insert(id, address.to_string()).is_some() {
             return Err(format!(

@@ -82,6 +82,32 @@ impl Node {
         Self::serve(config, machine, &disk)
     }
 
+    /// The checks of a start that need neither the data directory nor a listener. A host name need
+    /// not resolve yet.
+    #[cfg(feature = "cli")]
+    pub(crate) fn check(config: &Config) -> Result<(), StartError> {
+        config.raft(0)?;
+        let is_new = !config.data.exists();
+        if is_new {
+            check_bootstrap(config, true)?;
+        }
+        let listens = config.listens_at(None);
+        match listen_address(config, None) {
+            Ok(listen)
+                if config
+                    .admin_listen
+                    .as_deref()
+                    .is_none_or(|it| resolve(it).is_ok()) =>
+            {
+                admin_address(config, listen).map(drop)
+            }
+            Err(error) if listens.map_or(is_new, |it| super::check_address(&it).is_err()) => {
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Starts a node that talks over TCP, on a disk that the caller has opened.
     pub(super) fn serve<S: StateMachine>(
         config: Config,
@@ -200,8 +226,7 @@ fn transport(
 /// Connection limits that fit the process's open file limit.
 fn limits() -> net::Limits {
     let files = getrlimit(Resource::Nofile).current;
-    let files = files.and_then(|files| usize::try_from(files).ok());
-    let limits = net::Limits::within(files.unwrap_or(usize::MAX));
+    let limits = net::Limits::of_process();
     if let Some(files) = files
         && limits != net::Limits::default()
     {
@@ -260,7 +285,18 @@ fn add_protocols<S: StateMachine>(
         wake: Arc::new(net.waker()),
     };
     for make_host in &shared.config.hosts {
-        net.receive_guests(make_host(home.clone()).map_err(StartError::Thread)?);
+        let server = make_host(home.clone()).map_err(StartError::Thread)?;
+        let node = shared.clone();
+        server.set_dial_address(Arc::new(move |address| {
+            let is_there = |id| {
+                node.membership
+                    .address_of(id)
+                    .is_some_and(|it| it == address)
+            };
+            let mut overrides = node.config.reach.iter();
+            overrides.find_map(|(id, other)| is_there(*id).then(|| other.clone()))
+        }));
+        net.receive_guests(server);
     }
     Ok(())
 }

@@ -67,5 +67,8 @@ pub const RESTORE: Spec = Spec {
 
 fn file(arguments: &mut Arguments) -> Result<PathBuf, String> {
     let name = arguments.required("FILE")?;
+    if name == "-" {
+        return Err("a backup is verified in its file, and cannot use a pipe: name a file".into());
+    }
     Ok(OsStr::from_bytes(&name).into())
 }
