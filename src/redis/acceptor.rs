@@ -10,7 +10,9 @@ use super::exec::forwarder::Forwarder;
 use super::pubsub::notifier::Notifier;
 use super::server::Server;
 use crate::client::Multiplexer;
-use crate::net::{ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, Service};
+use crate::net::{
+    ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, Service,
+};
 
 pub(super) struct Acceptor {
     pub(super) server: Arc<Server>,
@@ -58,6 +60,10 @@ impl ProtocolServer for Acceptor {
 
     fn flush(&self, node: &mut dyn Service) -> bool {
         self.server.forwarder.flush(node)
+    }
+
+    fn set_dial_address(&self, dial_address: DialAddress) {
+        let _ = self.server.forwarder.dial_address.set(dial_address);
     }
 
     fn turn_away(&self) -> Vec<u8> {

@@ -20,6 +20,7 @@ use super::exec::batch::Batch;
 use super::exec::batch_builder::BatchBuilder;
 use super::exec::forwarder::REQUEST_TIMEOUT;
 use super::exec::plan::Plan;
+use super::failover::host_and_port;
 use super::resp::parser::{Parser, ProtocolError, Words};
 use super::resp::value::Value;
 use super::server::Server;
@@ -218,10 +219,11 @@ impl Connection {
         }
         let key = keys_of(spec, args).next()?;
         let leader = (self.client.server.context.leader_elsewhere)()?;
+        let (host, port) = host_and_port(&leader);
         Some(Value::error(if self.client.is_cluster_aware {
-            format!("MOVED {} {leader}", slot(key))
+            format!("MOVED {} {host}:{port}", slot(key))
         } else {
-            format!("REDIRECT {leader}")
+            format!("REDIRECT {host}:{port}")
         }))
     }
 

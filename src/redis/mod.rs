@@ -23,6 +23,7 @@ mod commands;
 mod connection;
 mod errors;
 mod exec;
+mod failover;
 mod glob;
 mod pubsub;
 mod resp;

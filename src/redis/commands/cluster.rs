@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::raft::{NodeId, RoleName};
 use crate::redis::client::state::ClientState;
 use crate::redis::exec::plan::Plan;
+use crate::redis::failover::host_and_port;
 use crate::redis::resp::parser::integer_arg;
 use crate::redis::resp::value::Value;
 use crate::wire::client::{Answer, Ask, Status};
@@ -43,9 +44,21 @@ fn node_name(id: NodeId) -> String {
     format!("{id:040x}")
 }
 
-fn host_and_port(address: &str) -> (String, i64) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
-    (host.to_string(), port.parse().unwrap_or(0))
+/// A member is reported as down once the leader has not heard it for this long.
+const DOWN_AFTER_MS: u64 = 2000;
+
+/// Builds a reply from this node's status and the members that are down. Only a leader knows any.
+fn with_health(
+    client: &ClientState,
+    to_reply: impl FnOnce(&Status, &[NodeId]) -> Value + Send + 'static,
+) -> Plan {
+    let members = (client.server.context.look)().members.members;
+    let down = members.iter().filter(|it| it.silent_ms >= DOWN_AFTER_MS);
+    let mut down: Vec<NodeId> = down.map(|it| it.id).collect();
+    Plan::status(move |status| {
+        down.retain(|id| status.role == RoleName::Leader && !status.active.contains(id));
+        to_reply(status, &down)
+    })
 }
 
 /// The members, the leader first; `None` without a leader.
@@ -62,9 +75,9 @@ pub fn cluster(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let subcommand = args[1].to_ascii_uppercase();
     client.is_cluster_aware |= matches!(&subcommand[..], b"SLOTS" | b"SHARDS" | b"NODES");
     match (&subcommand[..], &args[2..]) {
-        (b"SLOTS", []) => Plan::status(slots),
-        (b"SHARDS", []) => Plan::status(shards),
-        (b"NODES", []) => Plan::status(|status| Value::Text(nodes(status))),
+        (b"SLOTS", []) => with_health(client, slots),
+        (b"SHARDS", []) => with_health(client, shards),
+        (b"NODES", []) => with_health(client, |status, down| Value::Text(nodes(status, down))),
         (b"INFO", []) => Plan::status(|status| Value::Text(info(status))),
         (b"MYID", []) => Plan::status(|status| Value::text(node_name(status.id))),
         (b"KEYSLOT", [key]) => Value::Int(slot(key).into()).into(),
@@ -72,11 +85,12 @@ pub fn cluster(client: &mut ClientState, args: &[Bytes]) -> Plan {
     }
 }
 
-fn slots(status: &Status) -> Value {
+fn slots(status: &Status, down: &[NodeId]) -> Value {
     let Some(members) = leader_first(status) else {
         return Value::Array(Vec::new());
     };
-    let nodes = members.into_iter().map(|(id, address)| {
+    let up = members.into_iter().filter(|(id, _)| !down.contains(id));
+    let nodes = up.map(|(id, address)| {
         let (host, port) = host_and_port(&address);
         Value::Array(vec![
             Value::text(host),
@@ -89,7 +103,7 @@ fn slots(status: &Status) -> Value {
     Value::Array(vec![Value::Array(range.into_iter().chain(nodes).collect())])
 }
 
-fn shards(status: &Status) -> Value {
+fn shards(status: &Status, down: &[NodeId]) -> Value {
     let Some(members) = leader_first(status) else {
         return Value::Array(Vec::new());
     };
@@ -108,7 +122,14 @@ fn shards(status: &Status) -> Value {
                     Value::text(if index == 0 { "master" } else { "replica" }),
                 ),
                 ("replication-offset", Value::Int(status.commit as i64)),
-                ("health", Value::text("online")),
+                (
+                    "health",
+                    Value::text(if down.contains(&id) {
+                        "failed"
+                    } else {
+                        "online"
+                    }),
+                ),
             ])
         });
     let range = [Value::Int(0), Value::Int(i64::from(SLOTS) - 1)];
@@ -118,7 +139,7 @@ fn shards(status: &Status) -> Value {
     ])])
 }
 
-fn nodes(status: &Status) -> String {
+fn nodes(status: &Status, down: &[NodeId]) -> String {
     let members = leader_first(status).unwrap_or_default();
     let leader = members
         .first()
@@ -134,10 +155,12 @@ fn nodes(status: &Status) -> String {
                 0 => ("master", "-", " 0-16383"),
                 _ => ("slave", &*leader, ""),
             };
-            let term = status.term;
-            format!(
-                "{name} {host}:{port}@{port} {own}{role} {master} 0 0 {term} connected{slots}\n"
-            )
+            let (fail, link) = match down.contains(&id) {
+                true => (",fail", "disconnected"),
+                false => ("", "connected"),
+            };
+            let (flags, term) = (format!("{own}{role}{fail}"), status.term);
+            format!("{name} {host}:{port}@{port} {flags} {master} 0 0 {term} {link}{slots}\n")
         });
     lines.collect()
 }
@@ -191,7 +214,7 @@ pub fn role(_: &mut ClientState, _: &[Bytes]) -> Plan {
 }
 
 /// `SENTINEL subcommand ...`: acts as a sentinel for this cluster, under any master name.
-pub fn sentinel(_: &mut ClientState, args: &[Bytes]) -> Plan {
+pub fn sentinel(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let called = args.get(2).cloned().unwrap_or_default();
     match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
         (b"GET-MASTER-ADDR-BY-NAME", [_]) => Plan::status(|status| {
@@ -204,19 +227,17 @@ pub fn sentinel(_: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"MASTERS", []) => Plan::status(masters),
         (b"MASTER", [_]) => {
             Plan::status(
-                move |status| match listed(status, &called, |index, _| index == 0) {
+                move |status| match listed(status, &called, Listing::Master, &[]) {
                     Value::Array(mut masters) if !masters.is_empty() => masters.remove(0),
                     _ => Value::error("ERR No such master with that name"),
                 },
             )
         }
-        (b"REPLICAS" | b"SLAVES", [_]) => {
-            Plan::status(move |status| listed(status, &called, |index, _| index > 0))
-        }
-        // Each node is a sentinel, and does not name itself.
-        (b"SENTINELS", [_]) => Plan::status(move |status| {
-            let own = status.id;
-            listed(status, &called, |_, id| id != own)
+        (b"REPLICAS" | b"SLAVES", [_]) => with_health(client, move |status, down| {
+            listed(status, &called, Listing::Replicas, down)
+        }),
+        (b"SENTINELS", [_]) => with_health(client, move |status, down| {
+            listed(status, &called, Listing::Sentinels, down)
         }),
         _ => Plan::UnknownSubcommand,
     }
@@ -230,25 +251,43 @@ fn masters(status: &Status) -> Value {
     let masters =
         names
             .into_iter()
-            .flat_map(|name| match listed(status, name, |index, _| index == 0) {
+            .flat_map(|name| match listed(status, name, Listing::Master, &[]) {
                 Value::Array(masters) => masters,
                 _ => Vec::new(),
             });
     Value::Array(masters.collect())
 }
 
-/// Sentinel entries for the members selected by position (the leader is 0) and id.
-fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> bool) -> Value {
+#[derive(Clone, Copy, PartialEq)]
+enum Listing {
+    Master,
+    Replicas,
+    /// Each node is a sentinel, and does not name itself.
+    Sentinels,
+}
+
+fn listed(status: &Status, name: &[u8], listing: Listing, down: &[NodeId]) -> Value {
     let members = leader_first(status)
         .unwrap_or_default()
         .into_iter()
         .enumerate();
-    let wanted = members.filter(|(index, (id, _))| is_wanted(*index, *id));
+    let wanted = members.filter(|(index, (id, _))| match listing {
+        Listing::Master => *index == 0,
+        Listing::Replicas => *index > 0,
+        Listing::Sentinels => *id != status.id,
+    });
     let name = String::from_utf8_lossy(name).into_owned();
-    let nodes = wanted.map(|(index, (id, address))| {
+    let nodes = wanted.map(|(_, (id, address))| {
         let (host, port) = host_and_port(&address);
-        let flags = if index == 0 { "master" } else { "slave" };
-        let called = if index == 0 { name.clone() } else { address };
+        let (role, called) = match listing {
+            Listing::Master => ("master", name.clone()),
+            Listing::Replicas => ("slave", address),
+            Listing::Sentinels => ("sentinel", node_name(id)),
+        };
+        let (flags, link) = match down.contains(&id) {
+            true => (format!("s_down,{role},disconnected"), "err"),
+            false => (role.to_string(), "ok"),
+        };
         Value::map([
             ("name", Value::text(called)),
             ("ip", Value::text(host)),
@@ -267,7 +306,7 @@ fn listed(status: &Status, name: &[u8], is_wanted: impl Fn(usize, NodeId) -> boo
                 "quorum",
                 Value::text((status.members.len() / 2 + 1).to_string()),
             ),
-            ("master-link-status", Value::text("ok")),
+            ("master-link-status", Value::text(link)),
         ])
     });
     Value::Array(nodes.collect())

@@ -268,10 +268,7 @@ fn about_raft(status: &Status) -> String {
 fn replication(status: &Status) -> String {
     let mut lines = String::new();
     let others = status.members.iter().filter(|(id, _)| *id != status.id);
-    let split = |address: &str| {
-        let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
-        (host.to_string(), port.to_string())
-    };
+    let split = crate::redis::failover::host_and_port;
     // Writing into memory does not fail, here and below.
     if status.role == RoleName::Leader {
         let _ = write!(
@@ -297,7 +294,7 @@ fn replication(status: &Status) -> String {
             .members
             .iter()
             .find(|(id, _)| Some(*id) == status.leader);
-        let (host, port) = leader.map_or(("?".into(), "0".into()), |(_, address)| split(address));
+        let (host, port) = leader.map_or(("?".into(), 0), |(_, address)| split(address));
         let link = if leader.is_some() { "up" } else { "down" };
         let follows: [(&str, &dyn Display); 7] = [
             ("role", &"slave"),

@@ -5,8 +5,8 @@
 //! through the `forward` thread. [`Dispatcher`] handles sessions and retries.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use mio::Waker;
@@ -19,7 +19,7 @@ use crate::client::{
     Attempt, Dispatcher, Error, Fence, Multiplexer, Options, RequestKind, Routes, Step,
 };
 use crate::kv::Reply;
-use crate::net::{NodeContext, Replies, ReplyTo, Service};
+use crate::net::{DialAddress, NodeContext, Replies, ReplyTo, Service};
 use crate::redis::client::responder::{MAX_UNREAD, Responder};
 use crate::users::Principal;
 use crate::wire::client::{Ask, Request};
@@ -34,6 +34,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The operations in flight for all Redis clients of a node.
 pub struct Forwarder {
     context: NodeContext,
+    pub dial_address: OnceLock<DialAddress>,
     dispatcher: Mutex<Dispatcher<InFlight>>,
     /// The origin of the dispatcher's clock.
     start: Instant,
@@ -78,6 +79,7 @@ impl Forwarder {
             dispatcher: Mutex::new(
                 Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT).patient(),
             ),
+            dial_address: OnceLock::new(),
             start,
             groups: Mutex::default(),
             paused: Mutex::default(),
@@ -343,7 +345,8 @@ impl Forwarder {
                 fence.learn(&(self.context.look)().members);
             }
             for attempt in attempts {
-                let target = (attempt.server, &*attempt.address);
+                let other = self.dial_address.get().and_then(|it| it(&attempt.address));
+                let target = (attempt.server, other.as_deref().unwrap_or(&attempt.address));
                 let ask = (attempt.ask, Fence::KNOWN);
                 multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
             }

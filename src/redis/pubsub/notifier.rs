@@ -13,15 +13,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use bytes::Bytes;
 use mio::Waker;
 use parking_lot::Mutex;
 
-use super::subscriptions::Registry;
+use super::subscriptions::{Name, Registry};
 use crate::client::{Completion, Multiplexer};
 use crate::kv::{Changes, Position, Reply, Values, Watch};
 use crate::net::{NodeContext, Replies};
 use crate::redis::client::info::ClientInfo;
-use crate::redis::resp::value::Version;
+use crate::redis::failover::{self, KnownLeader};
+use crate::redis::resp::value::{Value, Version};
 use crate::users::{Principal, Range, Right, Users};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -40,6 +42,9 @@ const MAX_SILENCE: Duration = Duration::from_secs(2);
 
 /// The delay after a failed poll, for example without a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// How often the leader is checked for Sentinel clients.
+const LEADER_CHECK: Duration = Duration::from_millis(100);
 
 /// The subscriptions of a node.
 pub type Subscriptions = Registry<Arc<ClientInfo>>;
@@ -130,8 +135,10 @@ impl Notifier {
         let address = context.listens.to_string();
         let (mut completions, mut replies) = (Vec::new(), Replies::new());
         let (mut subscriptions, mut progress) = (Subscriptions::default(), Progress::default());
+        let mut failovers = Failovers::default();
         while !self.is_stopping.load(Ordering::SeqCst) {
             self.run_jobs(&mut subscriptions, &mut replies);
+            failovers.announce(context, multiplexer.now(), &subscriptions, &mut replies);
             replies.flush();
             progress.sync_with(&subscriptions);
             if let Some(watch) = progress.next_poll(multiplexer.now()) {
@@ -160,6 +167,42 @@ impl Notifier {
         }
         self.jobs.lock().clear();
         Ok(())
+    }
+}
+
+/// Publishes leader changes. The thread's polls wake it often enough while there are subscribers.
+#[derive(Default)]
+struct Failovers {
+    leader: KnownLeader,
+    next_check: Duration,
+}
+
+impl Failovers {
+    fn announce(
+        &mut self,
+        context: &NodeContext,
+        now: Duration,
+        subscriptions: &Subscriptions,
+        replies: &mut Replies,
+    ) {
+        let channel = Bytes::from_static(failover::CHANNEL);
+        let name = Name::Channel(channel.clone());
+        if subscriptions.subscribers(&name) == 0 {
+            *self = Self::default();
+        } else if now >= self.next_check {
+            self.next_check = now + LEADER_CHECK;
+            for text in self.leader.update(&(context.look)().status) {
+                let parts = [
+                    Value::text("message"),
+                    Value::Bulk(channel.clone()),
+                    Value::text(text),
+                ];
+                let message = Value::Push(parts.into());
+                for client in subscriptions.listeners(&name) {
+                    client.push(|version, out| message.write(version, out), replies);
+                }
+            }
+        }
     }
 }
 

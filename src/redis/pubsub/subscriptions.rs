@@ -251,6 +251,12 @@ impl<T> Registry<T> {
         clients.chain(trackers).collect()
     }
 
+    /// The clients that have subscribed to this very name.
+    pub fn listeners(&self, name: &Name) -> impl Iterator<Item = &T> {
+        let ids = self.names.get(name).into_iter().flat_map(BTreeMap::keys);
+        ids.filter_map(|id| Some(&self.clients.get(id)?.handle))
+    }
+
     /// Calls `deliver` with each matching subscriber and its message.
     pub fn publish(&self, change: &Change, mut deliver: impl FnMut(&T, &Value)) {
         let event = Bytes::from_static(match change.now {
