@@ -74,9 +74,15 @@ tests:
             exp_annotations:
               summary: "n2 gives anonymous clients full access"
               action: "Give the nodes certificates and the cluster an administrator."
-  - name: One node of three is down.
+  - name: One voter of three is down, and a learner is up.
     interval: 15s
     input_series:
+      - series: 'raftkv_active_voters{job="raftkv",instance="n1"}'
+        values: "2x20"
+      - series: 'raftkv_active_voters{job="raftkv",instance="n2"}'
+        values: "0x20"
+      - series: 'raftkv_has_leader{job="raftkv",instance="learner"}'
+        values: "1x20"
       - series: 'raftkv_has_leader{job="raftkv",instance="n1"}'
         values: "1x20"
       - series: 'raftkv_has_leader{job="raftkv",instance="n2"}'
@@ -307,9 +313,13 @@ tests:
             exp_annotations:
               summary: "10 requests per second fail as busy in raftkv"
               action: "busy: the load exceeds disk throughput. unknown: no quorum responds in time."
-  - name: A node has 900 of 1,000 files open.
+  - name: One node has 900 of 1,000 files open, and another has as many clients as it takes.
     interval: 15s
     input_series:
+      - series: 'raftkv_clients{job="raftkv",instance="n2"}'
+        values: "4096x40"
+      - series: 'raftkv_max_clients{job="raftkv",instance="n2"}'
+        values: "4096x40"
       - series: 'process_open_fds{job="raftkv",instance="n1"}'
         values: "900x40"
       - series: 'process_max_fds{job="raftkv",instance="n1"}'
@@ -323,8 +333,15 @@ tests:
               instance: "n1"
               severity: "warning"
             exp_annotations:
-              summary: "n1 has 90% of its file descriptor limit in use"
-              action: "Raise LimitNOFILE of the service, or look for clients that leak connections."
+              summary: "n1 has 90% of its connections or file descriptors in use"
+              action: "Look for clients that leak connections, and spread the clients over the nodes."
+          - exp_labels:
+              job: "raftkv"
+              instance: "n2"
+              severity: "warning"
+            exp_annotations:
+              summary: "n2 has 100% of its connections or file descriptors in use"
+              action: "Look for clients that leak connections, and spread the clients over the nodes."
   - name: A cluster that works raises no alert.
     interval: 15s
     input_series:
@@ -342,6 +359,8 @@ tests:
         values: "0x80"
       - series: 'raftkv_has_leader{job="raftkv",instance="n1"}'
         values: "1x80"
+      - series: 'raftkv_active_voters{job="raftkv",instance="n1"}'
+        values: "3x80"
       - series: 'raftkv_members{role="voter",job="raftkv",instance="n1"}'
         values: "3x80"
       - series: 'raftkv_leader_changes_total{job="raftkv",instance="n1"}'

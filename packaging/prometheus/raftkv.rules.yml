@@ -25,7 +25,7 @@ groups:
       # The next failure stops the cluster.
       - alert: RaftkvNoNodeToSpare
         expr: |
-          count by (job) (raftkv_has_leader == 1)
+          max by (job) (raftkv_active_voters > 0)
             <= on (job) floor(max by (job) (raftkv_members{role="voter"}) / 2) + 1
           and on (job) max by (job) (raftkv_members{role="voter"}) > 2
         for: 1m
@@ -159,15 +159,17 @@ groups:
           summary: "{{ $value | humanize }} requests per second fail as {{ $labels.outcome }} in {{ $labels.job }}"
           action: "busy: the load exceeds disk throughput. unknown: no quorum responds in time."
 
-      # New clients are refused when file descriptors run out.
+      # New clients are refused at the limit on clients, and when file descriptors run out.
       - alert: RaftkvFewFilesLeft
-        expr: process_open_fds{job=~"raftkv.*"} / process_max_fds > 0.8
+        expr: |
+          raftkv_clients / raftkv_max_clients > 0.8
+          or process_open_fds{job=~"raftkv.*"} / process_max_fds > 0.8
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its file descriptor limit in use"
-          action: "Raise LimitNOFILE of the service, or look for clients that leak connections."
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its connections or file descriptors in use"
+          action: "Look for clients that leak connections, and spread the clients over the nodes."
 
       # Peers and clients reject an expired certificate.
       - alert: RaftkvCertificateEnds

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::chunks::Chunks;
 use super::exchange::Exchange;
+use super::keys::is_watch;
 use super::request::{self, Head, Method, Request};
 use super::response::{Response, Status};
 use super::worker::{Route, Worker};
@@ -19,7 +21,8 @@ const PATHS: &str = "not found. Available paths:\n\
                      /metrics   Prometheus metrics\n\
                      /user      current user and permissions\n\
                      /keys      list keys: /keys?prefix=P&after=KEY&limit=N\n\
-                     /keys/KEY  the value of a key; PUT and DELETE change it\n";
+                     /keys/KEY  the value of a key; PUT and DELETE change it\n\
+                     /watch     a stream of changes: /watch/KEY or /watch?prefix=P&from=REVISION\n";
 
 /// The response to `Expect: 100-continue`.
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -30,6 +33,7 @@ pub struct Connection {
     /// Whether a request is partly received.
     has_begun: bool,
     sent_continue: bool,
+    chunks: Chunks,
     /// Whether the connection closes after the current response.
     has_ended: bool,
     /// Whether any request on this connection has authenticated.
@@ -43,6 +47,7 @@ impl Connection {
             conn,
             has_begun: false,
             sent_continue: false,
+            chunks: Chunks::default(),
             has_ended: false,
             is_authenticated: Arc::default(),
         }
@@ -62,7 +67,7 @@ impl Connection {
             "/metrics" => Route::Metrics,
             "/user" => Route::User,
             "/keys" => Route::Keys,
-            path if path.starts_with("/keys/") => Route::Keys,
+            path if path.starts_with("/keys/") || is_watch(path) => Route::Keys,
             path => {
                 let response = match path {
                     // No Host check: a supervisor may use any name, and kills the process if the
@@ -118,17 +123,29 @@ impl ConnectionHandler for Connection {
                 self.has_begun = !input.bytes().is_empty();
                 return ReadOutcome::Incomplete;
             }
-            Err((status, why)) => return self.refuse(&Response::text(status, why)),
+            Err(response) => return self.refuse(&response),
         };
-        let len = head.len + head.body;
-        if input.bytes().len() < len {
-            input.expect_len(len);
-            return self.await_body(&head);
-        }
-        let body = input.take(len).slice(head.len..);
+        let received = &input.bytes()[head.len..];
+        let body = match head.body {
+            Some(len) if received.len() >= len => input.take(head.len + len).slice(head.len..),
+            Some(len) => {
+                input.expect_len(head.len + len);
+                return self.await_body(&head);
+            }
+            None => match self.chunks.decode(received) {
+                Ok(Some(len)) => {
+                    input.take(head.len + len);
+                    std::mem::take(&mut self.chunks).body.into()
+                }
+                Ok(None) => return self.await_body(&head),
+                Err(response) => return self.refuse(&response),
+            },
+        };
         (self.has_begun, self.sent_continue) = (false, false);
         // No keep-alive without credentials, to free the connection slot.
-        self.has_ended = head.request.is_last || self.lacks_credentials(&head.request);
+        self.has_ended = head.request.is_last
+            || is_watch(&head.request.path)
+            || self.lacks_credentials(&head.request);
         self.answer(Request {
             body,
             is_last: self.has_ended,
@@ -139,6 +156,10 @@ impl ConnectionHandler for Connection {
 
     fn is_behind(&self) -> bool {
         self.has_ended
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.chunks.body.capacity()
     }
 
     /// Partial requests and unauthenticated connections time out, to free their slots.

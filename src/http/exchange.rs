@@ -42,6 +42,11 @@ impl Exchange {
     }
 
     pub fn respond(self, response: Response) {
+        self.send(response);
+    }
+
+    /// Sends a response, and keeps the connection from reading its next request.
+    pub fn send(&self, response: Response) {
         let response = response
             .with_cors(self.allowed_origin.as_deref())
             .with_challenge(self.request.is_from_page);

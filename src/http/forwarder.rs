@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use super::exchange::Exchange;
 use super::keys::{self, KeyOp};
+use super::watch::{self, Streams};
 use crate::client::{
-    Attempt, Completion, Dispatcher, Fence, Multiplexer, Options, RequestKind, Routes, Step,
+    Completion, Dispatcher, Fence, Multiplexer, Options, RequestKind, Routes, Step,
 };
+use crate::kv::{Position, Reply};
 use crate::net::NodeContext;
 use crate::users::Principal;
 
@@ -21,18 +23,20 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for one node before trying another.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The multiplexer's server 0 is reserved for the readiness probe.
-const FIRST: usize = 1;
+/// The multiplexer's lower server indexes are for the readiness probe and the watches.
+const FIRST: usize = watch::SERVER + 1;
 
 /// The key requests in flight, at most one per connection.
 pub struct Forwarder {
     dispatcher: Dispatcher<InFlight>,
     pub fence: Fence,
+    pub streams: Streams,
 }
 
 struct InFlight {
     exchange: Exchange,
     op: KeyOp,
+    principal: Principal,
 }
 
 impl Forwarder {
@@ -43,6 +47,7 @@ impl Forwarder {
         Ok(Self {
             dispatcher: Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT).patient(),
             fence: Fence::default(),
+            streams: Streams::default(),
         })
     }
 
@@ -55,30 +60,49 @@ impl Forwarder {
         kind: RequestKind,
         exchange: Exchange,
     ) {
-        let in_flight = InFlight { exchange, op };
+        let in_flight = InFlight {
+            exchange,
+            op,
+            principal,
+        };
         self.dispatcher.begin_for(principal, now, kind, in_flight);
     }
 
     /// Sends the attempts that are due, and responds to completed requests.
-    pub fn poll(&mut self, context: &NodeContext, multiplexer: &mut Multiplexer) {
+    pub fn poll(&mut self, dialled: impl Fn(&str) -> String, multiplexer: &mut Multiplexer) {
         self.dispatcher.wake(multiplexer.now());
         while let Some(step) = self.dispatcher.step() {
             match step {
-                Step::Ask(attempt) => attempt_at(context, attempt, multiplexer),
-                Step::Done(InFlight { exchange, op }, result) => {
-                    exchange.respond(keys::answer(&op, result));
+                Step::Ask(attempt) => {
+                    let target = (attempt.server + FIRST, &*dialled(&attempt.address));
+                    let ask = (attempt.ask, Fence::KNOWN);
+                    multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
                 }
+                Step::Done(done, result) => match (done.op, result) {
+                    (KeyOp::Watch(mut watch), Ok(Reply::Transacted(read))) => {
+                        if watch.from.revision == 0 {
+                            watch.from = Position::before(read.revision + 1);
+                        }
+                        self.streams.open(done.exchange, done.principal, watch);
+                    }
+                    (op, result) => done.exchange.respond(keys::answer(&op, result)),
+                },
             }
         }
     }
 
     /// When [`Self::poll`] must run next, unless a reply arrives first.
     pub fn due(&self) -> Duration {
-        self.dispatcher.due().unwrap_or(Duration::MAX)
+        let requests = self.dispatcher.due().unwrap_or(Duration::MAX);
+        requests.min(self.streams.due())
     }
 
     /// Records an attempt's result. Returns it unchanged if it belongs to the readiness probe.
     pub fn on_completion(&mut self, completion: Completion) -> Option<Completion> {
+        if completion.server == watch::SERVER {
+            self.streams.on_completion(completion);
+            return None;
+        }
         let Some(server) = completion.server.checked_sub(FIRST) else {
             return Some(completion);
         };
@@ -87,16 +111,4 @@ impl Forwarder {
             .heard(completion.at, (completion.tag, server), result);
         None
     }
-}
-
-fn attempt_at(context: &NodeContext, attempt: Attempt, multiplexer: &mut Multiplexer) {
-    // The advertised address may be unreachable from the node itself.
-    let address = if context.is_at(&attempt.address) {
-        context.listens.to_string()
-    } else {
-        attempt.address
-    };
-    let target = (attempt.server + FIRST, &*address);
-    let ask = (attempt.ask, Fence::KNOWN);
-    multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
 }

@@ -3,6 +3,8 @@
 //! The `ETag` is the key's modification revision. Its version would not work, because that restarts
 //! when the key is deleted and recreated.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde_json::{Value, json};
@@ -10,9 +12,10 @@ use serde_json::{Value, json};
 use super::request::{Method, Request};
 use super::response::{Response, Status};
 use crate::client::{Error, Kind, RequestKind};
+use crate::input;
 use crate::kv::{
     Comparison, Condition, Expiry, Life, Op, Outcome, Query, Reply, Scan, Step, Test, Transacted,
-    Transaction, Versioned,
+    Transaction, Versioned, Watch,
 };
 use crate::users::LOG_IN;
 
@@ -30,16 +33,54 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 pub enum KeyOp {
     /// List keys: the prefix and the page size.
     Page(Bytes, u32),
-    Value,
+    /// Get, with the request's `If-None-Match`.
+    Value(Option<String>),
     /// Put or delete.
     Change,
+    /// Start a stream. The read checks the permission, and finds the current revision.
+    Watch(Watch),
+}
+
+pub fn is_watch(path: &str) -> bool {
+    path == "/watch" || path.starts_with("/watch/")
+}
+
+fn watch(request: &Request) -> Result<(KeyOp, RequestKind), String> {
+    let from = match text_parameter(request, "from").map(|text| text.parse()) {
+        None => 0,
+        Some(Ok(revision @ 1..)) => revision,
+        Some(_) => return Err("from must be a revision: a positive integer".into()),
+    };
+    let key = request.path.strip_prefix("/watch/");
+    let watch = match (
+        key.filter(|it| !it.is_empty()),
+        parameter(request, "prefix"),
+    ) {
+        (Some(_), Some(_)) => return Err("a key and prefix cannot be used together".into()),
+        (Some(key), None) => Watch::key(decoded(key), from),
+        (None, prefix) => Watch::prefix(prefix.unwrap_or_default(), from),
+    };
+    let read = reading(Step::Range {
+        start: watch.start.clone(),
+        end: watch.end.clone(),
+        limit: 1,
+        keys_only: true,
+    });
+    Ok((KeyOp::Watch(watch), read))
 }
 
 /// Translates a request, or returns its 400 response.
 pub fn translate(request: &Request) -> Result<(KeyOp, RequestKind), Response> {
     let bad = |why: String| Response::text(Status::BadRequest, format!("{why}\n"));
+    if is_watch(&request.path) {
+        return watch(request).map_err(bad);
+    }
     let name = request.path.strip_prefix("/keys/");
     let key: Bytes = match name {
+        Some("") if matches!(request.method, Method::Put | Method::Delete) => {
+            let why = "the key is missing: use /keys/KEY. To delete by prefix, use kvcli";
+            return Err(bad(why.into()));
+        }
         None | Some("") => return page(request).map_err(bad),
         Some(name) => decoded(name),
     };
@@ -47,12 +88,12 @@ pub fn translate(request: &Request) -> Result<(KeyOp, RequestKind), Response> {
         Method::Put => Step::Put {
             key: key.clone(),
             value: request.body.clone(),
-            life: Life::AsBefore,
+            life: life(request).map_err(bad)?,
         },
         Method::Delete => Step::Delete { key: key.clone() },
         Method::Get | Method::Head | Method::Options => {
             let read = reading(Step::Get { key });
-            return Ok((KeyOp::Value, read));
+            return Ok((KeyOp::Value(request.if_none_match.clone()), read));
         }
     };
     let change = Transaction {
@@ -89,23 +130,43 @@ fn decoded(text: &str) -> Bytes {
     percent_decode_str(text).collect()
 }
 
+/// The value of a query parameter, in which `+` is a space.
+fn parameter(request: &Request, name: &str) -> Option<Bytes> {
+    let pairs = request.query.split('&');
+    let mut pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let (_, value) = pairs.find(|(entry, _)| *entry == name)?;
+    Some(decoded(&value.replace('+', " ")))
+}
+
+fn text_parameter(request: &Request, name: &str) -> Option<String> {
+    parameter(request, name).map(|value| String::from_utf8_lossy(&value).into_owned())
+}
+
+/// The expiry that `ttl` or `lease` asks for.
+fn life(request: &Request) -> Result<Life, String> {
+    match ["ttl", "lease"].map(|name| text_parameter(request, name)) {
+        [None, None] => Ok(Life::AsBefore),
+        [Some(ttl), None] => match input::duration(&ttl, Duration::from_secs(1)) {
+            Some(ttl) if ttl.as_millis() > 0 => Ok(Life::For(ttl.as_millis() as u64)),
+            _ => Err("ttl must be a positive duration: seconds, or 500ms, 10m, 1h30m, 7d".into()),
+        },
+        [None, Some(id)] => id
+            .parse()
+            .map(Life::Lease)
+            .map_err(|_| "lease must be an ID".into()),
+        [Some(_), Some(_)] => Err("ttl and lease cannot be used together".into()),
+    }
+}
+
 fn page(request: &Request) -> Result<(KeyOp, RequestKind), String> {
-    let words = request.query.split('&');
-    let words = words.filter_map(|word| word.split_once('='));
-    let word = |name: &str| {
-        words
-            .clone()
-            .find(|(entry, _)| *entry == name)
-            .map(|it| it.1)
-    };
-    let prefix = decoded(word("prefix").unwrap_or_default());
-    let limit = match word("limit").map(str::parse) {
+    let prefix = parameter(request, "prefix").unwrap_or_default();
+    let limit = match text_parameter(request, "limit").map(|text| text.parse()) {
         None => PAGE.0,
         Some(Ok(limit @ 1..)) => PAGE.1.min(limit),
         Some(_) => return Err("limit must be a positive integer".into()),
     };
     let Scan { start, end, .. } = Scan::prefix(prefix.clone());
-    let start = match word("after").map(decoded) {
+    let start = match parameter(request, "after") {
         None => start,
         Some(last) if last.starts_with(&prefix) => after(&last),
         Some(_) => return Err("the key in \"after\" does not begin with the prefix".into()),
@@ -130,10 +191,18 @@ fn conditions(request: &Request, key: &Bytes) -> Result<Vec<Condition>, String> 
     match request.if_match.as_deref() {
         None => {}
         Some("*") => all.push(there(Comparison::NotEqual)),
-        Some(tag) => {
-            let revision = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
-            let revision = revision.and_then(|text| text.parse().ok());
-            let revision = revision.ok_or("If-Match must be an ETag or *")?;
+        Some(tags) => {
+            let revision = |tag: &str| {
+                tag.trim()
+                    .strip_prefix('"')?
+                    .strip_suffix('"')?
+                    .parse()
+                    .ok()
+            };
+            let revisions: Option<Vec<u64>> = tags.split(',').map(revision).collect();
+            // A key's revision only rises, so of its ETags only the highest can be current.
+            let revision = revisions.and_then(|all| all.into_iter().max());
+            let revision = revision.ok_or("If-Match must be ETags or *")?;
             all.push(Condition::unchanged(key.clone(), revision));
         }
     }
@@ -174,7 +243,12 @@ pub fn answer(op: &KeyOp, result: Result<Reply, Error>) -> Response {
             let page = json!({"keys": keys, "next": next}).to_string();
             Response::new(Status::Ok, "application/json", page)
         }
-        (KeyOp::Value, Some(Outcome::Found(found))) => found.map_or_else(missing, value),
+        (KeyOp::Value(Some(known)), Some(Outcome::Found(Some(found))))
+            if lists(known, found.modified) =>
+        {
+            Response::text(Status::NotModified, "").with("etag", tag(found.modified))
+        }
+        (KeyOp::Value(_), Some(Outcome::Found(found))) => found.map_or_else(missing, value),
         (_, Some(Outcome::Records { records, .. })) if !held => {
             let why = "precondition failed; the key was not changed. Another client may have \
                        created, modified or deleted it\n";
@@ -198,6 +272,12 @@ pub fn answer(op: &KeyOp, result: Result<Reply, Error>) -> Response {
 
 fn tag(revision: u64) -> String {
     format!("\"{revision}\"")
+}
+
+/// Whether `If-None-Match` covers this revision. Its comparison is weak (RFC 9110, 13.1.2).
+fn lists(tags: &str, revision: u64) -> bool {
+    let mut tags = tags.split(',').map(|it| it.trim().trim_start_matches("W/"));
+    tags.any(|it| it == "*" || it == tag(revision))
 }
 
 fn escaped(key: &[u8]) -> String {

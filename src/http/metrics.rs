@@ -159,6 +159,10 @@ impl Page {
             ("raftkv_members", "role", "Cluster members by role."),
             [("voter", voters), ("learner", status.learners.len())],
         );
+        let help = "Voters that answer the leader, itself included. 0 at other nodes.";
+        let active = status.active.iter();
+        let active = active.filter(|id| !status.learners.contains(id));
+        self.one("raftkv_active_voters", help, active.count());
         let help = "Log entries that a follower has not acknowledged. Leader only.";
         let lag = |matched: u64| report.last_index.saturating_sub(matched);
         let members = report.members.iter();
@@ -203,6 +207,12 @@ impl Page {
         );
         let help = "Client connections, across all protocols.";
         self.one("raftkv_clients", help, overview.clients);
+        let limit = crate::net::Limits::of_process().max_clients;
+        self.one(
+            "raftkv_max_clients",
+            "The limit on client connections.",
+            limit,
+        );
         let help = "Batch latency by pipeline stage. The sync stage is disk sync latency.";
         self.histogram(
             ("raftkv_stage_duration_seconds", "stage", help),

@@ -9,6 +9,7 @@
 //! | `/metrics` | Prometheus [metrics] |
 //! | `/user` | the authenticated user and its permissions |
 //! | `/keys`, `/keys/KEY` | list, get, put and delete keys through the leader |
+//! | `/watch`, `/watch/KEY` | a stream of changes |
 //! | `/status` | the node's `kvcli -o json status`, and replication progress |
 //!
 //! Every route but `/livez` requires a known host name. If the cluster has users, all but
@@ -18,7 +19,9 @@
 //! only parses them and serves `/livez`. The `worker` thread does the rest, once for all waiting
 //! clients, so scraping costs at most one thread.
 
+mod chunks;
 mod connection;
+mod date;
 mod exchange;
 mod forwarder;
 mod hosts;
@@ -28,6 +31,7 @@ mod process;
 mod request;
 mod response;
 mod status;
+mod watch;
 mod worker;
 
 use std::io;
@@ -39,7 +43,9 @@ use request::MAX_HEAD;
 use response::{Response, Status};
 use worker::Worker;
 
-use crate::net::{ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, Service};
+use crate::net::{
+    ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, Service,
+};
 
 /// Accepts HTTP connections and owns the worker thread.
 struct Acceptor {
@@ -98,6 +104,10 @@ impl ProtocolServer for Acceptor {
     fn flush(&self, node: &mut dyn Service) -> bool {
         self.worker.check_access(node);
         false
+    }
+
+    fn set_dial_address(&self, dial_address: DialAddress) {
+        let _ = self.worker.dial_address.set(dial_address);
     }
 
     fn turn_away(&self) -> Vec<u8> {

@@ -5,7 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use httparse::{EMPTY_HEADER, Error, Header, Status as Parsed};
 
-use super::response::Status;
+use super::response::{Response, Status};
 use crate::wire::handshake::Login;
 
 /// Byte limit on the request line and headers. Browsers send a few hundred.
@@ -53,17 +53,19 @@ pub struct Head {
     pub request: Request,
     /// The length of the request line and headers.
     pub len: usize,
-    /// The length of the body.
-    pub body: usize,
+    /// The length of the body; `None` if it is chunked.
+    pub body: Option<usize>,
     /// Whether the client sent `Expect: 100-continue`.
     pub expects_continue: bool,
 }
 
-/// The status and body of an error response.
-pub type Refusal = (Status, String);
+pub fn too_large() -> Response {
+    let why = format!("HTTP values are limited to {MAX_BODY} bytes: use kvcli for larger ones\n");
+    Response::text(Status::ContentTooLarge, why)
+}
 
 /// Parses the first request's headers; `None` if incomplete. An error must close the connection.
-pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
+pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
     let mut head = httparse::Request::new(&mut headers);
     let len = match head.parse(bytes) {
@@ -71,18 +73,23 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
         Ok(Parsed::Partial) if bytes.len() <= MAX_HEAD => return Ok(None),
         Ok(_) | Err(Error::TooManyHeaders) => {
             let most = format!("{MAX_HEAD} bytes and {MAX_HEADERS} headers");
-            return Err((
+            return Err(Response::text(
                 Status::HeadersTooLarge,
                 format!("request headers are limited to {most}\n"),
             ));
         }
         Err(Error::Version) => {
             let why = "only HTTP/1.1 and HTTP/1.0 are supported\n";
-            return Err((Status::VersionNotSupported, why.to_string()));
+            return Err(Response::text(Status::VersionNotSupported, why.to_string()));
         }
-        Err(error) => return Err((Status::BadRequest, format!("malformed request: {error}\n"))),
+        Err(error) => {
+            return Err(Response::text(
+                Status::BadRequest,
+                format!("malformed request: {error}\n"),
+            ));
+        }
     };
-    let target = head.path.unwrap_or_default();
+    let (authority, target) = split_authority(head.path.unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let method = method(head.method.unwrap_or_default(), path)?;
     let text = |name| text(head.headers, name);
@@ -95,7 +102,10 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
             Some(1) => connection.contains("close"),
             _ => !connection.contains("keep-alive"),
         },
-        host: text("host").unwrap_or_default(),
+        host: authority
+            .map(str::to_string)
+            .or_else(|| text("host"))
+            .unwrap_or_default(),
         origin: text("origin"),
         is_from_page: text("x-requested-with").is_some(),
         login: text("authorization").and_then(|text| login(&text)),
@@ -112,8 +122,19 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Refusal> {
     }))
 }
 
+/// The absolute form, as sent to proxies, has a host that overrides `Host` (RFC 9112, 3.2.2).
+fn split_authority(target: &str) -> (Option<&str>, &str) {
+    let mut schemes = ["http://", "https://"].iter();
+    let absolute = schemes.find_map(|it| target.strip_prefix(it));
+    match absolute.map(|rest| (rest, rest.find('/'))) {
+        None => (None, target),
+        Some((rest, None)) => (Some(rest), "/"),
+        Some((rest, Some(slash))) => (Some(&rest[..slash]), &rest[slash..]),
+    }
+}
+
 /// Parses the method, and checks that `path` allows it.
-fn method(name: &str, path: &str) -> Result<Method, Refusal> {
+fn method(name: &str, path: &str) -> Result<Method, Response> {
     match name {
         "GET" => Ok(Method::Get),
         "HEAD" => Ok(Method::Head),
@@ -123,7 +144,11 @@ fn method(name: &str, path: &str) -> Result<Method, Refusal> {
         _ => {
             let why =
                 format!("method {name} not allowed: use GET, or PUT and DELETE for /keys/KEY\n");
-            Err((Status::MethodNotAllowed, why))
+            let allowed = match path.starts_with("/keys/") {
+                true => "GET, HEAD, PUT, DELETE",
+                false => "GET, HEAD",
+            };
+            Err(Response::text(Status::MethodNotAllowed, why).with("allow", allowed))
         }
     }
 }
@@ -134,19 +159,28 @@ fn text(headers: &[Header<'_>], name: &str) -> Option<String> {
     found.map(|header| String::from_utf8_lossy(header.value).trim().to_string())
 }
 
-/// The validated body length.
-fn body(headers: &[Header<'_>], method: Method) -> Result<usize, Refusal> {
+/// The validated body length; `None` for a chunked body.
+fn body(headers: &[Header<'_>], method: Method) -> Result<Option<usize>, Response> {
     const LENGTH: &str = "content-length";
-    let refuse = |status, why: &str| Err((status, format!("{why}\n")));
-    if text(headers, "transfer-encoding").is_some() {
-        let why = "Transfer-Encoding is not supported: send Content-Length";
-        return refuse(Status::LengthRequired, why);
+    const ENCODING: &str = "transfer-encoding";
+    let refuse = |status, why: &str| Err(Response::text(status, format!("{why}\n")));
+    let is_framing = |name: &str| {
+        [LENGTH, ENCODING]
+            .iter()
+            .any(|it| name.eq_ignore_ascii_case(it))
+    };
+    // Two would allow request smuggling through a proxy.
+    if headers.iter().filter(|it| is_framing(it.name)).count() > 1 {
+        let why = "duplicate Content-Length or Transfer-Encoding";
+        return refuse(Status::BadRequest, why);
     }
-    let named = headers.iter();
-    let named = named.filter(|header| header.name.eq_ignore_ascii_case(LENGTH));
-    // Duplicate lengths would allow request smuggling through a proxy.
-    if named.count() > 1 {
-        return refuse(Status::BadRequest, "duplicate Content-Length");
+    match text(headers, ENCODING) {
+        None => {}
+        Some(_) if method != Method::Put => {
+            return refuse(Status::BadRequest, "only a PUT has a body here");
+        }
+        Some(encoding) if encoding.eq_ignore_ascii_case("chunked") => return Ok(None),
+        Some(_) => return refuse(Status::NotImplemented, "Transfer-Encoding must be chunked"),
     }
     let length = match text(headers, LENGTH) {
         Some(text) if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) => {
@@ -160,13 +194,10 @@ fn body(headers: &[Header<'_>], method: Method) -> Result<usize, Refusal> {
         None => 0,
     };
     match method {
-        Method::Put if length > MAX_BODY => refuse(
-            Status::ContentTooLarge,
-            &format!("HTTP values are limited to {MAX_BODY} bytes: use kvcli for larger ones"),
-        ),
-        Method::Put => Ok(length),
+        Method::Put if length > MAX_BODY => Err(too_large()),
+        Method::Put => Ok(Some(length)),
         _ if length > 0 => refuse(Status::BadRequest, "only a PUT has a body here"),
-        _ => Ok(0),
+        _ => Ok(Some(0)),
     }
 }
 
@@ -191,7 +222,7 @@ mod tests {
     use super::*;
 
     fn refused(text: &str) -> Status {
-        parse(text.as_bytes()).expect_err(text).0
+        parse(text.as_bytes()).expect_err(text).status
     }
 
     #[test]
@@ -249,10 +280,17 @@ mod tests {
         let put = |headers: &str| format!("PUT /keys/k HTTP/1.1\r\n{headers}\r\n");
         let head = parse(put("Content-Length: 3\r\nExpect: 100-continue\r\n").as_bytes());
         let head = head.unwrap().unwrap();
-        assert_eq!((head.body, head.expects_continue), (3, true));
+        assert_eq!((head.body, head.expects_continue), (Some(3), true));
         let cases = [
             ("", Status::LengthRequired),
-            ("transfer-encoding: chunked\r\n", Status::LengthRequired),
+            (
+                "transfer-encoding: gzip, chunked\r\n",
+                Status::NotImplemented,
+            ),
+            (
+                "transfer-encoding: chunked\r\ncontent-length: 3\r\n",
+                Status::BadRequest,
+            ),
             ("content-length: +3\r\n", Status::BadRequest),
             (
                 "content-length: 3\r\nContent-Length: 4\r\n",

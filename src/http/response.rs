@@ -6,6 +6,7 @@ use bytes::Bytes;
 pub enum Status {
     Ok = 200,
     NoContent = 204,
+    NotModified = 304,
     BadRequest = 400,
     Unauthorized = 401,
     Forbidden = 403,
@@ -16,6 +17,7 @@ pub enum Status {
     ContentTooLarge = 413,
     Misdirected = 421,
     HeadersTooLarge = 431,
+    NotImplemented = 501,
     Unavailable = 503,
     /// The outcome of the request is unknown.
     GatewayTimeout = 504,
@@ -28,6 +30,8 @@ impl Status {
         match self {
             Self::Ok => "OK",
             Self::NoContent => "No Content",
+            Self::NotModified => "Not Modified",
+            Self::NotImplemented => "Not Implemented",
             Self::BadRequest => "Bad Request",
             Self::Unauthorized => "Unauthorized",
             Self::Forbidden => "Forbidden",
@@ -46,13 +50,15 @@ impl Status {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    status: Status,
+    pub status: Status,
     kind: &'static str,
     body: Bytes,
     /// Extra headers, each ending in CRLF.
     headers: String,
+    /// Whether the body has no length, and ends with the connection.
+    is_endless: bool,
 }
 
 /// The content security policy: inline resources, and requests to nodes.
@@ -63,20 +69,25 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 
 impl Response {
     /// `kind` is the media type.
     pub fn new(status: Status, kind: &'static str, body: impl Into<Bytes>) -> Self {
-        let headers = match status {
-            Status::MethodNotAllowed => "allow: GET, HEAD\r\n",
-            _ => "",
-        };
         Self {
             status,
             kind,
             body: body.into(),
-            headers: headers.into(),
+            headers: String::new(),
+            is_endless: false,
         }
     }
 
     pub fn text(status: Status, body: impl Into<Bytes>) -> Self {
         Self::new(status, "text/plain; charset=utf-8", body)
+    }
+
+    /// Makes this the head of a stream.
+    pub fn endless(self) -> Self {
+        Self {
+            is_endless: true,
+            ..self
+        }
     }
 
     /// Adds a header. The value is not escaped, so it must be trusted.
@@ -118,10 +129,14 @@ impl Response {
             kind,
             body,
             headers,
+            is_endless,
         } = self;
         let (number, reason, length) = (*status as u16, status.reason(), body.len());
-        let mut text = format!("HTTP/1.1 {number} {reason}\r\n");
-        if *status != Status::NoContent {
+        let date = super::date::now();
+        let mut text = format!("HTTP/1.1 {number} {reason}\r\ndate: {date}\r\n");
+        if *is_endless {
+            text += &format!("content-type: {kind}\r\n");
+        } else if !matches!(status, Status::NoContent | Status::NotModified) {
             text += &format!("content-type: {kind}\r\ncontent-length: {length}\r\n");
         }
         text += &format!(
@@ -146,7 +161,7 @@ mod tests {
 
     #[test]
     fn the_length_is_that_of_the_body_also_without_it() {
-        let response = Response::text(Status::MethodNotAllowed, "nö\n");
+        let response = Response::text(Status::MethodNotAllowed, "nö\n").with("allow", "GET");
         let whole = String::from_utf8(response.bytes(false, true)).unwrap();
         assert!(
             whole.starts_with("HTTP/1.1 405 Method Not Allowed\r\n"),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::response::{Response, Status};
 use super::{hosts, keys, metrics, status};
 use crate::client::{Completion, Multiplexer};
 use crate::kv::Query;
-use crate::net::{ConfirmTimeout, LoginError, NodeContext, Overview, Service};
+use crate::net::{ConfirmTimeout, DialAddress, LoginError, NodeContext, Overview, Service};
 use crate::users::{ConnectionIdentity, LOG_IN, Principal};
 use crate::wire::client::Ask;
 use crate::wire::codec;
@@ -77,6 +77,7 @@ enum Check {
 /// The queues between the event loop and the thread, with at most one request per connection.
 pub struct Worker {
     context: NodeContext,
+    pub dial_address: OnceLock<DialAddress>,
     inbox: Mutex<Vec<(Route, Exchange)>>,
     /// Checks for the event loop to submit to the node.
     checks: Mutex<Vec<(Check, Route, Exchange)>>,
@@ -107,6 +108,7 @@ impl Worker {
         let forwarder = Forwarder::new(&context)?;
         let worker = Arc::new(Self {
             context,
+            dial_address: OnceLock::new(),
             inbox: Mutex::default(),
             checks: Mutex::default(),
             waker: multiplexer.waker()?,
@@ -184,6 +186,7 @@ impl Worker {
 
     fn run(&self, mut multiplexer: Multiplexer, mut forwarder: Forwarder) -> io::Result<()> {
         let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
+        let own_address = self.context.listens.to_string();
         while !self.is_stopping.load(Ordering::SeqCst) {
             let inbox = std::mem::take(&mut *self.inbox.lock());
             if !inbox.is_empty() {
@@ -208,7 +211,8 @@ impl Worker {
                     waiting.insert(last, (overview, ready));
                 }
             }
-            forwarder.poll(&self.context, &mut multiplexer);
+            forwarder.poll(|address| self.dialled(address), &mut multiplexer);
+            forwarder.streams.poll(&own_address, &mut multiplexer);
             multiplexer.wait(forwarder.due(), &mut completions)?;
             for completion in completions
                 .drain(..)
@@ -222,13 +226,21 @@ impl Worker {
         Ok(())
     }
 
+    /// Where this node dials a member. Its own advertised address may be unreachable from here.
+    fn dialled(&self, address: &str) -> String {
+        if self.context.is_at(address) {
+            return self.context.listens.to_string();
+        }
+        let other = self.dial_address.get().and_then(|it| it(address));
+        other.unwrap_or_else(|| address.to_string())
+    }
+
     /// Sends the readiness read to the leader, or to this node if no leader is known.
     fn ask_leader(&self, overview: &Overview, tag: usize, multiplexer: &mut Multiplexer) {
         let status = &overview.status;
         let mut members = status.members.iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
-        let here = self.context.listens.to_string();
-        let address = leader.map_or(&here, |(_, address)| address);
+        let address = &self.dialled(leader.map_or(&self.context.address, |(_, address)| address));
         let query = Query::Get {
             key: Bytes::from_static(b"readyz"),
         };

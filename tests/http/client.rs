@@ -79,6 +79,13 @@ impl Client {
         line.strip_suffix("\r\n").expect("a whole line").to_string()
     }
 
+    /// The next line of a stream.
+    pub fn json(&mut self) -> serde_json::Value {
+        let mut line = String::new();
+        self.0.read_line(&mut line).unwrap();
+        serde_json::from_str(&line).unwrap()
+    }
+
     /// The next answer.
     pub fn answer(&mut self, has_body: bool) -> Answer {
         let first = self.line();
@@ -95,7 +102,7 @@ impl Client {
             };
             answer.headers.push((name.to_string(), value.to_string()));
         }
-        if has_body && answer.status != 204 {
+        if has_body && ![204, 304].contains(&answer.status) {
             let length = answer.header("content-length").unwrap().parse().unwrap();
             answer.body.resize(length, 0);
             self.0.read_exact(&mut answer.body).unwrap();

@@ -211,3 +211,66 @@ fn each_change_is_made_once_while_the_leader_is_killed() {
         condition = format!("if-match: {}", done.header("etag").unwrap());
     }
 }
+
+#[test]
+fn a_put_takes_a_ttl_or_a_lease_and_needs_a_key() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    for (ttl, ms) in [("500", 500_000), ("1h30m", 5_400_000)] {
+        assert_eq!(put(&nodes, &format!("k?ttl={ttl}"), "", "v").status, 204);
+        let left: u64 = get(at, "/keys/k")
+            .header("kv-ttl-ms")
+            .unwrap()
+            .parse()
+            .unwrap();
+        assert!((ms - 60_000..=ms).contains(&left), "{left}");
+    }
+    for target in [
+        "n?ttl=0",
+        "n?ttl",
+        "n?ttl=soon",
+        "n?lease=77",
+        "n?ttl=1&lease=1",
+        "",
+    ] {
+        assert_eq!(put(&nodes, target, "", "v").status, 400, "{target}");
+    }
+    assert_eq!(get(at, "/keys/n").status, 404);
+    assert_eq!(ask(at, "DELETE /keys/?prefix=k", &[], "").status, 400);
+}
+
+#[test]
+fn standard_forms_of_requests_are_understood() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let mut client = Client::connect(at);
+    let head = format!("PUT http://{at}/keys/a%20b HTTP/1.1\r\ntransfer-encoding: chunked\r\n");
+    for _ in 0..2 {
+        client.write(format!("{head}expect: 100-continue\r\n\r\n").as_bytes());
+        assert_eq!(client.answer(false).status, 100);
+        client.write(b"2\r\nab\r\n1\r\nc\r\n0\r\n\r\n");
+        assert_eq!(client.answer(true).status, 204);
+    }
+    let value = get(at, "/keys/a%20b");
+    assert_eq!(value.text(), "abc");
+    assert!(value.header("date").unwrap().ends_with(" GMT"));
+    assert!(get(at, "/keys?prefix=a+b").text().contains("\"a b\""));
+    let tags = format!("\"1\", {}", value.header("etag").unwrap());
+    let cached = || {
+        ask(
+            at,
+            "GET /keys/a%20b",
+            &[&format!("if-none-match: {tags}")],
+            "",
+        )
+        .status
+    };
+    assert_eq!(cached(), 304);
+    assert_eq!(
+        put(&nodes, "a%20b", &format!("if-match: {tags}"), "d").status,
+        204
+    );
+    assert_eq!(cached(), 200);
+    let refused = ask(at, "POST /keys/a", &[], "");
+    assert_eq!(refused.header("allow"), Some("GET, HEAD, PUT, DELETE"));
+}

@@ -10,6 +10,7 @@ mod metrics;
 mod names;
 mod prometheus;
 mod users;
+mod watch;
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};

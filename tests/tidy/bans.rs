@@ -70,8 +70,8 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["SystemTime"],
-        // Redis clients give wall-clock times.
-        place: Where::ShippedBut(&["src/storage/disk", "src/redis/time"]),
+        // Redis clients give wall-clock times, and HTTP responses have a date.
+        place: Where::ShippedBut(&["src/storage/disk", "src/redis/time", "src/http/date"]),
         instead: "`Instant`: the time of day may jump by hours. To show it to people, \
                   `Disk::now_ms`, which a test can set",
     },

@@ -174,6 +174,11 @@ impl ConnectionHandle {
         self.client.writer.cut(why);
     }
 
+    /// Whether the connection has closed. A client that has left is noticed when writes fail.
+    pub fn is_closed(&self) -> bool {
+        !self.client.writer.is_open()
+    }
+
     /// Whether the connection was [cut](Self::cut).
     pub fn is_cut(&self) -> bool {
         self.client.writer.is_cut()

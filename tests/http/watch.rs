@@ -1,0 +1,81 @@
+//! Streams of changes.
+
+use std::net::SocketAddr;
+
+use raftkv::client::Clerk;
+use serde_json::{Value, json};
+
+use super::client::{Client, ask, get, login};
+use super::{Nodes, common};
+
+/// Opens a stream. Returns it with the revision at which it starts.
+fn watch(at: SocketAddr, path: &str, headers: &[&str]) -> (Client, u64) {
+    let mut client = Client::connect(at);
+    client.ask(at, &format!("GET {path}"), headers, "");
+    let head = client.answer(false);
+    assert_eq!((head.status, head.header("content-length")), (200, None));
+    let first = client.json()["next"].as_u64().unwrap();
+    (client, first)
+}
+
+/// The next line that is not about progress.
+fn event(client: &mut Client) -> Value {
+    let mut lines = std::iter::repeat_with(|| client.json());
+    lines.find(|line| line.get("next").is_none()).unwrap()
+}
+
+#[test]
+fn a_watch_streams_changes_and_resumes_at_another_node() {
+    let nodes = Nodes::start(3);
+    let clerk = Clerk::connect([nodes.address(0).to_string()]).unwrap();
+    clerk.put("a/before", "v").unwrap();
+    let (mut all, from) = watch(nodes.address(1), "/watch?prefix=a/", &[]);
+    let (mut one, _) = watch(nodes.address(2), "/watch/a%2F2", &[]);
+    clerk.put("b", "v").unwrap();
+    let both = clerk.txn().put("a/1", b"\xff").put("a/2", "v");
+    let revision = both.commit().unwrap().revision;
+    ask(nodes.address(0), "PUT /keys/a/3?ttl=50ms", &[], "v");
+    let expected = json!({
+        "revision": revision, "change": "put", "key": "a/1", "value": {"base64": "/w=="},
+        "version": 1,
+    });
+    let seen = [(); 4].map(|()| event(&mut all));
+    assert_eq!(seen[0], expected);
+    assert_eq!(seen[1], event(&mut one));
+    assert_eq!([&seen[3]["key"], &seen[3]["change"]], ["a/3", "expire"]);
+
+    let path = format!("/watch?prefix=a/&from={from}");
+    let (mut again, _) = watch(nodes.address(0), &path, &[]);
+    assert_eq!([(); 4].map(|()| event(&mut again)), seen);
+    assert_eq!(get(nodes.address(0), "/watch?from=x").status, 400);
+}
+
+#[test]
+fn a_watch_ends_with_the_reason() {
+    let mut nodes = Nodes::start(3);
+    let at = nodes.address(0);
+    let (mut stream, from) = watch(at, "/watch/quiet", &[]);
+    let clerk = Clerk::connect([at.to_string()]).unwrap();
+    for round in 0..24 {
+        clerk.put("large", vec![round; 1 << 20]).unwrap();
+    }
+    let (mut late, _) = watch(at, &format!("/watch?from={from}"), &[]);
+    assert_eq!(event(&mut late)["error"], "compacted");
+    assert!(late.has_ended());
+
+    nodes.nodes.drain(1..).for_each(|node| node.shutdown());
+    assert_eq!(event(&mut stream)["error"], "unavailable");
+    assert!(stream.has_ended());
+}
+
+#[test]
+fn a_watch_needs_the_right_to_read() {
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
+    let _admin = common::add_users(at);
+    assert_eq!(get(at, "/watch").status, 401);
+    assert_eq!(ask(at, "GET /watch", &[&login("ann")], "").status, 403);
+    let (mut stream, _) = watch(at, "/watch?prefix=a/", &[&login("ann")]);
+    ask(at, "PUT /keys/a/k", &[&login("ann")], "v");
+    assert_eq!(event(&mut stream)["key"], "a/k");
+}
