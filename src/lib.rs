@@ -30,6 +30,7 @@
 #[doc(hidden)]
 pub mod cli;
 pub mod client;
+mod dial;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod http;

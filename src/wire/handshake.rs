@@ -32,6 +32,16 @@ use crate::raft::{FolderId, Index, NodeId};
 /// a zero byte.
 pub const MAGIC: [u8; 8] = *b"raftkv\0\n";
 
+/// Instead of [`MAGIC`], asks a node to relay the connection to another member.
+pub(crate) const TUNNEL: [u8; 8] = *b"raftkv\0T";
+
+/// [`TUNNEL`] and a frame with the member's address. What follows is for that member.
+pub(crate) fn tunnel_request(member: &str) -> Vec<u8> {
+    let mut bytes = TUNNEL.to_vec();
+    frame::put_with(&mut bytes, |out| out.extend_from_slice(member.as_bytes()));
+    bytes
+}
+
 /// The protocol version. A caller falls back to [version 3](crate::wire::v3) for older nodes.
 pub const VERSION: u16 = version::CURRENT;
 

@@ -2,6 +2,7 @@
 //! given nonsense, killed, frozen and told to stop.
 #![cfg(feature = "cli")]
 
+mod addresses;
 mod backups;
 mod bad_frames;
 mod bench;
@@ -45,5 +46,6 @@ mod supervised;
 mod syncs;
 mod tls;
 mod torn_tail;
+mod tunnels;
 mod users;
 mod wiped;

@@ -44,7 +44,13 @@ fn options(folder: &Path, name: &str) -> Vec<String> {
 
 /// A cluster that speaks TLS, and the directory with its certificates.
 pub fn start(size: u64, more: &[&str]) -> (Cluster, PathBuf) {
+    start_as(size, more, |_| {})
+}
+
+/// As [`start`], for a cluster that is prepared first.
+pub fn start_as(size: u64, more: &[&str], prepare: fn(&mut Cluster)) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::not_started(size);
+    prepare(&mut cluster);
     let folder = certificates(&cluster, "certs");
     let mut options = options(&folder, "node");
     options.extend(more.iter().map(|option| option.to_string()));

@@ -5,6 +5,7 @@ use crate::source::{File, Finding, line_of};
 /// Each module at the top of the crate, and what its shipped code may import: a module, or only a
 /// part of one. What is not here must not be: a new module draws its arrows first.
 const ARROWS: &[(&str, &[&str])] = &[
+    ("dial", &[]),
     ("input", &[]),
     ("raft", &[]),
     ("wire", &["raft"]),
@@ -13,12 +14,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kv", &["machine", "wire::codec", "users"]),
     ("storage", &["raft", "wire::codec"]),
     ("tls", &["input"]),
-    ("net", &["wire", "raft", "tls", "users"]),
-    ("client", &["kv", "wire", "raft", "tls", "users"]),
+    ("net", &["dial", "wire", "raft", "tls", "users"]),
+    ("client", &["dial", "kv", "wire", "raft", "tls", "users"]),
     (
         "node",
         &[
-            "net", "storage", "kv", "machine", "wire", "raft", "tls", "users", "input",
+            "net", "storage", "kv", "machine", "wire", "raft", "tls", "users", "input", "dial",
         ],
     ),
     // The names are what the status of a node is made of.
@@ -58,6 +59,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "dial",
             "input",
             "client",
             "kv",

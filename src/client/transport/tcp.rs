@@ -2,7 +2,8 @@
 //! again after an error.
 
 use std::collections::BTreeMap;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::{self, Write};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,13 @@ use super::connection::{Connection, SLICE};
 use super::frames::{Frames, describe_error};
 use super::{Answered, CallError, Stop, Transport};
 use crate::client::retry::routes::MAX_SERVERS;
+use crate::dial;
 use crate::raft::Index;
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask};
-use crate::wire::handshake::{Caller, HandshakeError, Login, MAX_HELLO, Welcome, client_hello};
+use crate::wire::handshake::{
+    Caller, HandshakeError, Login, MAX_HELLO, Welcome, client_hello, tunnel_request,
+};
 use crate::wire::v3;
 use crate::wire::versioned::Version;
 
@@ -27,7 +31,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// reported instead.
 const BRIEF: Duration = Duration::from_millis(100);
 
+/// How many servers are remembered as gateways.
+const MAX_GATEWAYS: usize = 3;
+
 /// The [`Transport`] over TCP.
+///
+/// A member that was never reached directly is also tried through a server that was, which relays
+/// the connection. So one mapped port or load balancer is enough.
 ///
 /// A host name is looked up each time that a connection is opened. The operating system sets no
 /// bound on how long a look-up takes, so name servers by IP address if deadlines matter.
@@ -40,6 +50,8 @@ pub struct Tcp {
     caller: Caller,
     /// The connection to each server, by the server's address, host:port.
     links: Mutex<Links>,
+    /// The servers that were last reached directly, the latest first.
+    gateways: Mutex<Vec<String>>,
 }
 
 #[derive(Default)]
@@ -69,6 +81,18 @@ struct ServerLinkState {
     /// learns from a change of this number that the attempt has failed.
     failures: u64,
     last_failure: Failure,
+    route: Route,
+}
+
+/// How the next connection to a server is opened.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Route {
+    #[default]
+    DirectFirst,
+    /// The direct attempt has failed, and may take all the time again.
+    TunnelFirst,
+    /// The server has been reached directly, so a failure means that it is down.
+    Direct,
 }
 
 /// Why there is no connection to a server.
@@ -104,6 +128,7 @@ impl Tcp {
             tls: None,
             caller: Caller::Client,
             links: Mutex::default(),
+            gateways: Mutex::default(),
         }
     }
 
@@ -163,10 +188,12 @@ impl Tcp {
         }
         state.dialling = true;
         state.connection = None;
+        let mut route = state.route;
         drop(state);
         let is_brief = until.saturating_duration_since(Instant::now()) < BRIEF;
-        let dialled = self.dial(server, until, stop);
+        let dialled = self.dial(server, &mut route, until, stop);
         state = link.state.lock();
+        state.route = route;
         state.dialling = false;
         link.dialled.notify_all();
         match dialled {
@@ -186,11 +213,74 @@ impl Tcp {
         }
     }
 
-    /// Connects, falling back to the previous protocol version. On error, no request was sent.
-    fn dial(&self, server: &str, until: Instant, stop: &Stop) -> Result<Connection, Failure> {
-        let mut result = self.handshake(server, Version::Present, until, stop)?;
+    /// Connects directly or through a gateway, and updates `route`. On error, no request was sent.
+    fn dial(
+        &self,
+        server: &str,
+        route: &mut Route,
+        until: Instant,
+        stop: &Stop,
+    ) -> Result<Connection, Failure> {
+        let first = *route;
+        if first == Route::TunnelFirst
+            && let Some(result) = self.dial_tunnel(server, until, stop)
+        {
+            return result;
+        }
+        let direct = self.dial_via(server, None, until, stop);
+        if direct.as_ref().err().is_none_or(|why| why.is_denied) {
+            *route = Route::Direct;
+            let mut gateways = self.gateways.lock();
+            gateways.retain(|it| it != server);
+            gateways.insert(0, server.to_string());
+            gateways.truncate(MAX_GATEWAYS);
+            return direct;
+        }
+        if first != Route::DirectFirst {
+            return direct;
+        }
+        *route = Route::TunnelFirst;
+        self.dial_tunnel(server, until, stop).unwrap_or(direct)
+    }
+
+    /// `None` if no gateway reaches the server. The direct attempt's error says more than theirs.
+    fn dial_tunnel(
+        &self,
+        server: &str,
+        until: Instant,
+        stop: &Stop,
+    ) -> Option<Result<Connection, Failure>> {
+        let gateways = self.gateways.lock().clone();
+        for gateway in gateways.iter().filter(|it| *it != server) {
+            match self.dial_via(server, Some(gateway), until, stop) {
+                Err(why) if !why.is_denied => {}
+                result => return Some(result),
+            }
+            // A silent gateway takes all the time, so the next attempt starts with another.
+            let mut all = self.gateways.lock();
+            all.sort_by_key(|it| it == gateway);
+            if Instant::now() >= until {
+                break;
+            }
+        }
+        None
+    }
+
+    /// Connects, falling back to the previous protocol version.
+    fn dial_via(
+        &self,
+        server: &str,
+        gateway: Option<&str>,
+        until: Instant,
+        stop: &Stop,
+    ) -> Result<Connection, Failure> {
+        let handshake = |speaks| {
+            let socket = open(server, gateway, until).map_err(|error| describe_error(&error))?;
+            self.handshake(socket, server, speaks, until, stop)
+        };
+        let mut result = handshake(Version::Present)?;
         if matches!(&result, Err(HandshakeError::Refused(why)) if v3::is_refusal(why)) {
-            result = self.handshake(server, Version::V3, until, stop)?;
+            result = handshake(Version::V3)?;
         }
         result.map_err(|error| Failure {
             why: error.to_string(),
@@ -198,15 +288,15 @@ impl Tcp {
         })
     }
 
-    /// Connects and shakes hands in one version. The inner error comes from the server's welcome.
+    /// Shakes hands in one version. The inner error comes from the server's welcome.
     fn handshake(
         &self,
+        socket: TcpStream,
         server: &str,
         speaks: Version,
         until: Instant,
         stop: &Stop,
     ) -> Result<Result<Connection, HandshakeError>, Failure> {
-        let socket = open(server, until).map_err(|error| describe_error(&error))?;
         let session = self.tls.as_ref().map(|tls| tls.call(server));
         let stream = Stream::new(socket, session.transpose()?.flatten());
         let hello = client_hello(speaks, &self.cluster.lock(), &self.caller);
@@ -260,22 +350,13 @@ impl ServerLinkState {
     }
 }
 
-/// Connects to the first of the server's addresses that accepts.
-fn open(server: &str, until: Instant) -> std::io::Result<TcpStream> {
-    let mut failure = std::io::Error::other("the name has no address");
-    for address in server.to_socket_addrs()?.take(8) {
-        let left = until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(std::io::Error::other("no time was left to connect"));
-        }
-        match TcpStream::connect_timeout(&address, left.min(CONNECT_TIMEOUT)) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                stream.set_write_timeout(Some(SLICE))?;
-                return Ok(stream);
-            }
-            Err(error) => failure = error,
-        }
+/// Connects to the server, or asks a gateway for a tunnel to it.
+fn open(server: &str, gateway: Option<&str>, until: Instant) -> io::Result<TcpStream> {
+    let mut socket = dial::connect(gateway.unwrap_or(server), until, CONNECT_TIMEOUT)?;
+    socket.set_nodelay(true)?;
+    socket.set_write_timeout(Some(SLICE))?;
+    if gateway.is_some() {
+        socket.write_all(&tunnel_request(server))?;
     }
-    Err(failure)
+    Ok(socket)
 }

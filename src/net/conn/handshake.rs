@@ -16,7 +16,7 @@ use crate::tls::{self, Credentials};
 use crate::users::{ConnectionIdentity, LOG_IN};
 use crate::wire::frame;
 use crate::wire::handshake::{
-    Caller, Hello, HelloError, MAGIC, MAX_HELLO, PeerHello, Standing, Welcome,
+    Caller, Hello, HelloError, MAGIC, MAX_HELLO, PeerHello, Standing, TUNNEL, Welcome,
 };
 use crate::wire::versioned::Version;
 
@@ -58,6 +58,9 @@ impl Protocol for Handshake {
                 turn.writer
                     .encrypt(credentials.answer().map_err(Close::Tls)?);
                 return Ok(Next::Decrypt);
+            }
+            if bytes.starts_with(&TUNNEL) && !turn.is_encrypted && !turn.is_admin {
+                return tunnel(input, turn);
             }
             let len = bytes.len().min(MAGIC.len());
             if bytes[..len] != MAGIC[..len] {
@@ -107,6 +110,34 @@ impl Protocol for Handshake {
     fn stage(&self) -> Stage {
         Stage::Handshake
     }
+}
+
+/// Reads the request for a tunnel. What follows must be something that this node would accept
+/// itself, and no further tunnel.
+fn tunnel(input: &mut ReadBuffer, turn: &Turn<'_>) -> Result<Next, Close> {
+    let bytes = &input.bytes()[TUNNEL.len()..];
+    let Some((member, len)) = frame::split(bytes, MAX_HELLO)? else {
+        return Ok(Next::Read);
+    };
+    let Some(first) = bytes[len..].first_chunk() else {
+        return Ok(Next::Read);
+    };
+    let is_tls = first[0] == tls::FIRST_BYTE;
+    if !is_tls && *first != MAGIC {
+        return Err(Close::Magic(first.escape_ascii().to_string()));
+    }
+    if !is_tls && must_encrypt(true, turn) {
+        return Err(Close::Aborted(ENCRYPTED_ONLY.into()));
+    }
+    let member = String::from_utf8_lossy(member).into_owned();
+    input.consume(TUNNEL.len() + len);
+    let own = turn.local.announced.address();
+    Ok(
+        match member == *own.as_ref().unwrap_or(&turn.local.address) {
+            true => Next::Become(Box::new(Handshake::default())),
+            false => Next::Tunnel(member),
+        },
+    )
 }
 
 /// Why this plug-in protocol is not allowed on the connection, if it is not.

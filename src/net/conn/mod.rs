@@ -76,6 +76,8 @@ pub(crate) enum TurnOutcome {
     More,
     /// The client is throttled or its handshake is pending: wait until the loop is woken.
     Suspended,
+    /// The client asks to be relayed to the member with this address.
+    Tunnel(String),
 }
 
 impl Connection {
@@ -114,6 +116,15 @@ impl Connection {
             charge.set(self.input.bytes().len() + self.protocol.held_bytes());
         }
         (before, self.stage)
+    }
+
+    pub(crate) fn socket(&self) -> &Arc<TcpStream> {
+        &self.socket
+    }
+
+    /// Replaces the protocol. The new one gets the remaining input.
+    pub(crate) fn switch_to(&mut self, protocol: Box<dyn Protocol>) {
+        self.protocol = protocol;
     }
 
     /// The memory of a client's input and output.
@@ -185,6 +196,7 @@ impl Connection {
                     self.receive(&greeting)?;
                     continue;
                 }
+                Next::Tunnel(member) => return Ok(TurnOutcome::Tunnel(member)),
                 Next::Yield => return Ok(TurnOutcome::More),
                 // The client is gone, so close rather than suspend.
                 Next::Suspend if self.ended && !self.protocol.allows_half_close() => {

@@ -62,6 +62,8 @@ pub(crate) enum Next {
     Decrypt,
     /// Switch to another protocol, which gets the remaining input.
     Become(Box<dyn Protocol>),
+    /// Relay the remaining input to the member with this address.
+    Tunnel(String),
 }
 
 /// A connection's stage, which decides whether it has a deadline and counts as a client.

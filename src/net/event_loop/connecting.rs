@@ -143,7 +143,10 @@ impl EventLoop {
         Ok(())
     }
 
-    fn register(&mut self, mut socket: TcpStream) -> io::Result<(Token, Arc<TcpStream>)> {
+    pub(super) fn register(
+        &mut self,
+        mut socket: TcpStream,
+    ) -> io::Result<(Token, Arc<TcpStream>)> {
         let token = Token(self.next_token);
         self.next_token += 1;
         let interest = Interest::READABLE | Interest::WRITABLE;
@@ -175,6 +178,7 @@ impl EventLoop {
             Ok(registered) => registered,
             Err(error) => return dialer.lost(&Close::Io(error), now),
         };
+        dialer.dialled = Some(address);
         let who = (dialer.peer(), dialer.folder);
         let speaks = dialer.choose_version(&self.local);
         let mut protocol = Box::new(OutboundPeer::new(who, dialer.text.clone(), speaks));

@@ -1,13 +1,15 @@
 //! The event loop: polls the sockets and gives each ready connection a *turn*.
 //!
-//! [`accept`] and [`connecting`] open connections, [`contacts`] decides which peers to dial, and
-//! other threads reach the loop through [`signals`].
+//! [`accept`] and [`connecting`] open connections, [`contacts`] decides which peers to dial,
+//! [`tunnel`] relays clients to other members, and other threads reach the loop through
+//! [`signals`].
 
 pub(crate) mod accept;
 mod connecting;
 mod contacts;
 pub(crate) mod signals;
 pub(crate) mod socket_options;
+mod tunnel;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
@@ -27,12 +29,12 @@ use super::conn::protocol::{Local, Stage, Turn};
 use super::conn::usage::BufferUsage;
 use super::conn::{Connection, TurnOutcome};
 use super::error::{Close, NetError};
-use super::peer::address::Address;
 use super::peer::advertised::Advertised;
 use super::peer::dialer::Dialer;
 use super::peer::directory::DialerId;
 use super::peer::sender::Peers;
 use super::service::Service;
+use crate::dial;
 use crate::raft::{Contact, NodeId};
 use accept::Acceptor;
 use signals::{LoopSignals, Stopper};
@@ -93,6 +95,8 @@ pub(super) struct EventLoop {
     has_waiting_handshakes: bool,
     /// The open connections that were accepted on the main and on the admin port.
     accepted: [usize; 2],
+    /// Each end of a tunnel holds a reference.
+    tunnels: Arc<()>,
     clients: usize,
     next_token: usize,
     scratch: Vec<u8>,
@@ -112,6 +116,7 @@ impl EventLoop {
         }
         let signals = Arc::new(LoopSignals::new(Waker::new(registry, WAKER)?));
         let buffers = BufferUsage::new(&signals);
+        let with_address = |it: TcpListener| it.local_addr().map(|at| (at, Acceptor::new(it)));
         let mut event_loop = Self {
             address: listener.local_addr()?,
             poll,
@@ -133,10 +138,7 @@ impl EventLoop {
                 tls: config.tls,
             },
             acceptor: Acceptor::new(listener),
-            admin: match admin {
-                Some(listener) => Some((listener.local_addr()?, Acceptor::new(listener))),
-                None => None,
-            },
+            admin: admin.map(with_address).transpose()?,
             connections: HashMap::new(),
             dialers: BTreeMap::new(),
             next_dialer: 0,
@@ -150,6 +152,7 @@ impl EventLoop {
             absent: Vec::new(),
             has_waiting_handshakes: false,
             accepted: [0; 2],
+            tunnels: Arc::new(()),
             clients: 0,
             next_token: FIRST_CONNECTION,
             scratch: vec![0; SCRATCH],
@@ -378,18 +381,33 @@ impl EventLoop {
             if after != before {
                 self.advanced(token, before, after);
             }
-            match turned {
-                Ok(TurnOutcome::Idle) if is_idle_after_tls => self.wait_in_silence(token),
-                Ok(TurnOutcome::Idle) => {}
-                Ok(TurnOutcome::More) => self.make_runnable(token),
-                Ok(TurnOutcome::Suspended) => {
-                    self.suspended.insert(token);
-                }
-                Err(why) => self.close(token, &why),
-            }
+            self.end_turn(token, turned, is_idle_after_tls);
         }
         self.runnable.splice(..0, postponed);
         delivered
+    }
+
+    /// Decides when the connection has its next turn.
+    fn end_turn(
+        &mut self,
+        token: Token,
+        turned: Result<TurnOutcome, Close>,
+        is_idle_after_tls: bool,
+    ) {
+        match turned {
+            Ok(TurnOutcome::Idle) if is_idle_after_tls => self.wait_in_silence(token),
+            Ok(TurnOutcome::Idle) => {}
+            Ok(TurnOutcome::More) => self.make_runnable(token),
+            Ok(TurnOutcome::Suspended) => {
+                self.suspended.insert(token);
+            }
+            Ok(TurnOutcome::Tunnel(member)) => {
+                if let Err(why) = self.open_tunnel(token, &member) {
+                    self.close(token, &why);
+                }
+            }
+            Err(why) => self.close(token, &why),
+        }
     }
 
     /// Updates the deadline and the client count after a stage change.
@@ -535,7 +553,7 @@ fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
 fn first_contacts(config: &Config) -> Result<Vec<Contact>, NetError> {
     let mut contacts: BTreeMap<NodeId, Contact> = BTreeMap::new();
     for (id, address) in config.peers.iter().filter(|(id, _)| *id != config.id) {
-        if Address::parse(address).is_none() {
+        if !dial::is_valid(address) {
             return Err(NetError::PeerAddress {
                 id: *id,
                 address: address.clone(),

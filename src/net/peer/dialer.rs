@@ -3,11 +3,12 @@
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
-use super::address::{Address, Lookup};
 use super::bulk::Bulk;
 use super::directory::DialerId;
+use crate::dial::{self, Target};
 use crate::net::conn::protocol::Local;
 use crate::net::conn::writer::Writer;
 use crate::net::error::Close;
@@ -34,7 +35,9 @@ pub(crate) struct Dialer {
     pub(crate) is_bulk: bool,
     /// Where the peer is dialled, as the configuration has it.
     pub(crate) text: String,
-    address: Address,
+    target: Target,
+    /// The address of the last attempt.
+    pub(crate) dialled: Option<SocketAddr>,
     state: State,
     pause: Duration,
     /// The last connection error, so that repeats are not logged.
@@ -63,7 +66,7 @@ impl Dialer {
         text: &str,
         writer: Arc<Writer>,
     ) -> Option<Self> {
-        Some(Self {
+        dial::is_valid(text).then(|| Self {
             id,
             peer,
             folder,
@@ -72,7 +75,8 @@ impl Dialer {
             is_bulk: false,
             writer,
             text: text.to_string(),
-            address: Address::parse(text)?,
+            target: Target::new(text),
+            dialled: None,
             state: State::Waiting(Instant::now()),
             pause: FIRST_PAUSE,
             last_error: None,
@@ -107,10 +111,14 @@ impl Dialer {
             return None;
         }
         self.state = State::Busy;
-        match self.address.next(self.id, signals) {
-            Lookup::Dial(address) => return Some(address),
-            Lookup::Resolving => {}
-            Lookup::Failed(error) => self.lost(&Close::Io(error), now),
+        if let Some(address) = self.target.next() {
+            return Some(address);
+        }
+        // A lookup blocks and cannot be cancelled, so it gets a detached thread.
+        let (id, text, signals) = (self.id, self.text.clone(), signals.clone());
+        let lookup = move || signals.push_resolved((id, dial::resolve(&text)));
+        if let Err(error) = thread::Builder::new().name("resolve".into()).spawn(lookup) {
+            self.lost(&Close::Io(error), now);
         }
         None
     }
@@ -121,18 +129,17 @@ impl Dialer {
         found: std::io::Result<Vec<SocketAddr>>,
         now: Instant,
     ) -> Option<SocketAddr> {
-        let first = match found {
-            Ok(found) => self.address.resolved(found),
-            Err(error) => {
-                self.lost(&Close::Io(error), now);
-                return None;
-            }
-        };
-        if first.is_none() {
-            let nobody = "the host name has no address".to_string();
-            self.lost(&Close::Aborted(nobody), now);
+        match found {
+            Ok(found) => self.target.resolved(&found),
+            Err(error) => self.lost(&Close::Io(error), now),
         }
-        first
+        self.target.next()
+    }
+
+    /// The address at which the peer has welcomed this node, while that connection is open.
+    pub(crate) fn connected_to(&self) -> Option<SocketAddr> {
+        self.dialled
+            .filter(|_| matches!(self.state, State::Welcomed(_)))
     }
 
     /// The first bytes to send on an established connection: the magic and the hello.

@@ -1,6 +1,5 @@
 //! Peer connections: which nodes to dial and when, and how Raft messages are sent and received.
 
-pub(crate) mod address;
 pub(crate) mod advertised;
 pub(crate) mod bulk;
 pub(crate) mod dialer;

@@ -82,6 +82,7 @@ fn feed<'a>(first: Box<dyn Protocol>, pieces: impl IntoIterator<Item = &'a [u8]>
             match protocol.on_bytes(&mut input, &mut turn) {
                 Ok(Next::Become(next)) => protocol = next,
                 Ok(Next::Read) => break,
+                Ok(Next::Tunnel(_)) => break 'pieces,
                 Ok(Next::Yield | Next::Suspend | Next::Decrypt) => panic!("not over any bound"),
                 Err(why) => {
                     closed = Some(std::mem::discriminant(&why));

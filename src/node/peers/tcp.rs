@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,6 +12,7 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::registry::PeerRegistry;
+use crate::dial;
 use crate::net::{Advertised, Peers};
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
@@ -214,28 +214,15 @@ impl Connection {
     ) -> Result<Self, String> {
         let session = tls.map(|tls| tls.call(address)).transpose()?.flatten();
         let deadline = Instant::now() + timeout;
-        let silent = |error: &dyn std::fmt::Display| format!("no answer from {address}: {error}");
-        let found = address.to_socket_addrs().map_err(|error| silent(&error))?;
-        let mut why = "the host name has no address".to_string();
-        for one in found {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                break;
-            }
-            match TcpStream::connect_timeout(&one, left) {
-                Ok(socket) => {
-                    return Ok(Self {
-                        stream: Stream::new(socket, session),
-                        address: address.to_string(),
-                        timeout,
-                        deadline,
-                        read: Vec::new(),
-                    });
-                }
-                Err(error) => why = error.to_string(),
-            }
-        }
-        Err(silent(&why))
+        let socket = dial::connect(address, deadline, timeout);
+        let socket = socket.map_err(|error| format!("no answer from {address}: {error}"))?;
+        Ok(Self {
+            stream: Stream::new(socket, session),
+            address: address.to_string(),
+            timeout,
+            deadline,
+            read: Vec::new(),
+        })
     }
 
     /// Sends a hello, and pipelines the request if there is one.

@@ -12,13 +12,14 @@ mod link;
 mod timer;
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mio::{Events, Poll, Token, Waker};
 
 use super::{CallError, Completion};
+use crate::dial::Target;
 use crate::raft::Index;
 use crate::tls::Credentials;
 use crate::wire::client::Ask;
@@ -53,8 +54,8 @@ pub struct Multiplexer {
     timer: Timer,
     /// The connections, at the index `server * lanes + lane`, which is also their token.
     links: Vec<Option<Box<Link>>>,
-    /// The resolved address of each server.
-    addresses: Vec<Option<Resolved>>,
+    /// The address of each server.
+    addresses: Vec<Option<Target>>,
     /// The indexes of the links that may have bytes to write.
     dirty: Vec<usize>,
     /// What the next [`wait`](Self::wait) returns.
@@ -63,11 +64,6 @@ pub struct Multiplexer {
     scratch: Vec<u8>,
     /// When timeouts were last checked.
     last_expiry_check: Duration,
-}
-
-struct Resolved {
-    name: String,
-    address: SocketAddr,
 }
 
 impl Multiplexer {
@@ -142,7 +138,7 @@ impl Multiplexer {
     }
 
     /// Queues a request for the next [`wait`](Self::wait). `known` is the index of the client's
-    /// member list. The first use of a host name blocks for DNS. If the server index had another
+    /// member list. Connecting to a host name may block for DNS. If the server index had another
     /// address before, the connections to that one are closed.
     pub fn ask(
         &mut self,
@@ -241,7 +237,7 @@ impl Multiplexer {
     /// Closes the connections of a server index that has been reused for another address.
     fn close_if_reassigned(&mut self, server: usize, address: &str) {
         let slot = self.addresses.get_mut(server);
-        if slot.is_none_or(|slot| slot.take_if(|known| known.name != address).is_none()) {
+        if slot.is_none_or(|slot| slot.take_if(|known| known.text() != address).is_none()) {
             return;
         }
         let first = server * self.lanes;
@@ -254,19 +250,8 @@ impl Multiplexer {
         if server >= self.addresses.len() {
             self.addresses.resize_with(server + 1, || None);
         }
-        if let Some(known) = &self.addresses[server] {
-            return Ok(known.address);
-        }
-        let found = name.to_socket_addrs().map(|mut all| all.next());
-        match found {
-            Ok(Some(address)) => {
-                let name = name.to_string();
-                self.addresses[server] = Some(Resolved { name, address });
-                Ok(address)
-            }
-            Ok(None) => Err("the name has no address".into()),
-            Err(error) => Err(error.to_string()),
-        }
+        let target = self.addresses[server].get_or_insert_with(|| Target::new(name));
+        target.next_blocking()
     }
 
     fn flush(&mut self) {

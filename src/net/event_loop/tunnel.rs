@@ -1,0 +1,128 @@
+//! Relays a client's connection to another member, for clients that reach only this node.
+//!
+//! The bytes are copied unchanged, so TLS and the login are between the client and that member.
+
+use std::io;
+use std::net::{Shutdown, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use mio::Token;
+use mio::net::TcpStream;
+
+use super::{EventLoop, client_bounds, socket_options};
+use crate::net::conn::Connection;
+use crate::net::conn::protocol::{Next, Protocol, Stage, Turn};
+use crate::net::conn::read_buffer::ReadBuffer;
+use crate::net::conn::writer::Writer;
+use crate::net::error::Close;
+use crate::wire::versioned::Version;
+
+/// One end is not read while this many bytes wait for the other.
+const WINDOW: usize = 256 << 10;
+
+/// One connection of a tunnel, as the other one writes to it.
+struct End {
+    writer: Arc<Writer>,
+    socket: Arc<TcpStream>,
+    /// Whether the other connection is suspended until this output drains.
+    is_full: AtomicBool,
+}
+
+/// Copies the input of one end to the other.
+struct Pipe {
+    from: Arc<End>,
+    to: Arc<End>,
+    _counted: Arc<()>,
+}
+
+impl Protocol for Pipe {
+    fn on_bytes(&mut self, input: &mut ReadBuffer, turn: &mut Turn<'_>) -> Result<Next, Close> {
+        let Self { from, to, .. } = self;
+        // Output drains on a writable event, which gives that connection a turn.
+        if from.writer.queued() < WINDOW && from.is_full.swap(false, Ordering::Relaxed) {
+            turn.local.signals.wake();
+        }
+        let bytes = input.bytes();
+        if !bytes.is_empty() {
+            to.writer.queue_bytes(|out| out.extend_from_slice(bytes));
+            to.writer.flush();
+            input.consume(bytes.len());
+        }
+        if to.writer.queued() < WINDOW {
+            return Ok(Next::Read);
+        }
+        to.is_full.store(true, Ordering::Relaxed);
+        Ok(Next::Suspend)
+    }
+
+    fn stage(&self) -> Stage {
+        Stage::Client
+    }
+}
+
+impl Drop for Pipe {
+    /// The event loop then reads EOF from the other end, and closes it too.
+    fn drop(&mut self) {
+        let _ = self.to.socket.shutdown(Shutdown::Both);
+    }
+}
+
+impl EventLoop {
+    /// Joins a connection to a new one to the member with this advertised address.
+    pub(super) fn open_tunnel(&mut self, token: Token, member: &str) -> Result<(), Close> {
+        let limit = self.local.limits.max_clients;
+        // Both ends count as clients. Nobody is authenticated here, so half of the slots stay free.
+        if self.clients + 2 > limit || Arc::strong_count(&self.tunnels) > limit / 2 {
+            return Err(Close::Aborted("there is no room for another tunnel".into()));
+        }
+        let unreachable = || io::Error::other("no such member is connected");
+        let address = self.connected_member(member).ok_or_else(unreachable)?;
+        // Writes wait until the socket is connected, and reads report a failure.
+        let socket = TcpStream::connect(address)?;
+        socket_options::set_accepted(&socket)?;
+        let (far_token, socket) = self.register(socket)?;
+        let writer = Writer::new(client_bounds(&self.local.limits));
+        let writer = Arc::new(writer.with_charge(self.buffers.charge()));
+        writer.open(socket.clone(), Version::default(), None, &[]);
+
+        let client = self.connections.get_mut(&token).ok_or(Close::Ended)?;
+        let end = |writer: &Arc<Writer>, socket: &Arc<TcpStream>| {
+            Arc::new(End {
+                writer: writer.clone(),
+                socket: socket.clone(),
+                is_full: AtomicBool::new(false),
+            })
+        };
+        let (near, far) = (end(&client.writer, client.socket()), end(&writer, &socket));
+        let pipe = |from: &Arc<End>, to: &Arc<End>| {
+            Box::new(Pipe {
+                from: from.clone(),
+                to: to.clone(),
+                _counted: self.tunnels.clone(),
+            })
+        };
+        client.switch_to(pipe(&near, &far));
+        let (before, after) = client.advance();
+        let far = Connection::new(socket, address, writer, pipe(&far, &near));
+        self.connections.insert(far_token, far);
+        self.accepted[0] += 1;
+        self.clients += 1;
+        self.advanced(token, before, after);
+        self.make_runnable(token);
+        Ok(())
+    }
+
+    /// Where this node's own connection to a member goes. Clients can reach nothing else.
+    fn connected_member(&self, advertised: &str) -> Option<SocketAddr> {
+        let list = self.local.announced.list();
+        let is_listed = |id| {
+            list.members
+                .iter()
+                .any(|(it, at)| *it == id && at == advertised)
+        };
+        let members = self.dialers.values().filter(|it| it.is_for_contact());
+        let mut found = members.filter(|it| it.text == advertised || is_listed(it.peer()));
+        found.find_map(|dialer| dialer.connected_to())
+    }
+}

@@ -1,0 +1,138 @@
+//! Finding the leader: names that appear late or move, `--reach`, and Sentinel.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
+
+use raftkv::testkit::{Process, free_addresses};
+
+use super::cluster::{Cluster, PATIENCE, kvnode};
+
+const SET: &str = "SET k v\r\n";
+const GET: &str = "GET /keys/k HTTP/1.1\r\nhost: localhost\r\n\r\n";
+
+/// Repeats a request until the first line of the reply is this.
+fn await_reply(address: SocketAddr, request: &str, expected: &str) {
+    let ask = || {
+        let (mut socket, mut line) = (TcpStream::connect(address)?, String::new());
+        socket.set_read_timeout(Some(PATIENCE))?;
+        socket.write_all(request.as_bytes())?;
+        BufReader::new(socket).read_line(&mut line).map(|_| line)
+    };
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match ask() {
+            Ok(line) if line.trim_end() == expected => return,
+            reply => assert!(Instant::now() < deadline, "{reply:?}"),
+        }
+    }
+}
+
+fn await_service(address: SocketAddr) {
+    await_reply(address, SET, "+OK");
+    await_reply(address, GET, "HTTP/1.1 200 OK");
+}
+
+/// Starts a node that resolves names only by the file `hosts` in `folder`.
+fn with_hosts(folder: &Path, id: &str, options: &[&str]) -> Process {
+    fs::write(folder.join("nsswitch.conf"), "hosts: files\n").unwrap();
+    let script = "mount --bind hosts /etc/hosts && mount --bind nsswitch.conf /etc/nsswitch.conf \
+                  && exec \"$@\"";
+    let mut command = Command::new("unshare");
+    command.current_dir(folder);
+    command.args(["-m", "sh", "-c", script, "sh"]);
+    command.arg(kvnode().get_program());
+    Process::spawn(command.args(["--id", id, "--data", id]).args(options)).unwrap()
+}
+
+#[test]
+#[ignore = "needs mount unshare"]
+fn a_node_waits_for_its_name_and_is_found_when_the_name_moves() {
+    let folder = tempfile::tempdir().unwrap();
+    let [first, learner] = free_addresses(2).unwrap()[..] else {
+        unreachable!("two were asked for");
+    };
+    let name_at = |ip: IpAddr| fs::write(folder.path().join("hosts"), format!("{ip} kv.test\n"));
+    fs::write(folder.path().join("hosts"), "").unwrap();
+    let name = format!("kv.test:{}", first.port());
+    let found = ["--cluster", &format!("1={name}")];
+    let leader = with_hosts(folder.path(), "1", &found);
+    leader.line("does not resolve");
+    name_at(first.ip()).unwrap();
+    leader.line("leader in term");
+    let join = [
+        "--learner",
+        "--join",
+        &name,
+        "--listen",
+        &learner.to_string(),
+    ];
+    let second = with_hosts(folder.path(), "2", &join);
+    second.line("only programs on this machine");
+    await_service(learner);
+
+    leader.signal("KILL").unwrap();
+    leader.end().unwrap();
+    let IpAddr::V4(ip) = first.ip() else {
+        unreachable!("tests listen on IPv4");
+    };
+    name_at(Ipv4Addr::from_bits(ip.to_bits() ^ 1 << 23).into()).unwrap();
+    let _leader = with_hosts(folder.path(), "1", &found);
+    await_service(learner);
+}
+
+#[test]
+fn requests_are_forwarded_through_the_addresses_in_reach() {
+    let mut cables = Default::default();
+    let cluster = Cluster::start_as(3, |cluster| cables = cluster.link_all().unwrap());
+    cluster.settle();
+    for request in [(SET, "+OK"), (GET, "HTTP/1.1 200 OK")] {
+        let leader = cluster.leader();
+        let follower = leader % 3 + 1;
+        let from_follower = || cables.iter().filter(|((from, _), _)| *from == follower);
+        let count = || {
+            from_follower()
+                .map(|(_, it)| it.counts().connections)
+                .collect::<Vec<_>>()
+        };
+        let before = count();
+        await_reply(cluster.address(follower), request.0, request.1);
+        assert_ne!(count(), before, "{request:?}");
+    }
+}
+
+#[test]
+fn sentinel_clients_hear_of_a_new_leader_and_of_a_dead_node() {
+    let mut cluster = Cluster::start_settled(3);
+    let old = cluster.leader();
+    let mut socket = TcpStream::connect(cluster.address(old % 3 + 1)).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.write_all(b"SUBSCRIBE +switch-master\r\n").unwrap();
+    let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
+    lines.find(|line| line == ":1").unwrap();
+    // It may have changed meanwhile, which the subscriber is told as well.
+    let old = cluster.leader();
+    let new = (old + 1) % 3 + 1;
+    cluster.await_that("a transfer", || {
+        cluster
+            .run(&["transfer", &new.to_string()])
+            .status
+            .success()
+    });
+    let at = cluster.address(new);
+    let to_new = format!(" {} {}", at.ip(), at.port());
+    let message = lines.find(|line| line.starts_with("mymaster ") && line.ends_with(&to_new));
+    assert_eq!(message.unwrap().split(' ').count(), 5);
+
+    cluster.kill([old]).unwrap();
+    cluster.await_that("a dead node", || {
+        let mut socket = TcpStream::connect(cluster.address(cluster.leader())).unwrap();
+        let commands = b"SENTINEL REPLICAS mymaster\r\nCLUSTER NODES\r\nQUIT\r\n";
+        socket.write_all(commands).unwrap();
+        let text = std::io::read_to_string(socket).unwrap();
+        ["s_down,slave", "slave,fail"].map(|flags| text.matches(flags).count()) == [1, 1]
+    });
+}

@@ -1,0 +1,84 @@
+//! Clients that reach one node only, which relays them to the others.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use raftkv::kv::Watch;
+use raftkv::testkit::free_addresses;
+use raftkv::wire::frame;
+use raftkv::wire::handshake::MAGIC;
+
+use super::cluster::{Cluster, PATIENCE, clerk_at, text};
+use super::tls;
+
+/// Nothing listens at the members' addresses. The nodes reach each other with `--reach`.
+fn hide(cluster: &mut Cluster) {
+    for (id, address) in (1..).zip(free_addresses(3).unwrap()) {
+        cluster.announce(id, address);
+    }
+    cluster.link_all().unwrap();
+}
+
+#[test]
+fn any_one_node_is_enough_for_a_client() {
+    let mut cluster = Cluster::start_as(3, hide);
+    for id in 1..=3 {
+        let clerk = clerk_at(vec![cluster.address(id).to_string()], PATIENCE);
+        let mut watcher = clerk.watch(Watch::key("large", 0));
+        let value = vec![id as u8; 4 << 20];
+        clerk.put("large", &value).unwrap();
+        assert!(clerk.get("large").unwrap().unwrap() == value);
+        assert_eq!(watcher.next().unwrap().unwrap().changes.len(), 1);
+        let run = |words: &[&str]| cluster.cli_by(&[id]).args(words).output().unwrap();
+        let backup = cluster.folder().join(format!("backup{id}"));
+        let saved = run(&["backup", backup.to_str().unwrap()]);
+        assert!(saved.status.success(), "{saved:?}");
+        let status = run(&["-o", "json", "status"]).stdout;
+        let status: serde_json::Value = serde_json::from_slice(&status).unwrap();
+        let nodes = status["nodes"].as_array().unwrap();
+        let is_whole = nodes.len() == 3 && nodes.iter().all(|it| it["error"].is_null());
+        assert!(is_whole, "{status}");
+    }
+    let leader = cluster.clerk().status().into_iter();
+    let leader = leader
+        .filter_map(|it| it.result.ok()?.leader)
+        .next()
+        .unwrap();
+    let clerk = clerk_at(vec![cluster.address(leader % 3 + 1).to_string()], PATIENCE);
+    assert_eq!(clerk.add("n", 1).unwrap(), 1);
+    cluster.kill([leader]).unwrap();
+    assert_eq!(clerk.add("n", 1).unwrap(), 2);
+}
+
+#[test]
+fn tls_passes_through_a_tunnel() {
+    let (cluster, folder) = tls::start_as(3, &[], hide);
+    for id in 1..=3 {
+        let mut kvcli = cluster.cli_by(&[id]);
+        kvcli.arg("--tls-ca").arg(folder.join("ca.pem"));
+        let output = kvcli.args(["incr", "n"]).output().unwrap();
+        assert_eq!(text(&output.stdout), format!("{id}\n"), "{output:?}");
+    }
+}
+
+#[test]
+fn a_tunnel_leads_only_to_members_and_carries_only_the_native_protocol() {
+    let cluster = Cluster::start_settled(3);
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    other.set_nonblocking(true).unwrap();
+    let (member, other_address) = (cluster.address(2), other.local_addr().unwrap());
+    let refused: [(_, &[u8]); 3] = [
+        (other_address, &MAGIC),
+        (member, b"SET k v\r\n"),
+        (member, b"raftkv\0T"),
+    ];
+    for (target, first) in refused {
+        let mut bytes = b"raftkv\0T".to_vec();
+        frame::put_with(&mut bytes, |out| out.extend(target.to_string().bytes()));
+        let mut socket = TcpStream::connect(cluster.address(1)).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.write_all(&[&bytes, first].concat()).unwrap();
+        assert_eq!(socket.read(&mut [0]).unwrap(), 0, "{target}: {first:?}");
+    }
+    assert!(other.accept().is_err());
+}
