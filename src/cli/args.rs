@@ -11,7 +11,7 @@ use clap::Parser;
 
 use super::commands::backup::contents::Contents;
 use super::commands::help;
-use super::dispatch::Session;
+use super::dispatch::{Backend, Session};
 use super::error::{UsageError, exit, write_line};
 use super::interrupt::Interrupt;
 use super::login::Identity;
@@ -164,6 +164,7 @@ fn run(args: &Args) -> Result<u8, UsageError> {
     let format = args.output.unwrap_or(default);
     let mut session = Session::new(session_clerk, interrupt, format, args.timing);
     session.confirms = stdin.is_terminal() && backup.is_none();
+    session.backend = backup.as_ref().map_or(Backend::Tcp, |_| Backend::Backup);
     if request.is_none()
         && let Err(failure) = session.log_in()
     {

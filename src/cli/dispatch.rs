@@ -9,6 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::commands::member::list::Listing;
+use super::commands::migrate::export::{self, Export};
+use super::commands::migrate::import;
 use super::commands::status::Report;
 use super::commands::{
     backup, doctor, help, lease, lock, member, quota, snapshot, tls, top, txn, user, verify, watch,
@@ -36,6 +38,16 @@ pub struct Session {
     pub timing: bool,
     /// Whether to ask at the terminal before deleting every key.
     pub(super) confirms: bool,
+    pub(super) backend: Backend,
+}
+
+/// What a session's Clerk talks to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Backend {
+    Tcp,
+    Backup,
+    /// A transport of the program that embeds the session.
+    Other,
 }
 
 impl Session {
@@ -47,6 +59,7 @@ impl Session {
             format,
             timing,
             confirms: false,
+            backend: Backend::Other,
         }
     }
 
@@ -90,6 +103,11 @@ impl Session {
             Invocation::Request(request) => self.execute(&request.command, printer),
             Invocation::Verify(_) => print(verify::run(&self.clerk, &self.interrupt), printer),
             Invocation::Quota(setting, _) => print(quota::run(&self.clerk, *setting), printer),
+            Invocation::Export(args, _) => self.export(args, printer),
+            Invocation::Import(args, _) => {
+                let imported = import::run(&self.clerk, args, printer.is_single(), &interrupt);
+                print(imported, printer)
+            }
         };
         match result {
             Err(Failure::Output(error)) => Err(Failure::Output(error)),
@@ -99,6 +117,25 @@ impl Session {
                 Err(failure)
             }
             done => done,
+        }
+    }
+
+    fn export(&self, args: &export::Args, printer: &mut Printer) -> Result<Outcome, Failure> {
+        let export = Export {
+            clerk: &self.clerk,
+            is_backup: self.backend == Backend::Backup,
+            args,
+            interrupt: &self.interrupt,
+        };
+        match &args.file {
+            Some(file) => print(export.to_file(file), printer),
+            None if printer.is_piped() => Err(Failure::Input(
+                "piped commands print one line each: name a FILE to export to".into(),
+            )),
+            None => Ok(Outcome {
+                note: Some(export.to(printer.stream())?.table()),
+                ..Outcome::default()
+            }),
         }
     }
 
@@ -202,7 +239,7 @@ impl Session {
                 report: Box::new(Report::ask(clerk)?),
                 verbose: *verbose,
             },
-            Command::Doctor => of(doctor::examine(clerk)?),
+            Command::Doctor => of(doctor::run(clerk, self.backend == Backend::Tcp)?),
             Command::Members => Answer::Members(Listing::new(clerk.members()?)),
             Command::ChangeMembers { change, force } => self.change_members(change, *force)?,
             Command::User(subcommand) => user::execute(clerk, subcommand, printer.is_piped())?,

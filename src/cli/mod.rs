@@ -9,7 +9,8 @@
 //!
 //! `interrupt` handles signals, `login` and `confirm` prompt the user, `defaults` has the default
 //! addresses, and `subprocess` runs the programs of `lock` and `watch`. `manual` feeds the man
-//! pages. `bench` is the load generator, with its own options.
+//! pages. `loader` writes keys in bulk, and `resp` is a Redis client.
+//! `bench` is the load generator, with its own options.
 
 pub mod args;
 pub mod batch;
@@ -22,10 +23,12 @@ mod defaults;
 mod dispatch;
 mod error;
 pub mod interrupt;
+mod loader;
 pub mod login;
 pub mod manual;
 pub mod output;
 mod parse;
+mod resp;
 pub mod shell;
 pub mod subprocess;
 

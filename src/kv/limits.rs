@@ -290,6 +290,12 @@ impl Limits {
         self.check_key_len(key.len())
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn check_put(&self, key: &[u8], value_len: usize) -> Result<(), String> {
+        self.check_key(key)?;
+        self.check_value("the value", value_len)
+    }
+
     pub(super) fn check_key_len(&self, len: usize) -> Result<(), String> {
         match len {
             0 => Err("the key is empty; a key has at least one byte".into()),

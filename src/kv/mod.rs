@@ -60,6 +60,8 @@ pub use replicated::Kv;
 pub use scan::{Item, Page, Scan};
 pub(crate) use seek::Seek;
 pub use snapshot::Snapshot;
+#[cfg(feature = "cli")]
+pub(crate) use snapshot::records::Records;
 pub use stamp::{LeaseId, Revision};
 pub use transaction::{
     Comparison, Condition, ConditionOf, Expiry, Failure, Life, MAX_DELETED, MAX_LEASE_KEYS,

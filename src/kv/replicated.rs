@@ -144,6 +144,11 @@ impl Kv {
         Some(Self::new(limits)).filter(|store| store.identity() == identity)
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
     /// The index and the cluster time of the last command that was applied; zeros if there was
     /// none.
     pub fn last(&self) -> At {

@@ -14,7 +14,7 @@
 //!   like the data directory and `.new`, which [`layout::check_not_half_restored`] looks for.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -347,7 +347,33 @@ pub(super) fn fill(
 /// Opens a snapshot's file, which may lie anywhere, and returns the cluster and the state machine
 /// that it belongs to.
 fn open(path: &Path) -> Result<(snapshot::SnapshotOwner, SnapshotReader), StorageError> {
-    snapshot::open_any(open_file(path)?).map_err(for_backup)
+    snapshot::open_any(open_file(path)?).map_err(|error| {
+        let mut head = Vec::new();
+        let _ = fs::File::open(path).and_then(|file| file.take(32).read_to_end(&mut head));
+        match foreign_snapshot(&head) {
+            Some((problem, advice)) => unusable(path, problem, advice),
+            None if head.starts_with(b"{\"") => {
+                unusable(path, "it is JSON, not a backup", "Use kvcli import")
+            }
+            None => for_backup(error),
+        }
+    })
+}
+
+/// Recognises another store's snapshot by its first bytes. Returns what it is, and what to do.
+pub(crate) fn foreign_snapshot(head: &[u8]) -> Option<(&'static str, &'static str)> {
+    /// The magic number in the first page of a bbolt database.
+    const BBOLT: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+    if head.starts_with(b"REDIS0") || head.starts_with(b"VALKEY0") {
+        let advice = "Start a Redis server on it, and run: kvcli import redis://HOST:PORT";
+        Some(("it is a Redis RDB file", advice))
+    } else if head.get(16..20) == Some(&BBOLT) {
+        let advice = "Restore an etcd server from it, and run: \
+                      etcdctl get '' --prefix -w json | kvcli import -";
+        Some(("it is an etcd snapshot", advice))
+    } else {
+        None
+    }
 }
 
 fn open_file(path: &Path) -> Result<NamedFile, StorageError> {

@@ -88,6 +88,8 @@ mod stored_state;
 mod tests;
 mod voter;
 
+#[cfg(feature = "cli")]
+pub(crate) use backup::foreign_snapshot;
 pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
 pub use voter::QuarantineCause;

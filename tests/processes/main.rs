@@ -25,6 +25,7 @@ mod isolation;
 mod joining;
 mod load;
 mod members;
+mod migration;
 mod network;
 mod overload;
 mod package;

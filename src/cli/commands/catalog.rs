@@ -1,8 +1,8 @@
 //! The command table, which drives parsing, help, completion and hints, and the shell's built-ins.
 
 use super::{
-    backup, doctor, keys, lease, lock, member, nodes, quota, tls, top, ttl, txn, user, verify,
-    watch,
+    backup, doctor, keys, lease, lock, member, migrate, nodes, quota, tls, top, ttl, txn, user,
+    verify, watch,
 };
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, Format};
@@ -44,6 +44,8 @@ pub static COMMANDS: &[Spec] = &[
     nodes::SNAPSHOT,
     backup::args::BACKUP,
     backup::args::RESTORE,
+    migrate::export::SPEC,
+    migrate::import::SPEC,
     member::args::SPEC,
     user::args::SPEC,
     tls::SPEC,

@@ -11,6 +11,7 @@ mod keys;
 pub mod lease;
 pub mod lock;
 pub mod member;
+pub(super) mod migrate;
 mod nodes;
 pub(crate) mod quota;
 pub mod snapshot;

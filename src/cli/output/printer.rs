@@ -113,6 +113,11 @@ impl<'a> Printer<'a> {
         }
     }
 
+    /// The output, for a command with a format of its own.
+    pub(crate) fn stream(&mut self) -> &mut dyn Write {
+        self.out
+    }
+
     /// Whether kvcli was called with a single command.
     pub fn is_single(&self) -> bool {
         matches!(self.style, Style::Single { .. })

@@ -6,7 +6,8 @@ use super::lexer::{self, Word};
 use super::parser;
 use super::request::{Command, Format, Request};
 use super::spec::Arguments;
-use crate::cli::commands::{catalog, quota, verify};
+use crate::cli::commands::migrate::{export, import};
+use crate::cli::commands::{catalog, quota};
 use crate::cli::error::UsageError;
 use crate::kv::Quota;
 
@@ -15,6 +16,8 @@ pub enum Invocation {
     Request(Request),
     Verify(Option<Format>),
     Quota(Option<Quota>, Option<Format>),
+    Export(export::Args, Option<Format>),
+    Import(import::Args, Option<Format>),
 }
 
 impl Invocation {
@@ -24,14 +27,17 @@ impl Invocation {
             return Ok(None);
         };
         let request = parser::parse(words)?;
-        let name = catalog::find(&first.bytes).map(|spec| spec.name);
-        Ok(Some(match request.command {
-            Command::Doctor if name == Some(verify::SPEC.name) => Self::Verify(request.format),
-            Command::Doctor if name == Some(quota::SPEC.name) => {
-                let arguments = Arguments::collect(&quota::SPEC, &words[1..]);
-                let setting = arguments.and_then(|mut it| quota::setting(&mut it));
-                Self::Quota(setting.map_err(UsageError)?, request.format)
-            }
+        let spec = catalog::find(&first.bytes).filter(|_| request.command == Command::Doctor);
+        let Some(spec) = spec else {
+            return Ok(Some(Self::Request(request)));
+        };
+        let arguments = &mut Arguments::collect(spec, &words[1..]).map_err(UsageError)?;
+        let format = request.format;
+        Ok(Some(match spec.name {
+            "verify" => Self::Verify(format),
+            "quota" => Self::Quota(quota::setting(arguments).map_err(UsageError)?, format),
+            "export" => Self::Export(export::Args::parse(arguments), format),
+            "import" => Self::Import(import::Args::parse(arguments).map_err(UsageError)?, format),
             _ => Self::Request(request),
         }))
     }
@@ -44,14 +50,17 @@ impl Invocation {
     pub fn command(&self) -> Option<&Command> {
         match self {
             Self::Request(request) => Some(&request.command),
-            Self::Verify(_) | Self::Quota(..) => None,
+            _ => None,
         }
     }
 
     pub fn format(&self) -> Option<Format> {
         match self {
             Self::Request(request) => request.format,
-            Self::Verify(format) | Self::Quota(_, format) => *format,
+            Self::Verify(format)
+            | Self::Quota(_, format)
+            | Self::Export(_, format)
+            | Self::Import(_, format) => *format,
         }
     }
 }

@@ -117,7 +117,7 @@ impl Reader<'_> {
     }
 
     /// Reads a stamp, and checks that commands between `since` and `last` can have given it.
-    fn stamp(&mut self, since: u64, last: At) -> io::Result<Option<Stamp>> {
+    pub(super) fn stamp(&mut self, since: u64, last: At) -> io::Result<Option<Stamp>> {
         let [len] = self.array()?;
         if len == 0 {
             return Ok(None);

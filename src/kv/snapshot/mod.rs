@@ -65,6 +65,8 @@ use crate::users::{User, UserId, Users};
 use crate::wire::codec;
 
 mod details;
+#[cfg(feature = "cli")]
+pub(super) mod records;
 
 const MAGIC: [u8; 8] = *b"rkvstate";
 
@@ -120,14 +122,7 @@ impl Snapshot {
 
     /// Reads a state from `input`, which must contain nothing else.
     pub(super) fn read(input: &mut dyn Read, limits: &Limits) -> io::Result<Self> {
-        let mut input = Reader {
-            input: BufReader::with_capacity(BUFFER, input),
-            limits,
-            is_forked: false,
-        };
-        if input.array()? != MAGIC {
-            return Err(invalid("it does not begin with `rkvstate`"));
-        }
+        let mut input = Reader::new(input, limits)?;
         let (version, maintenance) = input.version()?;
         let last = input.at()?;
         let users = match version {
@@ -265,7 +260,19 @@ struct Reader<'a> {
     is_forked: bool,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    fn new(input: &'a mut dyn Read, limits: &'a Limits) -> io::Result<Self> {
+        let mut reader = Self {
+            input: BufReader::with_capacity(BUFFER, input),
+            limits,
+            is_forked: false,
+        };
+        if reader.array()? != MAGIC {
+            return Err(invalid("it does not begin with `rkvstate`"));
+        }
+        Ok(reader)
+    }
+
     /// Reads what cluster versions 3 and 4 put in front of the state, and the version of the rest.
     fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
         let version = self.u32()?;

@@ -76,7 +76,7 @@ impl Forms for BackupFile {
 
 /// Downloads a snapshot to a new file, from `node` or preferably from a follower. It includes every
 /// write acknowledged before this call. A failure leaves no file.
-fn download(
+pub(super) fn download(
     clerk: &Clerk,
     file: &Path,
     node: Option<NodeId>,

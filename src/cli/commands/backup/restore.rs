@@ -1,6 +1,5 @@
 //! Restores keys from a backup into a running cluster.
 
-use std::mem;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -9,14 +8,12 @@ use serde_json::{Value, json};
 use super::contents::Contents;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
+use crate::cli::loader::Loader;
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, Options};
-use crate::kv::{Expiry, Life, MAX_STEPS, Outcome, Step, Transaction, Versioned};
-
-/// The maximum size of a batch of puts. A larger value is sent alone.
-const BATCH_BYTES: usize = 256 << 10;
+use crate::kv::{Expiry, Life, Outcome, Step, Transaction, Versioned};
 
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
 const MAX_REFUSED: usize = 100;
@@ -104,10 +101,19 @@ pub(super) fn copy(
 ) -> Result<Restored, Failure> {
     let bar = progress_bar("restoring {spinner} {pos} keys, {elapsed}");
     let mut restored = Restored::default();
+    let mut refusals = Restored::default();
+    let mut on_refusal = |key, error, written| {
+        refusals.keys = written;
+        refusals.refused.push((key, error));
+        match refusals.refused.len() {
+            MAX_REFUSED => refusals.check("later keys were not tried"),
+            _ => Ok(()),
+        }
+    };
+    let mut loader = Loader::new(clerk, interrupt, "restored", &mut on_refusal);
     let (mut start, end) = (start.clone(), end.cloned());
     loop {
         let (records, next) = page(backup, start, end.clone())?;
-        let mut steps = Batch::default();
         for (key, record) in records {
             let life = match record.expiry {
                 Expiry::Never => Life::UntilDeleted,
@@ -122,52 +128,20 @@ pub(super) fn copy(
                     continue;
                 }
             };
-            let weight = key.len() + record.value.len();
-            if steps.is_full_with(weight) {
-                put(
-                    clerk,
-                    &mem::take(&mut steps).steps,
-                    &mut restored,
-                    interrupt,
-                )?;
-                bar.set_position(restored.keys);
-            }
-            let value = record.value;
-            steps.add(Step::Put { key, value, life }, weight);
+            loader.put(key, record.value, life)?;
         }
-        put(
-            clerk,
-            &mem::take(&mut steps).steps,
-            &mut restored,
-            interrupt,
-        )?;
-        bar.set_position(restored.keys);
+        loader.flush()?;
+        bar.set_position(loader.written);
         match next {
             Some(next) => start = next,
             None => break,
         }
     }
     bar.finish_and_clear();
+    restored.keys = loader.written;
+    restored.refused = refusals.refused;
     restored.check("no others remain")?;
     Ok(restored)
-}
-
-/// The puts of the next transaction.
-#[derive(Default)]
-struct Batch {
-    steps: Vec<Step>,
-    bytes: usize,
-}
-
-impl Batch {
-    fn is_full_with(&self, bytes: usize) -> bool {
-        self.steps.len() == MAX_STEPS || !self.steps.is_empty() && self.bytes + bytes > BATCH_BYTES
-    }
-
-    fn add(&mut self, step: Step, bytes: usize) {
-        self.steps.push(step);
-        self.bytes += bytes;
-    }
 }
 
 /// A page of keys with their metadata, and the start of the next page.
@@ -189,45 +163,4 @@ fn page(backup: &Clerk, start: Bytes, end: Option<Bytes>) -> Result<Page, Failur
         Some(Outcome::Records { records, next }) => Ok((records, next)),
         other => unreachable!("a range is answered with records, and not with {other:?}"),
     }
-}
-
-/// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.
-fn put(
-    clerk: &Clerk,
-    steps: &[Step],
-    restored: &mut Restored,
-    interrupt: &Interrupt,
-) -> Result<(), Failure> {
-    if steps.is_empty() {
-        return Ok(());
-    }
-    let done = if interrupt.is_set() {
-        Err(Error::Cancelled {
-            maybe_executed: false,
-        })
-    } else {
-        clerk.transact(Transaction {
-            then: steps.to_vec(),
-            ..Transaction::default()
-        })
-    };
-    match (done, steps) {
-        (Ok(_), _) => restored.keys += steps.len() as u64,
-        (Err(error @ Error::No { .. }), [Step::Put { key, .. }]) => {
-            restored.refused.push((key.clone(), error));
-            if restored.refused.len() == MAX_REFUSED {
-                restored.check("later keys were not tried")?;
-            }
-        }
-        (Err(Error::No { .. }), [_, _, ..]) => {
-            let (first, second) = steps.split_at(steps.len() / 2);
-            put(clerk, first, restored, interrupt)?;
-            put(clerk, second, restored, interrupt)?;
-        }
-        (Err(error), _) => {
-            let done = format!("{} keys were restored before the error", restored.keys);
-            return Err(Failure::Partly { done, error });
-        }
-    }
-    Ok(())
 }

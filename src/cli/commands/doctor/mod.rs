@@ -1,6 +1,7 @@
 //! `kvcli doctor`: diagnoses a cluster from node statuses. Each finding has an impact and a fix.
 
 mod history;
+mod service;
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,10 @@ pub const SPEC: Spec = Spec {
     build: |_| Ok(Command::Doctor),
     ..Spec::BASE
 };
+
+/// How often, and after what delay, a voter that the leader does not hear is checked again.
+const RECHECKS: u32 = 4;
+const RECHECK_DELAY: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// The apply lag, in entries, from which a node is reported.
 const LAG_WARNING_ENTRIES: u64 = 10_000;
@@ -77,6 +82,11 @@ pub struct Findings(Vec<Finding>);
 
 /// Queries all nodes and runs the checks. Fails only with [`Error::Denied`].
 pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
+    run(clerk, false)
+}
+
+/// As [`examine`]. If the nodes are reached over TCP, it also reads through each of them.
+pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
     let members = match clerk.members() {
         Err(error @ Error::Denied { .. }) => return Err(error),
         members => members.ok(),
@@ -91,7 +101,19 @@ pub fn examine(clerk: &Clerk) -> Result<Findings, Error> {
     if report.nodes.iter().any(timed_out) {
         report = Report::ask(clerk)?;
     }
+    // The leader may not have reconnected yet to a node that has just started.
+    for _ in 0..RECHECKS {
+        if unheard_voters(&report).is_empty() {
+            break;
+        }
+        std::thread::sleep(RECHECK_DELAY);
+        report = Report::ask(clerk)?;
+    }
     let Findings(mut findings) = Findings::of(&report, members.as_ref());
+    if is_tcp {
+        findings.extend(service::findings(&report, clerk.options()));
+        findings.sort_by_key(|finding| finding.severity);
+    }
     match report.statuses().next() {
         // A development node is a single voter on purpose.
         Some(status) if defaults::is_dev_node(clerk, status) => {
@@ -115,6 +137,11 @@ impl Findings {
                 .nodes
                 .iter()
                 .filter_map(|node| unreachable_node(report, node)),
+        );
+        findings.extend(
+            unheard_voters(report)
+                .into_iter()
+                .map(|id| unheard_voter(report, id)),
         );
         findings.extend(few_voters(report));
         findings.extend(near_quota(report));
@@ -164,11 +191,33 @@ fn quorum(report: &Report) -> Option<Finding> {
     Some(finding(Severity::Bad, report.summary(), meaning, advice))
 }
 
-fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
-    let (reason, address) = (node.answer.as_ref().err()?, &node.address);
-    let name = node.id.map_or("a node".into(), |id| format!("node {id}"));
-    let is_voter = node.id.is_some_and(|id| report.voters.contains(&id));
-    let spare = (report.answering() as i64) - (report.voters() / 2 + 1) as i64;
+/// The voters that answer clients, but not the leader.
+fn unheard_voters(report: &Report) -> Vec<NodeId> {
+    let leader = report.statuses().find(|it| Some(it.id) == report.leader);
+    let Some(leader) = leader.filter(|leader| !leader.active.is_empty()) else {
+        return Vec::new();
+    };
+    let ids = report.statuses().map(|status| status.id);
+    ids.filter(|id| report.voters.contains(id) && !leader.active.contains(id))
+        .collect()
+}
+
+/// How many more voters may fail; negative without a quorum.
+fn spare_voters(report: &Report) -> i64 {
+    let working = report.answering() - unheard_voters(report).len();
+    working as i64 - (report.voters() / 2 + 1) as i64
+}
+
+fn unheard_voter(report: &Report, id: NodeId) -> Finding {
+    let (severity, meaning) = loss(report, true);
+    let what = format!("node {id} runs, but the leader does not hear it");
+    let advice = "its log and the leader's say why: check the network, certificates and secrets";
+    finding(severity, what, meaning, advice)
+}
+
+/// What it means that a member does not work.
+fn loss(report: &Report, is_voter: bool) -> (Severity, String) {
+    let spare = spare_voters(report);
     let meaning = match spare {
         _ if report.voters.is_empty() => "the membership is unknown".into(),
         _ if !is_voter => "it is not a voter, so the quorum is unaffected".into(),
@@ -182,7 +231,18 @@ fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
     } else {
         Severity::Warning
     };
+    (severity, meaning)
+}
+
+fn unreachable_node(report: &Report, node: &Node) -> Option<Finding> {
+    let (reason, address) = (node.answer.as_ref().err()?, &node.address);
+    let name = node.id.map_or("a node".into(), |id| format!("node {id}"));
+    let is_voter = node.id.is_some_and(|id| report.voters.contains(&id));
+    let (severity, meaning) = loss(report, is_voter);
     let advice = match node.id {
+        Some(_) if spare_voters(report) < 0 => {
+            "start it again: members cannot be replaced without a quorum".into()
+        }
         Some(id) => format!("start it again. If its machine is gone: kvcli member replace {id}"),
         None => "start it again, or remove its address from --cluster".into(),
     };
@@ -374,7 +434,7 @@ fn certificate_expiry(status: &Status) -> Option<Finding> {
                 format!("the certificate of node {} has expired", status.id)
             },
             "peers and clients reject an expired certificate",
-            "issue a new one (kvcli tls init), copy it to the node, and send it SIGHUP",
+            "issue a new one (kvcli tls init), and copy it to the node",
         )
     })
 }

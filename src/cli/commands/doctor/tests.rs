@@ -222,3 +222,19 @@ fn of_two_histories_that_of_most_nodes_has_the_leader() {
                 started empty";
     check(&found(answers), &[(Severity::Danger, what)]);
 }
+
+#[test]
+fn a_voter_that_the_leader_does_not_hear_does_not_count() {
+    let mut answers = sound();
+    answers[1].as_mut().unwrap().active = vec![1, 2];
+    let what = "node 3 runs, but the leader does not hear it";
+    check(&found(answers), &[(Severity::Danger, what)]);
+}
+
+#[test]
+fn no_replacement_is_advised_without_a_quorum() {
+    let mut answers = sound();
+    answers[1..].fill(Err("connection refused".into()));
+    let table = found(answers).table();
+    assert!(!table.contains("member replace"), "{table}");
+}

@@ -1,0 +1,84 @@
+//! Checks that each node serves a read. Redis and HTTP clients depend on the node's own connection
+//! to the leader, which its status does not show.
+
+use std::io::ErrorKind;
+use std::thread;
+use std::time::Duration;
+
+use super::{Finding, Severity, finding};
+use crate::cli::commands::status::{Node, Report};
+use crate::cli::resp::{Client, Reply};
+use crate::client::Options;
+
+/// Longer than an election.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
+    if !report.has_quorum() || report.leader.is_none() {
+        return Vec::new();
+    }
+    let check = |node: &Node| {
+        let id = node.answer.as_ref().ok()?.id;
+        // Twice, because the leader may just have changed.
+        let why = failure(&node.address, options).and_then(|_| failure(&node.address, options))?;
+        Some(finding(
+            Severity::Danger,
+            format!("node {id} runs, but a read through it fails: {why}"),
+            "its Redis and HTTP clients get errors",
+            "check that it can resolve and reach the leader's address, and see its log",
+        ))
+    };
+    thread::scope(|scope| {
+        let checks = report.nodes.iter().map(|it| scope.spawn(move || check(it)));
+        let checks: Vec<_> = checks.collect();
+        let results = checks.into_iter().map(|check| check.join());
+        results.flatten().flatten().collect()
+    })
+}
+
+/// Why a read fails. `None` also without a verdict: the node may serve no Redis clients, or be
+/// reachable only through a tunnel.
+fn failure(address: &str, options: &Options) -> Option<String> {
+    let mut node = Client::connect(address, options.tls.as_ref(), TIMEOUT).ok()?;
+    if let Some(login) = options.login.as_ref().filter(|it| !it.password.is_empty()) {
+        let (user, password) = (login.user.as_bytes(), login.password.as_bytes());
+        node.call(&[b"AUTH", user, password]).ok()?;
+    }
+    node.call(&[b"PING"]).ok()?;
+    match node.call(&[b"EXISTS", b"doctor"]) {
+        Ok(Reply::Error(why)) if why.starts_with("CLUSTERDOWN") => Some(why),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Some(format!("no answer in {TIMEOUT:?}"))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_answers_pings_but_no_reads_fails() {
+        for (replies, expected) in [
+            ("+PONG\r\n:0\r\n", None),
+            ("+PONG\r\n-NOPERM no\r\n", None),
+            ("not Redis\r\n", None),
+            ("+PONG\r\n-CLUSTERDOWN x\r\n", Some("CLUSTERDOWN x")),
+            ("+PONG\r\n", Some("no answer in 2s")),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let node = thread::spawn(move || {
+                let (mut socket, _) = listener.accept().unwrap();
+                socket.write_all(replies.as_bytes()).unwrap();
+                let _ = socket.read_to_end(&mut Vec::new());
+            });
+            assert_eq!(failure(&address, &Options::default()).as_deref(), expected);
+            node.join().unwrap();
+        }
+    }
+}

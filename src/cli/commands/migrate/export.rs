@@ -1,0 +1,190 @@
+//! `kvcli export`: writes the keys of one revision as JSON Lines.
+//!
+//! The store keeps no old revisions, so more than one page is read from a node's snapshot.
+
+use std::fs::{self, DirBuilder, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use serde_json::{Value, json};
+
+use super::{lines, path};
+use crate::cli::commands::backup::download;
+use crate::cli::error::Failure;
+use crate::cli::interrupt::Interrupt;
+use crate::cli::output::Forms;
+use crate::cli::output::format::progress_bar;
+use crate::cli::parse::request::Command;
+use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::client::{Clerk, Error};
+use crate::kv::{Expiry, Kv, Outcome, Records, Revision, Scan};
+use crate::storage::{check_absent, open_backup};
+
+pub const SPEC: Spec = Spec {
+    name: "export",
+    usage: "export [FILE] [--prefix P]",
+    summary: "write keys as JSON Lines",
+    details: "Writes the keys of one revision, with their values and TTLs, to a new FILE or to \
+              standard output. kvcli import reads them. More than 10,000 keys or 8 MiB are read \
+              from a snapshot, which needs an administrator, and room for it in TMPDIR.",
+    examples: &["export keys.jsonl", "export --prefix config/"],
+    options: &[Opt::taking("--prefix", "P", "only keys with this prefix")],
+    operands: &[Operand::Value],
+    // See `Invocation`: the closest command that the public type has.
+    build: |_| Ok(Command::Doctor),
+    ..Spec::BASE
+};
+
+pub struct Args {
+    /// `None`: standard output.
+    pub file: Option<PathBuf>,
+    prefix: Bytes,
+}
+
+impl Args {
+    pub fn parse(arguments: &mut Arguments) -> Self {
+        Self {
+            file: arguments.operand().and_then(|word| path(&word)),
+            prefix: arguments.take("--prefix").unwrap_or_default(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Exported {
+    keys: u64,
+    revision: Revision,
+}
+
+impl Forms for Exported {
+    fn raw(&self) -> Vec<String> {
+        vec![format!("exported={} revision={}", self.keys, self.revision)]
+    }
+
+    fn json(&self) -> Value {
+        json!({"keys": self.keys, "revision": self.revision})
+    }
+
+    fn table(&self) -> String {
+        format!("{} keys exported at revision {}", self.keys, self.revision)
+    }
+}
+
+pub struct Export<'a> {
+    pub clerk: &'a Clerk,
+    /// Whether `clerk` reads a backup, where all pages have the same revision.
+    pub is_backup: bool,
+    pub args: &'a Args,
+    pub interrupt: &'a Interrupt,
+}
+
+impl Export<'_> {
+    /// A file that has its final name is complete.
+    pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
+        check_absent(path)?;
+        let unfinished = path.with_added_extension("new");
+        let _ = fs::remove_file(&unfinished);
+        let write = || {
+            let mut options = File::options();
+            let file = options.write(true).create_new(true).mode(0o600);
+            let mut out = BufWriter::new(file.open(&unfinished)?);
+            let exported = self.to(&mut out)?;
+            out.get_ref().sync_all()?;
+            fs::rename(&unfinished, path)?;
+            Ok(exported)
+        };
+        write().map_err(|failure| {
+            let _ = fs::remove_file(&unfinished);
+            match failure {
+                Failure::Output(error) => {
+                    Failure::Input(format!("cannot write {}: {error}", path.display()))
+                }
+                other => other,
+            }
+        })
+    }
+
+    pub fn to(&self, out: &mut dyn Write) -> Result<Exported, Failure> {
+        let bar = progress_bar("exporting {spinner} {pos} keys, {elapsed}");
+        let revision = self.pages(out, &bar);
+        let keys = bar.position();
+        bar.finish_and_clear();
+        let revision = revision?;
+        out.flush()?;
+        Ok(Exported { keys, revision })
+    }
+
+    fn pages(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
+        let mut scan = Scan::prefix(self.args.prefix.clone());
+        loop {
+            let read = self.clerk.txn().scan(scan.clone()).commit()?;
+            let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
+                return Err(Error::BadAnswer("a range was answered without records".into()).into());
+            };
+            if next.is_some() && !self.is_backup {
+                return self.snapshot(out, bar);
+            }
+            for (key, record) in records {
+                self.write(out, bar, (key, record.value, record.expiry))?;
+            }
+            match next {
+                Some(next) => scan.start = next,
+                None => return Ok(read.revision),
+            }
+        }
+    }
+
+    fn snapshot(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
+        let name = format!("kvcli-export-{:x}", RandomState::new().hash_one(0));
+        let folder = std::env::temp_dir().join(name);
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&folder)
+            .map_err(|error| {
+                let folder = folder.display();
+                Failure::Input(format!("cannot create {folder}: {error}. Set TMPDIR"))
+            })?;
+        let file = folder.join("snapshot");
+        let downloaded = download(self.clerk, &file, None, self.interrupt);
+        let opened = downloaded.and_then(|_| Ok(open_backup(&file)?));
+        // The open file stays readable, and cannot be left behind.
+        let _ = fs::remove_dir_all(&folder);
+        let (machine, mut state) = opened.map_err(|failure| match failure {
+            Failure::Unfinished { sentence, code } => Failure::Unfinished {
+                sentence: format!("so many keys are exported from a snapshot: {sentence}"),
+                code,
+            },
+            other => other,
+        })?;
+        let invalid = |why: io::Error| Failure::Input(format!("cannot read the snapshot: {why}"));
+        let store = Kv::of_identity(&machine);
+        let store = store.ok_or_else(|| invalid(io::Error::other("kvcli is too old for it")))?;
+        let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
+        let revision = records.revision();
+        for record in records {
+            self.write(out, bar, record.map_err(invalid)?)?;
+        }
+        Ok(revision)
+    }
+
+    fn write(
+        &self,
+        out: &mut dyn Write,
+        bar: &ProgressBar,
+        (key, value, expiry): (Bytes, Bytes, Expiry),
+    ) -> Result<(), Failure> {
+        if self.interrupt.is_set() {
+            return Err(Failure::Interrupted);
+        }
+        // A key without time left is about to be removed.
+        if key.starts_with(&self.args.prefix) && expiry != Expiry::In(0) {
+            lines::write(out, &key, &value, expiry)?;
+            bar.inc(1);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,19 @@
+//! `kvcli export` and `import`: moves keys out as JSON Lines, and in from those, Redis or etcd.
+//!
+//! Each source of an import (`lines`, `redis`, `etcd`) passes its keys to the `sink`.
+
+mod etcd;
+pub mod export;
+pub mod import;
+mod lines;
+mod redis;
+mod sink;
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+/// A file operand; `None` for `-`, which is a standard stream.
+fn path(word: &[u8]) -> Option<PathBuf> {
+    (word != b"-").then(|| OsStr::from_bytes(word).into())
+}

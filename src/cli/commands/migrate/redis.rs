@@ -1,0 +1,212 @@
+//! Reads the strings of a running Redis, with `SCAN`, `PTTL` and `GET`.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+
+use super::sink::Sink;
+use crate::cli::error::Failure;
+use crate::cli::resp::{Client, Reply};
+use crate::dial;
+use crate::kv::Expiry;
+use crate::tls::{Credentials, Settings};
+
+/// The keys per `SCAN`. Redis buffers their values until they are read.
+const COUNT: &[u8] = b"500";
+
+/// `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS.
+pub struct Url {
+    address: String,
+    /// The arguments of `AUTH`: none, a password, or a user and a password.
+    login: Vec<Vec<u8>>,
+    database: u32,
+    authority: Option<PathBuf>,
+}
+
+impl Url {
+    /// Errors do not quote the URL, which may hold a password.
+    pub fn parse(text: &str, authority: Option<PathBuf>) -> Result<Self, String> {
+        let rest = match (text.split_once("://"), &authority) {
+            (Some(("redis", rest)), None) | (Some(("rediss", rest)), Some(_)) => rest,
+            (Some(("redis" | "rediss", _)), _) => {
+                return Err("rediss:// and --redis-ca FILE must be used together".into());
+            }
+            _ => {
+                let hint = "for etcd: etcdctl get '' --prefix -w json | kvcli import -";
+                return Err(format!("only redis:// and rediss:// can be read; {hint}"));
+            }
+        };
+        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
+        let addresses = [host.to_string(), format!("{host}:6379")];
+        let address = addresses.into_iter().find(|it| dial::is_valid(it));
+        let decoded = |text| percent_decode_str(text).collect::<Vec<u8>>();
+        let from_env = std::env::var_os("REDISCLI_AUTH").map(OsStringExt::into_vec);
+        let (user, password) = match (login.split_once(':'), from_env) {
+            (Some((user, password)), _) => (decoded(user), decoded(password)),
+            (None, Some(password)) => (decoded(login), password),
+            // As in redis-cli, a single word is the password.
+            (None, None) => (Vec::new(), decoded(login)),
+        };
+        let login = [user, password].into_iter().filter(|it| !it.is_empty());
+        Ok(Self {
+            address: address.ok_or("the URL has no valid HOST or HOST:PORT")?,
+            login: login.collect(),
+            database: match database {
+                "" => 0,
+                text => text
+                    .parse()
+                    .or(Err("the URL must end in a database number"))?,
+            },
+            authority,
+        })
+    }
+}
+
+/// Why reading ended early.
+enum Stop {
+    Source(io::Error),
+    Sink(Failure),
+}
+
+impl From<io::Error> for Stop {
+    fn from(error: io::Error) -> Self {
+        Self::Source(error)
+    }
+}
+
+pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure> {
+    let copied = connect(url, timeout).map_err(Stop::Source);
+    let copied = copied.and_then(|mut redis| {
+        note_other_keys(&mut redis, url.database, sink)?;
+        copy(&mut redis, sink)
+    });
+    copied.map_err(|stop| match stop {
+        Stop::Sink(failure) => failure,
+        Stop::Source(error) => {
+            let why = match error.kind() {
+                ErrorKind::WouldBlock => "timed out".into(),
+                _ => error.to_string(),
+            };
+            Failure::Input(format!("cannot read Redis at {}: {why}", url.address))
+        }
+    })
+}
+
+fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
+    let tls = url.authority.clone().map(|authority| {
+        Credentials::read(Settings {
+            authority,
+            own: None,
+            asks_clients: false,
+            is_optional: false,
+        })
+    });
+    let tls = tls.transpose().map_err(io::Error::other)?;
+    let mut redis = Client::connect(&url.address, tls.as_ref(), timeout)?;
+    if !url.login.is_empty() {
+        let login = url.login.iter().map(Vec::as_slice);
+        let words: Vec<_> = [&b"AUTH"[..]].into_iter().chain(login).collect();
+        text(redis.call(&words)?)?;
+    }
+    if url.database != 0 {
+        text(redis.call(&[b"SELECT", url.database.to_string().as_bytes()])?)?;
+    }
+    Ok(redis)
+}
+
+fn text(reply: Reply) -> io::Result<Vec<u8>> {
+    match reply {
+        Reply::Text(text) => Ok(text),
+        other => Err(unexpected(other)),
+    }
+}
+
+fn unexpected(reply: Reply) -> io::Error {
+    match reply {
+        Reply::Error(why) => io::Error::other(why),
+        _ => io::Error::other("unexpected reply"),
+    }
+}
+
+/// Points out keys that `SCAN` will not return. A user may lack the right to `INFO`.
+fn note_other_keys(redis: &mut Client, database: u32, sink: &Sink) -> io::Result<()> {
+    let info = text(redis.call(&[b"INFO"])?).unwrap_or_default();
+    for line in String::from_utf8_lossy(&info).lines() {
+        let other = line
+            .strip_prefix("db")
+            .and_then(|it| it.split_once(":keys="));
+        if let Some(Ok(other)) = other.map(|(number, _)| number.parse::<u32>())
+            && other != database
+        {
+            let note = format!("database {other} has keys too: end the URL in /{other} for them");
+            sink.report.note(&note);
+        } else if line == "cluster_enabled:1" {
+            let note = "this is one node of a Redis Cluster: import each primary";
+            sink.report.note(note);
+        }
+    }
+    Ok(())
+}
+
+fn copy(redis: &mut Client, sink: &mut Sink) -> Result<(), Stop> {
+    let escaped = sink.prefix.iter().flat_map(|byte| [b'\\', *byte]);
+    let pattern: Vec<u8> = escaped.chain([b'*']).collect();
+    let mut cursor = b"0".to_vec();
+    loop {
+        match redis.call(&[b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", COUNT])? {
+            Reply::Array(2) => cursor = text(redis.read()?)?,
+            other => return Err(unexpected(other).into()),
+        }
+        let keys = match redis.read()? {
+            Reply::Array(count) => (0..count).map(|_| text(redis.read()?)),
+            other => return Err(unexpected(other).into()),
+        };
+        let keys = keys.collect::<io::Result<Vec<_>>>()?;
+        copy_keys(redis, keys, sink)?;
+        if cursor == b"0" {
+            return Ok(());
+        }
+        if sink.interrupt.is_set() {
+            return Err(Stop::Sink(Failure::Interrupted));
+        }
+    }
+}
+
+fn copy_keys(redis: &mut Client, keys: Vec<Vec<u8>>, sink: &mut Sink) -> Result<(), Stop> {
+    for key in &keys {
+        redis.queue(&[b"PTTL", key]);
+        redis.queue(&[b"GET", key]);
+    }
+    let mut other_types = Vec::new();
+    for key in keys {
+        match (redis.read()?, redis.read()?) {
+            // Deleted or expired since the scan.
+            (_, Reply::Null) | (Reply::Integer(-2), _) => {}
+            (Reply::Integer(ttl), Reply::Text(value)) => {
+                let expiry = u64::try_from(ttl).map_or(Expiry::Never, Expiry::In);
+                let put = sink.put(key.into(), value.into(), expiry);
+                put.map_err(Stop::Sink)?;
+            }
+            (_, Reply::Error(why)) if why.starts_with("WRONGTYPE") => other_types.push(key),
+            (Reply::Error(why), _) | (_, Reply::Error(why)) => sink.report.skip_key(&key, &why),
+            (_, Reply::TooLong(len)) => {
+                let why = format!("the value has {len} bytes, more than any cluster takes");
+                sink.report.skip_key(&key, &why);
+            }
+            (_, other) => return Err(unexpected(other).into()),
+        }
+    }
+    for key in &other_types {
+        redis.queue(&[b"TYPE", key]);
+    }
+    for key in other_types {
+        let kind = text(redis.read()?).unwrap_or_else(|_| b"collection".to_vec());
+        let why = format!("it is a {}, not a string", kind.escape_ascii());
+        sink.report.skip_key(&key, &why);
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! A blocking Redis client (RESP2), for `import` and `doctor`.
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::dial;
+use crate::tls::{Credentials, Stream};
+use crate::wire::frame::MAX_PAYLOAD;
+
+/// The longest line of a reply, other than a bulk string.
+const MAX_LINE: u64 = 64 << 10;
+
+/// One element of a reply. An array's elements follow it, so that nothing is buffered.
+#[derive(Debug)]
+pub enum Reply {
+    Text(Vec<u8>),
+    Error(String),
+    Integer(i64),
+    Array(u64),
+    Null,
+    /// A string of this length, which no node would take. It was discarded.
+    TooLong(u64),
+}
+
+struct Socket(Stream);
+
+impl Read for Socket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&self.0).read(buffer)
+    }
+}
+
+pub struct Client {
+    input: BufReader<Socket>,
+    /// Commands that are sent with the next read.
+    queued: Vec<u8>,
+}
+
+impl Client {
+    /// `timeout` applies to connecting, and to each read and write.
+    pub fn connect(
+        address: &str,
+        tls: Option<&Arc<Credentials>>,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        let session = tls.map(|tls| tls.call(address)).transpose();
+        let session = session.map_err(io::Error::other)?.flatten();
+        let socket = dial::connect(address, Instant::now() + timeout, timeout)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        Ok(Self {
+            input: BufReader::with_capacity(64 << 10, Socket(Stream::new(socket, session))),
+            queued: Vec::new(),
+        })
+    }
+
+    pub fn queue(&mut self, words: &[&[u8]]) {
+        self.queued.extend(format!("*{}\r\n", words.len()).bytes());
+        for word in words {
+            self.queued.extend(format!("${}\r\n", word.len()).bytes());
+            self.queued.extend_from_slice(word);
+            self.queued.extend_from_slice(b"\r\n");
+        }
+    }
+
+    pub fn call(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+        self.queue(words);
+        self.read()
+    }
+
+    pub fn read(&mut self) -> io::Result<Reply> {
+        if !self.queued.is_empty() {
+            self.input.get_ref().0.say(&self.queued)?;
+            self.queued.clear();
+        }
+        let mut line = Vec::new();
+        if (&mut self.input)
+            .take(MAX_LINE)
+            .read_until(b'\n', &mut line)?
+            == 0
+        {
+            return Err(io::Error::other("the server closed the connection"));
+        }
+        let not_redis = || io::Error::other("the server does not speak the Redis protocol");
+        let [kind, rest @ .., b'\r', b'\n'] = &line[..] else {
+            return Err(not_redis());
+        };
+        let number = str::from_utf8(rest).ok().and_then(|it| it.parse().ok());
+        Ok(match (kind, number) {
+            (b'+', _) => Reply::Text(rest.to_vec()),
+            (b'-', _) => Reply::Error(rest.escape_ascii().to_string().replace("\\'", "'")),
+            (b':', Some(number)) => Reply::Integer(number),
+            (b'$' | b'*', Some(..0)) => Reply::Null,
+            (b'*', Some(len)) => Reply::Array(len as u64),
+            (b'$', Some(len)) => self.string(len as u64)?,
+            _ => return Err(not_redis()),
+        })
+    }
+
+    fn string(&mut self, len: u64) -> io::Result<Reply> {
+        let reply = if len > MAX_PAYLOAD as u64 {
+            io::copy(&mut (&mut self.input).take(len), &mut io::sink())?;
+            Reply::TooLong(len)
+        } else {
+            let mut bytes = vec![0; len as usize];
+            self.input.read_exact(&mut bytes)?;
+            Reply::Text(bytes)
+        };
+        self.input.read_exact(&mut [0; 2])?;
+        Ok(reply)
+    }
+}

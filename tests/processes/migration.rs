@@ -1,0 +1,251 @@
+//! `kvcli export` and `import`, also from a real Redis and a real etcd.
+
+use std::fs;
+use std::io::Write;
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use raftkv::kv::{Expiry, Life};
+use raftkv::testkit::{Process, free_addresses};
+
+use super::cluster::{Cluster, kvcli, kvnode, text};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn with_input(command: &mut Command, input: &[u8]) -> Output {
+    let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    thread::scope(|scope| {
+        // It may refuse the input before the end.
+        scope.spawn(move || stdin.write_all(input));
+        child.wait_with_output().unwrap()
+    })
+}
+
+fn import(cluster: &Cluster, options: &[&str], input: &[u8]) -> Output {
+    with_input(cluster.cli().args(["import", "-"]).args(options), input)
+}
+
+#[track_caller]
+fn check(output: &Output, code: i32, summary: &str, errors: &[&str]) {
+    let printed = (output.status.code(), text(&output.stdout).trim_end());
+    assert_eq!(printed, (Some(code), summary), "{output:?}");
+    let lines: Vec<_> = text(&output.stderr).lines().collect();
+    assert_eq!(lines.len(), errors.len(), "{lines:#?}");
+    for error in errors {
+        assert!(lines.iter().any(|it| it.contains(error)), "{lines:#?}");
+    }
+}
+
+#[track_caller]
+fn check_ttl(cluster: &Cluster, key: &str) {
+    let expiry = cluster.clerk().expiry(key).unwrap();
+    let is_kept = matches!(expiry, Some(Expiry::In(3_000_000..=3_600_000)));
+    assert!(is_kept, "{expiry:?}");
+}
+
+/// More keys than a page has.
+fn many() -> String {
+    let line = |number| format!("{{\"key\":\"m/{number:05}\",\"value\":\"{number}\"}}\n");
+    (0..12_000).map(line).collect()
+}
+
+#[test]
+fn an_export_is_imported_with_its_bytes_and_ttls() {
+    let (from, to) = (Cluster::start(1), Cluster::start(1));
+    let clerk = from.clerk();
+    let bytes: Vec<u8> = (0..=255).collect();
+    clerk.put(&bytes, &bytes).unwrap();
+    clerk.put("line\n\"break\"", "").unwrap();
+    clerk.put_with("ttl", "v", HOUR).unwrap();
+    let lease = Life::Lease(clerk.grant(HOUR).unwrap());
+    clerk.put_with("leased", "v", lease).unwrap();
+    for (more, imported) in [(String::new(), 3), (many(), 12_003)] {
+        assert!(import(&from, &[], more.as_bytes()).status.success());
+        let exported = from.run(&["export"]).stdout;
+        let (summary, leased) = (format!("={imported} skipped=1"), ["key leased: it has a"]);
+        let dry = import(&to, &["--dry-run"], &exported);
+        check(&dry, 1, &format!("valid{summary}"), &leased);
+        assert_eq!(to.clerk().get("ttl").unwrap(), None);
+        let real = import(&to, &[], &exported);
+        check(&real, 1, &format!("imported{summary}"), &leased);
+        check_ttl(&to, "ttl");
+        assert_eq!(to.clerk().get(&bytes).unwrap().unwrap(), bytes);
+        assert_eq!(to.clerk().get("line\n\"break\"").unwrap().unwrap(), "");
+        let options = ["--prefix", "lea", "--leased-ttl", "1h"];
+        let leased = import(&to, &options, &exported);
+        check(&leased, 0, "imported=1 skipped=0", &[]);
+        check_ttl(&to, "leased");
+        to.clerk().delete("ttl").unwrap();
+    }
+
+    let file = to.folder().join("keys.jsonl");
+    let words = ["export", file.to_str().unwrap(), "--prefix", "m/"];
+    assert!(text(&to.run(&words).stdout).starts_with("exported=12000 revision="));
+    assert_eq!(to.run(&words).status.code(), Some(2), "it exists");
+    assert!(fs::read_to_string(&file).unwrap() == many());
+    let mut of_backup = kvcli();
+    of_backup.arg("--backup").arg(to.back_up("backup"));
+    let of_backup = of_backup.args(["export", "--prefix", "m/"]).output();
+    assert!(text(&of_backup.unwrap().stdout) == many());
+}
+
+#[test]
+fn an_export_under_writes_has_one_revision() {
+    let cluster = Cluster::start(1);
+    assert!(import(&cluster, &[], many().as_bytes()).status.success());
+    let (clerk, stop) = (cluster.clerk(), AtomicBool::new(false));
+    let count = || clerk.txn().add("a", 1).add("z", 1).commit().unwrap();
+    count();
+    thread::scope(|scope| {
+        scopeguard::defer!(stop.store(true, Ordering::Relaxed));
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                count();
+            }
+        });
+        let exported = cluster.run(&["export"]).stdout;
+        let lines: Vec<_> = text(&exported).lines().collect();
+        assert_eq!(lines.len(), 12_002);
+        assert_eq!(lines[0].replacen("\"a\"", "\"z\"", 1), lines[12_001]);
+    });
+}
+
+#[test]
+fn an_import_names_each_line_and_key_that_it_skips() {
+    let cluster = Cluster::start_with(1, &["--max-value-bytes", "1KiB"]);
+    let long = "v".repeat(2000);
+    let lines = [
+        "\u{feff}{\"key\":\"a\",\"value\":\"1\"}",
+        "",
+        r#"{"key":"b","value":"1","ttl":5}"#,
+        r#"{"key":"c","value":7}"#,
+        r#"{"key":"d","value":{"base64":"!"}}"#,
+        &format!(r#"{{"key":"e","value":"{long}"}}"#),
+        r#"{"key":"a","value":"2"}"#,
+        r#"{"key":"f","val"#,
+    ];
+    let errors = [
+        "line 3: unknown field `ttl`",
+        "line 4: value must be a string",
+        "line 5: value is not valid base64",
+        "key e: ",
+        "line 8: EOF",
+    ];
+    let output = import(&cluster, &[], lines.join("\r\n").as_bytes());
+    check(&output, 1, "imported=2 skipped=5", &errors);
+    assert_eq!(cluster.clerk().get("a").unwrap().unwrap(), "2");
+
+    let utf16 = import(&cluster, &[], b"\xff\xfe{\0");
+    check(&utf16, 2, "", &["UTF-16"]);
+    let backup = fs::read(cluster.back_up("backup")).unwrap();
+    check(&import(&cluster, &[], &backup), 2, "", &["kvcli restore"]);
+    let csv = import(&cluster, &[], "k,v\n".repeat(1000).as_bytes());
+    assert_eq!(text(&csv.stderr).lines().count(), 11);
+}
+
+/// Both kinds of restore, and an import, say what to do with another store's snapshot.
+fn check_advice(cluster: &Cluster, file: &str, what: &str) {
+    let mut offline = kvnode();
+    offline.args(["restore", file, "--id", "1", "--cluster", "1=127.0.0.1:1"]);
+    let offline = offline.arg("--data").arg(cluster.folder().join("new"));
+    let outputs = [
+        offline.output().unwrap(),
+        cluster.run(&["restore", file]),
+        cluster.run(&["import", file]),
+    ];
+    for output in outputs {
+        let error = text(&output.stderr);
+        assert!(!output.status.success() && error.contains(what), "{error}");
+        assert!(error.contains("kvcli import") && !error.contains("damaged"));
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server redis-cli"]
+fn the_strings_of_a_running_redis_are_imported() {
+    let cluster = Cluster::start(1);
+    let at = free_addresses(1).unwrap()[0];
+    let (host, port) = (at.ip().to_string(), at.port().to_string());
+    let mut server = Command::new("redis-server");
+    server.args(["--bind", &host, "--port", &port, "--requirepass", "p@ss"]);
+    let _server = Process::spawn(server.current_dir(cluster.folder())).unwrap();
+    let redis = |commands: &str| {
+        let mut client = Command::new("redis-cli");
+        client.args(["-h", &host, "-p", &port, "-a", "p@ss"]);
+        with_input(&mut client, commands.as_bytes()).stdout
+    };
+    cluster.await_that("Redis", || redis("PING") == b"PONG\n");
+    let many: String = (0..1200).map(|it| format!(" m/{it} {it}")).collect();
+    redis(&format!(
+        "SET other v\nSELECT 2\nMSET{many}\nSET \"\\xff*\" \"\\x00\\r\\n\"\nSET ttl v EX 3600\n\
+         HSET hash f v\nSETRANGE large 9000000 v\nSETRANGE huge 20000000 v\nSET m* v\nSAVE\n"
+    ));
+    let url = format!("redis://:p%40ss@{at}/2");
+    let errors = [
+        "database 0 has keys too",
+        "key hash: it is a hash",
+        "key large: ",
+        "key huge: ",
+    ];
+    let by_prefix = cluster.run(&["import", &url, "--prefix", "m*"]);
+    check(&by_prefix, 0, "imported=1 skipped=0", &errors[..1]);
+    let output = cluster.run(&["import", &url]);
+    check(&output, 1, "imported=1203 skipped=3", &errors);
+    check_ttl(&cluster, "ttl");
+    assert_eq!(cluster.clerk().get(b"\xff*").unwrap().unwrap(), "\0\r\n");
+    assert_eq!(cluster.clerk().expiry("m/7").unwrap(), Some(Expiry::Never));
+
+    let anonymous = cluster.run(&["import", &format!("redis://{at}")]);
+    check(&anonymous, 2, "", &["NOAUTH"]);
+    let file = cluster.folder().join("dump.rdb");
+    check_advice(&cluster, file.to_str().unwrap(), "a Redis RDB file");
+}
+
+#[test]
+#[ignore = "needs etcd etcdctl"]
+fn the_output_of_etcdctl_is_imported() {
+    let cluster = Cluster::start(1);
+    let addresses = free_addresses(2).unwrap();
+    let [clients, peers] = [0, 1].map(|place| format!("http://{}", addresses[place]));
+    let mut server = Command::new("etcd");
+    server.args(["--listen-client-urls", &clients]);
+    server.args(["--advertise-client-urls", &clients]);
+    server.args(["--listen-peer-urls", &peers]);
+    let _server = Process::spawn(server.current_dir(cluster.folder())).unwrap();
+    let etcd = |words: &[&str], input: &[u8]| {
+        let mut client = Command::new("etcdctl");
+        with_input(client.args(["--endpoints", &clients]).args(words), input)
+    };
+    cluster.await_that("etcd", || etcd(&["put", "empty", ""], b"").status.success());
+    etcd(&["put", "binary"], b"\0\xff\n");
+    let granted = etcd(&["lease", "grant", "3600"], b"").stdout;
+    let lease = text(&granted).split(' ').nth(1).unwrap();
+    etcd(&["put", "leased", "v", "--lease", lease], b"");
+    let get = |more: &[&str]| {
+        let words = [&["get", "", "--prefix", "-w", "json"], more].concat();
+        etcd(&words, b"").stdout
+    };
+
+    let all = get(&[]);
+    let output = import(&cluster, &[], &all);
+    check(&output, 1, "imported=2 skipped=1", &["key leased"]);
+    assert_eq!(cluster.clerk().get("empty").unwrap().unwrap(), "");
+    let binary = cluster.clerk().get("binary").unwrap().unwrap();
+    assert_eq!(binary, b"\0\xff\n"[..]);
+    let sorted: serde_json::Value = serde_json::from_slice(&all).unwrap();
+    let sorted = import(&cluster, &[], format!("{sorted:#}").as_bytes());
+    check(&sorted, 1, "imported=2 skipped=1", &["key leased"]);
+    let limited = import(&cluster, &[], &get(&["--limit", "1"]));
+    check(&limited, 1, "imported=1 skipped=1", &["--limit"]);
+    let cut = import(&cluster, &["--leased-ttl", "1h"], &all[..all.len() - 20]);
+    check(&cut, 2, "", &["not the whole output"]);
+
+    let file = cluster.folder().join("etcd.db");
+    let file = file.to_str().unwrap();
+    assert!(etcd(&["snapshot", "save", file], b"").status.success());
+    check_advice(&cluster, file, "an etcd snapshot");
+}
