@@ -56,8 +56,9 @@ pub(super) struct Args {
     /// Print the effective configuration as a commented TOML file and exit.
     #[arg(long)]
     pub print_config: bool,
-    /// This node's permanent, unique id: 1 or higher.
-    #[arg(long, env = "RAFTKV_ID")]
+    /// This node's permanent, unique id: 1 or higher. `ordinal` takes the number at the end of the
+    /// host name plus one, so that the pod raftkv-0 is node 1.
+    #[arg(long, env = "RAFTKV_ID", value_parser = id)]
     pub id: NodeId,
     /// Initial members of a new cluster, including this node. Must be the same on all nodes.
     #[arg(
@@ -191,6 +192,20 @@ pub(super) struct Args {
     pub auth: auth::AuthArgs,
 }
 
+fn id(text: &str) -> Result<NodeId, String> {
+    match text {
+        "ordinal" => ordinal_id(&rustix::system::uname().nodename().to_string_lossy()),
+        _ => text.parse().or(Err("expected a number, or ordinal".into())),
+    }
+}
+
+fn ordinal_id(host: &str) -> Result<NodeId, String> {
+    let name = host.split('.').next().unwrap_or(host);
+    let ordinal = name.rsplit_once('-').and_then(|(_, it)| it.parse().ok());
+    let id = ordinal.map(|ordinal: u32| NodeId::from(ordinal) + 1);
+    id.ok_or_else(|| format!("the host name {host:?} does not end in an ordinal, as in raftkv-0"))
+}
+
 fn bytes(text: &str) -> Result<usize, String> {
     let bytes = text.parse().ok().or(parse_size::parse_size(text).ok());
     let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
@@ -236,11 +251,7 @@ fn memory_size(text: &str) -> Result<u64, String> {
 
 /// Validates the options and builds the node's configuration. Errors name the option to change.
 pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
-    args.join = input::addresses(&args.join);
-    let single = [&mut args.listen, &mut args.admin_listen, &mut args.address];
-    for address in single.into_iter().flatten() {
-        *address = input::address(address).to_string();
-    }
+    clean_addresses(&mut args)?;
     // clap does not see the conflict if one of the two comes from the config file.
     if args.cluster.is_some() && !args.join.is_empty() {
         return Err("--cluster and --join cannot be used together".into());
@@ -248,18 +259,6 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     let list = args.cluster.as_deref();
     let members = list.map(|list| members(list, args.id)).transpose();
     let members = members?.unwrap_or_default();
-    let addresses = [
-        ("--join", &args.join[..]),
-        ("--address", args.address.as_slice()),
-        ("--admin-listen", args.admin_listen.as_slice()),
-    ];
-    for (option, address) in addresses
-        .iter()
-        .flat_map(|(o, all)| all.iter().map(move |a| (o, a)))
-    {
-        let checked = check_address(address);
-        checked.map_err(|message| format!("{option}: {message}"))?;
-    }
     let limits = Limits {
         max_key_bytes: args.max_key_bytes,
         max_value_bytes: args.max_value_bytes,
@@ -302,6 +301,25 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     Ok((config, limits))
 }
 
+/// Reduces URLs to `HOST:PORT`, and checks the result.
+fn clean_addresses(args: &mut Args) -> Result<(), String> {
+    args.join = input::addresses(&args.join);
+    let single = [&mut args.listen, &mut args.admin_listen, &mut args.address];
+    for address in single.into_iter().flatten() {
+        *address = input::address(address).to_string();
+    }
+    let options = [
+        ("--join", &args.join[..]),
+        ("--address", args.address.as_slice()),
+        ("--admin-listen", args.admin_listen.as_slice()),
+    ];
+    for (option, addresses) in options {
+        let checked = addresses.iter().try_for_each(|it| check_address(it));
+        checked.map_err(|message| format!("{option}: {message}"))?;
+    }
+    Ok(())
+}
+
 /// Reads the nodes of a `--cluster` list, one of which must be `id`.
 pub(super) fn members(list: &str, id: NodeId) -> Result<BTreeMap<NodeId, String>, String> {
     let members = parse_members(list).map_err(|message| format!("--cluster: {message}"))?;
@@ -314,4 +332,16 @@ pub(super) fn members(list: &str, id: NodeId) -> Result<BTreeMap<NodeId, String>
          and be the same on each",
         ids.join(", "),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_id_follows_the_ordinal_in_the_host_name() {
+        assert_eq!(ordinal_id("raftkv-0"), Ok(1));
+        assert_eq!(ordinal_id("eu-1-kv-12.peers-3.example"), Ok(13));
+        assert!(ordinal_id("db1").unwrap_err().contains("db1"));
+    }
 }

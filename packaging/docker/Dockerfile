@@ -1,0 +1,21 @@
+# From the repository's root: docker build -f packaging/docker/Dockerfile -t raftkv:0.3.0 .
+FROM rust:1.95-bookworm AS build
+WORKDIR /src
+COPY . .
+RUN cargo build --locked --release --bin kvnode --bin kvcli
+
+FROM debian:bookworm-slim
+# curl is for health checks.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends curl \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 65532 --user-group --no-create-home raftkv \
+    && install -d -o raftkv -g raftkv /var/lib/raftkv
+COPY --from=build /src/target/release/kvnode /src/target/release/kvcli /usr/local/bin/
+USER 65532:65532
+ENV RAFTKV_DATA=/var/lib/raftkv/node
+ENV RAFTKV_LISTEN=0.0.0.0:7000
+ENV RAFTKV_CLUSTER=127.0.0.1:7000
+VOLUME /var/lib/raftkv
+EXPOSE 7000
+ENTRYPOINT ["kvnode"]

@@ -1,0 +1,211 @@
+"""Runs the commands, environment and probes in packaging/ as a container engine would.
+
+scripts/check_containers.sh starts this in namespaces of its own. Each container gets its own
+network, host name and mounts, a read-only root, and the image's user. A hosts file stands for DNS.
+"""
+
+import itertools
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import tempfile
+import threading
+import time
+import unittest
+import urllib.request
+from pathlib import Path
+
+import yaml
+
+PACKAGING = Path(__file__).parent.parent / "packaging"
+DOCKERFILE = (PACKAGING / "docker/Dockerfile").read_text()
+ENTRYPOINT = json.loads(re.search(r"^ENTRYPOINT (.*)", DOCKERFILE, re.MULTILINE)[1])
+IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(.*)", DOCKERFILE, re.MULTILINE))
+UID, GID = map(int, re.search(r"^USER (\d+):(\d+)", DOCKERFILE, re.MULTILINE).groups())
+SECRETS = {"cluster-secret": "x" * 44, "admin-password": "correct horse"}
+HOSTS = itertools.count(10)
+
+
+def run(command):
+    subprocess.run(command, shell=True, check=True)
+
+
+def succeeds(words):
+    env = {"PATH": os.environ["PATH"]}
+    return subprocess.run(words, env=env, capture_output=True, check=False).returncode == 0
+
+
+def setUpModule():
+    assert os.getpid() == 1, "run scripts/check_containers.sh"
+    run("mount -t tmpfs run /run && ip link set lo up")
+    run("ip link add br0 up type bridge && ip address add 10.77.0.1/24 dev br0")
+
+
+class Containers(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.folder.chmod(0o755)
+        for name in ("bin", "secrets"):
+            (self.folder / name).mkdir(0o755)
+        for name in ("kvnode", "kvcli"):
+            shutil.copy(Path(os.environ["RAFTKV_BIN_DIR"]) / name, self.folder / "bin")
+        for name, text in SECRETS.items():
+            path = self.folder / "secrets" / name
+            path.write_text(text)
+            path.chmod(0o440)
+            os.chown(path, 0, GID)
+        (self.folder / "nsswitch.conf").write_text("hosts: files\n")
+        self.ips, self.processes = {}, {}
+        self.publish()
+
+    def publish(self, domain=""):
+        lines = (f"{ip} {name}{domain}\n" for name, ip in self.ips.items())
+        (self.folder / "hosts").write_text("".join(lines))
+
+    def start(self, name, words, env, data, secrets):
+        """Starts a container with a new IP address."""
+        host, folder = next(HOSTS), self.folder
+        self.ips[name] = f"10.77.0.{host}"
+        run(f"""ip netns add n{host}
+            ip link add v{host} up master br0 type veth peer eth0 netns n{host}
+            ip -n n{host} address add {self.ips[name]}/24 dev eth0
+            ip -n n{host} link set eth0 up && ip -n n{host} link set lo up""")
+        volume = folder / name
+        if not volume.exists():
+            (volume / "lost+found").mkdir(0o700, parents=True)
+            os.chown(volume, UID, GID)
+        script = f"""hostname {name}
+            mount -t tmpfs lib /var/lib; mount -t tmpfs -o mode=755 run /run
+            mkdir -p {data} {secrets}
+            mount --bind {volume} {data}; mount --bind -o ro {folder}/secrets {secrets}
+            mount --bind {folder}/bin /usr/local/bin; mount --bind {folder}/hosts /etc/hosts
+            mount --bind {folder}/nsswitch.conf /etc/nsswitch.conf
+            mount -o remount,bind,ro /; cd /
+            exec setpriv --reuid {UID} --regid {GID} --clear-groups --no-new-privs \
+                {shlex.join(ENTRYPOINT + words)}"""
+        enter = ["ip", "netns", "exec", f"n{host}", "unshare", "--uts", "sh", "-ec", script]
+        env = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", **IMAGE_ENV, **env}
+        with open(folder / f"{name}.log", "a") as log:
+            process = self.processes[name] = subprocess.Popen(enter, env=env, stderr=log)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+
+    def remove(self, name, signal="terminate"):
+        getattr(self.processes[name], signal)()
+        code = self.processes[name].wait(30)
+        run(f"ip link delete v{self.ips.pop(name).split('.')[3]}")
+        return code
+
+    def wait_for(self, holds):
+        deadline = time.monotonic() + 60
+        while not holds():
+            if time.monotonic() > deadline:
+                logs = (f"{it.name}:\n{it.read_text()[-3000:]}" for it in self.folder.glob("*.log"))
+                self.fail("\n".join(logs))
+            time.sleep(0.1)
+
+    def kvcli(self, ips, *words):
+        """Runs kvcli outside, where the members' names do not resolve."""
+        login = ["--user", "admin", "--password-file", self.folder / "secrets/admin-password"]
+        cluster = ["--cluster", ",".join(f"{ip}:7000" for ip in ips), "--timeout", "30s"]
+        command = [self.folder / "bin/kvcli", *cluster, *login, *words]
+        done = subprocess.run(command, text=True, capture_output=True, check=False)
+        return (done.stdout + done.stderr).strip()
+
+    def test_compose(self):
+        services = yaml.safe_load((PACKAGING / "docker/compose.yaml").read_text())["services"]
+        for name, service in services.items():
+            self.assertEqual(service["hostname"], name)
+            self.assertEqual(set(service["secrets"]), set(SECRETS))
+            data = service["volumes"][0].split(":")[1]
+            self.start(name, service["command"], {}, data, "/run/secrets")
+        self.publish()
+        for name, service in services.items():
+            enter = ["nsenter", "--net", "--target", str(self.processes[name].pid)]
+            check = enter + service["healthcheck"]["test"][1:]
+            self.wait_for(lambda check=check: succeeds(check))
+        for count, ip in enumerate(self.ips.values(), 1):
+            self.assertEqual(self.kvcli([ip], "incr", "n"), str(count))
+            self.assertEqual(self.kvcli([ip], "doctor"), "ok")
+
+    def test_kubernetes(self):
+        manifests = yaml.safe_load_all((PACKAGING / "kubernetes/raftkv.yaml").read_text())
+        spec = next(it for it in manifests if it["kind"] == "StatefulSet")["spec"]
+        (container,) = spec["template"]["spec"]["containers"]
+        self.assertEqual(spec["template"]["spec"]["securityContext"]["runAsUser"], UID)
+        env = {}
+
+        def expand(text):
+            return re.sub(r"\$\((\w+)\)", lambda found: env[found[1]], text)
+
+        for variable in container["env"]:
+            env[variable["name"]] = expand(variable.get("value", "shop"))
+        mounts = {it["name"]: it["mountPath"] for it in container["volumeMounts"]}
+        ports = {it["name"]: it["containerPort"] for it in container["ports"]}
+        pods = [f"raftkv-{ordinal}" for ordinal in range(spec["replicas"])]
+        words = [expand(word) for word in container["args"]]
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+        def start(pod):
+            self.start(pod, words, env, mounts["data"], mounts["secrets"])
+
+        def passes(pod, kind):
+            probe = container[kind]["httpGet"]
+            url = f"http://{self.ips[pod]}:{ports[probe['port']]}{probe['path']}"
+            try:
+                opener.open(url, timeout=container[kind].get("timeoutSeconds", 1)).close()
+            except OSError:
+                return False
+            return True
+
+        def await_ready(pod):
+            # The name appears only after the pod has started.
+            self.wait_for(lambda: passes(pod, "startupProbe"))
+            self.publish(f".{spec['serviceName']}.shop.svc")
+            self.wait_for(lambda: passes(pod, "readinessProbe"))
+
+        for pod in pods:
+            start(pod)
+        self.wait_for(lambda: all(passes(pod, "livenessProbe") for pod in pods))
+        self.assertFalse(passes(pods[0], "readinessProbe"))
+        for pod in pods:
+            await_ready(pod)
+
+        answers, done = [], threading.Event()
+
+        def write():
+            while not done.wait(0.05):
+                answers.append(self.kvcli(list(self.ips.values()), "incr", "n"))
+
+        writer = threading.Thread(target=write)
+        writer.start()
+        self.addCleanup(writer.join)
+        self.addCleanup(done.set)
+        for pod in reversed(pods):
+            self.assertEqual(self.remove(pod), 0)
+            start(pod)
+            await_ready(pod)
+        # Each pod in turn loses its volume, so the last one's data comes from rebuilt pods.
+        for pod in pods:
+            self.remove(pod, "kill")
+            shutil.rmtree(self.folder / pod)
+            start(pod)
+            await_ready(pod)
+            self.wait_for(lambda pod=pod: self.kvcli([self.ips[pod]], "doctor") == "ok")
+        done.set()
+        writer.join()
+        self.assertEqual(answers, [str(n) for n in range(1, len(answers) + 1)])
+        self.assertGreater(len(answers), 3)
+
+        # Without a quorum, a pod leaves the Service but is not restarted.
+        for pod in pods[1:]:
+            self.remove(pod, "kill")
+        self.wait_for(lambda: not passes(pods[0], "readinessProbe"))
+        self.assertTrue(passes(pods[0], "livenessProbe"))
+
+
+if __name__ == "__main__":
+    unittest.main()
