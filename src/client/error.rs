@@ -1,5 +1,6 @@
 //! Client errors and their messages.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -348,8 +349,14 @@ struct Advice<'a>(&'a [EndpointError]);
 
 impl fmt::Display for Advice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let asked = self.0.len();
-        let answered = self.0.iter().filter(|last| last.word.is_answer()).count();
+        // A node may have been asked under two addresses.
+        let mut ids = BTreeSet::new();
+        let nodes = self.0.iter().filter(|last| match &last.word {
+            AttemptError::NotLeader(node) => ids.insert(node.id),
+            _ => true,
+        });
+        let answers: Vec<bool> = nodes.map(|last| last.word.is_answer()).collect();
+        let (asked, answered) = (answers.len(), answers.iter().filter(|it| **it).count());
         match (asked, answered) {
             (0, _) => write!(
                 f,

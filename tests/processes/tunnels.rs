@@ -48,6 +48,35 @@ fn any_one_node_is_enough_for_a_client() {
     assert_eq!(clerk.add("n", 1).unwrap(), 1);
     cluster.kill([leader]).unwrap();
     assert_eq!(clerk.add("n", 1).unwrap(), 2);
+
+    // The last node answers under two addresses.
+    let last = leader % 3 + 1;
+    cluster.kill([last % 3 + 1]).unwrap();
+    cluster.await_that("an error that counts the node once", || {
+        let output = cluster
+            .cli_by(&[last])
+            .args(["-t", "1s", "get", "n"])
+            .output();
+        let error = String::from_utf8(output.unwrap().stderr).unwrap();
+        error.contains("servers answer") && error.contains(" 1 of ")
+    });
+}
+
+#[test]
+fn a_member_that_was_down_is_reached_directly_when_it_is_back() {
+    let mut cluster = Cluster::start_settled(3);
+    cluster.kill([3]).unwrap();
+    let (clerk, third) = (cluster.clerk(), cluster.address(3).to_string());
+    clerk.put("k", "v").unwrap();
+    assert!(clerk.status_of(&third).is_err());
+    cluster.restart([3]).unwrap();
+    cluster.settle();
+    clerk.status_of(&third).unwrap();
+    // A tunnel would now be silent.
+    for id in [1, 2] {
+        cluster.node(id).signal("STOP").unwrap();
+    }
+    clerk.status_of(&third).unwrap();
 }
 
 #[test]

@@ -84,12 +84,14 @@ struct ServerLinkState {
     route: Route,
 }
 
+type Dialled = Result<Connection, Failure>;
+
 /// How the next connection to a server is opened.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Route {
     #[default]
     DirectFirst,
-    /// The direct attempt has failed, and may take all the time again.
+    /// The direct attempt has failed slowly, and may take all the time again.
     TunnelFirst,
     /// The server has been reached directly, so a failure means that it is down.
     Direct,
@@ -222,13 +224,17 @@ impl Tcp {
         stop: &Stop,
     ) -> Result<Connection, Failure> {
         let first = *route;
-        if first == Route::TunnelFirst
-            && let Some(result) = self.dial_tunnel(server, until, stop)
-        {
+        let is_reached = |it: &Dialled| it.as_ref().err().is_none_or(|why| why.is_denied);
+        let mut tunnel = None;
+        if first == Route::TunnelFirst {
+            tunnel = self.dial_tunnel(server, until, stop);
+        }
+        if let Some(result) = tunnel.take_if(|it| is_reached(it)) {
             return result;
         }
-        let direct = self.dial_via(server, None, until, stop);
-        if direct.as_ref().err().is_none_or(|why| why.is_denied) {
+        let began = Instant::now();
+        let mut direct = self.dial_via(server, None, until, stop);
+        if is_reached(&direct) {
             *route = Route::Direct;
             let mut gateways = self.gateways.lock();
             gateways.retain(|it| it != server);
@@ -236,31 +242,34 @@ impl Tcp {
             gateways.truncate(MAX_GATEWAYS);
             return direct;
         }
-        if first != Route::DirectFirst {
-            return direct;
+        if first == Route::DirectFirst {
+            if began.elapsed() >= BRIEF {
+                *route = Route::TunnelFirst;
+            }
+            tunnel = self.dial_tunnel(server, until, stop);
         }
-        *route = Route::TunnelFirst;
-        self.dial_tunnel(server, until, stop).unwrap_or(direct)
+        match (tunnel, &mut direct) {
+            (Some(result), _) if is_reached(&result) => return result,
+            (Some(Err(relayed)), Err(failure)) => failure.why += &relayed.why,
+            _ => {}
+        }
+        direct
     }
 
-    /// `None` if no gateway reaches the server. The direct attempt's error says more than theirs.
-    fn dial_tunnel(
-        &self,
-        server: &str,
-        until: Instant,
-        stop: &Stop,
-    ) -> Option<Result<Connection, Failure>> {
+    /// Tries the gateways in turn. `None` if none has a connection to the server either. An error
+    /// other than a denial is a clause to add to that of the direct attempt.
+    fn dial_tunnel(&self, server: &str, until: Instant, stop: &Stop) -> Option<Dialled> {
         let gateways = self.gateways.lock().clone();
-        for gateway in gateways.iter().filter(|it| *it != server) {
-            match self.dial_via(server, Some(gateway), until, stop) {
-                Err(why) if !why.is_denied => {}
+        let others = gateways.iter().filter(|it| *it != server);
+        for gateway in others.take_while(|_| Instant::now() < until) {
+            let why = match self.dial_via(server, Some(gateway), until, stop) {
+                Err(failure) if !failure.is_denied => failure.why,
                 result => return Some(result),
-            }
+            };
             // A silent gateway takes all the time, so the next attempt starts with another.
-            let mut all = self.gateways.lock();
-            all.sort_by_key(|it| it == gateway);
+            self.gateways.lock().sort_by_key(|it| it == gateway);
             if Instant::now() >= until {
-                break;
+                return Some(Err(format!("; through {gateway}: {why}").into()));
             }
         }
         None
