@@ -13,7 +13,7 @@ use super::watch::{self, Streams};
 use crate::client::{
     Completion, Dispatcher, Fence, Multiplexer, Options, RequestKind, Routes, Step,
 };
-use crate::kv::{Position, Reply};
+use crate::kv::Reply;
 use crate::net::NodeContext;
 use crate::users::Principal;
 
@@ -47,7 +47,7 @@ impl Forwarder {
         Ok(Self {
             dispatcher: Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT).patient(),
             fence: Fence::default(),
-            streams: Streams::default(),
+            streams: Streams::new(context.admin.is_some()),
         })
     }
 
@@ -79,11 +79,9 @@ impl Forwarder {
                     multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
                 }
                 Step::Done(done, result) => match (done.op, result) {
-                    (KeyOp::Watch(mut watch), Ok(Reply::Transacted(read))) => {
-                        if watch.from.revision == 0 {
-                            watch.from = Position::before(read.revision + 1);
-                        }
-                        self.streams.open(done.exchange, done.principal, watch);
+                    (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {
+                        let streams = &mut self.streams;
+                        streams.open(done.exchange, done.principal, watch, read.revision);
                     }
                     (op, result) => done.exchange.respond(keys::answer(&op, result)),
                 },

@@ -11,7 +11,7 @@ use super::exchange::Exchange;
 use super::request::Method;
 use super::response::{Response, Status};
 use crate::client::{Completion, Multiplexer};
-use crate::kv::{Change, Changed, Changes, Reply, Watch};
+use crate::kv::{Change, Changed, Changes, Reply, Revision, Watch};
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -31,8 +31,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The bytes of changes in one poll.
 const PAGE: u32 = 64 << 10;
 
+/// The streams on an admin port: half of its connections, so that probes find room.
+const MAX_ON_ADMIN_PORT: usize = 32;
+
 #[derive(Default)]
 pub struct Streams {
+    is_on_admin_port: bool,
     open: BTreeMap<usize, Stream>,
     /// The streams without a poll in flight, and when they get one.
     idle: Vec<(Duration, usize)>,
@@ -47,8 +51,32 @@ struct Stream {
 }
 
 impl Streams {
-    /// Sends the response's head. The body lasts until the connection closes.
-    pub fn open(&mut self, exchange: Exchange, principal: Principal, watch: Watch) {
+    pub fn new(is_on_admin_port: bool) -> Self {
+        Self {
+            is_on_admin_port,
+            ..Self::default()
+        }
+    }
+
+    /// Sends the response's head. The body lasts until the connection closes. `now` is the current
+    /// revision.
+    pub fn open(
+        &mut self,
+        exchange: Exchange,
+        principal: Principal,
+        mut watch: Watch,
+        now: Revision,
+    ) {
+        if watch.from.revision == 0 {
+            watch.from.revision = now + 1;
+        } else if watch.from.revision > now + 1 {
+            let why = format!("from lies in the future: the current revision is {now}");
+            return exchange.refuse(Status::BadRequest, &why);
+        }
+        if self.is_on_admin_port && self.open.len() >= MAX_ON_ADMIN_PORT {
+            let why = format!("the admin port serves at most {MAX_ON_ADMIN_PORT} watches");
+            return exchange.refuse(Status::Unavailable, &why);
+        }
         let head = Response::new(Status::Ok, "application/x-ndjson", "").endless();
         if exchange.request.method == Method::Head {
             return exchange.respond(head);

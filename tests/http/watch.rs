@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use raftkv::client::Clerk;
+use raftkv::testkit::free_addresses;
 use serde_json::{Value, json};
 
 use super::client::{Client, ask, get, login};
@@ -47,7 +48,21 @@ fn a_watch_streams_changes_and_resumes_at_another_node() {
     let path = format!("/watch?prefix=a/&from={from}");
     let (mut again, _) = watch(nodes.address(0), &path, &[]);
     assert_eq!([(); 4].map(|()| event(&mut again)), seen);
-    assert_eq!(get(nodes.address(0), "/watch?from=x").status, 400);
+    for from in ["x", "99999"] {
+        assert_eq!(
+            get(nodes.address(0), &format!("/watch?from={from}")).status,
+            400
+        );
+    }
+}
+
+#[test]
+fn watches_leave_room_for_probes_on_the_admin_port() {
+    let admin = free_addresses(1).unwrap()[0];
+    let _nodes = Nodes::start_with(1, |config| config.admin_listen = Some(admin.to_string()));
+    let _streams = [(); 32].map(|()| watch(admin, "/watch", &[]));
+    assert_eq!(get(admin, "/watch").status, 503);
+    assert_eq!(get(admin, "/livez").status, 200);
 }
 
 #[test]
