@@ -63,7 +63,7 @@ fn an_export_is_imported_with_its_bytes_and_ttls() {
     clerk.put_with("ttl", "v", HOUR).unwrap();
     let lease = Life::Lease(clerk.grant(HOUR).unwrap());
     clerk.put_with("leased", "v", lease).unwrap();
-    for (more, imported) in [(String::new(), 3), (many(), 12_003)] {
+    for (more, imported) in [("\n".to_string(), 3), (many(), 12_003)] {
         assert!(import(&from, &[], more.as_bytes()).status.success());
         let exported = from.run(&["export"]).stdout;
         let (summary, leased) = (format!("={imported} skipped=1"), ["key leased: it has a"]);
@@ -83,10 +83,13 @@ fn an_export_is_imported_with_its_bytes_and_ttls() {
     }
 
     let file = to.folder().join("keys.jsonl");
+    let neighbour = file.with_added_extension("new");
+    fs::write(&neighbour, "").unwrap();
     let words = ["export", file.to_str().unwrap(), "--prefix", "m/"];
     assert!(text(&to.run(&words).stdout).starts_with("exported=12000 revision="));
     assert_eq!(to.run(&words).status.code(), Some(2), "it exists");
     assert!(fs::read_to_string(&file).unwrap() == many());
+    assert!(neighbour.exists());
     let mut of_backup = kvcli();
     of_backup.arg("--backup").arg(to.back_up("backup"));
     let of_backup = of_backup.args(["export", "--prefix", "m/"]).output();
@@ -139,6 +142,7 @@ fn an_import_names_each_line_and_key_that_it_skips() {
     check(&output, 1, "imported=2 skipped=5", &errors);
     assert_eq!(cluster.clerk().get("a").unwrap().unwrap(), "2");
 
+    check(&import(&cluster, &[], b""), 2, "", &["it is empty"]);
     let utf16 = import(&cluster, &[], b"\xff\xfe{\0");
     check(&utf16, 2, "", &["UTF-16"]);
     let backup = fs::read(cluster.back_up("backup")).unwrap();

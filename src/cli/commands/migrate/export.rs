@@ -39,6 +39,8 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
+const FROM_SNAPSHOT: &str = "more than 10,000 keys or 8 MiB are exported from a snapshot";
+
 pub struct Args {
     /// `None`: standard output.
     pub file: Option<PathBuf>,
@@ -74,6 +76,10 @@ impl Forms for Exported {
     }
 }
 
+fn random_name() -> String {
+    format!("kvcli-export-{:x}", RandomState::new().hash_one(0))
+}
+
 pub struct Export<'a> {
     pub clerk: &'a Clerk,
     /// Whether `clerk` reads a backup, where all pages have the same revision.
@@ -86,8 +92,7 @@ impl Export<'_> {
     /// A file that has its final name is complete.
     pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
         check_absent(path)?;
-        let unfinished = path.with_added_extension("new");
-        let _ = fs::remove_file(&unfinished);
+        let unfinished = path.with_added_extension(random_name());
         let write = || {
             let mut options = File::options();
             let file = options.write(true).create_new(true).mode(0o600);
@@ -139,8 +144,7 @@ impl Export<'_> {
     }
 
     fn snapshot(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
-        let name = format!("kvcli-export-{:x}", RandomState::new().hash_one(0));
-        let folder = std::env::temp_dir().join(name);
+        let folder = std::env::temp_dir().join(random_name());
         DirBuilder::new()
             .mode(0o700)
             .create(&folder)
@@ -155,8 +159,12 @@ impl Export<'_> {
         let _ = fs::remove_dir_all(&folder);
         let (machine, mut state) = opened.map_err(|failure| match failure {
             Failure::Unfinished { sentence, code } => Failure::Unfinished {
-                sentence: format!("so many keys are exported from a snapshot: {sentence}"),
+                sentence: format!("{FROM_SNAPSHOT}: {sentence}"),
                 code,
+            },
+            Failure::Client(error) => Failure::Partly {
+                done: FROM_SNAPSHOT.into(),
+                error,
             },
             other => other,
         })?;

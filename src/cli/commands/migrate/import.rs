@@ -19,6 +19,7 @@ use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, Error};
 use crate::input;
 use crate::storage::foreign_snapshot;
+use crate::tls::Settings;
 
 pub const SPEC: Spec = Spec {
     name: "import",
@@ -35,6 +36,8 @@ pub const SPEC: Spec = Spec {
         Opt::flag("--dry-run", "read and check, but write nothing"),
         Opt::taking("--leased-ttl", "TIME", "import leased keys, with this TTL"),
         Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
+        Opt::taking("--redis-cert", "FILE", "a client certificate for rediss://"),
+        Opt::taking("--redis-key", "FILE", "its private key"),
     ],
     operands: &[Operand::Value],
     required: 1,
@@ -62,9 +65,23 @@ enum Source {
 impl Args {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let word = arguments.required("FILE")?;
-        let authority = arguments.take("--redis-ca").and_then(|it| path(&it));
+        let files = ["--redis-ca", "--redis-cert", "--redis-key"];
+        let settings = |authority, own| Settings {
+            authority,
+            own,
+            ..Settings::default()
+        };
+        let tls = match files.map(|name| arguments.take(name).and_then(|it| path(&it))) {
+            [None, None, None] => None,
+            [Some(ca), None, None] => Some(settings(ca, None)),
+            [Some(ca), Some(certificate), Some(key)] => {
+                Some(settings(ca, Some((certificate, key))))
+            }
+            _ => return Err("give --redis-ca alone, or with --redis-cert and --redis-key".into()),
+        };
         let source = match str::from_utf8(&word) {
-            Ok(url) if url.contains("://") => Source::Redis(redis::Url::parse(url, authority)?),
+            Ok(url) if url.contains("://") => Source::Redis(redis::Url::parse(url, tls)?),
+            _ if tls.is_some() => return Err("--redis-ca is for rediss:// only".into()),
             _ => Source::File(path(&word)),
         };
         let ttl = |text: Bytes| {
@@ -149,6 +166,11 @@ pub fn run(
             file.and_then(|file| read_file(&name, file, &mut sink))
         }
     };
+    // Ctrl-C also ends the program that feeds a pipe, which looks like the end of the input.
+    let read = match read {
+        Ok(()) | Err(Failure::Input(_)) if interrupt.is_set() => Err(Failure::Interrupted),
+        read => read,
+    };
     let read = read.and_then(|()| sink.loader.as_mut().map_or(Ok(()), Loader::flush));
     report.bar.finish_and_clear();
     let written = sink.loader.as_ref().map(|loader| loader.written);
@@ -175,6 +197,9 @@ fn read_file(name: &str, mut file: impl Read, sink: &mut Sink) -> Result<(), Fai
     let read = file.by_ref().take(64).read_to_end(&mut head);
     read.map_err(|error| unreadable(name, &error))?;
     let refuse = |why: &str| Err(Failure::Input(format!("cannot import {name}: {why}")));
+    if head.is_empty() {
+        return refuse("it is empty. Did the command that wrote it fail?");
+    }
     if let Some((problem, advice)) = foreign_snapshot(&head) {
         return refuse(&format!("{problem}. {advice}"));
     }
@@ -190,9 +215,6 @@ fn read_file(name: &str, mut file: impl Read, sink: &mut Sink) -> Result<(), Fai
     let is_etcd = ETCD_FIELDS
         .iter()
         .any(|it| fields.starts_with(it.as_bytes()));
-    if head.is_empty() {
-        sink.report.note(&format!("{name} is empty"));
-    }
     let input: &mut dyn BufRead = &mut BufReader::with_capacity(64 << 10, head.chain(file));
     match is_etcd {
         true => etcd::read(name, input, sink),

@@ -2,7 +2,6 @@
 
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
@@ -23,13 +22,13 @@ pub struct Url {
     /// The arguments of `AUTH`: none, a password, or a user and a password.
     login: Vec<Vec<u8>>,
     database: u32,
-    authority: Option<PathBuf>,
+    tls: Option<Settings>,
 }
 
 impl Url {
     /// Errors do not quote the URL, which may hold a password.
-    pub fn parse(text: &str, authority: Option<PathBuf>) -> Result<Self, String> {
-        let rest = match (text.split_once("://"), &authority) {
+    pub fn parse(text: &str, tls: Option<Settings>) -> Result<Self, String> {
+        let rest = match (text.split_once("://"), &tls) {
             (Some(("redis", rest)), None) | (Some(("rediss", rest)), Some(_)) => rest,
             (Some(("redis" | "rediss", _)), _) => {
                 return Err("rediss:// and --redis-ca FILE must be used together".into());
@@ -61,7 +60,7 @@ impl Url {
                     .parse()
                     .or(Err("the URL must end in a database number"))?,
             },
-            authority,
+            tls,
         })
     }
 }
@@ -97,14 +96,7 @@ pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure
 }
 
 fn connect(url: &Url, timeout: Duration) -> io::Result<Client> {
-    let tls = url.authority.clone().map(|authority| {
-        Credentials::read(Settings {
-            authority,
-            own: None,
-            asks_clients: false,
-            is_optional: false,
-        })
-    });
+    let tls = url.tls.clone().map(Credentials::read);
     let tls = tls.transpose().map_err(io::Error::other)?;
     let mut redis = Client::connect(&url.address, tls.as_ref(), timeout)?;
     if !url.login.is_empty() {
