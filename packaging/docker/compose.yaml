@@ -9,6 +9,8 @@ x-node: &node
   secrets: [cluster-secret, admin-password]
   mem_limit: 1g
   read_only: true
+  # For kvcli backup and export.
+  tmpfs: [/tmp]
   restart: unless-stopped
   healthcheck:
     test: [CMD, curl, --fail, --silent, "http://127.0.0.1:7000/readyz"]

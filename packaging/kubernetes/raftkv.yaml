@@ -77,6 +77,7 @@ spec:
             - --id=ordinal
             - --cluster=1=raftkv-0.$(PEERS),2=raftkv-1.$(PEERS),3=raftkv-2.$(PEERS)
             - --http-host=raftkv,raftkv.$(NAMESPACE),raftkv.$(NAMESPACE).svc
+            - --http-host=raftkv.$(NAMESPACE).svc.cluster.local
             - --cluster-secret-file=/run/secrets/raftkv/cluster-secret
             - --admin-password-file=/run/secrets/raftkv/admin-password
           ports:
@@ -104,7 +105,10 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/raftkv}
             - {name: secrets, mountPath: /run/secrets/raftkv, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
       volumes:
+        # For kvcli backup and export.
+        - {name: tmp, emptyDir: {}}
         - name: secrets
           secret: {secretName: raftkv, defaultMode: 0440}
   volumeClaimTemplates:
