@@ -29,6 +29,7 @@ SUITES = {
     "degraded": Suite(faults.degraded, ("degraded",)),
     "cost": Suite(capacity.cost, ("cpu", "get", "restart"), default=False),
     "overload": Suite(capacity.overload, capacity.SIZES, default=False),
+    "migration": Suite(capacity.migration, ("import",), default=False),
     "forwarding": Suite(speed.forwarding, RESP, default=False),
     "tls": Suite(speed.tls, BASIC, default=False),
     "snapshots": Suite(state.snapshots, ("keys", "steady", "behind"), default=False),

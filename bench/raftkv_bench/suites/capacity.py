@@ -1,7 +1,13 @@
-"""What limits a deployment: the cost at one node, and more load than the cluster can take."""
+"""What limits a deployment: the cost at one node, overload, and moving data in and out."""
 
+import os
+import random
+import subprocess
+import tempfile
+import time
 from contextlib import ExitStack
 from dataclasses import replace
+from pathlib import Path
 
 from ..host import BenchError, say
 from ..load import KEYS, RESP, Load
@@ -93,3 +99,31 @@ def attempt(system: System, load: Load, seconds: float) -> Figures:
         say(f"  the clients could not start: {error}")
         figures["failures"] = load.clients
     return figures | {"elections": max(0, system.term() - term), "crashes": len(system.exited())}
+
+
+def migration(run: Run) -> None:
+    """Keys per second that `kvcli import` writes to three empty nodes and `kvcli export` reads,
+    with 128-byte values in random key order, against pipelined SETs on a store of the same size.
+    """
+    if not (run.wants("import") and run.has("redis-benchmark")):
+        return
+    keys, table = run.options.keys, run.table("throughput")
+    with tempfile.TemporaryDirectory() as folder:
+        source, copy = Path(folder, "keys.jsonl"), Path(folder, "copy.jsonl")
+        with source.open("w") as out:
+            for key in random.sample(range(keys), keys):
+                out.write(f'{{"key":"key:{key:012}","value":"{os.urandom(64).hex()}"}}\n')
+        for system in run.turns([RaftkvResp()]):
+            with run.started(system):
+                imported, exported = timed(system, "import", source), timed(system, "export", copy)
+                copy.unlink()
+                sets = system.measure(replace(RESP["SET64p16"], keys=keys), run.options.seconds)
+            table.add(f"{keys:,} keys", "import", {"throughput": keys / imported})
+            table.add(f"{keys:,} keys", "SET64p16", sets)
+            table.add(f"{keys:,} keys", "export", {"throughput": keys / exported})
+
+
+def timed(system: Raftkv, *args: object) -> float:
+    began = time.monotonic()
+    subprocess.run([str(word) for word in system.kvcli(*args)], check=True, capture_output=True)
+    return time.monotonic() - began
