@@ -47,7 +47,7 @@ pub(crate) fn connect(text: &str, until: Instant, patience: Duration) -> io::Res
 /// A server that an event loop dials again and again.
 pub(crate) struct Target {
     text: String,
-    /// The next one is last.
+    /// The resolved addresses that are still to be dialled, in reverse order.
     untried: Vec<SocketAddr>,
     /// The last blocking lookup, and when it ended.
     cached: Option<(Instant, Result<Vec<SocketAddr>, String>)>,

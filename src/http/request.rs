@@ -169,7 +169,7 @@ fn body(headers: &[Header<'_>], method: Method) -> Result<Option<usize>, Respons
             .iter()
             .any(|it| name.eq_ignore_ascii_case(it))
     };
-    // Two would allow request smuggling through a proxy.
+    // A proxy might use the other of two length headers, which allows request smuggling.
     if headers.iter().filter(|it| is_framing(it.name)).count() > 1 {
         let why = "duplicate Content-Length or Transfer-Encoding";
         return refuse(Status::BadRequest, why);

@@ -19,7 +19,7 @@ use crate::wire::codec;
 /// The multiplexer's server index for the polls.
 pub const SERVER: usize = 1;
 
-/// Also the interval of progress lines, whose writes reveal a client that has left.
+/// Each poll ends with a progress line. Only a failed write shows that a client has disconnected.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long polls may fail before a stream ends. Longer than an election.

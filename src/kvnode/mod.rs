@@ -122,7 +122,7 @@ fn run(
     // Registered first, so that a signal during startup still leads to a clean shutdown.
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])
         .map_err(|error| (Exit::Failed, format!("cannot listen for signals: {error}")))?;
-    // Before the start, which may take long.
+    // Read before the start, so that a renewal during a long start is still detected.
     let files = tls::Files::read(config.tls.as_deref());
     if !await_own_names(&config, &mut signals) {
         return Ok(Exit::Stopped);

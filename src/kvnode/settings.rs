@@ -67,7 +67,8 @@ pub(super) fn read() -> Result<Action, String> {
     })
 }
 
-/// Lets a flag's variable be 1, 0, yes, no, on or off. An empty one counts as unset.
+/// Accepts 1, 0, yes, no, on and off in the environment variable of a boolean option, and treats an
+/// empty variable as unset. clap alone accepts only true and false, so the node would not start.
 fn with_lenient_variable(option: Arg) -> Arg {
     let value = option.get_env().and_then(env::var_os);
     match value.filter(|_| takes_no_value(&option)) {

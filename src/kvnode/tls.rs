@@ -93,8 +93,8 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// The contents of the certificate files. Times would not do: mounted secrets are replaced through
-/// symbolic links.
+/// The contents of the certificate files, compared to detect a renewal. Modification times are
+/// unreliable here, because Kubernetes replaces a mounted secret through a symbolic link.
 #[derive(PartialEq)]
 pub(super) struct Files([Option<Vec<u8>>; 3]);
 

@@ -127,8 +127,8 @@ impl Credentials {
         self.loaded.read().check_node(&self.source, address)
     }
 
-    /// As [`reload`](Self::reload), but does not replace a certificate that peers accept from the
-    /// node at `address` with one that they reject.
+    /// Reloads the files of the node at `address`. Keeps a working certificate if peers would
+    /// reject the new certificate, because the node would otherwise be locked out on reconnecting.
     #[cfg(feature = "cli")]
     pub(crate) fn reload_node(&self, address: Option<&str>) -> Result<(), String> {
         let loaded = Loaded::read(&self.source)?;

@@ -96,10 +96,11 @@ impl Trust {
             .map(drop)
     }
 
-    /// Whether the chain or all its issuers have expired at the Unix time `at`.
+    /// Whether the own chain, or every CA that signs the chain, has expired at the Unix time `at`.
     fn has_expired(&self, at: u64) -> bool {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(at));
-        // Dates are checked first, so this works although a CA is no server.
+        // rustls has no call that reads a certificate's dates. Verifying a CA certificate as a
+        // server's always fails, but reports expiry before any other error.
         let has_ended = |issuer| {
             use CertificateError::{Expired, ExpiredContext};
             let verified = (self.verifier).verify_server_cert(issuer, &[], &NO_HOST, &[], time);

@@ -1,4 +1,5 @@
-//! Clients that reach one node only, which relays them to the others.
+//! A client can connect to only one node, as behind a mapped port. That node must relay the
+//! client's connections to the other members, or the client never reaches the leader.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

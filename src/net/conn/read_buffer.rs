@@ -27,7 +27,7 @@ pub struct ReadBuffer {
     permit: Option<Permit>,
 }
 
-// As in 0.2.0. The permit's lock is private, and guards only counters.
+// 0.2.0 released this type with both auto traits, which the lock inside a permit would remove.
 impl std::panic::UnwindSafe for ReadBuffer {}
 impl std::panic::RefUnwindSafe for ReadBuffer {}
 

@@ -59,7 +59,8 @@ const ADMISSION_RETRY: Duration = Duration::from_millis(100);
 /// With TLS, a round has at least this many handshake turns. Each may spend some tenths of a
 /// millisecond on cryptography, which delays established connections.
 const HANDSHAKES_PER_ROUND: usize = 4;
-/// A round has more of them until they have taken this long: incomplete messages cost little.
+/// A round serves further handshakes until they have used this much time. Partial handshakes are
+/// cheap, and with a fixed count a flood of them would delay new clients until their eviction.
 const HANDSHAKE_TIME: Duration = Duration::from_millis(1);
 /// The size in bytes of the buffer that all connections read into.
 const SCRATCH: usize = 64 << 10;

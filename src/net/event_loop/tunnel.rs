@@ -62,14 +62,14 @@ impl Protocol for Pipe {
 }
 
 impl Drop for Pipe {
-    /// The event loop then reads EOF from the other end, and closes it too.
+    /// Shuts down the other socket, so that the event loop closes both ends and frees their slots.
     fn drop(&mut self) {
         let _ = self.to.socket.shutdown(Shutdown::Both);
     }
 }
 
 impl EventLoop {
-    /// Joins a connection to a new one to the member with this advertised address.
+    /// Dials the member with this advertised address, and relays the client at `token` to it.
     pub(super) fn open_tunnel(&mut self, token: Token, member: &str) -> Result<(), Close> {
         let limit = self.local.limits.max_clients;
         // Both ends count as clients. Nobody is authenticated here, so half of the slots stay free.

@@ -90,7 +90,7 @@ impl<W> ApplyBatch<W> {
         self.install.is_none() && self.entries.is_empty() && self.reads.is_empty()
     }
 
-    /// Whether it has a command or a read. Other batches say nothing about the machine's speed.
+    /// Whether the batch has a command or a read. Only such a batch measures the machine's speed.
     pub(crate) fn runs_machine(&self) -> bool {
         let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
         !self.reads.is_empty() || self.entries.iter().any(|(entry, _)| is_command(entry))

@@ -89,7 +89,7 @@ pub struct Export<'a> {
 }
 
 impl Export<'_> {
-    /// A file that has its final name is complete.
+    /// Writes a temporary file and renames it, so that a failed export never looks complete.
     pub fn to_file(&self, path: &Path) -> Result<Exported, Failure> {
         check_absent(path)?;
         let unfinished = path.with_added_extension(random_name());
