@@ -39,6 +39,7 @@ pub mod kv;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod kvnode;
+mod lua;
 pub mod machine;
 #[doc(hidden)]
 pub mod net;
@@ -46,6 +47,7 @@ pub mod node;
 pub mod raft;
 #[doc(hidden)]
 pub mod redis;
+mod resp;
 pub mod storage;
 pub mod testkit;
 pub mod tls;

@@ -92,6 +92,38 @@ pub trait StateMachine: Send + 'static {
     /// their neighbours, too.
     fn apply(&mut self, at: At, command: &Bytes) -> Self::Reply;
 
+    /// Whether a valid command may take long although the machine is [`QUICK`](Self::QUICK). It is
+    /// then left to the apply thread.
+    fn is_slow(command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Whether a remote client's valid command must be [evaluated](Self::evaluate) before it is
+    /// logged. A machine that says so must provide [`copy`](Self::copy).
+    fn needs_evaluation(command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Turns a command that is not deterministic, such as a script, into the one to log.
+    ///
+    /// Only the leader calls this, on a [copy](Self::copy) that has applied its whole log. If the
+    /// result is logged at all, it is applied to exactly that state, at exactly `at`. Other commands
+    /// wait meanwhile, for at most 3.5 seconds.
+    fn evaluate(&self, at: At, command: &Bytes) -> Bytes {
+        let _ = at;
+        command.clone()
+    }
+
+    /// A copy of the machine, made in O(1), to which commands can be applied ahead of their commit.
+    fn copy(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
     /// The next timed command, such as an expiry, and the cluster time at which the leader proposes
     /// it. Client commands may come first, so it must recheck what is left to do.
     ///

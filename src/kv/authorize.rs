@@ -135,7 +135,7 @@ impl Authorizer<'_> {
     }
 
     /// The store reports a missing lease. One that predates the first user is open to all users.
-    fn lease(&self, id: LeaseId) -> Verdict {
+    pub fn lease(&self, id: LeaseId) -> Verdict {
         self.users.allow_any(self.principal)?;
         let details = self.store.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));

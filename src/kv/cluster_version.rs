@@ -17,8 +17,10 @@ pub(super) const MAINTENANCE: u32 = 3;
 /// writes.
 pub(super) const QUOTA: u32 = 4;
 
+/// Also Redis requests, with collections and databases.
+pub(crate) const REDIS: u32 = 5;
 /// The highest cluster version that this release supports.
-pub(super) const NEWEST: u32 = QUOTA;
+pub(super) const NEWEST: u32 = REDIS;
 
 /// The variant number of [`CommandOf::Execute`](super::CommandOf::Execute).
 pub(super) const EXECUTE: u32 = 3;
@@ -48,6 +50,7 @@ fn of_anonymous(command: &[u8]) -> u32 {
             }
         }
         Ok(RAISE) => codec::decode_prefix::<(u32, u32)>(command).map_or(NEWEST, |(_, level)| level),
+        Ok(variant) if variant == u32::from(super::redis::request::PREFIX) => REDIS,
         Ok(variant) if variant == u32::from(maintenance::PREFIX) => {
             match Maintenance::decode(command) {
                 Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => QUOTA,

@@ -4,6 +4,8 @@
 use std::fmt;
 
 use super::command::{CommandOf, OpOf, Query};
+use super::redis::request::{self, Envelope, Request};
+use super::redis::table;
 use super::transaction::{StepOf, TransactionOf};
 use crate::users::Principal;
 
@@ -12,6 +14,9 @@ const SHOWN: usize = 40;
 
 /// What a command does: `put "user:17"`.
 pub(super) fn command(bytes: &[u8]) -> String {
+    if let Some(envelope) = Envelope::open(bytes) {
+        return redis(envelope.body);
+    }
     match CommandOf::decode(without_header(bytes)) {
         Ok(CommandOf::Execute { op, .. }) => operation(&op),
         Ok(CommandOf::OpenSession) => "the opening of a session".into(),
@@ -22,12 +27,39 @@ pub(super) fn command(bytes: &[u8]) -> String {
 
 /// What a query asks for: `get "user:17"`.
 pub(super) fn query(bytes: &[u8]) -> String {
+    if let [request::PREFIX, body @ ..] = without_header(bytes) {
+        return redis(body);
+    }
     match Query::decode(without_header(bytes)) {
         Ok(Query::Get { key }) => with_key("get", &key),
         Ok(Query::Scan(scan)) => with_key("scan from", &scan.start),
         Ok(Query::Transact(transaction)) => steps(&transaction),
         Ok(Query::Leases { .. } | Query::LeaseKeys { .. }) => "a query about leases".into(),
         _ => "a query without a key".into(),
+    }
+}
+
+/// A Redis request, by its first command and the number of all.
+fn redis(body: &[u8]) -> String {
+    let jobs = Request::decode(body, &|_| bytes::Bytes::new())
+        .map(|it| it.jobs)
+        .unwrap_or_default();
+    let first = jobs
+        .iter()
+        .flat_map(|job| job.calls())
+        .next()
+        .and_then(|call| {
+            let spec = table::spec(call.words[0])?;
+            Some(
+                spec.keys(&call.words)
+                    .next()
+                    .map_or(spec.name.into(), |key| with_key(spec.name, key)),
+            )
+        });
+    let first = first.unwrap_or_else(|| "a Redis script or transaction".into());
+    match jobs.iter().map(|job| job.steps.len()).sum::<usize>() {
+        0 | 1 => first,
+        count => format!("{first} ({count} commands)"),
     }
 }
 

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::authorize;
 use super::command::Reply;
+use super::feed::Feed;
 use super::history::{Event, History, KeyIndex, Now};
 use super::stamp::Revision;
 use super::store::Details;
@@ -30,6 +31,9 @@ const CHANGE_OVERHEAD: usize = 64;
 /// Indexing a change takes about as long as reading this many.
 const INDEX_COST: usize = 16;
 
+/// What changes when the feed grows. No key is empty.
+const FEED_NAME: Bytes = Bytes::new();
+
 /// The latest changes of the store, as they are after one command. A copy is made in O(1).
 #[derive(Clone, Debug)]
 pub struct Events {
@@ -42,6 +46,7 @@ pub struct Events {
     /// `None` at cluster version 1.
     history: Option<History>,
     lookup: Arc<Lookup>,
+    feed: Feed,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +62,7 @@ impl Events {
         offset: u64,
         details: Option<&Details>,
         users: &Users,
+        feed: &Feed,
     ) -> Self {
         Self {
             last,
@@ -64,6 +70,7 @@ impl Events {
             users: users.clone(),
             history: details.map(|details| details.history.clone()),
             lookup: Arc::default(),
+            feed: feed.clone(),
         }
     }
 
@@ -108,6 +115,18 @@ impl Events {
         reply
     }
 
+    /// Answers a node that reads its [`Feed`].
+    fn answer_feed(&self, watch: &Watch, looked: Option<Revision>) -> Option<Reply> {
+        let looked = looked.map(|looked| Position::before(looked + self.offset + 1));
+        let from = looked.map_or(watch.from, |next| watch.from.max(next));
+        if from.revision <= self.feed.forgotten() {
+            return Some(Reply::Forgotten(self.feed.forgotten() + 1));
+        }
+        let room = (watch.limit_bytes as usize).clamp(1, MAX_BYTES);
+        let page = self.feed.page(from, self.nothing_for(watch).next, room)?;
+        Some(Reply::Value(Some(page)))
+    }
+
     /// The response with as many of these changes as fit; `None` if there are none.
     fn page<'a>(
         &self,
@@ -144,6 +163,9 @@ impl machine::Events<Reply> for Events {
     }
 
     fn names((_, watch): &(Principal, Watch)) -> Names {
+        if Feed::is_asked_by(watch) {
+            return Names::One(FEED_NAME);
+        }
         let (start, end) = (watch.start.clone(), watch.end.clone());
         // A key's immediate successor is the key plus a zero byte.
         let is_one = |end: &Bytes| end.strip_suffix(b"\0") == Some(&*start);
@@ -161,6 +183,9 @@ impl machine::Events<Reply> for Events {
         let revision = index + self.offset;
         let events = history.since(revision + 1, 0);
         events.for_each(|event| tell(event.key));
+        if self.feed.last() > revision {
+            tell(&FEED_NAME);
+        }
         history.forgotten() <= revision
     }
 
@@ -170,6 +195,10 @@ impl machine::Events<Reply> for Events {
         (principal, watch): &(Principal, Watch),
         looked: Option<Revision>,
     ) -> Option<Reply> {
+        if Feed::is_asked_by(watch) {
+            let denied = self.users.allow_all(*principal).err().map(Reply::Denied);
+            return denied.or_else(|| self.answer_feed(watch, looked));
+        }
         match authorize::watch(&self.users, *principal, watch) {
             Ok(()) => self.answer_watch(watch, looked),
             Err(why) => Some(Reply::Denied(why)),

@@ -432,7 +432,7 @@ fn check_life(life: Life) -> Result<(), String> {
 
 /// Checks the numbers of an operation: `1 <= seq` and `lowest_unanswered <= seq`. With a higher
 /// `lowest_unanswered`, the command would drop its own reply.
-fn check_seq(seq: u64, lowest_unanswered: u64) -> Result<(), String> {
+pub(super) fn check_seq(seq: u64, lowest_unanswered: u64) -> Result<(), String> {
     if seq == 0 {
         return Err("the sequence number is 0; the first one of a session is 1".into());
     }

@@ -10,8 +10,9 @@
 //! # Cluster versions
 //! Replicas must agree even during a rolling upgrade, so the log decides which commands are
 //! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, 3
-//! adds [`Maintenance`], and 4 the [`Quota`] and expiry in the order of deadlines. The leader
-//! proposes [`Command::Raise`] when all members support a version.
+//! adds [`Maintenance`], 4 the [`Quota`] and expiry in the order of deadlines, and 5 the Redis
+//! commands (`redis`) with their types (`collection`) and databases. The leader proposes
+//! [`Command::Raise`] when all members support a version.
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every
@@ -20,25 +21,28 @@
 //!   the original. So a copy of one moment, a [`Snapshot`], can be written to disk while later
 //!   commands are applied.
 //!
-//! A part of a value cannot be read. A value that grew by appends is copied into one piece for each
-//! read, so a read costs as much as the value is long. So does writing over a part of it.
+//! A value that grew by appends is copied into one piece for each read, so a read costs as much as
+//! the value is long. So does writing over a part of it.
 
 mod authorize;
 mod cluster_version;
+pub(crate) mod collection;
 mod command;
 pub(crate) mod decimal;
 mod describe;
 mod digest;
 mod events;
 mod expiry;
+pub(crate) mod feed;
 mod history;
 mod key;
 mod limits;
 mod maintenance;
 mod quota;
+pub(crate) mod redis;
 mod replicated;
 mod scan;
-mod seek;
+
 mod session;
 mod sessions;
 mod snapshot;
@@ -57,12 +61,14 @@ pub use maintenance::Maintenance;
 pub(crate) use quota::OVER_QUOTA;
 pub use quota::Quota;
 pub use replicated::Kv;
+pub(crate) use replicated::redis_requests::NOT_UPGRADED;
 pub use scan::{Item, Page, Scan};
-pub(crate) use seek::Seek;
+
 pub use snapshot::Snapshot;
 #[cfg(feature = "cli")]
-pub(crate) use snapshot::records::Records;
+pub(crate) use snapshot::records::{Content, Record, Records};
 pub use stamp::{LeaseId, Revision};
+pub(crate) use store::WRONG_TYPE;
 pub use transaction::{
     Comparison, Condition, ConditionOf, Expiry, Failure, Life, MAX_DELETED, MAX_LEASE_KEYS,
     MAX_STEPS, OnFailure, Outcome, Step, StepOf, Test, TestOf, Transacted, Transaction,

@@ -16,11 +16,14 @@ use super::command::{Command, CommandOf, OpOf, Query, Reply};
 use super::describe;
 use super::digest::Digest;
 use super::events::Events;
+use super::feed::Feed;
 use super::limits::Limits;
 use super::maintenance::{Maintenance, MaintenanceState, fork_revision};
 use super::quota::QuotaState;
-use super::scan::Page;
-use super::seek::Seek;
+use super::redis::request::{self, Envelope};
+use super::redis::state::RedisState;
+use super::redis::table::{GROW, SCRIPT, SLOW};
+
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use super::stamp::Revision;
@@ -29,6 +32,8 @@ use super::transaction::{Transacted, Transaction};
 use crate::machine::{At, Gate, Resources, StateMachine};
 use crate::users::{Principal, Users};
 use crate::wire::codec;
+
+pub(super) mod redis_requests;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
 /// value or the page in it. Without this overhead, any number of empty replies would count as no
@@ -76,6 +81,14 @@ pub struct Kv {
     last: At,
     /// `None` below cluster version 3.
     maintenance: Option<MaintenanceState>,
+    /// `None` below cluster version 5.
+    redis: Option<RedisState>,
+    /// Not replicated.
+    feed: Feed,
+    /// A buffer for the notices of one command.
+    notices: Vec<u8>,
+    /// A setting of this replica, which counts while it leads.
+    script_time_limit: Option<Duration>,
     /// A setting of this replica, which counts while it leads.
     verify_interval: Option<Duration>,
     /// A setting of this replica.
@@ -87,6 +100,12 @@ pub struct Kv {
 impl Kv {
     /// How often replicas compare their state by default.
     pub const VERIFY_INTERVAL: Duration = Duration::from_secs(600);
+
+    /// How long a Redis script may run by default.
+    pub const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(1);
+
+    /// The longest that a Redis script can be allowed to run. Its client's node waits a little longer.
+    pub const MAX_SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(3);
 
     /// An empty store.
     ///
@@ -107,6 +126,10 @@ impl Kv {
                 time_ms: 0,
             },
             maintenance: None,
+            redis: None,
+            feed: Feed::default(),
+            notices: Vec::new(),
+            script_time_limit: Some(Self::SCRIPT_TIME_LIMIT),
             verify_interval: Some(Self::VERIFY_INTERVAL),
             memory_limit: None,
             checkpoint: None,
@@ -117,6 +140,15 @@ impl Kv {
     #[must_use]
     pub fn with_verify_interval(mut self, interval: Option<Duration>) -> Self {
         self.verify_interval = interval;
+        self
+    }
+
+    /// Sets how long a Redis script may run while this replica leads, up to
+    /// [`MAX_SCRIPT_TIME_LIMIT`](Self::MAX_SCRIPT_TIME_LIMIT); `None` refuses all scripts. Other
+    /// writes wait while a script runs.
+    #[must_use]
+    pub fn with_script_time_limit(mut self, limit: Option<Duration>) -> Self {
+        self.script_time_limit = limit.map(|limit| limit.min(Self::MAX_SCRIPT_TIME_LIMIT));
         self
     }
 
@@ -176,6 +208,9 @@ impl Kv {
                 state.quota.get_or_insert_default();
             }
         }
+        if level >= cluster_version::REDIS {
+            self.redis.get_or_insert_default();
+        }
         Reply::Done
     }
 
@@ -192,6 +227,10 @@ impl Kv {
                 state.offset += revision - self.last.index;
                 self.last.index = revision;
                 self.store.fork(self.last);
+                if let Some(redis) = &mut self.redis {
+                    redis.fork(self.last);
+                }
+                self.feed = Feed::after(revision);
                 // A session may have executed more in the discarded history than it remembers.
                 self.sessions = Sessions::with_duplicates(self.sessions.duplicates());
                 Reply::Done
@@ -228,11 +267,83 @@ impl Kv {
     }
 
     fn expire(&mut self, at: At) -> Reply {
-        match self.quota() {
-            Some(_) => (self.store).expire_earliest(at, EXPIRED_AT_ONCE, &self.limits),
-            None => self.store.expire_keys_first(at, &self.limits),
+        match (self.quota(), &mut self.redis) {
+            (_, Some(redis)) => redis.expire(&mut self.store, at, EXPIRED_AT_ONCE, &self.limits),
+            (Some(_), None) => (self.store).expire_earliest(at, EXPIRED_AT_ONCE, &self.limits),
+            (None, None) => self.store.expire_keys_first(at, &self.limits),
         }
         Reply::Done
+    }
+
+    fn apply_native(&mut self, at: At, command: &Bytes) -> Reply {
+        let (limits, quota) = (&self.limits, self.quota());
+        // The gate has admitted this command with the same function and the same limits on every
+        // node, before the entry was appended. Otherwise the log or this program is faulty, and
+        // to skip the command might make this replica differ from the others.
+        let decoded = limits.admit(command).unwrap_or_else(|reason| {
+            panic!(
+                "the log holds a command at index {} that its gate refuses: {reason}",
+                at.index
+            )
+        });
+        let (principal, command_of) = decoded;
+        match command_of {
+            // This command has no sequence number, so a repeated copy opens another session. The
+            // client uses the session whose id it receives; the other sessions expire.
+            CommandOf::OpenSession => self.sessions.open(at, principal, limits),
+            // KeepAlive and CloseSession need no sequence number either: a repeated copy changes
+            // nothing.
+            CommandOf::KeepAlive {
+                session,
+                lowest_unanswered,
+            } => (self.sessions).keep_alive(at, (principal, session), lowest_unanswered, limits),
+            CommandOf::CloseSession { session } => {
+                self.sessions.close(at, (principal, session), limits)
+            }
+            CommandOf::Execute {
+                session,
+                seq,
+                lowest_unanswered,
+                op,
+            } => {
+                // The session decides whether `execute` is called: at most once for each sequence
+                // number.
+                let (store, users) = (&mut self.store, &mut self.users);
+                let bounds = (
+                    limits,
+                    quota,
+                    self.redis.as_ref().map_or(0, RedisState::usage),
+                );
+                let execute = || execute(store, users, (at, principal), (command, op), bounds);
+                let (session, number) = ((principal, session), (seq, lowest_unanswered));
+                let reply = self.sessions.once(at, session, number, limits, execute);
+                self.limit_replies();
+                reply
+            }
+            CommandOf::Raise { level } => self.raise_to(level),
+            CommandOf::Expire => self.expire(at),
+            CommandOf::Begin { name, password } => {
+                match self.users.begin(at.index, &name, &password) {
+                    Ok(()) => Reply::Done,
+                    Err(why) => Reply::Refused(why),
+                }
+            }
+        }
+    }
+
+    /// Applies the quota's limit on the replies that sessions keep.
+    fn limit_replies(&mut self) {
+        if let Some(bytes) = self
+            .quota()
+            .and_then(|quota| quota.reply_bytes(&self.limits))
+        {
+            self.sessions.limit_replies(bytes);
+        }
+    }
+
+    /// The bytes that count against the quota.
+    fn usage(&self) -> u64 {
+        self.store.usage() + self.redis.as_ref().map_or(0, RedisState::usage)
     }
 
     fn empty_transaction(&self) -> Reply {
@@ -288,6 +399,7 @@ impl StateMachine for Kv {
 
     fn level(&self) -> u32 {
         match self.store.details() {
+            Some(_) if self.redis.is_some() => cluster_version::REDIS,
             Some(_) if self.quota().is_some() => cluster_version::QUOTA,
             Some(_) if self.maintenance.is_some() => cluster_version::MAINTENANCE,
             Some(_) => cluster_version::DETAILED,
@@ -315,6 +427,9 @@ impl StateMachine for Kv {
         let limits = self.limits.clone();
         Arc::new(move |command| match Maintenance::decode(command) {
             Some(_) => Ok(()),
+            None if let Some(envelope) = Envelope::open(command) => {
+                redis_requests::admit(&envelope)
+            }
             None => limits.admit(command).map(drop),
         })
     }
@@ -332,57 +447,36 @@ impl StateMachine for Kv {
         if let Some((principal, command)) = Maintenance::decode(command) {
             return self.maintain(principal, command);
         }
-        let (limits, quota) = (&self.limits, self.quota());
-        // The gate has admitted this command with the same function and the same limits on every
-        // node, before the entry was appended. Otherwise the log or this program is faulty, and
-        // to skip the command might make this replica differ from the others.
-        let decoded = limits.admit(command).unwrap_or_else(|reason| {
-            panic!(
-                "the log holds a command at index {} that its gate refuses: {reason}",
-                at.index
-            )
-        });
-        let (principal, command_of) = decoded;
-        match command_of {
-            // This command has no sequence number, so a repeated copy opens another session. The
-            // client uses the session whose id it receives; the other sessions expire.
-            CommandOf::OpenSession => self.sessions.open(at, principal, limits),
-            // KeepAlive and CloseSession need no sequence number either: a repeated copy changes
-            // nothing.
-            CommandOf::KeepAlive {
-                session,
-                lowest_unanswered,
-            } => (self.sessions).keep_alive(at, (principal, session), lowest_unanswered, limits),
-            CommandOf::CloseSession { session } => {
-                self.sessions.close(at, (principal, session), limits)
-            }
-            CommandOf::Execute {
-                session,
-                seq,
-                lowest_unanswered,
-                op,
-            } => {
-                // The session decides whether `execute` is called: at most once for each sequence
-                // number.
-                let (store, users) = (&mut self.store, &mut self.users);
-                let bounds = (limits, quota);
-                let execute = || execute(store, users, (at, principal), (command, op), bounds);
-                let (session, number) = ((principal, session), (seq, lowest_unanswered));
-                let reply = self.sessions.once(at, session, number, limits, execute);
-                if let Some(bytes) = quota.and_then(|quota| quota.reply_bytes(limits)) {
-                    self.sessions.limit_replies(bytes);
-                }
-                reply
-            }
-            CommandOf::Raise { level } => self.raise_to(level),
-            CommandOf::Expire => self.expire(at),
-            CommandOf::Begin { name, password } => {
-                match self.users.begin(at.index, &name, &password) {
-                    Ok(()) => Reply::Done,
-                    Err(why) => Reply::Refused(why),
-                }
-            }
+        if let Some(envelope) = Envelope::open(command) {
+            return self.apply_redis(at, command, &envelope);
         }
+        let reply = self.apply_native(at, command);
+        match &mut self.redis {
+            Some(redis) => redis.take_notices(&mut self.store, &mut self.notices),
+            None => self.store.move_notices(&mut self.notices),
+        }
+        self.feed
+            .push(at.index, &self.notices, self.limits.history_bytes);
+        self.notices.clear();
+        self.notices.shrink_to(4096);
+        reply
+    }
+
+    fn is_slow(command: &[u8]) -> bool {
+        Envelope::open(command).is_some_and(|it| it.traits.are(SLOW))
+    }
+
+    fn needs_evaluation(command: &[u8]) -> bool {
+        Envelope::open(command).is_some_and(|it| it.traits.are(SCRIPT))
+    }
+
+    fn evaluate(&self, at: At, command: &Bytes) -> Bytes {
+        self.evaluate_redis(at, command)
+            .unwrap_or_else(|| command.clone())
+    }
+
+    fn copy(&self) -> Option<Self> {
+        Some(self.clone())
     }
 
     /// The next expiry of a key or lease, or the next checkpoint, whichever comes first.
@@ -390,7 +484,11 @@ impl StateMachine for Kv {
         // The node asks after every batch, so the command is encoded only once.
         static CHECKPOINT: LazyLock<Bytes> =
             LazyLock::new(|| Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()));
-        let expiry = self.store.details()?.deadlines.first();
+        let first = self.store.details()?.deadlines.first();
+        let expiry = self
+            .redis
+            .as_ref()
+            .map_or(first, |it| it.first_deadline(&self.store));
         let expiry = expiry.map(|first| first.min(self.last.time_ms.saturating_add(LOG_TIME_MS)));
         match self.checkpoint_due() {
             Some(due) if expiry.is_none_or(|first| due < first) => Some((due, CHECKPOINT.clone())),
@@ -401,7 +499,8 @@ impl StateMachine for Kv {
     fn resources(&self) -> Option<Resources> {
         let history = self.store.details().map_or(0, |it| it.history.bytes());
         // A key's overhead in memory exceeds its overhead in a snapshot.
-        let snapshot_bytes = self.store.usage() + history as u64 + self.sessions.kept().bytes;
+        let redis = self.redis.as_ref().map_or(0, RedisState::encoded_size);
+        let snapshot_bytes = self.usage() + redis + history as u64 + self.sessions.kept().bytes;
         Some(Resources {
             memory_limit: self.memory_limit,
             snapshot_bytes,
@@ -415,11 +514,17 @@ impl StateMachine for Kv {
     }
 
     fn may_grow(command: &[u8]) -> bool {
+        if let Some(envelope) = Envelope::open(command) {
+            return envelope.traits.are(GROW);
+        }
         let command = Principal::read(command).map(|(_, command)| CommandOf::decode(command));
         matches!(command, Ok(Ok(CommandOf::Execute { op, .. })) if op.may_grow())
     }
 
     fn request_id(command: &[u8]) -> Option<u128> {
+        if let Some(Envelope { numbers, .. }) = Envelope::open(command) {
+            return Some(u128::from(numbers.session) << 64 | u128::from(numbers.seq));
+        }
         let (_, command) = Principal::read(command).ok()?;
         let (variant, session, seq) = codec::decode_prefix::<(u32, u64, u64)>(command).ok()?;
         (variant == cluster_version::EXECUTE).then(|| u128::from(session) << 64 | u128::from(seq))
@@ -450,9 +555,12 @@ impl StateMachine for Kv {
     /// because the answer is one message.
     fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
         let room = room.saturating_sub(REPLY_OVERHEAD);
+        if let Ok((principal, [request::PREFIX, body @ ..])) = Principal::read(query) {
+            return self.query_redis(now_ms, (principal, query), body, room);
+        }
         // A query does not pass the gate, so it may be malformed. That is the client's fault:
         // answer with a refusal, and do not panic.
-        let (principal, query, seek) = match decode_query(query) {
+        let (principal, query) = match decode_query(query) {
             Ok(decoded) => decoded,
             Err(error) => {
                 let reason = format!("this is not a query of the store: {error}");
@@ -479,16 +587,16 @@ impl StateMachine for Kv {
         }
         match query {
             Query::Get { key } => match self.limits.check_key(&key) {
-                Ok(()) => self.store.get_within(&key, room).map(Reply::Value),
+                Ok(()) => self
+                    .store
+                    .refuse_key(&key)
+                    .or_else(|| self.store.get_within(&key, room).map(Reply::Value)),
                 Err(reason) => Some(Reply::Refused(reason)),
             },
-            Query::Scan(scan) => {
-                let Some(scan) = seek.map_or(Some(scan), |seek| self.store.seek(&seek)) else {
-                    return Some(Reply::Page(Page::default()));
-                };
-                let page = self.store.scan_within(&scan, &self.limits, room);
-                page.map(Reply::Page)
-            }
+            Query::Scan(scan) => self
+                .store
+                .scan_within(&scan, &self.limits, room)
+                .map(Reply::Page),
             Query::Transact(transaction) => self.read(now_ms, &transaction, room),
             Query::Leases { from, limit } => {
                 Some(Reply::Leases(self.store.leases(now_ms, from, limit)))
@@ -529,6 +637,7 @@ impl StateMachine for Kv {
             users: self.users.clone(),
             sessions: self.sessions.clone(),
             maintenance: self.maintenance,
+            redis: self.redis.clone(),
         }
     }
 
@@ -561,6 +670,7 @@ impl StateMachine for Kv {
             self.index_offset(),
             self.store.details(),
             &self.users,
+            &self.feed,
         )
     }
 
@@ -575,6 +685,7 @@ impl StateMachine for Kv {
             users,
             sessions,
             maintenance,
+            redis,
             ..
         } = Snapshot::read(input, &self.limits)?;
         Ok(Self {
@@ -584,6 +695,10 @@ impl StateMachine for Kv {
             sessions,
             last,
             maintenance,
+            redis,
+            feed: Feed::after(last.index),
+            notices: Vec::new(),
+            script_time_limit: self.script_time_limit,
             verify_interval: self.verify_interval,
             memory_limit: self.memory_limit,
             checkpoint: None,
@@ -605,6 +720,9 @@ impl StateMachine for Kv {
             }
         }
         self.store.digest(&mut digest);
+        self.redis
+            .iter()
+            .for_each(|redis| redis.digest(&mut digest));
         if !self.users.is_empty() {
             digest.bytes(&codec::to_bytes(&self.users.iter().collect::<Vec<_>>()));
         }
@@ -615,7 +733,7 @@ impl StateMachine for Kv {
     fn gauges(&self) -> Vec<(&'static str, u64)> {
         let (kept, details) = (self.sessions.kept(), self.store.details());
         let quota = self.quota().unwrap_or_default();
-        vec![
+        let mut gauges = vec![
             ("keys", self.store.len() as u64),
             ("bytes", self.store.bytes()),
             ("sessions", self.sessions.len() as u64),
@@ -635,35 +753,34 @@ impl StateMachine for Kv {
                 "change_bytes",
                 details.map_or(0, |it| it.history.bytes() as u64),
             ),
-            ("used_bytes", self.store.usage()),
+            ("used_bytes", self.usage()),
             ("quota_bytes", quota.bytes(&self.limits).unwrap_or(0)),
             (
                 "automatic_quota_bytes",
                 quota.automatic(&self.limits).unwrap_or(0),
             ),
             ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
-        ]
+        ];
+        self.add_redis_gauges(&mut gauges);
+        gauges
     }
 }
 
-/// A [`Seek`] comes with the scan of its range.
-fn decode_query(query: &[u8]) -> Result<(Principal, Query, Option<Seek>), String> {
+fn decode_query(query: &[u8]) -> Result<(Principal, Query), String> {
     let (principal, query) = Principal::read(query)?;
-    let seek = Seek::decode(query);
-    let decoded = match &seek {
-        Some(seek) => Query::Scan(seek.as_scan()),
-        None => Query::decode(query).map_err(|error| error.to_string())?,
-    };
-    Ok((principal, decoded, seek))
+    Ok((
+        principal,
+        Query::decode(query).map_err(|error| error.to_string())?,
+    ))
 }
 
-/// Authorizes and executes an operation.
+/// Authorizes and executes an operation. `elsewhere` is the usage of the other databases.
 fn execute(
     store: &mut Store,
     users: &mut Users,
     (at, principal): (At, Principal),
     (command, op): (&Bytes, OpOf<&[u8]>),
-    (limits, quota): (&Limits, Option<QuotaState>),
+    (limits, quota, elsewhere): (&Limits, Option<QuotaState>, u64),
 ) -> Reply {
     let authorizer = Authorizer {
         users,
@@ -681,7 +798,7 @@ fn execute(
                 store.keep_pace(at, &op, limits);
             }
             let reply = match quota.and_then(|quota| quota.bytes(limits)) {
-                Some(bytes) => store.execute_within(bytes, at, (command, op), limits),
+                Some(bytes) => store.execute_within((bytes, elsewhere), at, (command, op), limits),
                 None => store.execute(at, command, op, limits),
             };
             if let Some(user) = principal.user() {

@@ -110,7 +110,12 @@ impl SessionState {
     /// # Errors
     /// If the reply would break an invariant or is one that no operation returns: the snapshot is
     /// damaged or forged.
-    pub fn restore(&mut self, seq: u64, reply: Reply, limits: &Limits) -> Result<(), String> {
+    pub fn restore(
+        &mut self,
+        seq: u64,
+        reply: Reply,
+        (limits, has_responses): (&Limits, bool),
+    ) -> Result<(), String> {
         let follows = self.replies.back().is_none_or(|(last, _)| *last < seq);
         let ahead = seq.checked_sub(self.lowest_unanswered);
         if !follows || ahead.is_none_or(|ahead| ahead >= limits.max_in_flight) {
@@ -119,6 +124,8 @@ impl SessionState {
             ));
         }
         match &reply {
+            // The response to a Redis request. The reader has checked its length.
+            Reply::Value(Some(_)) if has_responses => (),
             Reply::Value(value) | Reply::Swapped(Err(value)) => {
                 let len = value.as_ref().map_or(0, Bytes::len);
                 limits.check_value("a value that was read", len)?;

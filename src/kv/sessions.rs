@@ -191,6 +191,23 @@ impl Sessions {
         reply
     }
 
+    /// What [`once`](Self::once) would decide; `None` without the session.
+    pub fn admission(
+        &mut self,
+        at: At,
+        session: (Principal, SessionId),
+        (seq, lowest_unanswered): (u64, u64),
+        limits: &Limits,
+    ) -> Option<Admission> {
+        let mut admission = None;
+        self.using(at, session, limits, |session| {
+            session.forget_below(lowest_unanswered);
+            admission = Some(session.admit(seq, limits));
+            Reply::Done
+        });
+        admission
+    }
+
     /// Removes the least recently used sessions until the rest keep at most `bytes` of replies. The
     /// last one stays: a client must not lose its session because of replies that it waits for.
     pub fn limit_replies(&mut self, bytes: u64) {

@@ -9,6 +9,9 @@
 //!   collects small additions until they are long enough for a chunk. So the cost of an append
 //!   does not grow with the length of the value.
 //!
+//! A [`Collection`] is stored like a small value if it fits into one leaf, and else like a large one.
+//! As a string it is empty.
+//!
 //! The stamp is kept here and not beside the value in the map, because its length varies.
 
 use std::cmp::Ordering;
@@ -18,6 +21,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::Vector;
 
+use super::collection::packed::Packed;
+use super::collection::{Collection, Kind};
 use super::digest::Digest;
 use super::stamp::Stamp;
 
@@ -25,6 +30,9 @@ use super::stamp::Stamp;
 /// length becomes a chunk of its own; shorter additions are collected in the tail until the tail
 /// has this length. A long addition ends the tail early, so the chunk before it may be shorter.
 const CHUNK: usize = 4096;
+
+/// Set in the first byte of a small value that is a collection: its type and its leaf.
+const COLLECTION: u8 = 0x80;
 
 /// Without a weak count, this takes 8 bytes less for each key than the standard `Arc`.
 type SmallBytes = triomphe::Arc<[u8]>;
@@ -61,6 +69,7 @@ enum Content {
     Whole(Bytes),
     /// A value to which something has been appended: several pieces.
     Rope(Rope),
+    Collection(Collection),
 }
 
 #[derive(Clone, Debug)]
@@ -76,7 +85,9 @@ struct Rope {
 /// half of `source`, the result shares the memory of `source`, else it is a copy: a shared slice
 /// keeps all of `source` in memory, which is a waste for a small part.
 pub(super) fn keep(source: &Bytes, part: &[u8]) -> Bytes {
-    if part.len() >= source.len() / 2 {
+    // A script's arguments are not part of its command.
+    let is_shared = source.as_ptr_range().contains(&part.as_ptr());
+    if is_shared && part.len() >= source.len() / 2 {
         source.slice_ref(part)
     } else {
         Bytes::copy_from_slice(part)
@@ -85,9 +96,13 @@ pub(super) fn keep(source: &Bytes, part: &[u8]) -> Bytes {
 
 /// The form of a small value: the stamp, and the value in one or two parts.
 fn small(stamp: Option<Stamp>, parts: [&[u8]; 2]) -> Value {
+    flagged(0, stamp, parts)
+}
+
+fn flagged(flag: u8, stamp: Option<Stamp>, parts: [&[u8]; 2]) -> Value {
     let mut stamped = [0; Stamp::MAX_BYTES];
     let stamp_len = stamp.map_or(0, |stamp| stamp.encode(&mut stamped));
-    let head = [stamp_len as u8];
+    let head = [stamp_len as u8 | flag];
     let all = [&head[..], &stamped[..stamp_len], parts[0], parts[1]];
     let len = all.iter().map(|part| part.len()).sum();
     let mut bytes: SmallBytes = iter::repeat_n(0, len).collect();
@@ -102,7 +117,22 @@ fn small(stamp: Option<Stamp>, parts: [&[u8]; 2]) -> Value {
 
 /// Divides a small value into the stamp and the value itself.
 fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
-    bytes[1..].split_at(usize::from(bytes[0]))
+    let (stamp, value) = bytes[1..].split_at(usize::from(bytes[0] & !COLLECTION));
+    (
+        stamp,
+        if bytes[0] & COLLECTION == 0 {
+            value
+        } else {
+            &[]
+        },
+    )
+}
+
+/// The type and the leaf of a small value that is a collection.
+fn inline_collection(bytes: &[u8]) -> Option<(Kind, &[u8])> {
+    let stamp_len = bytes[0].checked_sub(COLLECTION)?;
+    let (kind, leaf) = bytes[1 + usize::from(stamp_len)..].split_first()?;
+    Some((Kind::from_number(*kind)?, leaf))
 }
 
 impl Value {
@@ -164,7 +194,10 @@ impl Value {
     /// Gives the value another stamp.
     pub fn restamp(&mut self, stamp: Option<Stamp>) {
         match self {
-            Self::Small(bytes) => *self = small(stamp, [split(bytes).1, b""]),
+            Self::Small(bytes) => {
+                let content = &bytes[1 + split(bytes).0.len()..];
+                *self = flagged(bytes[0] & COLLECTION, stamp, [content, b""]);
+            }
             Self::Large(large) => Arc::make_mut(large).stamp = stamp,
         }
     }
@@ -229,12 +262,95 @@ impl Value {
 
     /// See [`ValueRef::digest`].
     pub fn digest(&self, digest: &mut Digest) {
-        self.by_ref().digest(digest);
+        match self.collection() {
+            Some(collection) => collection.digest(digest),
+            None => self.by_ref().digest(digest),
+        }
     }
 
     /// The pieces that make up the value, in order.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
         self.by_ref().pieces()
+    }
+}
+
+impl Value {
+    pub fn of_collection(mut collection: Collection, stamp: Option<Stamp>) -> Self {
+        collection.is_changed = false;
+        match collection.items.as_leaf() {
+            Some(leaf) if collection.index.is_empty() && collection.kind != Kind::Stream => {
+                flagged(COLLECTION, stamp, [&[collection.kind as u8], leaf])
+            }
+            _ => Self::large(stamp, Content::Collection(collection)),
+        }
+    }
+
+    /// `None` for a string.
+    pub fn kind(&self) -> Option<Kind> {
+        match self {
+            Self::Small(bytes) => inline_collection(bytes).map(|(kind, _)| kind),
+            Self::Large(large) => large.collection().map(|collection| collection.kind),
+        }
+    }
+
+    /// A copy of the collection, made in O(1); `None` for a string.
+    pub fn collection(&self) -> Option<Collection> {
+        match self {
+            Self::Small(bytes) => {
+                let (kind, leaf) = inline_collection(bytes)?;
+                Some(Collection::of(
+                    kind,
+                    Packed::from_leaf(leaf),
+                    Packed::default(),
+                ))
+            }
+            Self::Large(large) => large.collection().cloned(),
+        }
+    }
+
+    /// As [`collection`](Self::collection), but a large one is moved out and leaves an empty one.
+    pub fn take_collection(&mut self) -> Option<Collection> {
+        if let Self::Large(large) = self
+            && let Content::Collection(collection) = &mut Arc::make_mut(large).content
+        {
+            return Some(std::mem::replace(
+                collection,
+                Collection::new(collection.kind),
+            ));
+        }
+        self.collection()
+    }
+
+    /// Undoes [`take_collection`](Self::take_collection).
+    pub fn restore_collection(&mut self, collection: Collection) {
+        if let Self::Large(large) = self {
+            Arc::make_mut(large).content = Content::Collection(collection);
+        }
+    }
+
+    /// The bytes that count against the quota: a string's length, or a collection's size.
+    pub fn size(&self) -> usize {
+        let collection = match self {
+            Self::Small(bytes) => {
+                inline_collection(bytes).map(|it| Collection::size_of(it.1.len()))
+            }
+            Self::Large(large) => large.collection().map(Collection::size),
+        };
+        collection.unwrap_or_else(|| self.len())
+    }
+
+    /// For a collection, the empty string that stands for it in the history.
+    pub fn placeholder(&self) -> Option<Self> {
+        self.kind().map(|_| small(self.stamp(), [b"", b""]))
+    }
+}
+
+impl Large {
+    fn collection(&self) -> Option<&Collection> {
+        match &self.content {
+            Content::Collection(collection) => Some(collection),
+            Content::Whole(_) | Content::Rope(_) => None,
+        }
     }
 }
 
@@ -258,6 +374,7 @@ impl<'a> ValueRef<'a> {
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => bytes.len(),
                 Content::Rope(rope) => rope.len,
+                Content::Collection(_) => 0,
             },
         }
     }
@@ -282,7 +399,7 @@ impl<'a> ValueRef<'a> {
             Self::Small(_) => None,
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => Some(bytes),
-                Content::Rope(_) => None,
+                Content::Rope(_) | Content::Collection(_) => None,
             },
         }
     }
@@ -301,6 +418,7 @@ impl<'a> ValueRef<'a> {
             Self::Large(large) => match &large.content {
                 Content::Whole(bytes) => (None, &bytes[..]),
                 Content::Rope(rope) => (Some(&rope.chunks), &rope.tail[..]),
+                Content::Collection(_) => (None, &[][..]),
             },
         };
         let chunks = chunks.into_iter().flatten().map(|chunk| &chunk[..]);
@@ -312,6 +430,7 @@ impl Content {
     fn append(&mut self, source: &Bytes, part: &[u8]) {
         match self {
             Self::Rope(rope) => rope.append(source, part),
+            Self::Collection(_) => unreachable!("the store appends to strings only"),
             Self::Whole(bytes) => {
                 let mut rope = Rope::from_chunk(bytes.clone());
                 rope.append(source, part);

@@ -174,6 +174,11 @@ pub(super) struct Args {
     #[arg(long, env = "RAFTKV_VERIFY_INTERVAL", default_value_t = Kv::VERIFY_INTERVAL.as_secs(),
           value_name = "SECONDS", value_parser = seconds)]
     pub verify_interval: u64,
+    /// Milliseconds after which a Redis script is stopped, at most 3000; the leader's setting
+    /// applies. Other writes wait while a script runs. 0: refuse all scripts.
+    #[arg(long, env = "RAFTKV_SCRIPT_TIME_LIMIT", value_name = "MS", value_parser = script_millis,
+          default_value_t = Kv::SCRIPT_TIME_LIMIT.as_millis() as u64)]
+    pub script_time_limit: u64,
     /// Log requests and disk writes that take at least this many milliseconds. 0: never.
     #[arg(
         long,
@@ -332,6 +337,13 @@ pub(super) fn members(list: &str, id: NodeId) -> Result<BTreeMap<NodeId, String>
          and be the same on each",
         ids.join(", "),
     ))
+}
+
+fn script_millis(text: &str) -> Result<u64, String> {
+    let (limit, most) = (millis(text)?, Kv::MAX_SCRIPT_TIME_LIMIT.as_millis() as u64);
+    (limit <= most)
+        .then_some(limit)
+        .ok_or(format!("a script may run for at most {most} ms"))
 }
 
 #[cfg(test)]

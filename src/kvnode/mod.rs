@@ -114,6 +114,8 @@ fn run(
     let admin = args.auth.first_administrator();
     let admin = admin.map_err(|message| (Exit::Usage, message))?;
     let interval = Some(Duration::from_secs(args.verify_interval)).filter(|it| !it.is_zero());
+    let script_time =
+        Some(Duration::from_millis(args.script_time_limit)).filter(|it| !it.is_zero());
     let memory = args.memory_limit.or_else(memory_limit).filter(|it| *it > 0);
     let (config, limits) = configured(args).map_err(|message| (Exit::Usage, message))?;
     if is_dev {
@@ -127,7 +129,9 @@ fn run(
     if !await_own_names(&config, &mut signals) {
         return Ok(Exit::Stopped);
     }
-    let store = Kv::new(limits).with_verify_interval(interval);
+    let store = Kv::new(limits)
+        .with_verify_interval(interval)
+        .with_script_time_limit(script_time);
     let node = start(&config, &store.with_memory_limit(memory), open_disk)?;
     match (
         serve(&node, &config, admin, is_dev, signals, files),

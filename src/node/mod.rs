@@ -32,6 +32,7 @@ mod auth;
 mod config;
 mod disk;
 mod error;
+mod evaluator;
 mod handle;
 mod history;
 mod membership;

@@ -34,7 +34,7 @@ use super::runtime::clock::Clock;
 use super::runtime::scheduling::Scheduling;
 use super::runtime::sync::{self, AtomicBool, Condvar, Mutex, MutexGuard};
 use super::watch::inbox::Inbox;
-use super::{NodeError, Transport};
+use super::{NodeError, Transport, evaluator};
 use crate::machine::StateMachine;
 use crate::net::Replies;
 use crate::raft::{
@@ -86,6 +86,7 @@ pub struct Shared<S: StateMachine> {
     copied: Mutex<Option<StateCopy<S>>>,
     pub(super) watches: Inbox<S::Reply>,
     pub(super) verification: Verification<S>,
+    pub(super) evaluator: evaluator::Signal,
     pub(super) stages: Stages,
     pub(super) slow_log: SlowLog,
     pub(super) counters: Counters,
@@ -122,6 +123,7 @@ impl<S: StateMachine> Shared<S> {
             copied: Mutex::new(None),
             watches: Inbox::new(),
             verification: Verification::new(),
+            evaluator: evaluator::Signal::default(),
             stages: Stages::new(sync::now()),
             counters: Counters::default(),
             scheduling: Scheduling::default(),
@@ -360,6 +362,7 @@ impl<S: StateMachine> Shared<S> {
         self.end_all(ready.ended);
         TASKS.into_iter().for_each(|task| self.wake(task));
         self.verification.wake();
+        self.evaluator.wake();
         self.confirmations
             .expire(self.uptime(), self.followed_leader());
         self.confirmations.wake();

@@ -24,7 +24,7 @@ use super::membership::{change, join};
 use super::metrics::status;
 use super::replica::Replica;
 use super::rpc_loop::admin;
-use super::{NodeError, apply_loop, watch};
+use super::{NodeError, apply_loop, evaluator, watch};
 use crate::machine::StateMachine;
 use crate::raft::{EntryId, Index, SnapshotMeta};
 use crate::storage::{QuarantineCause, Snapshots};
@@ -39,6 +39,7 @@ pub use super::auth::confirmation::{LeaderRead, Stale};
 pub use super::disk::io_worker::IoWorker;
 pub use super::disk::log_writer::LogWriter;
 pub use super::disk::scrubber::Scrubber;
+pub use super::evaluator::Evaluated;
 pub use super::history::verifier::Verifier;
 pub use super::membership::rejoin_check::{RejoinCheck, Verdict};
 pub use super::nudge::{Task, Wake};
@@ -184,6 +185,18 @@ impl<S: StateMachine> Shared<S> {
     /// [`NodeError`] if a snapshot cannot be restored.
     pub fn finish_apply(&self) -> Result<(), NodeError> {
         apply_loop::finish_apply(self)
+    }
+
+    /// Evaluates the commands that [need it](StateMachine::needs_evaluation); `None` if there are
+    /// none. No wake-up asks for this step: try it after requests, and after each
+    /// [`finish_evaluation`](Self::finish_evaluation).
+    pub fn begin_evaluation(&self) -> Option<Evaluated> {
+        evaluator::begin(self)
+    }
+
+    /// Logs the results of an evaluation, unless the log has changed since it began.
+    pub fn finish_evaluation(&self, evaluated: Evaluated) {
+        evaluator::finish(self, evaluated);
     }
 
     /// The snapshot that the next [`finish_apply`](Self::finish_apply) installs, if any.

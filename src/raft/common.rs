@@ -250,13 +250,18 @@ impl Common {
 
     /// Appends an entry with the current term and cluster time. Leader only.
     pub fn append(&mut self, payload: Payload) -> EntryId {
+        self.append_at(payload, self.time.ms())
+    }
+
+    /// As [`append`](Self::append), with a cluster time that lies between the last entry's and now.
+    pub fn append_at(&mut self, payload: Payload, time_ms: u64) -> EntryId {
         let id = EntryId {
             term: self.term(),
             index: self.log.last().index + 1,
         };
         self.log.push(Entry {
             id,
-            time_ms: self.time.ms(),
+            time_ms,
             payload,
         });
         id

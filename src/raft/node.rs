@@ -148,8 +148,19 @@ impl Raft {
     /// # Errors
     /// [`ProposeError`] if the command was refused; then it is never applied.
     pub fn propose(&mut self, command: Bytes) -> Result<EntryId, ProposeError> {
+        self.propose_at(command, None)
+    }
+
+    /// As [`propose`](Self::propose). The entry gets the cluster time `time_ms`, if there is one. That
+    /// must have been this leader's time at some moment since its log last grew.
+    pub(crate) fn propose_at(
+        &mut self,
+        command: Bytes,
+        time_ms: Option<u64>,
+    ) -> Result<EntryId, ProposeError> {
+        let time_ms = time_ms.unwrap_or(self.time_ms());
         match &mut self.role {
-            Role::Leader(leader) => leader.propose(&mut self.common, command),
+            Role::Leader(leader) => leader.propose(&mut self.common, command, time_ms),
             _ => Err(ProposeError::NotLeader),
         }
     }

@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 
 use super::commands::guards::redact;
 use super::connection::Connection;
-use super::exec::forwarder::Forwarder;
+use super::forwarder::Forwarder;
 use super::pubsub::notifier::Notifier;
 use super::server::Server;
 use crate::client::Multiplexer;
@@ -24,22 +24,37 @@ pub(super) struct Acceptor {
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
 pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
-    let multiplexer = Multiplexer::of_node(
-        context.cluster.clone(),
-        &context.address,
-        context.tls.clone(),
-    )?;
-    let (notifier, notifier_thread) = Notifier::start(&context)?;
+    let connect = || {
+        Multiplexer::of_node(
+            context.cluster.clone(),
+            &context.address,
+            context.tls.clone(),
+        )
+    };
+    let (multiplexer, feed) = (connect()?, connect()?);
+    let notifier = Arc::new(Notifier::new(feed.waker()?));
     let forwarder = Forwarder::new(context.clone(), multiplexer.start(), multiplexer.waker()?)?;
     let server = Arc::new(Server::new(context, forwarder.clone(), notifier, redact));
+    // If a thread cannot be started, dropping this stops the other.
+    let mut acceptor = Acceptor {
+        server: server.clone(),
+        threads: Vec::new(),
+    };
+    acceptor
+        .threads
+        .push(thread::Builder::new().name("feed".into()).spawn(move || {
+            if let Err(error) = server.notifier.run(feed, &server) {
+                log::error!("Redis notifications stopped: {error}");
+            }
+        })?);
     let thread = thread::Builder::new().name("forward".into());
     let thread = thread.spawn(move || {
         if let Err(error) = forwarder.forward(multiplexer) {
             log::error!("Redis request forwarding stopped: {error}");
         }
     })?;
-    let threads = vec![thread, notifier_thread];
-    Ok(Box::new(Acceptor { server, threads }))
+    acceptor.threads.push(thread);
+    Ok(Box::new(acceptor))
 }
 
 impl ProtocolServer for Acceptor {
@@ -59,6 +74,7 @@ impl ProtocolServer for Acceptor {
     }
 
     fn flush(&self, node: &mut dyn Service) -> bool {
+        self.server.flush();
         self.server.forwarder.flush(node)
     }
 
@@ -73,11 +89,12 @@ impl ProtocolServer for Acceptor {
 
 impl Drop for Acceptor {
     fn drop(&mut self) {
-        self.server.forwarder.stop();
-        self.server.notifier.stop();
+        self.server.stop();
         for thread in self.threads.drain(..) {
             // A thread that panicked has reported the panic itself.
             let _ = thread.join();
         }
+        // The threads may have queued more.
+        self.server.stop();
     }
 }

@@ -11,24 +11,26 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::client::info::ClientInfo;
+use super::client::responder::Responder;
 use super::client::state::{AuthResult, ClientState, Queue, ReplyMode};
 use super::commands::cluster::slot;
-use super::commands::spec::{Handler, Spec, keys_of};
-use super::commands::table::find;
+use super::commands::table::Command;
 use super::commands::{guards, pubsub};
-use super::exec::batch::Batch;
-use super::exec::batch_builder::BatchBuilder;
-use super::exec::forwarder::REQUEST_TIMEOUT;
-use super::exec::plan::Plan;
 use super::failover::host_and_port;
-use super::resp::parser::{Parser, ProtocolError, Words};
-use super::resp::value::Value;
+use super::forwarder::REQUEST_TIMEOUT;
+use super::parser::{Parser, ProtocolError, Words};
+use super::pipeline::Pipeline;
+use super::plan::Plan;
+use super::router::Task;
 use super::server::Server;
 use super::slow_log::Timer;
+use crate::kv::redis::request::{Call, Job, Mode};
+use crate::kv::redis::table::{READ, Spec};
 use crate::net::{
     ConfirmTimeout, ConnectionHandler, LoginCallback, LoginError, ReadBuffer, ReadOutcome, ReplyTo,
     Service,
 };
+use crate::resp::Value;
 use crate::users::ConnectionIdentity;
 use crate::wire::client::Answer;
 
@@ -51,13 +53,6 @@ pub struct Connection {
     is_confirming: bool,
     /// The error of a failed confirmation. The rest of the backlog gets it without waiting again.
     unconfirmed: Option<Value>,
-}
-
-/// The result of dispatching a command.
-enum Next {
-    /// The reply is known (`QUEUED` inside `MULTI`).
-    Reply(Value),
-    Plan(Plan),
 }
 
 impl Connection {
@@ -108,18 +103,28 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the command must wait for the current batch to finish.
-    fn must_wait(&self, args: &[Bytes]) -> bool {
-        let needs_state = find(args).is_ok_and(|spec| matches!(spec.handler, Handler::Client(_)));
-        needs_state || self.client.queue.is_some() || self.client.reply_mode != ReplyMode::All
+    /// Whether a command can join those before it in the pipeline.
+    fn can_join(
+        &self,
+        pipeline: &Pipeline,
+        command: &Result<Command, Value>,
+        args: &[Bytes],
+    ) -> bool {
+        let fits = |it: &Command| it.is_pipelined() && pipeline.has_room_for(it.spec.flags, args);
+        command.as_ref().is_ok_and(fits) && self.client.reply_mode == ReplyMode::All
     }
 
-    /// Checks and dispatches a command received at `at`.
-    fn plan(&mut self, args: &[Bytes], at: Instant) -> Next {
+    /// Checks a command received at `at`. Returns it if it is to run, and else what happens instead.
+    fn admit(
+        &mut self,
+        command: Result<Command, Value>,
+        args: &[Bytes],
+        at: Instant,
+    ) -> Result<Command, Plan> {
         // Blocks cross-protocol scripting, as Redis does: a web page could otherwise send commands
         // in the body of an HTTP request.
         if args[0].eq_ignore_ascii_case(b"POST") || args[0].eq_ignore_ascii_case(b"Host:") {
-            return Next::Plan(Plan::Close(Value::error("ERR this is not HTTP")));
+            return Err(Plan::Close(Value::error("ERR this is not HTTP")));
         }
         // Taken first, so that it cannot count for a later command if this one is refused.
         let was_confirming = std::mem::take(&mut self.is_confirming);
@@ -127,24 +132,25 @@ impl Connection {
             .then(|| self.confirmation.lock().take())
             .flatten();
         // Whatever refuses this SELECT, even a missing login, the client means another database.
-        let is_bad_select = guards::selects_other_database(args);
-        self.client.has_no_database |= is_bad_select;
-        let spec = match find(args) {
-            Ok(spec) => spec,
-            Err(error) => return self.reject(error),
+        let selected = guards::selected(args);
+        let is_refused = |number: Option<u8>| {
+            number.is_none_or(|it| it != self.client.info.database() && self.client.needs_auth())
         };
+        self.client.has_no_database |= selected.is_some_and(is_refused);
+        let command = command.map_err(|error| self.reject(error))?;
+        let spec = command.spec;
         if self.client.needs_auth() && !matches!(spec.name, "auth" | "hello" | "quit" | "reset") {
-            return Next::Reply(Value::error("NOAUTH Authentication required."));
+            return Err(Value::error("NOAUTH Authentication required.").into());
         }
         self.record(spec, args, at);
-        if self.client.in_subscribed_mode() && !spec.is_allowed_when_subscribed() {
-            return Next::Reply(pubsub::refused(spec.name));
+        if self.client.in_subscribed_mode() && !command.is_allowed_when_subscribed() {
+            return Err(pubsub::refused(spec.name).into());
         }
-        if self.client.has_no_database && guards::uses_keys(spec) {
-            return self.reject(Value::error(guards::NO_DATABASE));
+        if self.client.has_no_database && guards::uses_keys(command) {
+            return Err(self.reject(Value::error(guards::NO_DATABASE)));
         }
-        if is_bad_select && self.client.queue.is_some() {
-            return self.reject(Value::error("ERR DB index is out of range"));
+        if selected == Some(None) && self.client.queue.is_some() {
+            return Err(self.reject(Value::error("ERR DB index is out of range")));
         }
         if let Some(queue) = &mut self.client.queue
             && !matches!(
@@ -152,28 +158,27 @@ impl Connection {
                 "exec" | "discard" | "multi" | "watch" | "quit" | "reset"
             )
         {
-            return Next::Reply(queue.add(spec, args.to_vec()));
+            self.client.server.stats.count_call(command);
+            return Err(queue.add(command, args.to_vec()).into());
         }
         if let Some(redirect) = self.redirect(spec, args) {
-            return Next::Reply(redirect);
+            return Err(redirect.into());
         }
-        if guards::needs_confirmation(&self.client, spec, args)
-            && let Some(next) = self.unless_confirmed(spec, confirmation)
+        if guards::needs_confirmation(&self.client, command, args)
+            && let Some(plan) = self.unless_confirmed(spec, confirmation)
         {
-            return next;
+            return Err(plan);
         }
-        match spec.plan(&mut self.client, args) {
-            Plan::Reply(value) => Next::Reply(value),
-            plan => Next::Plan(plan),
-        }
+        self.client.server.stats.count_call(command);
+        Ok(command)
     }
 
     /// Refuses a command, and with it the transaction that it belongs to.
-    fn reject(&mut self, error: Value) -> Next {
+    fn reject(&mut self, error: Value) -> Plan {
         if let Some(queue) = &mut self.client.queue {
             queue.is_broken = true;
         }
-        Next::Reply(error)
+        Plan::Reply(error)
     }
 
     /// What happens instead of a command that needs confirmed users; `None` if it may run.
@@ -181,7 +186,7 @@ impl Connection {
         &mut self,
         spec: &Spec,
         confirmation: Option<Result<ConnectionIdentity, LoginError>>,
-    ) -> Option<Next> {
+    ) -> Option<Plan> {
         match confirmation {
             Some(Ok(who)) => {
                 self.client.info.set_user(who);
@@ -190,7 +195,7 @@ impl Connection {
             // Client libraries log in only when they connect.
             Some(Err(LoginError::Wrong(why))) => {
                 let error = Value::error(format!("NOAUTH {why}"));
-                return Some(Next::Plan(Plan::Close(error)));
+                return Some(Plan::Close(error));
             }
             Some(Err(LoginError::NotNow(why))) => {
                 self.unconfirmed = Some(Value::error(format!("CLUSTERDOWN {why}")));
@@ -198,11 +203,11 @@ impl Connection {
             None => {}
         }
         let Some(error) = self.unconfirmed.clone() else {
-            return Some(Next::Plan(Plan::Confirm));
+            return Some(Plan::Confirm);
         };
         if spec.name == "exec" {
             super::commands::transactions::discard(&mut self.client, &[]);
-            return Some(Next::Reply(error));
+            return Some(Plan::Reply(error));
         }
         Some(self.reject(error))
     }
@@ -214,10 +219,10 @@ impl Connection {
         if !self.client.is_cluster_aware && !self.client.can_be_redirected {
             return None;
         }
-        if self.client.is_readonly && spec.flags.contains(&"readonly") {
+        if self.client.is_readonly && spec.is(READ) {
             return None;
         }
-        let key = keys_of(spec, args).next()?;
+        let key = spec.keys(args).next()?;
         let leader = (self.client.server.context.leader_elsewhere)()?;
         let (host, port) = host_and_port(&leader);
         Some(Value::error(if self.client.is_cluster_aware {
@@ -233,68 +238,67 @@ impl Connection {
         attrs.last = (spec.name, at);
         attrs.queued = self.client.queue.as_ref().map(Queue::len);
         if let Some(tracking) = &self.client.tracking
-            && spec.flags.contains(&"readonly")
+            && spec.is(READ)
         {
-            keys_of(spec, args).for_each(|key| tracking.record(key));
+            spec.keys(args).for_each(|key| tracking.record(key));
         }
     }
 
-    /// Writes immediate replies to `out` and batches store commands. Returns the plan of a command
-    /// that must run alone, if any, and the first pending command for the slow log.
+    /// Writes immediate replies to `out`, and adds commands of the store to the pipeline. Returns a
+    /// command that must run alone, if any.
     fn gather(
         &mut self,
         now: Instant,
         out: &mut Vec<u8>,
-        builder: &mut BatchBuilder,
-    ) -> (Option<Plan>, Vec<Bytes>) {
-        let (mut first, mut held) = (Vec::new(), 0);
-        while out.len() + held < MAX_GATHERED
+        pipeline: &mut Pipeline,
+    ) -> Option<(Plan, Vec<Bytes>)> {
+        while out.len() < MAX_GATHERED
             && let Some(args) = self.backlog.pop_front()
         {
-            if !builder.plans.is_empty() && self.must_wait(&args) {
+            let (command, is_first) = (Command::find(&args), pipeline.calls.is_empty());
+            if !is_first && !self.can_join(pipeline, &command, &args) {
                 self.backlog.push_front(args);
                 break;
             }
-            match self.plan(&args, now) {
-                Next::Reply(value) if builder.plans.is_empty() => {
-                    self.answer(&args, now, &value, out);
+            let plan = match self.admit(command, &args, now) {
+                Ok(command) if command.is_pipelined() => {
+                    pipeline.add(command.spec.flags, self.client.call(args));
+                    continue;
                 }
-                Next::Reply(value) => {
-                    held += value.weight();
-                    builder.plans.push(Plan::Reply(value));
-                }
-                Next::Plan(Plan::Txn(fragment))
-                    if builder.plans.is_empty() || builder.has_room_for(&fragment) =>
-                {
-                    builder.add(fragment);
-                    if builder.plans.len() == 1 {
-                        first = args;
-                    }
-                }
-                Next::Plan(plan) if builder.plans.is_empty() => {
-                    if let Plan::LogIn(_) | Plan::Confirm = &plan {
-                        self.backlog.push_front(args.clone());
-                    }
-                    return (Some(plan), args);
-                }
-                Next::Plan(_) => {
+                // Its reply has to wait for those before it.
+                _ if !is_first => {
                     self.backlog.push_front(args);
                     break;
                 }
+                Ok(command) => command.plan(&mut self.client, &args),
+                Err(plan) => plan,
+            };
+            match plan {
+                Plan::Reply(value) => self.answer(&args, now, &value, out),
+                Plan::LogIn(_) | Plan::Confirm => {
+                    self.backlog.push_front(args.clone());
+                    return Some((plan, args));
+                }
+                plan => return Some((plan, args)),
             }
         }
-        (None, first)
+        None
     }
 
-    /// Starts a command that cannot be batched.
+    fn run(&self, calls: Vec<Call<Bytes>>, responder: Responder) {
+        let job = Job::of(Mode::Pipeline, calls);
+        self.client.server.run(Task::for_client(
+            self.client.info.principal(),
+            job,
+            responder,
+        ));
+    }
+
+    /// Starts a command that is not part of a pipeline.
     fn begin(&mut self, plan: Plan, timer: Timer, node: &mut dyn Service) -> ReadOutcome {
-        let (principal, responder) = (self.client.info.principal(), self.client.responder(timer));
+        let responder = self.client.responder(timer);
         match plan {
-            Plan::Operation(operation) => self
-                .client
-                .server
-                .forwarder
-                .submit(principal, operation, responder),
+            Plan::Call(call) => self.run(vec![call], responder),
             Plan::Node(ask, to_reply) => {
                 let reply = ReplyTo::function(move |answer, replies| {
                     let value = match answer {
@@ -315,12 +319,8 @@ impl Connection {
                 responder.send(&[value], &mut crate::net::Replies::new());
                 return ReadOutcome::Farewell(why);
             }
-            plan => {
-                let batch = Batch::new(vec![plan]);
-                self.client
-                    .server
-                    .forwarder
-                    .submit(principal, Box::new(batch), responder);
+            Plan::Reply(_) | Plan::LogIn(_) | Plan::Confirm | Plan::UnknownSubcommand => {
+                unreachable!("these plans are carried out before")
             }
         }
         ReadOutcome::Message
@@ -386,19 +386,18 @@ impl ConnectionHandler for Connection {
         if self.backlog.is_empty() {
             return self.await_rest(input);
         }
-        let (before, now) = (self.backlog.len(), Instant::now());
-        let (mut out, mut builder) = (Vec::new(), BatchBuilder::default());
-        let (alone, first) = self.gather(now, &mut out, &mut builder);
-        self.client
-            .server
-            .count_commands(before - self.backlog.len());
+        let (now, mut out, mut pipeline) = (Instant::now(), Vec::new(), Pipeline::default());
+        let (alone, args) = self.gather(now, &mut out, &mut pipeline).unzip();
         if !out.is_empty() {
             let conn = &self.client.info.conn;
             conn.say(|buffer| buffer.extend_from_slice(&out));
         }
-        let others = builder.plans.len().saturating_sub(1);
+        let others = pipeline.calls.len().saturating_sub(1);
+        let Some(first) = args.or_else(|| Some(pipeline.calls.first()?.words.clone())) else {
+            return ReadOutcome::Message;
+        };
         let timer = Timer {
-            log: self.client.server.slow_log.clone(),
+            server: self.client.server.clone(),
             client: self.client.info.clone(),
             since: now,
             args: first,
@@ -418,14 +417,8 @@ impl ConnectionHandler for Connection {
                 return ReadOutcome::Message;
             }
             Some(plan) => self.begin(plan, timer, node),
-            None if builder.plans.is_empty() => return ReadOutcome::Message,
             None => {
-                let principal = self.client.info.principal();
-                let responder = self.client.responder(timer);
-                self.client
-                    .server
-                    .forwarder
-                    .join(principal, builder, responder);
+                self.run(pipeline.calls, self.client.responder(timer));
                 ReadOutcome::Message
             }
         };
@@ -453,7 +446,7 @@ impl Drop for Connection {
         self.client.server.unregister(id);
         if self.client.has_subscribed {
             let notifier = &self.client.server.notifier;
-            notifier.submit(move |subscriptions, _| subscriptions.leave(id));
+            notifier.submit(move |listeners, _| listeners.subscriptions.leave(id));
         }
     }
 }

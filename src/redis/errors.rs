@@ -2,19 +2,9 @@
 
 use bytes::Bytes;
 
-use super::resp::value::Value;
 use crate::client::{Error, Kind};
-use crate::kv::Failure;
-
-pub const SYNTAX: &str = "ERR syntax error";
-pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-pub const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-
-pub fn wrong_arity(command: &str) -> Value {
-    Value::error(format!(
-        "ERR wrong number of arguments for '{command}' command"
-    ))
-}
+use crate::kv::{NOT_UPGRADED, WRONG_TYPE};
+use crate::resp::Value;
 
 /// Clients match this text to detect features.
 pub fn unknown_command(args: &[Bytes]) -> Value {
@@ -37,18 +27,6 @@ pub fn unknown_command(args: &[Bytes]) -> Value {
     ))
 }
 
-/// The reply for a failed step, in Redis's wording where it has one.
-pub fn step_failure(failure: &Failure) -> Value {
-    Value::error(match failure {
-        Failure::NotANumber => NOT_AN_INTEGER.into(),
-        Failure::Overflow => "ERR increment or decrement would overflow".into(),
-        Failure::NotADecimal => "ERR value is not a valid float".into(),
-        Failure::Infinite => "ERR increment would produce NaN or Infinity".into(),
-        Failure::TooLong { .. } => TOO_LONG.into(),
-        other => format!("ERR {other}"),
-    })
-}
-
 /// The reply when the store's response does not match the request.
 pub fn unexpected_reply(what: &str) -> Value {
     Value::error(format!("ERR unexpected reply from the cluster: {what}"))
@@ -64,6 +42,13 @@ pub fn cluster_error(error: &Error) -> Value {
     };
     Value::error(match error {
         Error::No { reason, .. } if error.is_store_full() => format!("OOM {reason}"),
+        Error::No { reason, .. } if reason.starts_with(WRONG_TYPE) => {
+            crate::resp::WRONG_TYPE.into()
+        }
+        // A leader of an older release cannot decode a Redis request.
+        Error::No { reason, .. } if reason.starts_with("this is not a command of the store") => {
+            format!("ERR {NOT_UPGRADED}")
+        }
         Error::No { reason, .. } => format!("{kind} {reason}"),
         Error::Denied { reason, .. } => format!("NOPERM {reason}"),
         error => format!("{kind} {error}"),

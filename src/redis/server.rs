@@ -7,23 +7,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::client::info::ClientInfo;
-use super::commands::scan::Cursors;
-use super::exec::forwarder::Forwarder;
+use super::commands::config::Thresholds;
+use super::commands::keyspace::Cursors;
+use super::forwarder::Forwarder;
+use super::legacy::optimistic::ScriptCache;
 use super::pubsub::notifier::Notifier;
-use super::scripts::ScriptCache;
+use super::router::Router;
 use super::slow_log::{Redact, SlowLog};
+use super::stats::Stats;
 use crate::net::{ConnectionHandle, NodeContext};
+use crate::users::Principal;
 
 pub struct Server {
     pub context: NodeContext,
     pub forwarder: Arc<Forwarder>,
     pub notifier: Arc<Notifier>,
-    pub cursors: Arc<Cursors>,
-    pub scripts: ScriptCache,
-    pub slow_log: Arc<SlowLog>,
+    pub router: Router,
+    pub cursors: Cursors,
+    pub legacy_scripts: ScriptCache,
+    pub thresholds: Thresholds,
+    pub slow_log: SlowLog,
+    pub stats: Stats,
     clients: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
     last_client_id: AtomicU64,
-    commands: AtomicU64,
 }
 
 impl Server {
@@ -37,12 +43,14 @@ impl Server {
             context,
             forwarder,
             notifier,
-            cursors: Arc::default(),
-            scripts: ScriptCache::default(),
-            slow_log: Arc::new(SlowLog::new(redact)),
+            router: Router::default(),
+            cursors: Cursors::default(),
+            legacy_scripts: ScriptCache::default(),
+            thresholds: Thresholds::default(),
+            slow_log: SlowLog::new(redact),
+            stats: Stats::default(),
             clients: Mutex::default(),
             last_client_id: AtomicU64::new(0),
-            commands: AtomicU64::new(0),
         }
     }
 
@@ -69,15 +77,16 @@ impl Server {
         self.clients.lock().contains_key(&id)
     }
 
-    pub fn count_commands(&self, commands: usize) {
-        self.commands.fetch_add(commands as u64, Ordering::Relaxed);
-    }
-
     pub fn total_connections(&self) -> u64 {
         self.last_client_id.load(Ordering::Relaxed)
     }
 
-    pub fn commands(&self) -> u64 {
-        self.commands.load(Ordering::Relaxed)
+    /// The principal of the node's own requests. Without users, they need no header.
+    pub fn own_principal(&self) -> Principal {
+        if (self.context.users)().is_empty() {
+            Principal::Nobody
+        } else {
+            Principal::Node
+        }
     }
 }

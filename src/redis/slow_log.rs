@@ -12,9 +12,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::client::info::ClientInfo;
-use super::resp::parser::integer_arg;
-use super::resp::value::Value;
+use super::commands::table::Command;
+use super::server::Server;
 use super::time::now_us;
+use crate::resp::Value;
+use crate::resp::number::integer_arg;
 
 /// The default threshold in microseconds, as in Redis.
 const LIMIT_US: i64 = 10_000;
@@ -54,7 +56,7 @@ struct Entry {
 
 /// Times a request in flight.
 pub struct Timer {
-    pub log: Arc<SlowLog>,
+    pub server: Arc<Server>,
     pub client: Arc<ClientInfo>,
     pub since: Instant,
     /// The first of its commands, and how many others there are.
@@ -65,7 +67,10 @@ pub struct Timer {
 impl Timer {
     /// Called when the reply is ready.
     pub fn answered(&self) {
-        let log = &self.log;
+        if let Some(command) = self.args.first().and_then(|name| Command::named(name)) {
+            self.server.stats.count_time(command, self.since.elapsed());
+        }
+        let log = &self.server.slow_log;
         log.record(&self.client, self.since, &self.args, self.others);
     }
 }

@@ -9,20 +9,22 @@ use parking_lot::Mutex;
 
 use super::acceptor::Acceptor;
 use super::commands::guards::redact;
-use super::exec::forwarder::Forwarder;
-use super::pubsub::notifier::{Notifier, Subscriptions};
+use super::forwarder::Forwarder;
+use super::pubsub::notifier::{Listeners, Notifier};
 use super::server::Server;
 use crate::net::{
     ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, Replies, Service,
 };
 
+use crate::resp::Value;
+
 struct TestAcceptor {
     acceptor: Acceptor,
-    subscriptions: Mutex<Subscriptions>,
+    listeners: Mutex<Listeners>,
 }
 
 /// Creates a front end that works only when called, for deterministic tests. Its node must be the
-/// leader. Clients may subscribe, but receive no notifications.
+/// leader. Clients may subscribe, but receive nothing. Blocking commands time out at once.
 ///
 /// # Errors
 /// If a file descriptor cannot be created.
@@ -35,7 +37,7 @@ pub fn host_alone(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     let threads = Vec::new();
     Ok(Box::new(TestAcceptor {
         acceptor: Acceptor { server, threads },
-        subscriptions: Mutex::default(),
+        listeners: Mutex::default(),
     }))
 }
 
@@ -54,11 +56,12 @@ impl ProtocolServer for TestAcceptor {
 
     fn flush(&self, node: &mut dyn Service) -> bool {
         let server = &self.acceptor.server;
-        let has_asked = server.forwarder.flush(node);
-        let mut subscriptions = self.subscriptions.lock();
-        let has_jobs = server
-            .notifier
-            .run_jobs(&mut subscriptions, &mut Replies::new());
+        let has_asked = server.flush() | server.forwarder.flush(node);
+        let (listeners, replies) = (&mut *self.listeners.lock(), &mut Replies::new());
+        let has_jobs = server.notifier.run_jobs(server, listeners, replies);
+        listeners
+            .waiters
+            .unblock(|_| true, &Value::NullArray, replies);
         has_asked || has_jobs || server.forwarder.skip_backoff()
     }
 

@@ -11,10 +11,11 @@ use bytes::Bytes;
 
 use super::call::{AttemptOutcome, Call, Idempotency, Next, transfer_time};
 use super::routes::Routes;
-use super::session::{PoolTicket, SessionPool};
+use super::session::{PoolTicket, SessionPool, Ticket};
 use crate::client::error::{Error, Kind};
 use crate::client::options::Stats;
 use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
+use crate::kv::redis::request::Numbers;
 use crate::kv::{Op, Query, Reply, SessionId};
 use crate::raft::Index;
 use crate::users::Principal;
@@ -123,15 +124,41 @@ enum Waits {
 enum Work {
     Open(Ask),
     /// A write, with its ticket and encoded command once it is numbered.
-    Write(Principal, Op, Option<(PoolTicket, Ask)>),
+    Write(Principal, Write, Option<(PoolTicket, Ask)>),
     Other(Ask),
+}
+
+enum Write {
+    Op(Op),
+    /// The body of a Redis request.
+    Redis(Bytes),
+}
+
+impl Write {
+    fn command(&self, ticket: Ticket) -> Bytes {
+        let Ticket {
+            session,
+            seq,
+            lowest_unanswered,
+        } = ticket;
+        match self {
+            Self::Op(op) => ticket.command(op.clone()),
+            Self::Redis(body) => Numbers {
+                session,
+                seq,
+                lowest_unanswered,
+            }
+            .command(body),
+        }
+    }
 }
 
 impl Work {
     /// The size of a large write; otherwise 0.
     fn large_bytes(&self) -> usize {
         let bytes = match self {
-            Self::Write(_, op, _) => codec::encoded_len(op),
+            Self::Write(_, Write::Op(op), _) => codec::encoded_len(op),
+            Self::Write(_, Write::Redis(body), _) => body.len(),
             Self::Other(Ask::Submit(command)) => command.len(),
             Self::Open(_) | Self::Other(_) => 0,
         };
@@ -206,6 +233,26 @@ impl<T> Dispatcher<T> {
         self.begin_work(0, now, (Idempotency::Harmless, work), context);
     }
 
+    /// As [`begin_for`](Self::begin_for), for the body of a Redis request that writes.
+    pub(crate) fn begin_redis(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
+        let work = Work::Write(user, Write::Redis(body), None);
+        self.begin_work(0, now, (Idempotency::Once, work), context);
+    }
+
+    /// Removes the contexts of all requests. Those in flight then end without being reported.
+    pub(crate) fn take_contexts(&mut self) -> Vec<T> {
+        let done = self.steps.drain(..).filter_map(|step| match step {
+            Step::Done(context, _) => Some(context),
+            Step::Ask(_) => None,
+        });
+        done.chain(
+            self.in_flight
+                .values_mut()
+                .filter_map(|request| request.context.take()),
+        )
+        .collect()
+    }
+
     /// Begins a request in the sessions of the client with this index.
     pub(crate) fn begin_in(
         &mut self,
@@ -216,7 +263,10 @@ impl<T> Dispatcher<T> {
         context: T,
     ) {
         let (idempotency, work) = match kind {
-            RequestKind::Write(op) => (Idempotency::of(&op), Work::Write(principal, op, None)),
+            RequestKind::Write(op) => (
+                Idempotency::of(&op),
+                Work::Write(principal, Write::Op(op), None),
+            ),
             RequestKind::Read(query) => {
                 let ask = Ask::Query(principal.with_header(&query.to_bytes()));
                 (Idempotency::Harmless, Work::Other(ask))
@@ -363,7 +413,7 @@ impl<T> Dispatcher<T> {
         let client = request.client;
         let ask = match &mut request.work {
             Work::Open(ask) | Work::Other(ask) | Work::Write(.., Some((_, ask))) => ask.clone(),
-            Work::Write(principal, op, numbered) => {
+            Work::Write(principal, write, numbered) => {
                 let Some(issued) = self.clients[client].sessions.issue() else {
                     request.waits = Waits::Number;
                     self.clients[client].unnumbered.push_back(id);
@@ -371,7 +421,7 @@ impl<T> Dispatcher<T> {
                     return self.open_session(now, client, None);
                 };
                 // Encoded once: every retry must send the same bytes under this number.
-                let ask = Ask::Submit(principal.with_header(&issued.ticket.command(op.clone())));
+                let ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
                 *numbered = Some((issued, ask.clone()));
                 ask
             }

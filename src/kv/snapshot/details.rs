@@ -137,7 +137,7 @@ impl Reader<'_> {
         stamp.map(Some).ok_or_else(|| invalid(BAD_STAMP))
     }
 
-    fn history(&mut self, since: u64, last: At) -> io::Result<History> {
+    pub(super) fn history(&mut self, since: u64, last: At) -> io::Result<History> {
         let forgotten = self.u64()?;
         if forgotten < since || forgotten > last.index {
             return Err(invalid("it has forgotten changes that were never made"));

@@ -6,10 +6,10 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 8 | `rkvstate` |
-//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4 |
+//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5 |
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
-//! | 1 | *in version 5:* length of the quota |
-//! | | *in version 5:* the quota and the smallest memory limit, in the form of [`codec`] |
+//! | 1 | *from version 5 on:* length of the quota |
+//! | | *from version 5 on:* the quota and the smallest memory limit, in the form of [`codec`] |
 //! | 4 | *from version 4 on:* 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
@@ -23,12 +23,15 @@
 //! | 4, 4 | length of the key, length of the value |
 //! | 1 | *from version 2 on:* length of the stamp; 0 if the key has not changed since cluster version 2 |
 //! | | the stamp, the key, the value |
+//! | | *in version 6:* a length of 2³² - 1 marks a collection, whose value is its type (1), then its items and its index, each as its size (LEB128) and its packed entries |
 //! | 8 | *from version 2 on:* the last revision whose changes are compacted |
 //! | 8 | *from version 2 on:* number of later changes |
 //! | | for each change, in order: |
 //! | 8, 4, 1 | revision, length of the key, its new state: 0 deleted, 1 expired, 2 a value |
 //! | | the key; the value, if it has one: its length (4), length of the stamp (1), stamp, value |
 //! | 1 | whether there was a value before; if so, its length (4) and the value |
+//! | 1 | *in version 6:* for each further database its number, then all from the revision of the last fork to here; then 0 |
+//! | 8 | *in version 6:* length of the recent removals, the scripts and the subscribers; then these |
 //! | 8 | number of repeated operations that sessions answered, ever |
 //! | 8 | number of sessions that have not expired; only these are written |
 //! | | for each session, by ascending id: |
@@ -53,6 +56,8 @@ use super::key::Key;
 use super::limits::Limits;
 use super::maintenance::MaintenanceState;
 use super::quota::QuotaState;
+use super::redis::execute::MAX_RESPONSE;
+use super::redis::state::RedisState;
 use super::session::SessionState;
 use super::sessions::Sessions;
 use super::stamp::Stamp;
@@ -63,7 +68,9 @@ use super::value::Value;
 use crate::machine::At;
 use crate::users::{User, UserId, Users};
 use crate::wire::codec;
+use collections::COLLECTION;
 
+mod collections;
 mod details;
 #[cfg(feature = "cli")]
 pub(super) mod records;
@@ -80,6 +87,9 @@ const WITH_USERS: usize = 3;
 const WITH_MAINTENANCE: usize = 4;
 /// The version of the format at cluster version 4.
 const WITH_QUOTA: usize = 5;
+
+/// The version of the format at cluster version 5.
+const WITH_REDIS: usize = 6;
 
 /// How many bytes the users can take.
 const MAX_USERS_BYTES: usize = 512 << 20;
@@ -106,6 +116,7 @@ pub struct Snapshot {
     pub(super) users: Users,
     pub(super) sessions: Sessions,
     pub(super) maintenance: Option<MaintenanceState>,
+    pub(super) redis: Option<RedisState>,
 }
 
 impl Snapshot {
@@ -135,7 +146,7 @@ impl Snapshot {
             _ => {
                 return Err(invalid(format!(
                     "it has the format version {version}; this program reads versions {PLAIN} to \
-                     {WITH_QUOTA}"
+                     {WITH_REDIS}"
                 )));
             }
         };
@@ -144,6 +155,10 @@ impl Snapshot {
         {
             return Err(invalid("its last fork or checkpoint lies in the future"));
         }
+        let redis = input
+            .has_collections
+            .then(|| input.redis_state(last))
+            .transpose()?;
         let sessions = input.sessions(last, !users.is_empty())?;
         input.end()?;
         Ok(Self {
@@ -153,6 +168,7 @@ impl Snapshot {
             users,
             sessions,
             maintenance,
+            redis,
         })
     }
 }
@@ -163,7 +179,8 @@ impl Writer<'_> {
     fn state(&mut self, state: &Snapshot) -> io::Result<()> {
         self.bytes(&MAGIC)?;
         if let Some(maintenance) = state.maintenance {
-            self.u32(maintenance.quota.map_or(WITH_MAINTENANCE, |_| WITH_QUOTA))?;
+            let version = maintenance.quota.map_or(WITH_MAINTENANCE, |_| WITH_QUOTA);
+            self.u32(state.redis.as_ref().map_or(version, |_| WITH_REDIS))?;
             self.u64(maintenance.offset)?;
             self.u64(maintenance.checkpoint_ms)?;
             if let Some(quota) = &maintenance.quota {
@@ -188,6 +205,9 @@ impl Writer<'_> {
         match details {
             Some(details) => self.detailed_store(&state.store, details, has_users)?,
             None => self.store(&state.store, |_, _| Ok(()))?,
+        }
+        if let Some(redis) = &state.redis {
+            self.redis_state(redis)?;
         }
         self.sessions(state)?;
         self.0.flush()
@@ -221,9 +241,11 @@ impl Writer<'_> {
         self.u64(store.len() as u64)?;
         for (key, value) in store.iter() {
             self.u32(key.len())?;
-            self.u32(value.len())?;
+            let collection = value.collection();
+            self.u32(collection.as_ref().map_or(value.len(), |_| COLLECTION))?;
             stamp(self, value)?;
             self.bytes(key)?;
+            collection.iter().try_for_each(|it| self.collection(it))?;
             value.pieces().try_for_each(|piece| self.bytes(piece))?;
         }
         Ok(())
@@ -258,6 +280,8 @@ struct Reader<'a> {
     input: BufReader<&'a mut dyn Read>,
     limits: &'a Limits,
     is_forked: bool,
+    /// Whether the format is that of cluster version 5.
+    has_collections: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -266,6 +290,7 @@ impl<'a> Reader<'a> {
             input: BufReader::with_capacity(BUFFER, input),
             limits,
             is_forked: false,
+            has_collections: false,
         };
         if reader.array()? != MAGIC {
             return Err(invalid("it does not begin with `rkvstate`"));
@@ -273,16 +298,17 @@ impl<'a> Reader<'a> {
         Ok(reader)
     }
 
-    /// Reads what cluster versions 3 and 4 put in front of the state, and the version of the rest.
+    /// Reads what cluster versions 3 to 5 put in front of the state, and the version of the rest.
     fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
         let version = self.u32()?;
-        if version != WITH_MAINTENANCE && version != WITH_QUOTA {
+        self.has_collections = version == WITH_REDIS;
+        if !(WITH_MAINTENANCE..=WITH_REDIS).contains(&version) {
             return Ok((version, None));
         }
         let maintenance = MaintenanceState {
             offset: self.u64()?,
             checkpoint_ms: self.u64()?,
-            quota: (version == WITH_QUOTA).then(|| self.quota()).transpose()?,
+            quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
         self.is_forked = maintenance.offset > 0;
         match self.u32()? {
@@ -355,16 +381,19 @@ impl<'a> Reader<'a> {
         mut stamp: impl FnMut(&mut Self) -> io::Result<Option<Stamp>>,
         mut noted: impl FnMut(&Key, Option<Stamp>) -> Result<(), String>,
     ) -> io::Result<Store> {
-        let (mut map, mut bytes) = (Builder::new(), 0);
+        let (mut map, mut bytes, mut collections) = (Builder::new(), 0, 0);
         let mut last = Key::new(b"");
         let count = self.u64()?;
         for number in 1..=count {
             let in_item = |reason| invalid(format!("key {number} of {count}: {reason}"));
             let (key_len, value_len) = (self.u32()?, self.u32()?);
             self.limits.check_key_len(key_len).map_err(in_item)?;
-            self.limits
-                .check_value("the value", value_len)
-                .map_err(in_item)?;
+            let is_collection = value_len == COLLECTION && self.has_collections;
+            if !is_collection {
+                self.limits
+                    .check_value("the value", value_len)
+                    .map_err(in_item)?;
+            }
             let stamp = stamp(self)?;
             let key = self.with_bytes(key_len, Key::new)?;
             if key <= last {
@@ -372,10 +401,15 @@ impl<'a> Reader<'a> {
             }
             noted(&key, stamp).map_err(in_item)?;
             last = key.clone();
-            map.push(key, self.value(value_len, stamp)?);
-            bytes += (key_len + value_len) as u64;
+            let value = match is_collection {
+                true => Value::of_collection(self.collection()?, stamp),
+                false => self.value(value_len, stamp)?,
+            };
+            bytes += (key_len + value.size()) as u64;
+            collections += usize::from(is_collection);
+            map.push(key, value);
         }
-        Ok(Store::restored(map.finish(), bytes))
+        Ok(Store::restored(map.finish(), bytes, collections))
     }
 
     fn value(&mut self, len: usize, stamp: Option<Stamp>) -> io::Result<Value> {
@@ -427,7 +461,7 @@ impl<'a> Reader<'a> {
             let seq = self.u64()?;
             let reply = self.reply()?;
             session
-                .restore(seq, reply, self.limits)
+                .restore(seq, reply, (self.limits, self.has_collections))
                 .map_err(in_session)?;
         }
         Ok(session)
@@ -436,6 +470,11 @@ impl<'a> Reader<'a> {
     fn reply(&mut self) -> io::Result<Reply> {
         let len = self.u32()?;
         let most = self.limits.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
+        let most = if self.has_collections {
+            most.max(MAX_RESPONSE)
+        } else {
+            most
+        };
         if len > most + REPLY_BESIDES_VALUE {
             return Err(invalid(format!("a reply of {len} bytes is too long")));
         }

@@ -4,17 +4,34 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 
+use super::collections::COLLECTION;
 use super::{DETAILED, PLAIN, Reader, WITH_USERS, invalid};
+use crate::kv::collection::Collection;
 use crate::kv::stamp::Until;
 use crate::kv::{Expiry, Limits, Revision};
 use crate::machine::At;
 
-/// A snapshot's keys in ascending order, with their values and expiry.
+pub(crate) struct Record {
+    pub database: u8,
+    pub key: Bytes,
+    pub content: Content,
+    pub expiry: Expiry,
+}
+
+pub(crate) enum Content {
+    String(Bytes),
+    Collection(Collection),
+}
+
+/// A snapshot's keys, in ascending order within each database.
 pub(crate) struct Records<'a> {
     reader: Reader<'a>,
     last: At,
     /// The first revision with stamps, if the format has them.
     since: Option<Revision>,
+    /// `None` after the last one.
+    database: Option<u8>,
+    /// The unread keys of this database.
     left: u64,
 }
 
@@ -23,56 +40,86 @@ impl<'a> Records<'a> {
         let mut reader = Reader::new(input, limits)?;
         let (version, _) = reader.version()?;
         let last = reader.at()?;
-        let mut since = None;
+        let mut records = Self {
+            reader,
+            last,
+            since: None,
+            database: Some(0),
+            left: 0,
+        };
         match version {
-            PLAIN => {}
-            DETAILED | WITH_USERS => {
-                let has_users = version == WITH_USERS;
-                if has_users {
-                    reader.users(last)?;
-                }
-                since = Some(reader.u64()?);
-                for _lease in 0..reader.u64()? {
-                    reader.bytes(if has_users { 32 } else { 24 })?;
-                }
+            PLAIN => records.left = records.reader.u64()?,
+            DETAILED => records.begin_database(false)?,
+            WITH_USERS => {
+                records.reader.users(last)?;
+                records.begin_database(true)?;
             }
             _ => return Err(invalid(format!("it has the unknown version {version}"))),
         }
-        let left = reader.u64()?;
-        Ok(Self {
-            reader,
-            last,
-            since,
-            left,
-        })
+        Ok(records)
     }
 
     pub(crate) fn revision(&self) -> Revision {
         self.last.index
     }
 
-    fn read(&mut self) -> io::Result<(Bytes, Bytes, Expiry)> {
+    fn begin_database(&mut self, have_owners: bool) -> io::Result<()> {
+        self.since = Some(self.reader.u64()?);
+        for _lease in 0..self.reader.u64()? {
+            self.reader.bytes(if have_owners { 32 } else { 24 })?;
+        }
+        self.left = self.reader.u64()?;
+        Ok(())
+    }
+
+    fn read(&mut self) -> io::Result<Option<Record>> {
+        while let Some(database) = self.database.take() {
+            if self.left > 0 {
+                (self.left, self.database) = (self.left - 1, Some(database));
+                return self.record(database).map(Some);
+            }
+            if let Some(since) = self.since.filter(|_| self.reader.has_collections) {
+                self.reader.history(since, self.last)?;
+                self.database = self.reader.next_database(database)?;
+            }
+            if self.database.is_some() {
+                self.begin_database(false)?;
+            }
+        }
+        Ok(None)
+    }
+
+    fn record(&mut self, database: u8) -> io::Result<Record> {
         let reader = &mut self.reader;
         let (key_len, value_len) = (reader.u32()?, reader.u32()?);
         let limits = reader.limits;
         limits.check_key_len(key_len).map_err(invalid)?;
-        limits.check_value("a value", value_len).map_err(invalid)?;
         let stamp = self.since.map(|since| reader.stamp(since, self.last));
         let expiry = match stamp.transpose()?.flatten().map(|stamp| stamp.until) {
             None | Some(Until::Deleted) => Expiry::Never,
             Some(Until::Time(end)) => Expiry::In(end.saturating_sub(self.last.time_ms)),
             Some(Until::Lease(id)) => Expiry::Lease(id),
         };
-        let (key, value) = (reader.bytes(key_len)?, reader.bytes(value_len)?);
-        Ok((key.into(), value.into(), expiry))
+        let key = reader.bytes(key_len)?.into();
+        let content = if value_len == COLLECTION && reader.has_collections {
+            Content::Collection(reader.collection()?)
+        } else {
+            limits.check_value("a value", value_len).map_err(invalid)?;
+            Content::String(reader.bytes(value_len)?.into())
+        };
+        Ok(Record {
+            database,
+            key,
+            content,
+            expiry,
+        })
     }
 }
 
 impl Iterator for Records<'_> {
-    type Item = io::Result<(Bytes, Bytes, Expiry)>;
+    type Item = io::Result<Record>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
-        Some(self.read())
+        self.read().transpose()
     }
 }

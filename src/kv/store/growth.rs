@@ -21,27 +21,27 @@ impl Store {
 
     /// The usage without the index of deadlines. Giving a key a TTL is a way to free memory, so it
     /// does not count as growth.
-    fn contents(&self) -> u64 {
+    pub fn contents(&self) -> u64 {
         let leases = self.details().map_or(0, |it| it.deadlines.leases());
         self.bytes + self.len() as u64 * KEY_OVERHEAD + leases as u64 * LEASE_OVERHEAD
     }
 
     /// As [`execute`](Self::execute), but refuses an operation that would grow the store and leave
-    /// it above `quota`.
+    /// it above `quota`, together with the `elsewhere` bytes of the other databases.
     pub fn execute_within(
         &mut self,
-        quota: u64,
+        (quota, elsewhere): (u64, u64),
         at: At,
         (source, op): (&Bytes, OpOf<&[u8]>),
         limits: &Limits,
     ) -> Reply {
         // A clone makes each write copy map nodes, so it is made only near the quota.
-        if !op.may_grow() || self.usage() + most_growth(source, &op, limits) <= quota {
+        if !op.may_grow() || elsewhere + self.usage() + most_growth(source, &op, limits) <= quota {
             return self.execute(at, source, op, limits);
         }
         let before = self.clone();
         let reply = self.execute(at, source, op, limits);
-        let needed = self.usage();
+        let needed = elsewhere + self.usage();
         if needed <= quota || self.contents() <= before.contents() {
             return reply;
         }

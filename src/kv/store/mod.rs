@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::command::{OpOf, Reply};
 use super::digest::Digest;
 use super::expiry::{Deadlines, Due};
+use super::feed::{Effect, Notice};
 use super::history::{Event, History, Now};
 use super::key::Key;
 use super::limits::Limits;
@@ -19,10 +20,13 @@ use crate::machine::At;
 use crate::users::UserId;
 
 mod budget;
+mod collections;
 mod derived;
 mod growth;
 mod reading;
 mod steps;
+
+pub(crate) use collections::WRONG_TYPE;
 
 /// How many keys one command expires, so that mass expiry cannot stall the node. The keys of a
 /// lease always go together. Changing this needs a new cluster version.
@@ -38,6 +42,14 @@ pub(super) struct Store {
     /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
     /// has only keys and values, as 0.1.0.
     details: Option<Details>,
+    /// How many keys hold a collection.
+    collections: usize,
+    /// The Redis database. Only 0 is visible to native clients, so only 0 keeps a history.
+    database: u8,
+    /// The encoded [`Notice`]s of the current command, until its caller takes them.
+    pub notices: Vec<u8>,
+    /// The name of the Redis event for the next collection that is set.
+    pub event: &'static str,
 }
 
 /// The state that cluster version 2 adds.
@@ -120,6 +132,9 @@ impl Store {
     /// Executes an operation. Its keys and values are slices of `source`, the command's bytes, so
     /// that a large value can be kept without a copy.
     pub fn execute(&mut self, at: At, source: &Bytes, op: OpOf<&[u8]>, limits: &Limits) -> Reply {
+        if let Some(refusal) = self.refuse_collection(&op) {
+            return refusal;
+        }
         let reply = match op {
             OpOf::Get { key } => Reply::Value(self.get(key)),
             OpOf::Put { key, value } => {
@@ -202,7 +217,7 @@ impl Store {
 
     /// Sets a key to what `make` builds from the old value and the new stamp. `until: None` keeps
     /// the expiry. Returns the key's new version; 0 at cluster version 1.
-    fn set(
+    pub fn set(
         &mut self,
         at: At,
         key: &[u8],
@@ -219,17 +234,25 @@ impl Store {
         }
         let value = make(place.as_deref(), stamps.map(|(stamp, _)| stamp));
         let previous = place.as_deref();
-        self.bytes += value.len() as u64;
-        self.bytes -= previous.map_or(0, Value::len) as u64;
+        self.bytes += value.size() as u64;
+        self.bytes -= previous.map_or(0, Value::size) as u64;
+        let (new, old) = (value.placeholder(), previous.and_then(Value::placeholder));
+        self.collections =
+            self.collections + usize::from(new.is_some()) - usize::from(old.is_some());
         if let (Some(details), Some((stamp, stayed))) = (&mut self.details, stamps) {
             details.deadlines.moved(key, stayed, stamp.until);
-            details.history.push(Event {
-                revision: at.index,
-                key,
-                now: Now::Value(value.by_ref()),
-                previous: previous.map(Value::by_ref),
-            });
+            if self.database == 0 {
+                details.history.push(Event {
+                    revision: at.index,
+                    key,
+                    now: Now::Value(new.as_ref().unwrap_or(&value).by_ref()),
+                    previous: old.as_ref().or(previous).map(Value::by_ref),
+                });
+            }
         }
+        let effect = value.collection().map_or(Effect::Set, |it| {
+            Effect::Changed(it.kind, it.len() as u64, self.event.as_bytes())
+        });
         match place {
             Some(place) => *place = value,
             None => {
@@ -237,29 +260,88 @@ impl Store {
                 self.map.insert(Key::new(key), value);
             }
         }
+        self.notify(at, key, effect);
         stamps.map_or(0, |(stamp, _)| stamp.version)
     }
 
-    /// Deletes a key. Returns whether it existed.
-    fn remove(&mut self, at: At, key: &[u8], now: Now) -> bool {
-        let Some((key, previous)) = self.map.remove(key) else {
+    /// Adds a notice to those of the current command.
+    pub fn notify(&mut self, at: At, name: &[u8], effect: Effect) {
+        let (revision, database) = (at.index, self.database);
+        Notice {
+            revision,
+            database,
+            name,
+            effect,
+        }
+        .encode(&mut self.notices);
+    }
+
+    /// Appends the notices so far to `out`.
+    pub fn move_notices(&mut self, out: &mut Vec<u8>) {
+        out.append(&mut self.notices);
+        // A large message must not keep its memory.
+        self.notices.shrink_to(4096);
+    }
+
+    /// The weight of the history.
+    pub fn history_bytes(&self) -> usize {
+        self.details().map_or(0, |details| details.history.bytes())
+    }
+
+    /// Ends a command with many changes. `before` is the history's weight before them.
+    pub fn settle(&mut self, at: At, before: usize, limits: &Limits) {
+        self.details_mut().history.settle(at.index, before);
+        self.trim(limits);
+    }
+
+    /// Sets a key's expiry without counting that as a change. Returns whether the key exists.
+    pub fn set_until(&mut self, at: At, key: &[u8], until: Until) -> bool {
+        let Some((value, details)) = self.map.get_mut(key).zip(self.details.as_mut()) else {
             return false;
         };
-        self.bytes -= (key.len() + previous.len()) as u64;
-        if let Some(details) = &mut self.details {
-            let stayed = details.stamp(&previous).until;
-            details.deadlines.moved(&key, stayed, Until::Deleted);
-            details.history.push(Event {
-                revision: at.index,
-                key: &key,
-                now,
-                previous: Some(previous.by_ref()),
-            });
+        let former = details.stamp(value);
+        value.restamp(Some(Stamp { until, ..former }));
+        details.deadlines.moved(key, former.until, until);
+        if former.until != until {
+            self.notify(at, key, Effect::Ttl);
         }
         true
     }
 
-    fn put(
+    /// Deletes a key. Returns whether it existed.
+    pub fn remove(&mut self, at: At, key: &[u8], now: Now) -> bool {
+        let Some((key, previous)) = self.map.remove(key) else {
+            return false;
+        };
+        self.bytes -= (key.len() + previous.size()) as u64;
+        let placeholder = previous.placeholder();
+        self.collections -= usize::from(placeholder.is_some());
+        let is_expired = matches!(now, Now::Expired);
+        self.notify(
+            at,
+            &key,
+            if is_expired {
+                Effect::Expired
+            } else {
+                Effect::Deleted
+            },
+        );
+        if let Some(details) = &mut self.details {
+            let stayed = details.stamp(&previous).until;
+            details.deadlines.moved(&key, stayed, Until::Deleted);
+            if self.database == 0 {
+                details.history.push(Event {
+                    revision: at.index,
+                    key: &key,
+                    now,
+                    previous: Some(placeholder.as_ref().unwrap_or(&previous).by_ref()),
+                });
+            }
+        }
+        true
+    }
+
+    pub fn put(
         &mut self,
         at: At,
         source: &Bytes,
@@ -272,7 +354,7 @@ impl Store {
 
     /// The gate has checked the key and the part to append. The length of the value after the
     /// append depends on the state, which the gate does not see, so that length is checked here.
-    fn append(
+    pub fn append(
         &mut self,
         at: At,
         source: &Bytes,
@@ -320,13 +402,24 @@ impl Store {
         self.map.iter()
     }
 
+    /// The keys and values, for access by rank.
+    pub fn map(&self) -> &Tree<Key, Value> {
+        &self.map
+    }
+
     /// A store of cluster version 1 with these keys and values, which have `bytes` bytes together.
-    pub fn restored(map: Tree<Key, Value>, bytes: u64) -> Self {
+    pub fn restored(map: Tree<Key, Value>, bytes: u64, collections: usize) -> Self {
         Self {
             map,
             bytes,
-            details: None,
+            collections,
+            ..Self::default()
         }
+    }
+
+    /// Makes the store a Redis database other than 0.
+    pub fn numbered(self, database: u8) -> Self {
+        Self { database, ..self }
     }
 
     /// Completes a store that was read from a snapshot of cluster version 2.

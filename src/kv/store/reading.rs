@@ -6,7 +6,7 @@ use super::Store;
 use crate::kv::command::Lease;
 use crate::kv::limits::Limits;
 use crate::kv::scan::{Item, Page, Scan};
-use crate::kv::seek::Seek;
+
 use crate::kv::stamp::LeaseId;
 use crate::kv::transaction::Failure;
 use crate::kv::value::Value;
@@ -43,22 +43,6 @@ impl Store {
         }
         page.items = items.finish();
         Some(page)
-    }
-
-    /// The scan that begins at the key which `seek` finds; `None` if there is no such key.
-    pub fn seek(&self, seek: &Seek) -> Option<Scan> {
-        let first = self.map.rank(&seek.start[..]);
-        let end = (seek.end.as_deref()).map_or(self.map.len(), |end| self.map.rank(end));
-        let count = end.saturating_sub(first) as u64;
-        let skip = match seek.wraps {
-            true => seek.skip.checked_rem(count),
-            false => Some(seek.skip).filter(|skip| *skip < count),
-        };
-        let (key, _) = self.map.nth(first + skip? as usize)?;
-        Some(Scan {
-            start: Bytes::copy_from_slice(key),
-            ..seek.as_scan()
-        })
     }
 
     /// Leases from the id `from` on, at most `limit` of them, or as many as the server allows.

@@ -90,6 +90,9 @@ impl Store {
         transaction: &TransactionOf<B>,
         (max_weight, limits): (usize, &Limits),
     ) -> Option<Reply> {
+        if let Some(refusal) = self.refuse_transaction(transaction) {
+            return Some(refusal);
+        }
         let held = (transaction.conditions.iter()).all(|it| self.holds(now_ms, it));
         let steps = if held {
             &transaction.then
@@ -269,17 +272,10 @@ impl Store {
 
     fn expire_at(&mut self, at: At, key: &[u8], life: Life) -> Result<Outcome, Failure> {
         let until = self.end_of(at, key, life)?;
-        let details = self.details.as_mut();
-        let details = details.expect("no step is taken before level 2 is in force");
-        let Some(value) = self.map.get_mut(key) else {
-            return Ok(Outcome::Expiry(false));
-        };
-        let former = details.stamp(value);
-        if let Some(until) = until {
-            value.restamp(Some(Stamp { until, ..former }));
-            details.deadlines.moved(key, former.until, until);
-        }
-        Ok(Outcome::Expiry(true))
+        Ok(Outcome::Expiry(match until {
+            Some(until) => self.set_until(at, key, until),
+            None => self.map.get(key).is_some(),
+        }))
     }
 
     /// The expiry that `life` gives a key now; `None` keeps the old one.

@@ -9,6 +9,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::reply::{Client, Replies, Waiting};
 use crate::net::conn::read_buffer::ReadBuffer;
@@ -177,6 +178,11 @@ impl ConnectionHandle {
     /// Whether the connection has closed. A client that has left is noticed when writes fail.
     pub fn is_closed(&self) -> bool {
         !self.client.writer.is_open()
+    }
+
+    /// Whether the client has closed at least its sending half, or the connection is gone.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        self.client.writer.has_hung_up.load(Ordering::SeqCst) || self.is_closed()
     }
 
     /// Whether the connection was [cut](Self::cut).

@@ -14,6 +14,7 @@ pub(crate) mod writer;
 use std::io::{ErrorKind, Read};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use mio::event::Event;
@@ -140,6 +141,9 @@ impl Connection {
     /// Handles a readiness event: notes EOF and flushes. Reading happens in [`turn`](Self::turn).
     pub(crate) fn on_event(&mut self, event: &Event) -> Result<(), Close> {
         self.ended |= event.is_read_closed() || event.is_error();
+        if self.ended {
+            self.writer.has_hung_up.store(true, Ordering::SeqCst);
+        }
         if self.suspended && self.ended && !self.protocol.allows_half_close() {
             // The client is gone. Its unread requests were never acknowledged, so drop them.
             return Err(Close::Ended);
@@ -213,6 +217,7 @@ impl Connection {
             let room = scratch.len().min(share);
             match (&*self.socket).read(&mut scratch[..room]) {
                 Ok(0) if self.owes_response() => {
+                    self.writer.has_hung_up.store(true, Ordering::SeqCst);
                     self.ended = true;
                     self.suspended = true;
                     return Ok(TurnOutcome::Suspended);

@@ -43,6 +43,8 @@ pub(crate) struct Writer {
     /// How many bytes wait to be sent. Threads can read this number without the lock.
     queued: AtomicUsize,
     is_cut: AtomicBool,
+    /// Whether the other side has closed its sending half.
+    pub(crate) has_hung_up: AtomicBool,
     /// The memory of a client's output.
     charge: Option<Charge>,
 }
@@ -72,6 +74,7 @@ impl Writer {
             state: Mutex::default(),
             queued: AtomicUsize::new(0),
             is_cut: AtomicBool::new(false),
+            has_hung_up: AtomicBool::new(false),
             charge: None,
         }
     }

@@ -6,9 +6,11 @@ use super::applier::Applier;
 use crate::machine::{Gate, StateMachine};
 use crate::net::{Replies, RequestInfo};
 use crate::node::outcome::{Waiter, reply};
-use crate::node::replica::apply_batch::{ApplyBatch, ApplyBudget, ApplyBudgets, ReadyReads};
+use crate::node::replica::apply_batch::{
+    ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, ReadyReads,
+};
 use crate::node::runtime::sync::Mutex;
-use crate::raft::{EntryId, Index, Payload, SnapshotMeta};
+use crate::raft::{Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::users::Users;
 
 /// The state machine, and what other threads can read without its lock.
@@ -49,6 +51,12 @@ impl<S: StateMachine> ApplyState<S> {
     pub fn latest_events(&self) -> (Index, S::Events) {
         let machine = self.machine.lock();
         (machine.applier.last().index, machine.state.events())
+    }
+
+    /// Calls `look` with the machine and its applied index.
+    pub fn with_position<T>(&self, look: impl FnOnce(&S, Index) -> T) -> T {
+        let machine = self.machine.lock();
+        look(&machine.state, machine.applier.last().index)
     }
 
     pub fn with_machine<T>(&self, look: impl FnOnce(&S) -> T) -> T {
@@ -95,7 +103,8 @@ impl<S: StateMachine> Machine<S> {
     }
 
     /// Applies the entries, then answers reads. Returns the reads that exceeded the budget. Once
-    /// `is_overdue`, the rest of the batch is left in `taken` instead.
+    /// `is_overdue`, or at a slow command that the budget excludes, the rest of the batch is left in
+    /// `taken` instead.
     pub(super) fn execute(
         &mut self,
         work: ApplyBatch<Waiter<S::Reply>>,
@@ -103,16 +112,13 @@ impl<S: StateMachine> Machine<S> {
         is_overdue: impl Fn() -> bool,
     ) -> ReadyReads<Waiter<S::Reply>> {
         let mut entries = work.entries.into_iter();
-        while let Some((entry, waiter)) = entries.next() {
-            if let Some(result) = self.applier.execute(&mut self.state, &entry)
-                && let Some(waiter) = waiter
-            {
-                if let (Some(asked), Payload::Command(command)) = (waiter.asked(), entry.payload) {
-                    self.asked.push((asked, command));
-                }
-                reply::<S>(waiter, result, &mut self.replies);
-            }
-            if entries.len() > 0 && is_overdue() {
+        let is_slow = |entry: &Entry| {
+            budget.takes == ApplyScope::Short
+                && matches!(&entry.payload, Payload::Command(command) if S::is_slow(command))
+        };
+        let mut is_first = true;
+        while let Some((next, _)) = entries.as_slice().first() {
+            if is_slow(next) || !std::mem::take(&mut is_first) && is_overdue() {
                 let rest = ApplyBatch {
                     install: None,
                     entries: entries.collect(),
@@ -120,6 +126,15 @@ impl<S: StateMachine> Machine<S> {
                 };
                 self.taken = Some((rest, ApplyBudgets::default().own));
                 return ReadyReads::default();
+            }
+            if let Some((entry, waiter)) = entries.next()
+                && let Some(result) = self.applier.execute(&mut self.state, &entry)
+                && let Some(waiter) = waiter
+            {
+                if let (Some(asked), Payload::Command(command)) = (waiter.asked(), entry.payload) {
+                    self.asked.push((asked, command));
+                }
+                reply::<S>(waiter, result, &mut self.replies);
             }
         }
         let mut reads = work.reads;

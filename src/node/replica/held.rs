@@ -35,8 +35,12 @@ impl<W> Default for Held<W> {
 
 impl<W> Replica<W> {
     /// As [`submit`](Self::submit), for a client that retries. A retry waits for the entry of its
-    /// first copy. A command is held during compaction, and while the leader's disk is behind.
+    /// first copy. A command is held during compaction, during an evaluation, and while the
+    /// leader's disk is behind.
     pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
+        if self.must_evaluate(&command) {
+            return self.queue_evaluation(command, timeout, waiter);
+        }
         let in_progress = self.retries.find(&self.raft, self.applying, &command);
         if let Some(id) = in_progress.filter(|_| !self.stopped) {
             let earlier = self.writes.add(id, self.ticks + timeout, waiter);
@@ -67,7 +71,7 @@ impl<W> Replica<W> {
         } else if self.resources.delays(command) {
             Some(End::NoSpace)
         } else {
-            self.has_backlog(BACKLOG).then_some(End::Busy)
+            (self.has_backlog(BACKLOG) || self.evaluations.is_reserved()).then_some(End::Busy)
         }
     }
 

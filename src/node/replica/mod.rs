@@ -7,6 +7,7 @@
 pub(crate) mod apply_batch;
 pub(crate) mod cluster_version;
 pub(crate) mod disk_health;
+pub(crate) mod evaluation;
 mod held;
 pub(crate) mod members_report;
 pub(crate) mod output;
@@ -30,6 +31,7 @@ use crate::wire::client::Doubt;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
+use evaluation::Evaluations;
 use held::Held;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
 use resources::MemberResources;
@@ -62,6 +64,7 @@ pub struct Replica<W> {
     timed: TimedProposal,
     resources: MemberResources,
     held: Held<W>,
+    evaluations: Evaluations<W>,
     retries: Retries,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
     /// it would hand out ids that the old cluster has used, so a leader serves nobody.
@@ -91,6 +94,7 @@ impl<W> Replica<W> {
             timed: TimedProposal::default(),
             resources: MemberResources::default(),
             held: Held::default(),
+            evaluations: Evaluations::default(),
             retries: Retries::default(),
             awaits_fork: false,
             stopped: false,
@@ -106,6 +110,7 @@ impl<W> Replica<W> {
     pub(crate) fn with_machine<S: StateMachine>(mut self, machine: &S) -> Self {
         self.resources = MemberResources::of(machine);
         self.retries = Retries::of::<S>();
+        self.evaluations = Evaluations::of::<S>();
         self.due.restored(machine.resources());
         self
     }
@@ -156,6 +161,7 @@ impl<W> Replica<W> {
         self.tick_resources();
         self.retries.tick(&self.raft, self.applying);
         self.settle();
+        self.expire_evaluations();
         self.release_held();
         self.propose_timed();
     }
@@ -178,6 +184,17 @@ impl<W> Replica<W> {
     /// Proposes a command with a timeout in ticks. Returns its entry; `None` if it was refused, and
     /// then `waiter` is in [`Ready::ended`].
     pub fn submit(&mut self, command: Bytes, timeout: u64, waiter: W) -> Option<EntryId> {
+        self.submit_at(command, None, timeout, waiter)
+    }
+
+    /// As [`submit`](Self::submit). The entry gets the cluster time `time_ms`, if there is one.
+    fn submit_at(
+        &mut self,
+        command: Bytes,
+        time_ms: Option<u64>,
+        timeout: u64,
+        waiter: W,
+    ) -> Option<EntryId> {
         if self.stopped {
             return self.refuse(waiter, End::Unknown(Doubt::ShuttingDown));
         }
@@ -193,7 +210,7 @@ impl<W> Replica<W> {
         {
             Err(ProposeError::Busy)
         } else {
-            self.raft.propose(command)
+            self.raft.propose_at(command, time_ms)
         };
         match accepted {
             Ok(id) => {
@@ -282,6 +299,7 @@ impl<W> Replica<W> {
     fn propose_timed(&mut self) {
         if let Some(command) = self.timed.due(&self.raft)
             && !self.awaits_lineage()
+            && !self.evaluations.is_reserved()
             && let Some(id) = self.enter(command.clone())
         {
             self.timed.proposed = id;
@@ -530,6 +548,7 @@ impl<W> Replica<W> {
     /// Ends all pending requests, and later ones at once, because no tick would expire them.
     pub fn abandon(&mut self) {
         self.stopped = true;
+        self.expire_evaluations();
         self.release_held();
         let all = self.writes.take_all().chain(self.reads.take_all());
         let ends = all.map(|waiter| (waiter, End::Unknown(Doubt::ShuttingDown)));

@@ -90,7 +90,7 @@ impl<S: StateMachine> Intake<S> {
         let at = sync::now();
         self.shared.stages.acknowledged(&self.acknowledged, at);
         self.acknowledged.clear();
-        let inputs = self.inputs.drain(..);
+        let (inputs, mut has_scripts) = (self.inputs.drain(..), false);
         apply_loop::update_and_apply(&self.shared, at, ReadyFilter::MESSAGES, |replica| {
             for input in inputs {
                 match input {
@@ -102,7 +102,11 @@ impl<S: StateMachine> Intake<S> {
                     Input::Query(query, ticks, waiter) => replica.query(query, ticks, waiter),
                 }
             }
+            has_scripts = replica.awaits_evaluation();
         });
+        if has_scripts {
+            self.shared.evaluator.wake();
+        }
     }
 }
 

@@ -163,6 +163,9 @@ impl Node {
         let on_excluded = join::on_excluded(&handle.shared);
         let handshake = HandshakeHandler::new(given, registry, net.announced(), on_excluded);
         let service = NodeService::start(&handle.shared, &mut handle.threads, handshake, link)?;
+        handle
+            .threads
+            .start("evaluate", |shared| super::evaluator::run(shared))?;
         let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
         handle.threads.start("rpc", rpc_loop)?;
         log_exposure(&handle.shared.config, listen);

@@ -131,6 +131,7 @@ impl Leader {
         &mut self,
         common: &mut Common,
         command: Bytes,
+        time_ms: u64,
     ) -> Result<EntryId, ProposeError> {
         // A transfer target could never catch up with a growing log (thesis 3.10).
         if self.transfer.is_some() {
@@ -143,12 +144,18 @@ impl Leader {
         if full {
             return Err(ProposeError::Busy);
         }
-        Ok(self.append(common, Payload::Command(arena::repack(command))))
+        let id = common.append_at(Payload::Command(arena::repack(command)), time_ms);
+        Ok(self.count(common, id))
     }
 
-    /// Appends an entry and counts its weight. Every entry of this term is made here.
+    /// Appends an entry that holds no command.
     pub(crate) fn append(&mut self, common: &mut Common, payload: Payload) -> EntryId {
         let id = common.append(payload);
+        self.count(common, id)
+    }
+
+    /// Counts the weight of a new entry. Every entry of this term passes here.
+    fn count(&mut self, common: &Common, id: EntryId) -> EntryId {
         self.uncommitted_bytes += common.log.get(id.index).map_or(0, |e| e.weight());
         id
     }

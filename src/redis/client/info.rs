@@ -1,13 +1,13 @@
 //! The part of a client's state that other connections and threads can see.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::net::ConnectionHandle;
-use crate::redis::resp::value::Version;
+use crate::resp::Version;
 use crate::users::{ConnectionIdentity, Principal};
 
 /// The user of `AUTH password`, and the name shown for anonymous clients.
@@ -22,6 +22,8 @@ pub struct ClientInfo {
     pub subscribed: AtomicUsize,
     /// The id of the user; 0 if the client has not logged in.
     user: AtomicU64,
+    database: AtomicU8,
+    is_blocked: AtomicBool,
 }
 
 /// The mutable fields of `CLIENT LIST`.
@@ -51,6 +53,8 @@ impl ClientInfo {
             attrs: Mutex::new(attrs),
             subscribed: AtomicUsize::new(0),
             user: AtomicU64::new(0),
+            database: AtomicU8::new(0),
+            is_blocked: AtomicBool::new(false),
         }
     }
 
@@ -74,6 +78,22 @@ impl ClientInfo {
             ConnectionIdentity::Nobody | ConnectionIdentity::Node => 0,
         };
         self.user.store(id, Ordering::SeqCst);
+    }
+
+    pub fn database(&self) -> u8 {
+        self.database.load(Ordering::SeqCst)
+    }
+
+    pub fn select(&self, database: u8) {
+        self.database.store(database, Ordering::SeqCst);
+    }
+
+    pub fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::SeqCst)
+    }
+
+    pub fn set_blocked(&self, is_blocked: bool) {
+        self.is_blocked.store(is_blocked, Ordering::SeqCst);
     }
 
     pub fn set_subscribed(&self, count: usize) {

@@ -1,20 +1,21 @@
 //! Writes replies to a waiting client, from any thread.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::net::{ConnectionHandle, ReadPause, Replies};
 use crate::redis::pubsub::tracking::Tracking;
-use crate::redis::resp::value::{Value, Version};
 use crate::redis::slow_log::Timer;
+use crate::resp::{Value, Version};
 
 /// A batch pauses while its client has more unread bytes than this. The limit exceeds the socket
 /// buffer, so a paused client always causes a writable event later.
-pub const MAX_UNREAD: usize = 32 << 20;
+const MAX_UNREAD: usize = 32 << 20;
 
 /// A pending reply. Dropping it unsent closes the connection, because the client would otherwise
 /// match later replies to the wrong commands.
 pub struct Responder {
-    pub conn: ConnectionHandle,
+    conn: ConnectionHandle,
     version: Version,
     is_muted: bool,
     is_answered: bool,
@@ -59,8 +60,16 @@ impl Responder {
     }
 
     fn write(&self, values: &[Value], out: &mut Vec<u8>) {
-        let sent = if self.is_muted { &[] } else { values };
-        sent.iter().for_each(|value| value.write(self.version, out));
+        // The confirmation of a subscription is a message, which `CLIENT REPLY OFF` does not mute.
+        let sent = values
+            .iter()
+            .filter(|value| !self.is_muted || matches!(value, Value::Push(_)));
+        sent.for_each(|value| value.write(self.version, out));
+    }
+
+    /// The time for which a client has blocked does not make its command slow.
+    pub fn restart_timer(&mut self) {
+        self.timer.since = Instant::now();
     }
 
     /// Sends all remaining replies.

@@ -8,14 +8,15 @@ use parking_lot::Mutex;
 
 use super::info::ClientInfo;
 use super::responder::Responder;
+use crate::kv::redis::request::{self, Call};
+use crate::kv::redis::table::{Keys, NO_MULTI};
 use crate::kv::{MAX_MESSAGE, MAX_STEPS};
 use crate::net::LoginError;
-use crate::redis::commands::spec::{NO_MULTI, Spec, keys_of};
-use crate::redis::exec::batch::WatchedKey;
+use crate::redis::commands::table::Command;
 use crate::redis::pubsub::tracking::Tracking;
-use crate::redis::resp::value::{Value, Version};
 use crate::redis::server::Server;
 use crate::redis::slow_log::Timer;
+use crate::resp::{Value, Version};
 use crate::users::{ConnectionIdentity, Principal};
 
 pub struct ClientState {
@@ -39,8 +40,8 @@ pub struct ClientState {
     pub tracking: Option<Arc<Tracking>>,
     /// The result of the current command's login.
     pub auth_result: AuthResult,
-    /// Whether the last `SELECT` named a database other than 0. Some clients ignore the error, and
-    /// would then modify database 0 by mistake.
+    /// Whether the last `SELECT` was refused. Some clients ignore the error, and would then modify
+    /// another database by mistake.
     pub has_no_database: bool,
 }
 
@@ -83,6 +84,14 @@ impl ClientState {
         Responder::new(self.version, is_muted, self.tracking.clone(), timer)
     }
 
+    /// A command for the selected database.
+    pub fn call(&self, words: Vec<Bytes>) -> Call<Bytes> {
+        Call {
+            database: self.info.database(),
+            words,
+        }
+    }
+
     pub fn needs_auth(&self) -> bool {
         self.info.principal() == Principal::Nobody && self.server.context.turns_strangers_away()
     }
@@ -103,6 +112,7 @@ impl ClientState {
     /// Restores the state of a new connection.
     pub fn reset(&mut self) {
         self.info.set_user(ConnectionIdentity::Nobody);
+        self.info.select(0);
         self.version = Version::Two;
         let mut attrs = self.info.attrs.lock();
         (attrs.version, attrs.name) = (Version::Two, Bytes::new());
@@ -125,7 +135,7 @@ pub const MAX_QUEUE: usize = 16 << 20;
 /// The commands queued by `MULTI`.
 #[derive(Default)]
 pub struct Queue {
-    pub commands: Vec<(&'static Spec, Vec<Bytes>)>,
+    pub commands: Vec<(Command, Vec<Bytes>)>,
     bytes: usize,
     /// One for each command, or for each key of a command that takes any number of them.
     steps: usize,
@@ -135,14 +145,15 @@ pub struct Queue {
 
 impl Queue {
     /// Queues a command and returns its reply.
-    pub fn add(&mut self, spec: &'static Spec, args: Vec<Bytes>) -> Value {
-        if spec.flags.contains(&NO_MULTI) {
+    pub fn add(&mut self, command: Command, args: Vec<Bytes>) -> Value {
+        let spec = command.spec;
+        if spec.is(NO_MULTI) {
             self.is_broken = true;
             return Value::error("ERR Command not allowed inside a transaction");
         }
         self.bytes += args.iter().map(|arg| arg.len() + 32).sum::<usize>();
         self.steps += match spec.keys {
-            (_, -1, _) => keys_of(spec, &args).count(),
+            Keys::Range(_, -1, _) => spec.keys(&args).count(),
             _ => 1,
         };
         if self.bytes > MAX_QUEUE || self.steps > MAX_STEPS {
@@ -154,11 +165,11 @@ impl Queue {
                 format!("ERR a transaction is limited to {MAX_STEPS} commands or keys")
             });
         }
-        self.commands.push((spec, detached(&args)));
+        self.commands.push((command, detached(&args)));
         Value::Simple("QUEUED".into())
     }
 
-    pub fn commands(&self) -> impl Iterator<Item = &(&'static Spec, Vec<Bytes>)> {
+    pub fn commands(&self) -> impl Iterator<Item = &(Command, Vec<Bytes>)> {
         self.commands.iter()
     }
 
@@ -177,13 +188,12 @@ impl Queue {
 }
 
 /// Copies arguments into one allocation. As slices, each could keep a whole input buffer alive.
-fn detached(args: &[Bytes]) -> Vec<Bytes> {
+pub fn detached(args: &[Bytes]) -> Vec<Bytes> {
     let mut block = Bytes::from(args.concat());
     args.iter().map(|arg| block.split_to(arg.len())).collect()
 }
 
-/// How many keys a client can watch, and how many bytes of keys. `EXEC` has two conditions for each
-/// key, so the store would refuse a transaction with more.
+/// How many keys a client can watch, and how many bytes of keys. `EXEC` checks each of them.
 pub const MAX_WATCHED: (usize, usize) = (MAX_STEPS / 2, MAX_MESSAGE / 2);
 
 /// The keys that a client watches.
@@ -192,7 +202,8 @@ pub struct Watched(pub Arc<Mutex<WatchedKeys>>);
 
 #[derive(Default)]
 pub struct WatchedKeys {
-    pub keys: BTreeMap<Bytes, WatchedKey>,
+    /// By database and key.
+    pub keys: BTreeMap<(u8, Bytes), request::Watched<Bytes>>,
     /// The total length of the keys.
     pub bytes: usize,
     /// Whether a `WATCH` exceeded the limits. `EXEC` then aborts, because a client that pipelines

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::pubsub::{Subscribing, on_notifier};
+use super::pubsub::on_notifier;
+use crate::kv::redis::request::{Job, Mode};
 use crate::redis::client::state::ClientState;
-use crate::redis::errors::SYNTAX;
-use crate::redis::exec::plan::Plan;
-use crate::redis::pubsub::notifier::Subscriptions;
+use crate::redis::plan::Plan;
 use crate::redis::pubsub::tracking::Tracking;
-use crate::redis::resp::value::{Value, Version};
+use crate::redis::router::Task;
+use crate::resp::SYNTAX;
+use crate::resp::{Value, Version};
 
 /// `CLIENT TRACKING ON|OFF [BCAST] [PREFIX prefix]... [OPTIN] [OPTOUT] [NOLOOP]`
 pub fn track(client: &mut ClientState, args: &[Bytes]) -> Plan {
@@ -40,13 +41,24 @@ pub fn track(client: &mut ClientState, args: &[Bytes]) -> Plan {
     }
     client.has_subscribed = true;
     client.tracking = Some(tracking.clone());
-    Subscribing::plan(
-        client,
-        move |subscriptions: &mut Subscriptions, info, after| {
-            subscriptions.track(info.id, info, tracking, after);
-            vec![Value::OK]
-        },
-    )
+    let (server, info) = (client.server.clone(), client.info.clone());
+    // The leader's revision comes first, so that even a lagging node reports only later changes.
+    Plan::handoff(move |responder| {
+        server.clone().run(Task::new(
+            info.principal(),
+            Job::of(Mode::Pipeline, []),
+            move |result, _| {
+                server.notifier.clone().submit(move |listeners, replies| {
+                    // If the client has disconnected, its cleanup job may have run already.
+                    if server.is_connected(info.id) {
+                        let tracked = result
+                            .map(|it| listeners.subscriptions.track(info, tracking, it.revision));
+                        responder.send(&[tracked.err().unwrap_or(Value::OK)], replies);
+                    }
+                });
+            },
+        ));
+    })
 }
 
 /// `CLIENT TRACKINGINFO`

@@ -7,13 +7,14 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::caching;
-use super::limits::{check_names, shown};
+use super::limits::check_names;
 use crate::redis::client::info::{ClientInfo, DEFAULT_USER};
 use crate::redis::client::state::{ClientState, ReplyMode};
-use crate::redis::errors::SYNTAX;
-use crate::redis::exec::plan::Plan;
-use crate::redis::resp::parser::integer_arg;
-use crate::redis::resp::value::{Value, Version};
+use crate::redis::plan::Plan;
+use crate::resp::SYNTAX;
+use crate::resp::number::integer_arg;
+use crate::resp::shown;
+use crate::resp::{Value, Version};
 use crate::users::{User, UserId, Users};
 
 /// Byte limit on a client's name, and on its library's name and version. `CLIENT LIST` repeats them
@@ -34,9 +35,10 @@ pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
         }),
         (b"SETINFO", [what, text]) => set_info(&client.info, what, text),
         (b"INFO", []) => Value::Text(line_of(&client.info, &(client.server.context.users)())),
-        (b"LIST" | b"KILL", _) if let Err(error) = client.check_admin() => error,
+        (b"LIST" | b"KILL" | b"UNBLOCK", _) if let Err(error) = client.check_admin() => error,
         (b"LIST", options) => list(client, options),
         (b"KILL", filters) => return kill(client, filters),
+        (b"UNBLOCK", [id, how @ ..]) if how.len() < 2 => return unblock(client, id, how.first()),
         // No-ops: there is no client eviction and no LRU clock.
         (b"NO-EVICT" | b"NO-TOUCH", [arg]) => match &arg.to_ascii_uppercase()[..] {
             b"ON" | b"OFF" => Value::OK,
@@ -71,6 +73,29 @@ pub fn client(client: &mut ClientState, args: &[Bytes]) -> Plan {
         _ => return Plan::UnknownSubcommand,
     };
     value.into()
+}
+
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
+fn unblock(client: &ClientState, id: &Bytes, how: Option<&Bytes>) -> Plan {
+    let reply = match how.map(|how| how.to_ascii_uppercase()).as_deref() {
+        None | Some(b"TIMEOUT") => Value::NullArray,
+        Some(b"ERROR") => Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+        Some(_) => {
+            return Value::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR").into();
+        }
+    };
+    let (id, notifier) = match integer_arg(id) {
+        Ok(id) => (id as u64, client.server.notifier.clone()),
+        Err(error) => return error.into(),
+    };
+    Plan::handoff(move |responder| {
+        notifier.submit(move |listeners, replies| {
+            let count = listeners
+                .waiters
+                .unblock(|other| other.id == id, &reply, replies);
+            responder.send(&[Value::count(count)], replies);
+        })
+    })
 }
 
 /// `ACL WHOAMI|USERS|LIST`
@@ -176,7 +201,7 @@ fn line_of(info: &ClientInfo, users: &Users) -> String {
     // Writing into memory does not fail.
     let _ = writeln!(
         line,
-        "id={} addr={} name={} age={} idle={} flags={} db=0 multi={} cmd={} user={} \
+        "id={} addr={} name={} age={} idle={} flags={} db={} multi={} cmd={} user={} \
          lib-name={} lib-ver={} resp={}",
         info.id,
         info.conn.address(),
@@ -186,8 +211,10 @@ fn line_of(info: &ClientInfo, users: &Users) -> String {
         match attrs.queued {
             Some(_) => 'x',
             None if info.has_subscribed() => 'P',
+            None if info.is_blocked() => 'b',
             None => 'N',
         },
+        info.database(),
         attrs.queued.map_or(-1, |queued| queued as i64),
         attrs.last.0,
         name_of(info, users),

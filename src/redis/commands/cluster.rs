@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::raft::{NodeId, RoleName};
 use crate::redis::client::state::ClientState;
-use crate::redis::exec::plan::Plan;
 use crate::redis::failover::host_and_port;
-use crate::redis::resp::parser::integer_arg;
-use crate::redis::resp::value::Value;
+use crate::redis::plan::Plan;
+use crate::resp::Value;
+use crate::resp::number::integer_arg;
 use crate::wire::client::{Answer, Ask, Status};
 
 /// The number of Redis Cluster hash slots. The leader owns all of them.

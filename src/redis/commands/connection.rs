@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 
-use super::limits::shown;
 use super::pubsub;
+use crate::kv::redis::database;
 use crate::net::LoginError;
 use crate::redis::client::info::DEFAULT_USER;
 use crate::redis::client::state::ClientState;
-use crate::redis::errors::{SYNTAX, wrong_arity};
-use crate::redis::exec::plan::Plan;
-use crate::redis::resp::parser::integer_arg;
-use crate::redis::resp::value::{Value, Version};
+use crate::redis::plan::Plan;
+use crate::resp::number::integer_arg;
+use crate::resp::shown;
+use crate::resp::{SYNTAX, wrong_arity};
+use crate::resp::{Value, Version};
 use crate::wire::handshake::Login;
 
 /// The Redis version that the front end imitates and reports.
@@ -53,12 +54,12 @@ pub fn reset(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
 /// `SELECT index`
 pub fn select(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    match integer_arg(&args[1]) {
-        Ok(0) => {
+    match database(&args[1]) {
+        Ok(number) => {
             client.has_no_database = false;
+            client.info.select(number);
             Value::OK.into()
         }
-        Ok(_) => Value::error("ERR DB index is out of range").into(),
         Err(error) => error.into(),
     }
 }

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 
-use super::spec::{Handler, Spec};
-use super::table::find;
+use super::table::Command;
+use crate::kv::redis::database;
 use crate::redis::client::state::ClientState;
-use crate::redis::resp::parser::integer_arg;
 
 /// How many arguments, and bytes per argument, the slow log keeps, as in Redis.
 const SHOWN: (usize, usize) = (32, 128);
@@ -14,30 +13,31 @@ const BEFORE_SECRETS: [&[u8]; 4] = [b"auth", b"masterauth", b"requirepass", b"se
 
 /// The error for a key command after a refused `SELECT`.
 pub const NO_DATABASE: &str = "ERR SELECT was refused on this connection, so key commands are \
-                               refused too: only database 0 exists. Send SELECT 0, or remove the \
-                               database number from the URL";
+                               refused too: the databases are 0 to 15. Select one of them, or \
+                               correct the database number in the URL";
 
-/// Whether this is a `SELECT` of anything but database 0, well-formed or not.
-pub fn selects_other_database(args: &[Bytes]) -> bool {
-    args[0].eq_ignore_ascii_case(b"SELECT")
-        && !matches!(&args[1..], [index] if matches!(integer_arg(index), Ok(0)))
+/// For a `SELECT`, the database that it names, if that is valid.
+pub fn selected(args: &[Bytes]) -> Option<Option<u8>> {
+    let number = || database(args.get(1).filter(|_| args.len() == 2)?).ok();
+    args[0].eq_ignore_ascii_case(b"SELECT").then(number)
 }
 
 /// Whether the command reads or writes keys.
-pub fn uses_keys(spec: &Spec) -> bool {
-    matches!(spec.handler, Handler::Store(_))
+pub fn uses_keys(command: Command) -> bool {
+    command.is_of_store()
         || matches!(
-            spec.name,
-            "eval" | "evalsha" | "memory" | "object" | "once" | "scan" | "watch"
+            command.spec.name,
+            "flushall" | "flushdb" | "keys" | "once" | "scan" | "watch"
         )
 }
 
 /// Whether the node has to confirm that its users are current before it runs the command.
-pub fn needs_confirmation(client: &ClientState, spec: &Spec, args: &[Bytes]) -> bool {
-    if client.info.who().is_provisional() && (uses_keys(spec) || spec.name == "script") {
+pub fn needs_confirmation(client: &ClientState, command: Command, args: &[Bytes]) -> bool {
+    let spec = command.spec;
+    if client.info.who().is_provisional() && (uses_keys(command) || spec.name == "script") {
         return true;
     }
-    if matches!(spec.handler, Handler::Store(_)) {
+    if command.is_of_store() {
         return false;
     }
     let is = |index: usize, arg: &str| {
@@ -46,14 +46,16 @@ pub fn needs_confirmation(client: &ClientState, spec: &Spec, args: &[Bytes]) -> 
     };
     // These are authorized against this node's users, or served from its state.
     match spec.name {
-        "psubscribe" | "pubsub" | "slowlog" | "subscribe" => true,
+        "psubscribe" | "slowlog" | "ssubscribe" | "subscribe" => true,
         "acl" => !is(1, "WHOAMI") || client.info.who().is_provisional(),
-        "client" => is(1, "LIST") || is(1, "KILL") || is(1, "TRACKING") && is(2, "ON"),
-        "config" => is(1, "SET"),
+        "client" => {
+            is(1, "LIST") || is(1, "KILL") || is(1, "UNBLOCK") || is(1, "TRACKING") && is(2, "ON")
+        }
+        "config" => is(1, "SET") || is(1, "RESETSTAT"),
         "exec" => client.queue.as_ref().is_some_and(|queue| {
             queue
                 .commands()
-                .any(|(spec, args)| needs_confirmation(client, spec, args))
+                .any(|(command, args)| needs_confirmation(client, *command, args))
         }),
         _ => false,
     }
@@ -63,7 +65,7 @@ pub fn needs_confirmation(client: &ClientState, spec: &Spec, args: &[Bytes]) -> 
 /// `None` for an invalid command, which Redis does not log either.
 pub fn redact(args: &[Bytes]) -> Option<Vec<Bytes>> {
     let (most, room) = SHOWN;
-    let is_data = matches!(find(args).ok()?.handler, Handler::Store(_));
+    let is_data = Command::find(args).ok()?.is_of_store();
     let is_before_secret = |arg: &Bytes| {
         let mut words = BEFORE_SECRETS.iter();
         !is_data && words.any(|word| arg.eq_ignore_ascii_case(word))

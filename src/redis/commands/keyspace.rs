@@ -1,212 +1,215 @@
-//! Whole-keyspace commands: `KEYS`, `RANDOMKEY`, `DBSIZE` and `FLUSHDB`.
+//! `SCAN`, `KEYS` and `FLUSHDB`. The last two take a request for each page of keys, so that other
+//! clients are served between.
 
-use std::hash::{BuildHasher, RandomState};
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use super::keys::next_keys;
-use crate::client::{Error, RequestKind};
-use crate::kv::{Outcome, Query, Reply, Seek, Step};
-use crate::redis::errors::{SYNTAX, cluster_error, step_failure, unexpected_reply};
-use crate::redis::exec::batch::{PagedScan, ScanOperation};
-use crate::redis::exec::plan::{Operation, Plan, Round};
-use crate::redis::glob::Pattern;
-use crate::redis::resp::value::{Strings, Value};
+use crate::kv::redis::request::{Call, Job, Mode};
+use crate::net::Replies;
+use crate::redis::client::responder::Responder;
+use crate::redis::client::state::ClientState;
+use crate::redis::errors::unexpected_reply;
+use crate::redis::plan::Plan;
+use crate::redis::router::{Task, only_reply};
+use crate::redis::server::Server;
+use crate::resp::value::Strings;
+use crate::resp::{SYNTAX, Value};
+use crate::users::Principal;
 
-/// How many keys one step reads.
-pub const PAGE: u32 = 10_000;
-
+/// Limits of the cursor cache: key bytes and entries.
+const MAX_CURSORS: (usize, usize) = (4 << 20, 16 << 10);
 /// Byte limit on a `KEYS` reply.
 const MAX_ANSWER: usize = 64 << 20;
 
-/// `KEYS pattern`
-pub fn find(args: &[Bytes]) -> Plan {
-    let pattern = match Pattern::new(&args[1]) {
-        Ok(pattern) => pattern,
-        Err(error) => return error.into(),
-    };
-    let (start, end) = pattern.range();
-    ScanOperation::plan(Find {
-        pattern,
-        start,
-        end,
-        found: Strings::default(),
-        bytes: 0,
-    })
-}
+/// A cursor, with who got it for which database. Other users may not be allowed to see its key.
+type Issued = (Principal, u8, Bytes);
 
-struct Find {
-    pattern: Pattern,
-    start: Bytes,
-    end: Option<Bytes>,
-    found: Strings,
-    /// The reply size so far.
+/// The keys of recently issued cursors. With its key, a scan needs no search, and goes on even if
+/// that key was deleted.
+#[derive(Default)]
+pub struct Cursors(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    keys: HashMap<Issued, Bytes>,
+    /// Eviction order, oldest first.
+    order: VecDeque<Issued>,
     bytes: usize,
 }
 
-impl PagedScan for Find {
-    fn step(&self) -> Step {
-        next_keys(&self.start, &self.end, PAGE)
+impl Cursors {
+    fn remember(&self, cursor: Issued, key: &[u8]) {
+        let state = &mut *self.0.lock();
+        state.bytes += key.len();
+        match state
+            .keys
+            .insert(cursor.clone(), Bytes::copy_from_slice(key))
+        {
+            Some(former) => state.bytes -= former.len(),
+            None => state.order.push_back(cursor),
+        }
+        while state.bytes > MAX_CURSORS.0 || state.order.len() > MAX_CURSORS.1 {
+            let forgotten = state
+                .order
+                .pop_front()
+                .and_then(|oldest| state.keys.remove(&oldest));
+            state.bytes -= forgotten.map_or(0, |key| key.len());
+        }
     }
 
-    fn on_page(&mut self, outcome: Outcome) -> Option<Value> {
-        let (records, next) = match page(outcome) {
-            Ok(page) => page,
-            Err(error) => return Some(error),
+    /// Empty if the cursor is unknown.
+    fn key(&self, cursor: &Issued) -> Bytes {
+        self.0.lock().keys.get(cursor).cloned().unwrap_or_default()
+    }
+}
+
+/// Sends a call again and again. `next` takes each reply; it changes the call for the next
+/// request, or returns the client's reply.
+fn repeat<F>(
+    server: Arc<Server>,
+    (principal, mut call): (Principal, Call<Bytes>),
+    client: Responder,
+    mut next: F,
+) where
+    F: FnMut(&mut Call<Bytes>, Value) -> Option<Value> + Send + 'static,
+{
+    let (job, shared) = (Job::of(Mode::Pipeline, [call.clone()]), server.clone());
+    server.run_and_wake(Task::new(
+        principal,
+        job,
+        move |result, replies: &mut Replies| {
+            let reply = match only_reply(result) {
+                error @ Value::Error(_) => Some(error),
+                reply => next(&mut call, reply),
+            };
+            match reply {
+                Some(reply) => client.send(&[reply], replies),
+                None => repeat(shared, (principal, call), client, next),
+            }
+        },
+    ));
+}
+
+fn repeated(
+    client: &ClientState,
+    words: Vec<Bytes>,
+    next: impl FnMut(&mut Call<Bytes>, Value) -> Option<Value> + Send + 'static,
+) -> Plan {
+    let (server, request) = (
+        client.server.clone(),
+        (client.info.principal(), client.call(words)),
+    );
+    Plan::handoff(move |responder| repeat(server, request, responder, next))
+}
+
+/// Splits the reply to `SCANFROM` into the next cursor, the keys and the next key.
+fn page(reply: Value) -> Result<(Bytes, Vec<Value>, Option<Bytes>), Value> {
+    if let Value::Array(mut parts) = reply
+        && let [Value::Array(scan), next] = &mut parts[..]
+        && let [Value::Bulk(cursor), Value::Array(keys)] = &mut scan[..]
+    {
+        let next = if let Value::Bulk(key) = next {
+            Some(key.clone())
+        } else {
+            None
         };
-        for key in records.into_iter().filter(|key| self.pattern.matches(key)) {
-            self.bytes += key.len() + 8;
-            self.found.push(&key);
-        }
-        if self.bytes > MAX_ANSWER {
-            return Some(Value::error("ERR too many keys for one reply: use SCAN"));
-        }
-        match next {
-            Some(next) => {
-                self.start = next;
-                None
+        return Ok((cursor.clone(), std::mem::take(keys), next));
+    }
+    Err(unexpected_reply("expected a page"))
+}
+
+/// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
+pub fn scan(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let (server, principal, database) = (
+        client.server.clone(),
+        client.info.principal(),
+        client.info.database(),
+    );
+    let from = server.cursors.key(&(principal, database, args[1].clone()));
+    let words = ["scanfrom".into(), from]
+        .into_iter()
+        .chain(args[1..].iter().cloned());
+    repeated(client, words.collect(), move |_, reply| {
+        let reply = page(reply).map(|(cursor, keys, next)| {
+            if let Some(key) = next {
+                server
+                    .cursors
+                    .remember((principal, database, Bytes::copy_from_slice(&cursor)), &key);
             }
-            None => Some(Value::Strings(std::mem::take(&mut self.found))),
-        }
-    }
+            Value::Array(vec![Value::Bulk(cursor), Value::Array(keys)])
+        });
+        Some(reply.unwrap_or_else(|error| error))
+    })
 }
 
-/// `RANDOMKEY`
-pub fn random(_: &[Bytes]) -> Plan {
-    Plan::Operation(Box::new(RandomRank { fallback: None }))
-}
-
-/// Picks the key at a random rank.
-struct RandomRank {
-    /// Takes over if the leader cannot read by rank.
-    fallback: Option<ScanOperation<Random>>,
-}
-
-impl Operation for RandomRank {
-    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
-        if let Some(scan) = &mut self.fallback {
-            return scan.next(answer);
-        }
-        let reply = match answer {
-            None => {
-                return Round::Seek(Seek {
-                    start: Bytes::new(),
-                    end: None,
-                    skip: random_number(),
-                    wraps: true,
-                    limit: 1,
-                });
+/// `KEYS pattern`
+pub fn keys(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let words = ["scanfrom", "", "0", "count", "10000", "match"].map(Bytes::from);
+    let (mut found, mut bytes) = (Strings::default(), 0);
+    repeated(
+        client,
+        words.into_iter().chain([args[1].clone()]).collect(),
+        move |call, reply| {
+            let (_, keys, next) = match page(reply) {
+                Ok(page) => page,
+                Err(error) => return Some(error),
+            };
+            for key in keys {
+                if let Value::Bulk(key) = key {
+                    bytes += key.len() + 8;
+                    found.push(&key);
+                }
             }
-            Some(Err(Error::No { .. })) => {
-                let scan = ScanOperation(Random::default());
-                return self.fallback.insert(scan).next(None);
+            match next {
+                _ if bytes > MAX_ANSWER => {
+                    Some(Value::error("ERR too many keys for one reply: use SCAN"))
+                }
+                Some(key) => {
+                    call.words[1] = key;
+                    None
+                }
+                None => Some(std::mem::take(&mut found).finish()),
             }
-            Some(Ok(Reply::Page(mut page))) => page
-                .items
-                .pop()
-                .map_or(Value::Null, |item| Value::Bulk(item.key)),
-            Some(Ok(_)) => unexpected_reply("expected a page"),
-            Some(Err(error)) => cluster_error(&error),
-        };
-        Round::Reply(vec![reply])
-    }
+        },
+    )
 }
 
-/// The standard library has no random numbers, but random hashes.
-fn random_number() -> u64 {
-    RandomState::new().hash_one(0)
-}
-
-/// Picks a key uniformly by reservoir sampling.
-#[derive(Default)]
-struct Random {
-    start: Bytes,
-    seen: u64,
-    chosen: Option<Bytes>,
-}
-
-impl PagedScan for Random {
-    fn step(&self) -> Step {
-        next_keys(&self.start, &None, PAGE)
-    }
-
-    fn on_page(&mut self, outcome: Outcome) -> Option<Value> {
-        let (keys, next) = match page(outcome) {
-            Ok(page) => page,
-            Err(error) => return Some(error),
-        };
-        self.seen += keys.len() as u64;
-        let drawn = random_number() % self.seen.max(1);
-        if let Some(key) = keys.get(drawn as usize) {
-            self.chosen = Some(key.clone());
-        }
-        match next {
-            Some(next) => {
-                self.start = next;
-                None
-            }
-            None => Some(self.chosen.take().map_or(Value::Null, Value::Bulk)),
-        }
-    }
-}
-
-/// The keys of a page, and where the next one begins.
-pub fn page(outcome: Outcome) -> Result<(Vec<Bytes>, Option<Bytes>), Value> {
-    match outcome {
-        Outcome::Records { records, next } => {
-            let keys = records.into_iter().map(|(key, _)| key);
-            Ok((keys.collect(), next))
-        }
-        Outcome::Failed(failure) => Err(step_failure(&failure)),
-        _ => Err(unexpected_reply("expected a range result")),
-    }
-}
-
-/// `FLUSHDB [ASYNC | SYNC]`
-pub fn flush(args: &[Bytes]) -> Plan {
+/// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`
+pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
     let is_known =
         |arg: &Bytes| arg.eq_ignore_ascii_case(b"ASYNC") || arg.eq_ignore_ascii_case(b"SYNC");
-    match &args[1..] {
-        [] => ScanOperation::plan(Flush),
-        [arg] if is_known(arg) => ScanOperation::plan(Flush),
-        _ => Value::error(SYNTAX).into(),
+    if args.len() > 2 || !args[1..].iter().all(is_known) {
+        return Value::error(SYNTAX).into();
     }
+    let words = vec!["flushsome".into(), args[0].clone()];
+    repeated(client, words, |_, left| {
+        (left == Value::Int(0)).then_some(Value::OK)
+    })
 }
 
-/// `DBSIZE`
-pub fn size(_: &[Bytes]) -> Plan {
-    Plan::Operation(Box::new(Size))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-struct Size;
-
-impl Operation for Size {
-    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
-        Round::Reply(vec![match answer {
-            None => return Round::Request(RequestKind::Read(Query::Size)),
-            Some(Ok(Reply::Size { keys, .. })) => Value::Int(keys as i64),
-            Some(Ok(_)) => unexpected_reply("expected a size"),
-            Some(Err(error)) => cluster_error(&error),
-        }])
-    }
-}
-
-struct Flush;
-
-impl PagedScan for Flush {
-    fn step(&self) -> Step {
-        Step::DeleteRange {
-            start: Bytes::new(),
-            end: None,
+    #[test]
+    fn a_cursor_leads_its_user_to_its_key_until_it_is_forgotten() {
+        let (cursors, of) = (Cursors::default(), |user, cursor: u8| {
+            (Principal::NodeFor(user), 0, Bytes::from(vec![cursor]))
+        });
+        cursors.remember(of(1, 0), b"a");
+        assert_eq!(cursors.key(&of(1, 0)), "a");
+        assert_eq!(cursors.key(&of(2, 0)), "");
+        for cursor in (1..70).flat_map(|cursor| [cursor, cursor]) {
+            cursors.remember(of(1, cursor), &[0; 64 << 10]);
         }
-    }
-
-    fn on_page(&mut self, outcome: Outcome) -> Option<Value> {
-        match outcome {
-            Outcome::DeletedRange { more: true, .. } => None,
-            Outcome::DeletedRange { more: false, .. } => Some(Value::OK),
-            Outcome::Failed(failure) => Some(step_failure(&failure)),
-            _ => Some(unexpected_reply("expected a delete result")),
-        }
+        assert_eq!(cursors.key(&of(1, 0)), "");
+        let state = cursors.0.lock();
+        assert_eq!(
+            (state.bytes, state.keys.len(), state.order.len()),
+            (MAX_CURSORS.0, 64, 64)
+        );
     }
 }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::spec::{Spec, keys_of};
 use crate::kv::MAX_STEPS;
-use crate::redis::resp::value::Value;
+use crate::kv::redis::table::Spec;
+use crate::resp::Value;
 
 /// The most arguments of any command. Far more than a transaction or a client's subscriptions hold.
 const MAX_ARGS: usize = 100_000;
@@ -17,12 +17,12 @@ pub fn check_size(spec: &Spec, args: &[Bytes]) -> Result<(), Value> {
     if args.len() <= MAX_STEPS {
         return Ok(());
     }
-    check_keys(keys_of(spec, args).take(MAX_STEPS + 1).count())?;
+    check_keys(spec.keys(args).take(MAX_STEPS + 1).count())?;
     at_most(args.len() - 1, MAX_ARGS, "arguments")
 }
 
 /// Refuses more keys than the store takes in one transaction.
-pub fn check_keys(count: usize) -> Result<(), Value> {
+fn check_keys(count: usize) -> Result<(), Value> {
     at_most(count, MAX_STEPS, "keys")
 }
 
@@ -37,9 +37,4 @@ fn at_most(count: usize, most: usize, kind: &str) -> Result<(), Value> {
     }
     let error = format!("ERR a command takes at most {most} {kind}");
     Err(Value::error(error))
-}
-
-/// As much of an argument as an error reply repeats.
-pub fn shown(arg: &[u8]) -> &[u8] {
-    &arg[..arg.len().min(128)]
 }

@@ -1,22 +1,21 @@
-//! The command [`table`] and the handlers, one file per command group.
+//! The commands that concern a connection or a node, or that take several requests. The [`table`]
+//! joins them with those of the store.
 //!
-//! A handler parses its arguments and returns a plan for [`exec`](super::exec); it never blocks. To
-//! add a command, write its handler, add it to the table, and check whether [`guards`] applies.
+//! A handler parses its arguments and returns a [plan](super::plan); it never blocks. To add a
+//! command, write its handler, add it to the table, and check whether [`guards`] applies.
 
 pub(crate) mod caching;
 pub(crate) mod client;
 pub(crate) mod cluster;
+pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod guards;
-pub(crate) mod keys;
+pub(crate) mod info;
+pub(crate) mod introspection;
 pub(crate) mod keyspace;
 pub(crate) mod limits;
 pub(crate) mod pubsub;
-pub(crate) mod scan;
 pub(crate) mod scripting;
-pub(crate) mod server;
 pub(crate) mod slowlog;
-pub(crate) mod spec;
-pub(crate) mod strings;
 pub(crate) mod table;
 pub(crate) mod transactions;

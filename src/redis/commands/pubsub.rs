@@ -1,90 +1,62 @@
-//! `SUBSCRIBE`, `PSUBSCRIBE`, `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `PUBSUB`.
-
-use std::sync::Arc;
+//! `SUBSCRIBE`, `UNSUBSCRIBE` and their variants. Each replies only once the cluster
+//! [counts](crate::redis::pubsub::counts) the change.
 
 use bytes::Bytes;
 
-use crate::client::{Error, RequestKind};
-use crate::kv::{Query, Reply, Revision, Transaction};
-use crate::redis::client::info::ClientInfo;
-use crate::redis::client::responder::Responder;
+use crate::kv::redis::state::subscribers::Topic;
+use crate::net::Replies;
 use crate::redis::client::state::ClientState;
-use crate::redis::errors::unexpected_reply;
-use crate::redis::exec::batch::transacted;
-use crate::redis::exec::plan::{Operation, Plan, Round};
-use crate::redis::glob::Pattern;
-use crate::redis::pubsub::notifier::Subscriptions;
-use crate::redis::pubsub::subscriptions::Name;
-use crate::redis::resp::value::{Strings, Value};
-use crate::redis::server::Server;
+use crate::redis::plan::Plan;
+use crate::redis::pubsub::notifier::Listeners;
+use crate::redis::pubsub::subscriptions::{MAX_NAMES, Name, Subscriptions, too_many_names};
+use crate::resp::Value;
 
-/// `SUBSCRIBE channel...`
+fn topic(command: &[u8]) -> Topic {
+    match &command.to_ascii_lowercase()[..] {
+        b"psubscribe" | b"punsubscribe" => Topic::Pattern,
+        b"ssubscribe" | b"sunsubscribe" => Topic::Shard,
+        _ => Topic::Channel,
+    }
+}
+
+/// `SUBSCRIBE channel...`, `PSUBSCRIBE pattern...`, `SSUBSCRIBE channel...`
 pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    begin(client, args, Name::Channel)
-}
-
-/// `PSUBSCRIBE pattern...`
-pub fn psubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    begin(client, args, Name::Pattern)
-}
-
-/// `UNSUBSCRIBE [channel...]`
-pub fn unsubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    end(client, args, Name::Channel)
-}
-
-/// `PUNSUBSCRIBE [pattern...]`
-pub fn punsubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    end(client, args, Name::Pattern)
-}
-
-/// `PUBSUB CHANNELS [pattern]`, `PUBSUB NUMSUB [channel...]`, `PUBSUB NUMPAT`
-pub fn pubsub(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let (part, rest) = (args[1].to_ascii_uppercase(), args[2..].to_vec());
-    let is_known = match &part[..] {
-        b"CHANNELS" => rest.len() <= 1,
-        b"NUMPAT" => rest.is_empty(),
-        part => part == b"NUMSUB",
-    };
-    if !is_known {
-        return Plan::UnknownSubcommand;
+    let topic = topic(&args[0]);
+    // A slice would keep the whole input buffer alive.
+    let names: Vec<Name> = args[1..]
+        .iter()
+        .map(|text| Name(topic, Bytes::copy_from_slice(text)))
+        .collect();
+    if names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
+        return too_many_names().into();
     }
-    // Channel names reveal key names.
-    if let Err(error) = client.check_admin() {
-        return error.into();
-    }
-    on_notifier(client, move |subscriptions, _| {
-        let names = subscriptions.names();
-        vec![match &part[..] {
-            b"CHANNELS" => {
-                let pattern = rest.first().map_or(&b"*"[..], |text| text);
-                channels(names, pattern).unwrap_or_else(|error| error)
-            }
-            b"NUMPAT" => {
-                let patterns = names.filter(|name| matches!(name, Name::Pattern(_)));
-                Value::Int(patterns.count() as i64)
-            }
-            _ => {
-                let count = |text: Bytes| {
-                    let clients = subscriptions.subscribers(&Name::Channel(text.clone()));
-                    [Value::Bulk(text), Value::Int(clients as i64)]
-                };
-                Value::Array(rest.into_iter().flat_map(count).collect())
-            }
-        }]
+    client.has_subscribed = true;
+    let (server, info) = (client.server.clone(), client.info.clone());
+    Plan::handoff(move |responder| {
+        server.notifier.clone().submit(move |listeners, _| {
+            let new = listeners.subscriptions.new_among(info.id, &names);
+            listeners.counts.report(
+                new,
+                move |listeners: &mut Listeners, revision, replies: &mut Replies| {
+                    // If the client has disconnected, its cleanup job may have run already.
+                    if server.is_connected(info.id) {
+                        let all = &mut listeners.subscriptions;
+                        let answers = revision.map(|after| all.subscribe(&info, names, after));
+                        info.set_subscribed(all.count(info.id));
+                        responder.send(&answers.unwrap_or_else(|error| vec![error]), replies);
+                    }
+                },
+            );
+        });
     })
 }
 
-/// The reply to `PUBSUB CHANNELS`.
-fn channels<'a>(names: impl Iterator<Item = &'a Name>, pattern: &[u8]) -> Result<Value, Value> {
-    let (pattern, mut found) = (Pattern::new(pattern)?, Strings::default());
-    for name in names {
-        match name {
-            Name::Channel(text) if pattern.matches(text) => found.push(text),
-            _ => {}
-        }
-    }
-    Ok(Value::Strings(found))
+/// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]`, `SUNSUBSCRIBE [channel...]`
+pub fn unsubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
+    let (topic, texts) = (topic(&args[0]), args[1..].to_vec());
+    on_notifier(client, move |subscriptions, id| {
+        subscriptions.unsubscribe(id, topic, &texts)
+    })
 }
 
 /// Removes all of the client's subscriptions, then replies.
@@ -101,13 +73,24 @@ pub fn on_notifier(
     change: impl FnOnce(&mut Subscriptions, u64) -> Vec<Value> + Send + 'static,
 ) -> Plan {
     let (notifier, info) = (client.server.notifier.clone(), client.info.clone());
-    Plan::Handoff(Box::new(move |responder| {
-        notifier.submit(move |subscriptions, replies| {
-            let answers = change(subscriptions, info.id);
-            info.set_subscribed(subscriptions.count(info.id));
-            responder.send(&answers, replies);
+    Plan::handoff(move |responder| {
+        notifier.submit(move |listeners, replies| {
+            let before = listeners.subscriptions.count(info.id);
+            let answers = change(&mut listeners.subscriptions, info.id);
+            let after = listeners.subscriptions.count(info.id);
+            info.set_subscribed(after);
+            if before == after {
+                return responder.send(&answers, replies);
+            }
+            // The subscription has ended here, even if the report fails.
+            listeners.counts.report(
+                Vec::new(),
+                move |_: &mut Listeners, _, replies: &mut Replies| {
+                    responder.send(&answers, replies)
+                },
+            );
         });
-    }))
+    })
 }
 
 /// The error for a command that is not allowed in RESP2 subscribed mode.
@@ -116,79 +99,4 @@ pub fn refused(command: &str) -> Value {
         "ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
          RESET are allowed in this context"
     ))
-}
-
-fn begin(client: &mut ClientState, args: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
-    client.has_subscribed = true;
-    let names = args[1..].iter().cloned().map(kind).collect();
-    Subscribing::plan(client, |subscriptions, info, after| {
-        subscriptions.subscribe((info.id, info), names, after)
-    })
-}
-
-fn end(client: &mut ClientState, args: &[Bytes], kind: fn(Bytes) -> Name) -> Plan {
-    let texts = args[1..].to_vec();
-    on_notifier(client, move |subscriptions, id| {
-        subscriptions.unsubscribe(id, kind, &texts)
-    })
-}
-
-/// Reads the leader's revision before subscribing, so that even a lagging node delivers only later
-/// changes.
-pub struct Subscribing {
-    server: Arc<Server>,
-    info: Arc<ClientInfo>,
-    begin: Option<Begin>,
-}
-
-/// Subscribes a client to changes after the given revision, and returns the replies.
-type Begin = Box<dyn FnOnce(&mut Subscriptions, Arc<ClientInfo>, Revision) -> Vec<Value> + Send>;
-
-impl Subscribing {
-    pub fn plan<F>(client: &ClientState, begin: F) -> Plan
-    where
-        F: FnOnce(&mut Subscriptions, Arc<ClientInfo>, Revision) -> Vec<Value> + Send + 'static,
-    {
-        Plan::Operation(Box::new(Self {
-            server: client.server.clone(),
-            info: client.info.clone(),
-            begin: Some(Box::new(begin)),
-        }))
-    }
-}
-
-impl Operation for Subscribing {
-    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
-        let Some(answer) = answer else {
-            return Round::Request(RequestKind::Read(Query::Transact(Transaction::default())));
-        };
-        match (transacted(answer), self.begin.take()) {
-            (Err(error), _) => Round::Reply(vec![error]),
-            (Ok(present), Some(begin)) => {
-                let (server, info) = (self.server.clone(), self.info.clone());
-                Round::Handoff(Box::new(move |responder| {
-                    subscribe_at(server, info, begin, present.revision, responder);
-                }))
-            }
-            (Ok(_), None) => Round::Reply(vec![unexpected_reply("duplicate reply")]),
-        }
-    }
-}
-
-fn subscribe_at(
-    server: Arc<Server>,
-    info: Arc<ClientInfo>,
-    begin: Begin,
-    revision: Revision,
-    responder: Responder,
-) {
-    let notifier = server.notifier.clone();
-    notifier.submit(move |subscriptions, replies| {
-        // If the client has disconnected, its cleanup job may have run already.
-        if server.is_connected(info.id) {
-            let answers = begin(subscriptions, info.clone(), revision);
-            info.set_subscribed(subscriptions.count(info.id));
-            responder.send(&answers, replies);
-        }
-    });
 }

@@ -1,46 +1,47 @@
-//! `EVAL`, `EVALSHA` and `SCRIPT`, for the [known scripts](crate::redis::scripts).
+//! `SCRIPT` and `FUNCTION`. The store has a command for each subcommand of `SCRIPT`, because their
+//! needs differ: a read, a write, and the Lua engine.
 
 use bytes::Bytes;
 
 use crate::redis::client::state::ClientState;
-use crate::redis::exec::plan::Plan;
-use crate::redis::resp::value::Value;
+use crate::redis::plan::Plan;
+use crate::resp::Value;
 
-/// `EVAL script numkeys key... arg...`
-pub fn eval(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    match client.server.scripts.load(&args[1]) {
-        Ok((_, script)) => script.call(&args[2..]),
-        Err(error) => error.into(),
-    }
+fn is_flush_mode(words: &[Bytes]) -> bool {
+    let is_mode =
+        |word: &Bytes| word.eq_ignore_ascii_case(b"ASYNC") || word.eq_ignore_ascii_case(b"SYNC");
+    words.len() < 2 && words.iter().all(is_mode)
 }
 
-/// `EVALSHA digest numkeys key... arg...`
-pub fn eval_known(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    match client.server.scripts.by_name(&args[1]) {
-        Some(script) => script.call(&args[2..]),
-        // Libraries look for the first word, and send the text.
-        None => Value::error("NOSCRIPT No matching script. Please use EVAL.").into(),
-    }
-}
-
-/// `SCRIPT LOAD script | EXISTS digest... | FLUSH [ASYNC | SYNC]`
+/// `SCRIPT LOAD script | EXISTS digest... | FLUSH [ASYNC | SYNC] | KILL`
 pub fn script(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let known = &client.server.scripts;
-    let value = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
-        (b"LOAD", [text]) => known
-            .load(text)
-            .map_or_else(|error| error, |(name, _)| Value::text(name)),
-        (b"EXISTS", names @ [_, ..]) => {
-            let is_known = names
-                .iter()
-                .map(|name| Value::flag(known.by_name(name).is_some()));
-            Value::Array(is_known.collect())
+    let (name, rest) = match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
+        (b"LOAD", text @ [_]) => ("loadscript", text),
+        (b"EXISTS", names @ [_, ..]) => ("hasscripts", names),
+        (b"FLUSH", mode) if is_flush_mode(mode) => ("flushscripts", &[][..]),
+        (b"FLUSH", _) => {
+            return Value::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option").into();
         }
-        (b"FLUSH", [] | [_]) => {
-            known.clear();
-            Value::OK
-        }
+        // A script is stopped at its time limit, which is where Redis begins to accept this.
+        (b"KILL", []) => return Value::error("NOTBUSY No scripts in execution right now.").into(),
         _ => return Plan::UnknownSubcommand,
     };
-    value.into()
+    Plan::Call(
+        client.call(
+            [name.into()]
+                .into_iter()
+                .chain(rest.iter().cloned())
+                .collect(),
+        ),
+    )
+}
+
+/// `FUNCTION FLUSH | LIST`, which tools send to clean up.
+pub fn function(_: &mut ClientState, args: &[Bytes]) -> Plan {
+    match &args[1].to_ascii_uppercase()[..] {
+        b"FLUSH" if is_flush_mode(&args[2..]) => Value::OK.into(),
+        b"LIST" => Value::Array(Vec::new()).into(),
+        b"LOAD" | b"RESTORE" => Value::error("ERR functions are not supported: use EVAL").into(),
+        _ => Plan::UnknownSubcommand,
+    }
 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use crate::redis::client::state::ClientState;
-use crate::redis::exec::plan::Plan;
-use crate::redis::resp::parser::integer_arg;
-use crate::redis::resp::value::Value;
+use crate::redis::plan::Plan;
+use crate::resp::Value;
+use crate::resp::number::integer_arg;
 
 /// `SLOWLOG GET [count]`, `SLOWLOG LEN`, `SLOWLOG RESET`
 pub fn slow_log(client: &mut ClientState, args: &[Bytes]) -> Plan {

@@ -1,23 +1,26 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH`, `UNWATCH`, and `ONCE`.
 //!
-//! A transaction is one log entry, conditional on the revisions of the watched keys.
+//! A transaction is one job of the store, which runs it only if no watched key has changed. Its
+//! commands about the connection or the node run here, before that.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::spec::Handler;
-use super::table::find;
-use crate::client::{Error, RequestKind};
-use crate::kv::{Command, Digest, Reply, SessionId};
+use super::table::Command;
+use crate::client::RequestKind;
+use crate::kv::redis::request::{self, Job, Mode};
+use crate::kv::redis::response::{End, JobResult};
+use crate::kv::{self, Digest, Reply, SessionId};
 use crate::redis::client::state::{
     ClientState, MAX_QUEUE, MAX_WATCHED, Queue, Watched, WatchedKeys,
 };
-use crate::redis::errors::{cluster_error, unexpected_reply, wrong_arity};
-use crate::redis::exec::batch::{Batch, WatchedKey};
-use crate::redis::exec::plan::{Operation, Plan, Round, TxnFragment, peek};
-use crate::redis::resp::parser::integer_arg;
-use crate::redis::resp::value::Value;
+use crate::redis::errors::{cluster_error, unexpected_reply};
+use crate::redis::forwarder::Outgoing;
+use crate::redis::plan::Plan;
+use crate::redis::router::{Task, only_reply};
+use crate::resp::number::integer_arg;
+use crate::resp::{Value, wrong_arity};
 
 /// Checksum bits in a `ONCE` client id.
 const CHECK_BITS: u32 = 12;
@@ -49,18 +52,20 @@ fn session_of(number: i128) -> Option<SessionId> {
 }
 
 /// `ONCE OPEN`
-struct Opening;
-
-impl Operation for Opening {
-    fn next(&mut self, answer: Option<Result<Reply, Error>>) -> Round {
-        Round::Reply(vec![match answer {
-            // A retry only opens an extra, unused session.
-            None => return Round::Request(RequestKind::Submit(Command::OpenSession.to_bytes())),
-            Some(Ok(Reply::Opened(id))) => opened(id),
-            Some(Ok(_)) => unexpected_reply("expected a session id"),
-            Some(Err(error)) => cluster_error(&error),
-        }])
-    }
+fn open(client: &ClientState) -> Plan {
+    let (forwarder, principal) = (client.server.forwarder.clone(), client.info.principal());
+    // A retry only opens an extra, unused session.
+    let request = Outgoing::Native(RequestKind::Submit(kv::Command::OpenSession.to_bytes()));
+    Plan::handoff(move |responder| {
+        forwarder.request(principal, request, |answer, replies| {
+            let reply = match answer {
+                Ok(Reply::Opened(id)) => opened(id),
+                Ok(_) => unexpected_reply("expected a session id"),
+                Err(error) => cluster_error(&error),
+            };
+            responder.send(&[reply], replies);
+        })
+    })
 }
 
 /// `MULTI`
@@ -91,25 +96,66 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
         let error = "EXECABORT Transaction discarded because of previous errors.";
         return Value::error(error).into();
     }
-    let (mut plans, mut bytes) = (Vec::with_capacity(queue.len()), 0);
-    for (spec, args) in queue.commands {
-        let plan = match spec.plan(client, &args) {
-            // Do not close before the other commands have replied.
-            Plan::Close(value) => value.into(),
-            plan => plan,
+    let selected = client.info.database();
+    // `None` stands for the reply to the next of `calls`.
+    let (mut known, mut calls, mut bytes) = (Vec::with_capacity(queue.len()), Vec::new(), 0);
+    for (command, args) in queue.commands {
+        let plan = match Command::of_store(&args[0]) {
+            Some(_) => Plan::Call(client.call(args)),
+            None => command.plan(client, &args),
         };
+        known.push(match plan {
+            Plan::Call(call) => {
+                calls.push(call);
+                None
+            }
+            // Do not close before the other commands have replied.
+            Plan::Reply(value) | Plan::Close(value) => Some(value),
+            _ => Some(Value::error("ERR Command not allowed inside a transaction")),
+        });
         // The store limits its own replies, but not those of `COMMAND` or `CLIENT LIST`.
-        if let Plan::Reply(value) = &plan {
-            bytes += value.weight();
-        }
+        bytes += known
+            .last()
+            .and_then(Option::as_ref)
+            .map_or(0, Value::weight);
         if bytes > MAX_QUEUE {
+            client.info.select(selected);
             let error = "ERR the replies of the transaction are too large; no key was changed";
             return Value::error(error).into();
         }
-        plans.push(plan);
     }
-    let watched = watched.keys.into_values().collect();
-    Plan::Operation(Box::new(Batch::transaction(plans, watched)))
+    if calls.is_empty() && watched.keys.is_empty() {
+        return Value::Array(known.into_iter().flatten().collect()).into();
+    }
+    let job = Job::of(
+        Mode::Transaction(watched.keys.into_values().collect()),
+        calls,
+    );
+    let (server, info) = (client.server.clone(), client.info.clone());
+    Plan::handoff(move |responder| {
+        server.run(Task::new(info.principal(), job, move |result, replies| {
+            let reply = match result {
+                Ok(JobResult {
+                    end: End::Committed,
+                    replies,
+                    ..
+                }) => {
+                    let mut replies = replies.into_iter();
+                    Value::Array(
+                        known
+                            .into_iter()
+                            .filter_map(|it| it.or_else(|| replies.next()))
+                            .collect(),
+                    )
+                }
+                result => {
+                    info.select(selected);
+                    only_reply(result)
+                }
+            };
+            responder.send(&[reply], replies);
+        }))
+    })
 }
 
 /// `WATCH key...`
@@ -118,35 +164,55 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
         return Value::error("ERR WATCH inside MULTI is not allowed").into();
     }
     let watched = client.watched.clone();
-    let Some(keys) = unwatched(&watched.0.lock(), &args[1..]) else {
+    let database = client.info.database();
+    let Some(keys) = unwatched(&watched.0.lock(), database, &args[1..]) else {
         client.watched.0.lock().is_broken = true;
         let (keys, bytes) = MAX_WATCHED;
         let error = format!("ERR a client can watch at most {keys} keys of {bytes} bytes together");
         return Value::error(error).into();
     };
-    let fragment = TxnFragment::new(keys.iter().map(peek).collect(), move |done| {
-        let mut seen = Vec::with_capacity(keys.len());
-        for key in keys {
-            seen.push(WatchedKey::new(key, done.found()?.as_ref()));
-        }
+    // A read has a revision of its own: every later change has a higher one.
+    let calls = keys
+        .iter()
+        .map(|key| client.call(vec!["pttl".into(), key.clone()]));
+    let (job, server, principal) = (
+        Job::of(Mode::Pipeline, calls),
+        client.server.clone(),
+        client.info.principal(),
+    );
+    let remember = move |result: JobResult| {
         let mut watched = watched.0.lock();
-        for seen in seen {
-            watched.bytes += seen.key.len();
-            watched.keys.insert(seen.key.clone(), seen);
+        for (key, reply) in keys.into_iter().zip(result.replies) {
+            let Value::Int(left) = reply else {
+                return reply;
+            };
+            let (revision, left_ms) = (result.revision, (left != -2).then_some(left as u64));
+            watched.bytes += key.len();
+            watched.keys.insert(
+                (database, key.clone()),
+                request::Watched {
+                    database,
+                    key,
+                    revision,
+                    left_ms,
+                },
+            );
         }
-        Ok(Value::OK)
-    });
-    // Never batched: all writes in a transaction share a revision, so a write after this read would
-    // look like one before it.
-    Plan::Operation(Box::new(Batch::new(vec![fragment.into()])))
+        Value::OK
+    };
+    Plan::handoff(move |responder| {
+        server.run(Task::new(principal, job, |result, replies| {
+            responder.send(&[result.map_or_else(|error| error, remember)], replies);
+        }))
+    })
 }
 
 /// The keys that are not watched yet, as only the first `WATCH` of a key counts. `None` if they
 /// exceed the limits.
-fn unwatched(watched: &WatchedKeys, keys: &[Bytes]) -> Option<Vec<Bytes>> {
+fn unwatched(watched: &WatchedKeys, database: u8, keys: &[Bytes]) -> Option<Vec<Bytes>> {
     let (mut new, mut bytes) = (BTreeSet::new(), watched.bytes);
     for key in keys {
-        if !watched.keys.contains_key(key) && new.insert(&key[..]) {
+        if !watched.keys.contains_key(&(database, key.clone())) && new.insert(&key[..]) {
             bytes += key.len();
         }
         if watched.keys.len() + new.len() > MAX_WATCHED.0 || bytes > MAX_WATCHED.1 {
@@ -165,9 +231,9 @@ pub fn unwatch(client: &mut ClientState, _: &[Bytes]) -> Plan {
 
 /// `ONCE OPEN` returns a client id. `ONCE client number command ...` runs a write with a sequence
 /// number, so that it can be retried on any node.
-pub fn once(_: &mut ClientState, args: &[Bytes]) -> Plan {
+pub fn once(state: &mut ClientState, args: &[Bytes]) -> Plan {
     if args.len() == 2 && args[1].eq_ignore_ascii_case(b"OPEN") {
-        return Plan::Operation(Box::new(Opening));
+        return open(state);
     }
     if args.len() < 4 {
         return wrong_arity("once").into();
@@ -179,31 +245,17 @@ pub fn once(_: &mut ClientState, args: &[Bytes]) -> Plan {
         let error = "ERR ONCE needs a client id from ONCE OPEN and a positive sequence number";
         return Value::error(error).into();
     };
-    let command = &args[3..];
-    let spec = match find(command) {
-        Ok(spec) => spec,
-        Err(error) => return error.into(),
-    };
-    let plan = match spec.handler {
-        Handler::Store(plan) => plan(command),
-        Handler::Client(_) => {
-            let error = "ERR ONCE supports only key commands";
-            return Value::error(error).into();
-        }
-    };
-    Plan::Operation(Box::new(Batch::once(plan, client, seq as u64)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_that_clients_make_up_are_no_clients() {
-        for session in [1, 52, 1 << 40, (1 << 53) - 1] {
-            assert_eq!(session_of(number_of(session)), Some(session));
-        }
-        let made_up = (-10..100_000).filter_map(session_of).count();
-        assert!(made_up < 50, "{made_up} of 100,000");
+    if let Err(error) = Command::find(&args[3..]) {
+        return error.into();
     }
+    if Command::of_store(&args[3]).is_none() {
+        return Value::error("ERR ONCE supports only key commands").into();
+    }
+    let job = Job::single(state.info.database(), args[3..].to_vec());
+    let (server, principal) = (state.server.clone(), state.info.principal());
+    Plan::handoff(move |responder| {
+        let mut task = Task::for_client(principal, job, responder);
+        task.once = Some((client, seq as u64));
+        server.run(task);
+    })
 }

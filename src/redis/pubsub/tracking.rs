@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::redis::resp::value::{Value, Version};
+use crate::resp::{Value, Version};
 use crate::users::at_prefixes;
 
 /// The bitmap size in 64-bit words: 8 KiB.
@@ -95,7 +95,7 @@ impl Tracking {
     }
 
     /// Whether the client may have cached this key.
-    pub fn may_have(&self, key: &Bytes) -> bool {
+    pub fn may_have(&self, key: &[u8]) -> bool {
         match &self.mode {
             Mode::Prefixes(prefixes) => at_prefixes(&prefixes.lock(), key).next().is_some(),
             Mode::Read(table) => {
@@ -138,7 +138,7 @@ impl Tracking {
 }
 
 /// A key's word index and bit mask in the bitmap.
-fn slot(key: &Bytes) -> (usize, u64) {
+fn slot(key: &[u8]) -> (usize, u64) {
     let hash = crc32c::crc32c(key) as usize;
     (hash / 64 % TABLE, 1 << (hash % 64))
 }

@@ -174,7 +174,10 @@ impl Export<'_> {
         let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
         let revision = records.revision();
         for record in records {
-            self.write(out, bar, record.map_err(invalid)?)?;
+            let r = record.map_err(invalid)?;
+            if let crate::kv::Content::String(v) = r.content {
+                self.write(out, bar, (r.key, v, r.expiry))?;
+            }
         }
         Ok(revision)
     }

@@ -1,0 +1,140 @@
+//! Redis lists, hashes, sets, sorted sets and streams.
+//!
+//! Each is two [`Packed`] sequences, so one piece of code stores, measures and hashes them all:
+//!
+//! | type | `items` | `index` |
+//! | --- | --- | --- |
+//! | list | the elements | |
+//! | [hash, set](fields) | while small: the fields in insertion order | once large: the fields, by hash |
+//! | [sorted set](scores) | the members, by score | once large: the scores, by hash of the member |
+//! | [stream](stream) | the entries, by id | its counters, groups, consumers and pending entries |
+//!
+//! Replies depend on these orders, so changing one needs a new cluster version.
+
+mod fields;
+pub(super) mod packed;
+mod scores;
+pub(super) mod stream;
+
+use std::ops::Range;
+
+use super::digest::Digest;
+use packed::Packed;
+
+/// A hash, set or sorted set gets its index when it exceeds this length, and keeps it.
+const MAX_UNINDEXED: usize = 128;
+
+/// The type of a collection. The numbers are stored in snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    List = 1,
+    Hash = 2,
+    Set = 3,
+    SortedSet = 4,
+    Stream = 5,
+}
+
+impl Kind {
+    const ALL: [Self; 5] = [
+        Self::List,
+        Self::Hash,
+        Self::Set,
+        Self::SortedSet,
+        Self::Stream,
+    ];
+
+    pub fn from_number(number: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| *kind as u8 == number)
+    }
+
+    /// The reply to `TYPE`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::List => "list",
+            Self::Hash => "hash",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Stream => "stream",
+        }
+    }
+}
+
+/// A clone takes O(1).
+#[derive(Clone, Debug)]
+pub(crate) struct Collection {
+    pub kind: Kind,
+    pub(super) items: Packed,
+    pub(super) index: Packed,
+    /// Set by changes that watchers must see. The store clears it.
+    pub(super) is_changed: bool,
+}
+
+impl Collection {
+    pub fn new(kind: Kind) -> Self {
+        Self::of(kind, Packed::default(), Packed::default())
+    }
+
+    pub(super) fn of(kind: Kind, items: Packed, index: Packed) -> Self {
+        Self {
+            kind,
+            items,
+            index,
+            is_changed: false,
+        }
+    }
+
+    /// The number of elements, fields, members or stream entries.
+    pub fn len(&self) -> usize {
+        match self.kind {
+            Kind::Hash | Kind::Set => self.items.len() + self.index.len(),
+            Kind::List | Kind::SortedSet | Kind::Stream => self.items.len(),
+        }
+    }
+
+    /// Whether a key may hold it. Only a stream exists without elements.
+    pub fn exists(&self) -> bool {
+        !self.items.is_empty() || !self.index.is_empty()
+    }
+
+    /// The bytes that count against the quota. An eighth is added for the trees' nodes.
+    pub fn size(&self) -> usize {
+        Self::size_of(self.items.bytes() + self.index.bytes())
+    }
+
+    pub(super) fn size_of(encoded: usize) -> usize {
+        encoded + encoded / 8
+    }
+
+    /// The elements of a list.
+    pub fn elements(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = &[u8]> {
+        self.items.range(ranks).map(|(element, _)| element)
+    }
+
+    /// Replaces a range of a list's elements by one element or none.
+    pub fn splice(&mut self, ranks: Range<usize>, element: Option<&[u8]>) {
+        if !ranks.is_empty() || element.is_some() {
+            self.items.splice(ranks, element.map(|it| (it, &b""[..])));
+            self.is_changed = true;
+        }
+    }
+
+    /// Checks the invariants of a collection from a snapshot.
+    pub(super) fn is_valid(&self) -> bool {
+        let is_sorted = |all: &Packed| all.iter().is_sorted_by(|a, b| a.0 < b.0);
+        let is_consistent = match self.kind {
+            Kind::List => self.index.is_empty(),
+            Kind::Hash | Kind::Set => self.has_valid_fields(),
+            Kind::SortedSet => is_sorted(&self.items) && self.has_valid_scores(),
+            Kind::Stream => is_sorted(&self.items),
+        };
+        self.exists() && is_sorted(&self.index) && is_consistent
+    }
+
+    pub(super) fn digest(&self, digest: &mut Digest) {
+        digest.number(u64::MAX - self.kind as u64);
+        for sequence in [&self.items, &self.index] {
+            digest.number(sequence.bytes() as u64);
+            sequence.pieces().for_each(|piece| digest.bytes(piece));
+        }
+    }
+}

@@ -1,0 +1,522 @@
+//! A persistent sequence of byte strings: a counted B+ tree whose leaves are packed into one
+//! allocation each.
+//!
+//! A clone takes O(1). Access by rank takes O(log n), as does [`find`](Packed::find) in a sequence
+//! that its owner keeps sorted. An entry costs one or two bytes besides its content. No result
+//! depends on the tree's shape.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::sync::Arc;
+use std::{fmt, mem};
+
+use crate::resp::binary::{Reader, put_number};
+
+/// The most bytes of a leaf with several entries. Each change copies its leaf.
+const LEAF_BYTES: usize = if cfg!(test) { 48 } else { 1024 };
+/// The most entries of a leaf. A search reads them one by one.
+const LEAF_LEN: usize = if cfg!(test) { 6 } else { 128 };
+/// The most children of a branch.
+const WIDTH: usize = if cfg!(test) { 4 } else { 32 };
+
+/// A key and a value. Only the key is searched.
+pub type Entry<'a> = (&'a [u8], &'a [u8]);
+
+/// A sequence, or a subtree of one.
+#[derive(Clone, Default)]
+pub struct Packed {
+    len: usize,
+    /// The size of all entries as [`encode`] writes them.
+    bytes: usize,
+    /// The [`head`] of the first key, which spares most comparisons a descent.
+    head: u64,
+    node: Option<Node>,
+}
+
+#[derive(Clone)]
+enum Node {
+    Leaf(triomphe::Arc<[u8]>),
+    /// Children of equal height, none of them empty.
+    Branch(Arc<Vec<Packed>>),
+}
+
+/// Writes twice the key's length, plus one if there is a value; the value's length; key; value.
+pub fn encode((key, value): Entry, out: &mut Vec<u8>) {
+    put_number(out, 2 * key.len() as u64 + u64::from(!value.is_empty()));
+    if !value.is_empty() {
+        put_number(out, value.len() as u64);
+    }
+    out.extend_from_slice(key);
+    out.extend_from_slice(value);
+}
+
+/// The entries of a leaf.
+#[derive(Clone, Copy, Default)]
+pub struct Entries<'a>(pub Reader<'a>);
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = Entry<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Entry<'a>> {
+        let first = self.0.number()? as usize;
+        let value_len = if first & 1 == 1 { self.0.number()? } else { 0 };
+        Some((self.0.take(first / 2)?, self.0.take(value_len as usize)?))
+    }
+}
+
+/// The bytes of a leaf after its first `count` entries.
+fn after(leaf: &[u8], count: usize) -> &[u8] {
+    let mut entries = Entries(Reader(leaf));
+    entries.by_ref().take(count).for_each(drop);
+    entries.0.0
+}
+
+/// The first 8 bytes of a key, padded with zeros. Heads that differ have the order of their keys.
+#[inline]
+fn head(key: &[u8]) -> u64 {
+    u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(|| {
+        let mut head = [0; 8];
+        head[..key.len()].copy_from_slice(key);
+        head
+    }))
+}
+
+impl Packed {
+    /// A sequence of the entries that [`as_leaf`](Self::as_leaf) has returned.
+    pub fn from_leaf(bytes: &[u8]) -> Self {
+        Self::leaf(bytes, Entries(Reader(bytes)).count())
+    }
+
+    fn leaf(bytes: &[u8], len: usize) -> Self {
+        let first = Entries(Reader(bytes)).next();
+        Self {
+            len,
+            bytes: bytes.len(),
+            head: first.map_or(0, |(key, _)| head(key)),
+            node: first.map(|_| Node::Leaf(bytes.into())),
+        }
+    }
+
+    fn branch(children: Vec<Self>) -> Self {
+        let mut branch = Self {
+            node: Some(Node::Branch(Arc::new(children))),
+            ..Self::default()
+        };
+        branch.recount();
+        branch
+    }
+
+    fn recount(&mut self) {
+        if let Some(Node::Branch(children)) = &self.node {
+            self.len = children.iter().map(|child| child.len).sum();
+            self.bytes = children.iter().map(|child| child.bytes).sum();
+            self.head = children.first().map_or(0, |child| child.head);
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// All entries in encoded form, if they are in one small leaf.
+    pub fn as_leaf(&self) -> Option<&[u8]> {
+        match &self.node {
+            Some(Node::Leaf(leaf)) if leaf.len() <= LEAF_BYTES => Some(leaf),
+            _ => None,
+        }
+    }
+
+    /// All entries in encoded form, in pieces.
+    pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rank = 0;
+        std::iter::from_fn(move || {
+            let (leaf, len, _) = self.leaf_at(rank)?;
+            rank += len;
+            Some(leaf)
+        })
+    }
+
+    /// The leaf that holds a rank, its number of entries, and the rank within it.
+    fn leaf_at(&self, mut rank: usize) -> Option<(&[u8], usize, usize)> {
+        match self.node.as_ref().filter(|_| rank < self.len)? {
+            Node::Leaf(leaf) => Some((leaf, self.len, rank)),
+            Node::Branch(children) => children[child_at(children, &mut rank)].leaf_at(rank),
+        }
+    }
+
+    pub fn get(&self, rank: usize) -> Option<Entry<'_>> {
+        let (leaf, _, rank) = self.leaf_at(rank)?;
+        Entries(Reader(leaf)).nth(rank)
+    }
+
+    pub fn iter(&self) -> Iter<'_> {
+        self.range(0..self.len)
+    }
+
+    pub fn range(&self, ranks: Range<usize>) -> Iter<'_> {
+        Iter {
+            root: self,
+            ranks: ranks.start..ranks.end.min(self.len),
+            front: Entries::default(),
+            back: Vec::new(),
+        }
+    }
+
+    /// In a sequence with ascending keys: the number of keys below `key`, and its value.
+    pub fn find(&self, key: &[u8]) -> (usize, Option<&[u8]>) {
+        let wanted = head(key);
+        match &self.node {
+            None => (0, None),
+            Some(Node::Leaf(leaf)) => {
+                for (rank, (other, value)) in Entries(Reader(leaf)).enumerate() {
+                    match head(other).cmp(&wanted).then_with(|| other.cmp(key)) {
+                        Ordering::Less => {}
+                        Ordering::Equal => return (rank, Some(value)),
+                        Ordering::Greater => return (rank, None),
+                    }
+                }
+                (self.len, None)
+            }
+            Some(Node::Branch(children)) => {
+                let place = children[1..].partition_point(|child| match child.head.cmp(&wanted) {
+                    Ordering::Equal => child.get(0).is_some_and(|(first, _)| first <= key),
+                    order => order.is_lt(),
+                });
+                let (rank, value) = children[place].find(key);
+                let before: usize = children[..place].iter().map(|child| child.len).sum();
+                (before + rank, value)
+            }
+        }
+    }
+
+    /// In a sequence with ascending keys: sets a key's value. Returns whether the key is new.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let (rank, old) = self.find(key);
+        let is_new = old.is_none();
+        self.splice(rank..rank + usize::from(!is_new), Some((key, value)));
+        is_new
+    }
+
+    /// In a sequence with ascending keys: removes a key. Returns whether it existed.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        let (rank, Some(_)) = self.find(key) else {
+            return false;
+        };
+        self.splice(rank..rank + 1, None);
+        true
+    }
+
+    /// Replaces a range of entries, which must exist, by one entry or none.
+    pub fn splice(&mut self, ranks: Range<usize>, new: Option<Entry>) {
+        let mut siblings = self.splice_below(ranks, new);
+        if !siblings.is_empty() {
+            siblings.insert(0, mem::take(self));
+            *self = Self::above(siblings);
+        }
+        while let Some(Node::Branch(children)) = &self.node
+            && children.len() < 2
+        {
+            *self = children.first().cloned().unwrap_or_default();
+        }
+    }
+
+    /// Returns the nodes that follow this one if it has to split. May leave it empty.
+    fn splice_below(&mut self, ranks: Range<usize>, new: Option<Entry>) -> Vec<Self> {
+        let Some(Node::Branch(children)) = &mut self.node else {
+            return self.splice_leaf(ranks, new);
+        };
+        let children = Arc::make_mut(children);
+        let mut start = ranks.start;
+        let place = child_at(children, &mut start);
+        let own = ranks.len().min(children[place].len - start);
+        let mut left = ranks.len() - own;
+        while left > 0 {
+            let next = &mut children[place + 1];
+            let count = left.min(next.len);
+            if count == next.len {
+                children.remove(place + 1);
+            } else {
+                let siblings = next.splice_below(0..count, None);
+                children.splice(place + 2..place + 2, siblings);
+            }
+            left -= count;
+        }
+        let siblings = children[place].splice_below(start..start + own, new);
+        children.splice(place + 1..place + 1, siblings);
+        if children[place].is_empty() {
+            children.remove(place);
+        }
+        merge_next(children, place);
+        merge_next(children, place.wrapping_sub(1));
+        let half = children.len() / 2;
+        let sibling = (children.len() > WIDTH).then(|| Self::branch(children.split_off(half)));
+        if sibling.is_some() {
+            children.shrink_to_fit();
+        }
+        self.recount();
+        sibling.into_iter().collect()
+    }
+
+    fn splice_leaf(&mut self, ranks: Range<usize>, new: Option<Entry>) -> Vec<Self> {
+        let old = match &self.node {
+            Some(Node::Leaf(leaf)) => &leaf[..],
+            _ => &[],
+        };
+        // A large entry is alone in its leaf, and must not be copied for a neighbour.
+        if let Some(entry) = new.filter(|_| ranks.is_empty() && old.len() > LEAF_BYTES) {
+            let mut own = Self::default();
+            own.splice_leaf(0..0, Some(entry));
+            return vec![if ranks.start == 0 {
+                mem::replace(self, own)
+            } else {
+                own
+            }];
+        }
+        let from = if ranks.start == self.len {
+            &[]
+        } else {
+            after(old, ranks.start)
+        };
+        let (before, rest) = (&old[..old.len() - from.len()], after(from, ranks.len()));
+        let added = new.map_or(0, |(key, value)| key.len() + value.len() + 10);
+        let mut bytes = Vec::with_capacity(before.len() + added + rest.len());
+        bytes.extend_from_slice(before);
+        new.inspect(|entry| encode(*entry, &mut bytes));
+        bytes.extend_from_slice(rest);
+        let len = self.len - ranks.len() + usize::from(new.is_some());
+        if fits(bytes.len(), len) {
+            *self = Self::leaf(&bytes, len);
+            return Vec::new();
+        }
+        let mut leaves = Vec::new();
+        split_leaf(&bytes, len, &mut leaves);
+        *self = leaves.remove(0);
+        leaves
+    }
+
+    /// The tree over nodes of equal height.
+    fn above(mut level: Vec<Self>) -> Self {
+        while level.len() > 1 {
+            let mut rest = level.into_iter();
+            let parent = |_| Self::branch(rest.by_ref().take(WIDTH).collect());
+            level = (0..usize::MAX)
+                .map(parent)
+                .take_while(|it| !it.is_empty())
+                .collect();
+        }
+        level.pop().unwrap_or_default()
+    }
+}
+
+fn fits(bytes: usize, len: usize) -> bool {
+    len <= 1 || bytes <= LEAF_BYTES && len <= LEAF_LEN
+}
+
+fn split_leaf(bytes: &[u8], len: usize, leaves: &mut Vec<Packed>) {
+    if fits(bytes.len(), len) {
+        return leaves.push(Packed::leaf(bytes, len));
+    }
+    let upper = after(bytes, len / 2);
+    split_leaf(&bytes[..bytes.len() - upper.len()], len / 2, leaves);
+    split_leaf(upper, len - len / 2, leaves);
+}
+
+/// The child that holds `rank`, or else the last one. `rank` becomes the rank within that child.
+fn child_at(children: &[Packed], rank: &mut usize) -> usize {
+    let mut place = 0;
+    while place + 1 < children.len() && *rank >= children[place].len {
+        *rank -= children[place].len;
+        place += 1;
+    }
+    place
+}
+
+/// Merges a child with the next one if they fill at most three quarters of a node. A fuller node
+/// would soon split again.
+fn merge_next(children: &mut Vec<Packed>, place: usize) {
+    let Some([left, right, ..]) = children.get(place..) else {
+        return;
+    };
+    let (bytes, len) = (left.bytes + right.bytes, left.len + right.len);
+    children[place] = match (&left.node, &right.node) {
+        (Some(Node::Leaf(lower)), Some(Node::Leaf(upper))) if fits(bytes * 4 / 3, len * 4 / 3) => {
+            Packed::leaf(&[&lower[..], upper].concat(), len)
+        }
+        (Some(Node::Branch(lower)), Some(Node::Branch(upper)))
+            if lower.len() + upper.len() <= WIDTH * 3 / 4 =>
+        {
+            Packed::branch([&lower[..], upper].concat())
+        }
+        _ => return,
+    };
+    children.remove(place + 1);
+}
+
+impl fmt::Debug for Packed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
+    }
+}
+
+/// A range of entries, from either end.
+pub struct Iter<'a> {
+    root: &'a Packed,
+    ranks: Range<usize>,
+    /// The rest of the leaf at each end.
+    front: Entries<'a>,
+    back: Vec<Entry<'a>>,
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Entry<'a>;
+
+    fn next(&mut self) -> Option<Entry<'a>> {
+        let rank = self.ranks.next()?;
+        self.front.next().or_else(|| {
+            let (leaf, _, rank) = self.root.leaf_at(rank)?;
+            self.front = Entries(Reader(leaf));
+            self.front.nth(rank)
+        })
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
+    }
+}
+
+impl<'a> DoubleEndedIterator for Iter<'a> {
+    fn next_back(&mut self) -> Option<Entry<'a>> {
+        let rank = self.ranks.next_back()?;
+        if self.back.is_empty() {
+            let (leaf, _, rank) = self.root.leaf_at(rank)?;
+            self.back.extend(Entries(Reader(leaf)).take(rank + 1));
+        }
+        self.back.pop()
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}
+
+/// Builds a sequence in linear time.
+#[derive(Default)]
+pub struct Builder {
+    leaves: Vec<Packed>,
+    bytes: Vec<u8>,
+    len: usize,
+}
+
+impl Builder {
+    pub fn push(&mut self, entry: Entry) {
+        let before = self.bytes.len();
+        encode(entry, &mut self.bytes);
+        if !fits(self.bytes.len(), self.len + 1) {
+            self.leaves
+                .push(Packed::leaf(&self.bytes[..before], self.len));
+            self.bytes.drain(..before);
+            self.len = 0;
+        }
+        self.len += 1;
+    }
+
+    pub fn finish(mut self) -> Packed {
+        self.leaves.push(Packed::leaf(&self.bytes, self.len));
+        Packed::above(self.leaves)
+    }
+}
+
+impl<'a> FromIterator<Entry<'a>> for Packed {
+    fn from_iter<I: IntoIterator<Item = Entry<'a>>>(entries: I) -> Self {
+        let mut builder = Builder::default();
+        entries.into_iter().for_each(|entry| builder.push(entry));
+        builder.finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
+    use super::*;
+
+    /// Checks the invariants, and returns the height.
+    fn height(tree: &Packed) -> usize {
+        assert_eq!(tree.head, tree.get(0).map_or(0, |(key, _)| head(key)));
+        assert_eq!(tree.bytes, tree.pieces().map(<[u8]>::len).sum::<usize>());
+        let Some(Node::Branch(children)) = &tree.node else {
+            assert!(fits(tree.bytes, tree.len));
+            return 0;
+        };
+        assert!(children.len() <= WIDTH && children.iter().all(|child| !child.is_empty()));
+        let heights: Vec<usize> = children.iter().map(height).collect();
+        assert!(heights.iter().all(|other| *other == heights[0]));
+        heights[0] + 1
+    }
+
+    fn text() -> impl Strategy<Value = Vec<u8>> {
+        prop_oneof![9 => vec(0..3_u8, 0..11), 1 => vec(0..3_u8, 40..70)]
+    }
+
+    proptest! {
+        #[test]
+        fn splices_match_a_vector_and_leave_clones_unchanged(
+            first in vec(text(), 0..200),
+            edits in vec((any::<Index>(), prop_oneof![8 => 0..2_usize, 1 => 0..90_usize],
+                prop::option::weighted(0.8, text())), 0..60),
+        ) {
+            let keys = |tree: &Packed| tree.iter().map(|it| it.0.to_vec()).collect::<Vec<_>>();
+            let mut tree: Packed = first.iter().map(|key| (&key[..], &b""[..])).collect();
+            let (original, mut model) = (tree.clone(), first.clone());
+            for (start, count, new) in edits {
+                let start = start.index(model.len() + 1);
+                let ranks = start..(start + count).min(model.len());
+                tree.splice(ranks.clone(), new.as_ref().map(|key| (&key[..], &b"v"[..])));
+                model.splice(ranks, new);
+                height(&tree);
+                prop_assert_eq!(&keys(&tree), &model);
+                let reversed = tree.range(start / 2..start).rev().map(|it| it.0);
+                prop_assert!(reversed.eq(model[start / 2..start].iter().rev()));
+            }
+            prop_assert_eq!(keys(&original), first);
+        }
+
+        #[test]
+        fn sorted_access_matches_a_map(edits in vec((text(), prop::option::of(text())), 0..300)) {
+            let (mut tree, mut model) = (Packed::default(), BTreeMap::new());
+            for (key, value) in edits {
+                let found = (model.range(..key.clone()).count(), model.get(&key).map(Vec::as_slice));
+                prop_assert_eq!(tree.find(&key), found);
+                match value {
+                    Some(it) => prop_assert_eq!(tree.put(&key, &it), model.insert(key, it).is_none()),
+                    None => prop_assert_eq!(tree.remove(&key), model.remove(&key).is_some()),
+                }
+            }
+            height(&tree);
+            prop_assert!(tree.iter().eq(model.iter().map(|(key, value)| (&key[..], &value[..]))));
+        }
+    }
+
+    #[test]
+    fn a_queue_stays_shallow() {
+        let mut queue = Packed::default();
+        for number in 0..20_000_u32 {
+            queue.splice(queue.len()..queue.len(), Some((&number.to_be_bytes(), b"")));
+            if number >= 100 {
+                queue.splice(0..1, None);
+            }
+        }
+        assert!(height(&queue) <= 6, "{}", height(&queue));
+    }
+}

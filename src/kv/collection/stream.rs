@@ -1,0 +1,283 @@
+//! Streams and their consumer groups.
+//!
+//! The index is a sorted map of records, whose keys begin with a letter:
+//!
+//! | key | value |
+//! | --- | --- |
+//! | `c`, group, consumer | when the consumer was last seen |
+//! | `g`, group | [`Group`] |
+//! | `m` | [`Counters`] |
+//! | `o`, group, consumer, id | nothing: the consumer owns this pending entry |
+//! | `p`, group, id | [`Pending`] |
+//!
+//! A name that is not last is preceded by its length. Changes to groups do not count as changes of
+//! the key, as in Redis.
+
+use std::fmt;
+use std::ops::{Range, RangeInclusive};
+
+use serde::{Deserialize, Serialize};
+
+use super::Collection;
+use crate::resp::binary::{Reader, put_string};
+use crate::wire::codec;
+
+/// The id of an entry: milliseconds and a sequence number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Id(pub u64, pub u64);
+
+impl Id {
+    pub const MIN: Self = Self(0, 0);
+    pub const MAX: Self = Self(u64::MAX, u64::MAX);
+
+    pub fn next(self) -> Option<Self> {
+        let carried = || Some(Self(self.0.checked_add(1)?, 0));
+        self.1
+            .checked_add(1)
+            .map(|it| Self(self.0, it))
+            .or_else(carried)
+    }
+
+    pub fn previous(self) -> Option<Self> {
+        let borrowed = || Some(Self(self.0.checked_sub(1)?, u64::MAX));
+        self.1
+            .checked_sub(1)
+            .map(|it| Self(self.0, it))
+            .or_else(borrowed)
+    }
+
+    /// `prefix`, then each number as its length and its significant bytes, which sort as ids do.
+    fn after(self, prefix: &[u8]) -> Vec<u8> {
+        let mut key = Vec::with_capacity(prefix.len() + 18);
+        key.extend_from_slice(prefix);
+        for number in [self.0, self.1] {
+            put_string(
+                &mut key,
+                &number.to_be_bytes()[number.leading_zeros() as usize / 8..],
+            );
+        }
+        key
+    }
+
+    fn read(bytes: &[u8]) -> Self {
+        let mut input = Reader(bytes);
+        let mut number = || {
+            let digits = input.string().unwrap_or_default().iter();
+            digits.fold(0, |number, byte| number << 8 | u64::from(*byte))
+        };
+        Self(number(), number())
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.0, self.1)
+    }
+}
+
+/// What a stream remembers of entries that may be gone.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Counters {
+    pub last: Id,
+    /// The highest id that `XDEL` has removed.
+    pub max_deleted: Id,
+    pub added: u64,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Group {
+    pub last_delivered: Id,
+    /// How many entries were added up to `last_delivered`, if that is known.
+    pub read: Option<u64>,
+}
+
+/// An entry that was delivered and not acknowledged.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Pending {
+    pub consumer: Vec<u8>,
+    pub delivered_ms: u64,
+    pub deliveries: u64,
+}
+
+/// The names and values of an entry, alternating.
+#[derive(Clone, Copy)]
+pub struct Fields<'a>(Reader<'a>);
+
+impl<'a> Iterator for Fields<'a> {
+    type Item = &'a [u8];
+
+    fn next(&mut self) -> Option<&'a [u8]> {
+        self.0.string()
+    }
+}
+
+fn prefix(letter: u8, names: &[&[u8]]) -> Vec<u8> {
+    let mut key = vec![letter];
+    names.iter().for_each(|name| put_string(&mut key, name));
+    key
+}
+
+fn decoded<T: serde::de::DeserializeOwned + Default>(bytes: &[u8]) -> T {
+    codec::decode(bytes).unwrap_or_default()
+}
+
+impl Collection {
+    pub(in crate::kv) fn counters(&self) -> Counters {
+        self.index.find(b"m").1.map(decoded).unwrap_or_default()
+    }
+
+    /// Also creates the stream.
+    pub(in crate::kv) fn set_counters(&mut self, counters: Counters) {
+        self.index.put(b"m", &codec::to_bytes(&counters));
+        self.is_changed = true;
+    }
+
+    /// Appends an entry whose id is above all earlier ones.
+    pub(in crate::kv) fn append_entry(&mut self, id: Id, fields: &[&[u8]]) {
+        let mut value = Vec::with_capacity(fields.iter().map(|it| it.len() + 2).sum());
+        fields
+            .iter()
+            .for_each(|field| put_string(&mut value, field));
+        self.items
+            .splice(self.len()..self.len(), Some((&id.after(b""), &value)));
+        let old = self.counters();
+        self.set_counters(Counters {
+            last: id,
+            added: old.added.saturating_add(1),
+            ..old
+        });
+    }
+
+    /// The ranks of the entries with these ids.
+    pub(in crate::kv) fn ranks_of(&self, ids: RangeInclusive<Id>) -> Range<usize> {
+        let start = self.items.find(&ids.start().after(b"")).0;
+        let (end, found) = self.items.find(&ids.end().after(b""));
+        start..start.max(end + usize::from(found.is_some()))
+    }
+
+    pub(in crate::kv) fn entries(
+        &self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = (Id, Fields<'_>)> {
+        let entries = self.items.range(ranks);
+        entries.map(|(key, value)| (Id::read(key), Fields(Reader(value))))
+    }
+
+    pub(in crate::kv) fn entry(&self, id: Id) -> Option<Fields<'_>> {
+        self.items
+            .find(&id.after(b""))
+            .1
+            .map(|value| Fields(Reader(value)))
+    }
+
+    /// The ranks of the records whose keys begin with `prefix`.
+    fn records(&self, prefix: &[u8]) -> Range<usize> {
+        let end = crate::users::prefix_end(prefix).unwrap_or_default();
+        self.index.find(prefix).0..self.index.find(&end).0
+    }
+
+    fn remove_records(&mut self, prefix: &[u8]) {
+        self.index.splice(self.records(prefix), None);
+    }
+
+    pub(in crate::kv) fn groups(&self) -> impl ExactSizeIterator<Item = (&[u8], Group)> {
+        let records = self.index.range(self.records(b"g"));
+        records.map(|(key, value)| (&key[1..], decoded(value)))
+    }
+
+    pub(in crate::kv) fn group(&self, name: &[u8]) -> Option<Group> {
+        self.index.find(&[b"g", name].concat()).1.map(decoded)
+    }
+
+    pub(in crate::kv) fn set_group(&mut self, name: &[u8], group: Group) {
+        self.index
+            .put(&[b"g", name].concat(), &codec::to_bytes(&group));
+    }
+
+    pub(in crate::kv) fn remove_group(&mut self, name: &[u8]) -> bool {
+        for letter in *b"cop" {
+            self.remove_records(&prefix(letter, &[name]));
+        }
+        self.index.remove(&[b"g", name].concat())
+    }
+
+    /// A group's consumers, each with the time at which it was last seen.
+    pub(in crate::kv) fn consumers(
+        &self,
+        group: &[u8],
+    ) -> impl ExactSizeIterator<Item = (&[u8], u64)> + use<'_> {
+        let prefix = prefix(b'c', &[group]);
+        let records = self.index.range(self.records(&prefix));
+        records.map(move |(key, value)| (&key[prefix.len()..], decoded(value)))
+    }
+
+    pub(in crate::kv) fn has_consumer(&self, group: &[u8], name: &[u8]) -> bool {
+        self.index
+            .find(&[&prefix(b'c', &[group]), name].concat())
+            .1
+            .is_some()
+    }
+
+    /// Creates a consumer, or records that it was seen.
+    pub(in crate::kv) fn touch_consumer(&mut self, group: &[u8], name: &[u8], now_ms: u64) {
+        let key = [&prefix(b'c', &[group]), name].concat();
+        self.index.put(&key, &codec::to_bytes(&now_ms));
+    }
+
+    /// Removes a consumer with its pending entries, and returns how many it had.
+    pub(in crate::kv) fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> usize {
+        let owned: Vec<Id> = self
+            .pending_ids(group, Some(name), Id::MIN..=Id::MAX)
+            .collect();
+        for id in &owned {
+            self.index.remove(&id.after(&prefix(b'p', &[group])));
+        }
+        self.remove_records(&prefix(b'o', &[group, name]));
+        self.index.remove(&[&prefix(b'c', &[group]), name].concat());
+        owned.len()
+    }
+
+    /// The pending entries of a group, or of one of its consumers.
+    pub(in crate::kv) fn pending_ids(
+        &self,
+        group: &[u8],
+        consumer: Option<&[u8]>,
+        ids: RangeInclusive<Id>,
+    ) -> impl DoubleEndedIterator<Item = Id> + ExactSizeIterator + use<'_> {
+        let prefix = match consumer {
+            Some(consumer) => prefix(b'o', &[group, consumer]),
+            None => prefix(b'p', &[group]),
+        };
+        let start = self.index.find(&ids.start().after(&prefix)).0;
+        let (end, found) = self.index.find(&ids.end().after(&prefix));
+        let records = self.index.range(start..end + usize::from(found.is_some()));
+        records.map(move |(key, _)| Id::read(&key[prefix.len()..]))
+    }
+
+    pub(in crate::kv) fn pending(&self, group: &[u8], id: Id) -> Option<Pending> {
+        self.index
+            .find(&id.after(&prefix(b'p', &[group])))
+            .1
+            .map(decoded)
+    }
+
+    pub(in crate::kv) fn set_pending(&mut self, group: &[u8], id: Id, pending: &Pending) {
+        self.acknowledge(group, id);
+        self.index.put(
+            &id.after(&prefix(b'p', &[group])),
+            &codec::to_bytes(pending),
+        );
+        self.index
+            .put(&id.after(&prefix(b'o', &[group, &pending.consumer])), b"");
+    }
+
+    /// Returns whether the entry was pending.
+    pub(in crate::kv) fn acknowledge(&mut self, group: &[u8], id: Id) -> bool {
+        let Some(old) = self.pending(group, id) else {
+            return false;
+        };
+        self.index
+            .remove(&id.after(&prefix(b'o', &[group, &old.consumer])));
+        self.index.remove(&id.after(&prefix(b'p', &[group])))
+    }
+}

@@ -1,0 +1,154 @@
+//! Strings as bitmaps. Bit 0 is the highest bit of the first byte.
+
+use std::ops::Range;
+
+use super::prelude::*;
+use super::strings::{padded, span};
+use crate::kv::stamp::Until;
+use crate::resp::number::integer;
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("bitcount key [start end [BYTE|BIT]]", READ | SLOW, ONE, bitcount, "Counts the set bits"),
+    row("bitop AND|OR|XOR|NOT destination key [key ...]", DERIVE, Keys::Range(2, -1, 1), bitop,
+        "Combines bitmaps"),
+    row("bitpos key bit [start [end [BYTE|BIT]]]", READ | SLOW, ONE, bitpos,
+        "Finds the first set or clear bit"),
+    row("getbit key offset", READ, ONE, getbit, "Returns a bit"),
+    row("setbit key offset bit", GROW | SLOW, ONE, setbit, "Sets a bit and returns the old one"),
+];
+
+/// A bit's offset, which is `factor` times the number in `word`.
+pub(super) fn offset(word: &[u8], factor: i64) -> Outcome<usize> {
+    let offset = integer(word).and_then(|number| u32::try_from(number.checked_mul(factor)?).ok());
+    Ok(offset.ok_or("ERR bit offset is not an integer or out of range")? as usize)
+}
+
+pub(super) fn bit(bytes: &[u8], offset: usize) -> bool {
+    bytes
+        .get(offset / 8)
+        .is_some_and(|byte| byte & 0x80 >> (offset % 8) != 0)
+}
+
+pub(super) fn set_bit(bytes: &mut [u8], offset: usize, is_set: bool) {
+    let (byte, mask) = (&mut bytes[offset / 8], 0x80 >> (offset % 8));
+    *byte = if is_set { *byte | mask } else { *byte & !mask };
+}
+
+fn getbit(cx: &mut Context, words: Words) -> Outcome {
+    let mut offset = offset(words[2], 1)?;
+    for piece in cx
+        .string(words[1])?
+        .into_iter()
+        .flat_map(|value| value.pieces())
+    {
+        match offset.checked_sub(8 * piece.len()) {
+            Some(rest) => offset = rest,
+            None => return Ok(Value::flag(bit(piece, offset))),
+        }
+    }
+    Ok(Value::Int(0))
+}
+
+fn setbit(cx: &mut Context, words: Words) -> Outcome {
+    let (key, offset) = (words[1], offset(words[2], 1)?);
+    let is_set = match words[3] {
+        b"0" | b"1" => words[3] == b"1",
+        _ => return Err("ERR bit is not an integer or out of range".into()),
+    };
+    let mut bytes = padded(cx, key, offset / 8 + 1)?;
+    let was_set = bit(&bytes, offset);
+    if was_set != is_set || cx.string(key)?.is_none_or(|old| old.len() < bytes.len()) {
+        set_bit(&mut bytes, offset, is_set);
+        cx.set_string(key, &bytes, None)?;
+    }
+    Ok(Value::flag(was_set))
+}
+
+/// The bits from `start` to `end`, which count bytes unless `unit` is `BIT`.
+fn bit_range(bounds: (i64, i64), unit: Option<&&[u8]>, len: usize) -> Outcome<Range<usize>> {
+    match unit {
+        Some(unit) if is(unit, "bit") => Ok(span(bounds, 8 * len)),
+        Some(unit) if !is(unit, "byte") => Err(SYNTAX.into()),
+        _ => Ok(span(bounds, len)).map(|bytes| 8 * bytes.start..8 * bytes.end),
+    }
+}
+
+/// The bytes that hold a range of bits, each with its place and a mask of its bits in the range.
+fn masked(bytes: &[u8], bits: Range<usize>) -> impl Iterator<Item = (usize, u8, u8)> {
+    (bits.start / 8..bits.end.div_ceil(8)).map(move |place| {
+        let (before, after) = (
+            bits.start.saturating_sub(8 * place),
+            (8 * place + 8).saturating_sub(bits.end),
+        );
+        (place, bytes[place], 0xff >> before & 0xff << after)
+    })
+}
+
+fn bitcount(cx: &mut Context, words: Words) -> Outcome {
+    let bytes = cx.bytes(words[1])?;
+    let bits = match &words[2..] {
+        _ if !cx.exists(words[1])? => 0..0,
+        [] => 0..8 * bytes.len(),
+        [start, end] | [start, end, _] => match two_integers(start, end)? {
+            (start, end) if start < 0 && end < 0 && start > end => 0..0,
+            bounds => bit_range(bounds, words.get(4), bytes.len())?,
+        },
+        _ => return Err(SYNTAX.into()),
+    };
+    let counts = masked(&bytes, bits).map(|(_, byte, mask)| (byte & mask).count_ones() as usize);
+    Ok(Value::count(counts.sum()))
+}
+
+fn bitpos(cx: &mut Context, words: Words) -> Outcome {
+    let wants_set = match integer_arg(words[2])? {
+        bit @ (0 | 1) => bit == 1,
+        _ => return Err("ERR The bit argument must be 1 or 0.".into()),
+    };
+    let bytes = cx.bytes(words[1])?;
+    if !cx.exists(words[1])? {
+        return Ok(Value::Int(-i64::from(wants_set)));
+    }
+    if words.len() > 6 {
+        return Err(SYNTAX.into());
+    }
+    let start = words.get(3).map_or(Ok(0), |word| integer_arg(word))?;
+    bit_range((0, 0), words.get(5), 0)?;
+    let end = words.get(4).map_or(Ok(-1), |word| integer_arg(word))?;
+    let bits = bit_range((start, end), words.get(5), bytes.len())?;
+    let found = masked(&bytes, bits.clone()).find_map(|(place, byte, mask)| {
+        let wanted = if wants_set { byte } else { !byte } & mask;
+        (wanted != 0).then(|| 8 * place + wanted.leading_zeros() as usize)
+    });
+    // Without an end, the value counts as followed by zeros.
+    let beyond = (!wants_set && words.len() < 5 && !bits.is_empty()).then_some(bits.end);
+    Ok(found.or(beyond).map_or(Value::Int(-1), Value::count))
+}
+
+fn bitop(cx: &mut Context, words: Words) -> Outcome {
+    let combine: fn(u8, u8) -> u8 = match &text(words[1]).to_ascii_lowercase()[..] {
+        "and" => |a, b| a & b,
+        "or" => |a, b| a | b,
+        "xor" => |a, b| a ^ b,
+        "not" if words.len() == 4 => |_, b| !b,
+        "not" => return Err("ERR BITOP NOT must be called with a single source key.".into()),
+        _ => return Err(SYNTAX.into()),
+    };
+    let mut result = Vec::from(cx.bytes(words[3])?);
+    for key in &words[if is(words[1], "not") { 3 } else { 4 }..] {
+        let other = cx.bytes(key)?;
+        result.resize(result.len().max(other.len()), 0);
+        cx.charge(result.len() / 64)?;
+        let others = other.iter().copied().chain(std::iter::repeat(0));
+        result
+            .iter_mut()
+            .zip(others)
+            .for_each(|(byte, other)| *byte = combine(*byte, other));
+    }
+    if result.is_empty() {
+        cx.delete(words[2])?;
+    } else {
+        cx.set_string(words[2], &result, Some(Until::Deleted))?;
+    }
+    Ok(Value::count(result.len()))
+}

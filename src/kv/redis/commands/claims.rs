@@ -1,0 +1,257 @@
+//! The pending entries of a consumer group.
+
+use super::groups::{check_name, no_group};
+use super::prelude::*;
+use super::streams::{entry, id, ids, interval, start_id};
+use crate::kv::collection::stream::{Group, Id, Pending};
+use crate::resp::number::integer;
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("xack key group id [id ...]", WRITE, ONE, xack, "Acknowledges pending entries"),
+    row("xautoclaim key group consumer min-idle-time start [COUNT count] [JUSTID]", WRITE | SLOW,
+        ONE, xautoclaim, "Gives idle pending entries to a consumer"),
+    row("xclaim key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms] \
+        [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]", WRITE | SLOW, ONE, xclaim,
+        "Gives pending entries to a consumer"),
+    row("xpending key group [[IDLE ms] start end count [consumer]]", READ | SLOW, ONE, xpending,
+        "Lists pending entries"),
+];
+
+fn xack(cx: &mut Context, words: Words) -> Outcome {
+    let group = words[2];
+    cx.update(words[1], Kind::Stream, "", |stream| {
+        let ids = if stream.group(group).is_some() {
+            ids(&words[3..])?
+        } else {
+            Vec::new()
+        };
+        Ok(Value::count(
+            ids.into_iter()
+                .filter(|id| stream.acknowledge(group, *id))
+                .count(),
+        ))
+    })
+}
+
+/// The stream of `words[1]`, which must have the group `words[2]`.
+fn stream_with_group(cx: &Context, words: Words) -> Outcome<(Collection, Group)> {
+    let stream = cx.read(words[1], Kind::Stream)?;
+    let group = stream
+        .group(words[2])
+        .ok_or_else(|| no_group(words[1], words[2]))?;
+    Ok((stream, group))
+}
+
+fn summary(cx: &Context, stream: &Collection, group: &[u8]) -> Outcome {
+    let all = |consumer| stream.pending_ids(group, consumer, Id::MIN..=Id::MAX);
+    cx.charge(4 * stream.consumers(group).len())?;
+    let consumers = stream
+        .consumers(group)
+        .map(|(name, _)| (name, all(Some(name)).len()));
+    let consumers = consumers.filter(|(_, count)| *count > 0);
+    let consumers = consumers.map(|(name, count)| {
+        Value::Array(vec![Value::copied(name), Value::text(count.to_string())])
+    });
+    let consumers = cx.room.collect(consumers)?;
+    Ok(Value::Array(vec![
+        Value::count(all(None).len()),
+        all(None).next().map_or(Value::Null, Value::from),
+        all(None).next_back().map_or(Value::Null, Value::from),
+        if consumers.is_empty() {
+            Value::NullArray
+        } else {
+            Value::Array(consumers)
+        },
+    ]))
+}
+
+fn xpending(cx: &mut Context, words: Words) -> Outcome {
+    let (group, mut options) = (words[2], Options(&words[3..]));
+    match words.len() {
+        3 => return summary(cx, &stream_with_group(cx, words)?.0, group),
+        6..=9 => {}
+        _ => return Err(SYNTAX.into()),
+    }
+    let min_idle = options.value("idle").map_or(Ok(0), integer_arg)?;
+    let [start, end, count, consumer @ ..] = options.0 else {
+        return Err(SYNTAX.into());
+    };
+    let (count, ids) = (integer_arg(count)?.max(0) as usize, interval(start, end)?);
+    let (stream, _) = stream_with_group(cx, words)?;
+    let (mut found, mut room) = (Vec::new(), cx.room);
+    for id in stream.pending_ids(group, consumer.first().copied(), ids) {
+        if found.len() == count {
+            break;
+        }
+        cx.charge(2)?;
+        let pending = stream.pending(group, id).unwrap_or_default();
+        let idle = idle_ms(&pending, cx.unix_ms);
+        if idle >= min_idle {
+            let (consumer, deliveries) =
+                (Value::copied(&pending.consumer), pending.deliveries as i64);
+            let line = Value::Array(vec![
+                id.into(),
+                consumer,
+                Value::Int(idle),
+                Value::Int(deliveries),
+            ]);
+            room.take(line.size())?;
+            found.push(line);
+        }
+    }
+    Ok(Value::Array(found))
+}
+
+fn idle_ms(pending: &Pending, now_ms: i64) -> i64 {
+    now_ms.saturating_sub(pending.delivered_ms as i64).max(0)
+}
+
+/// Claims entries on a copy of a stream, so that a reply that proves too large changes nothing.
+struct Claim<'a> {
+    stream: Collection,
+    group: &'a [u8],
+    consumer: &'a [u8],
+    now_ms: i64,
+    min_idle: i64,
+    delivered_ms: i64,
+    deliveries: Option<u64>,
+    force: bool,
+    just_id: bool,
+    room: Room,
+    claimed: Vec<Value>,
+    deleted: Vec<Value>,
+}
+
+impl<'a> Claim<'a> {
+    fn new(cx: &Context, words: Words<'a>, stream: Collection, min_idle: i64) -> Outcome<Self> {
+        check_name(words[3])?;
+        Ok(Self {
+            stream,
+            group: words[2],
+            consumer: words[3],
+            now_ms: cx.unix_ms,
+            min_idle,
+            delivered_ms: cx.unix_ms,
+            deliveries: None,
+            force: false,
+            just_id: false,
+            room: cx.room,
+            claimed: Vec::new(),
+            deleted: Vec::new(),
+        })
+    }
+
+    fn take(&mut self, id: Id) -> Outcome<()> {
+        let Some(fields) = self.stream.entry(id) else {
+            if self.stream.acknowledge(self.group, id) {
+                self.room.take(Value::from(id).size())?;
+                self.deleted.push(id.into());
+            }
+            return Ok(());
+        };
+        let before = match self.stream.pending(self.group, id) {
+            Some(old) if idle_ms(&old, self.now_ms) >= self.min_idle => old.deliveries,
+            None if self.force => 1,
+            _ => return Ok(()),
+        };
+        let reply = if self.just_id {
+            id.into()
+        } else {
+            entry((id, fields))
+        };
+        self.room.take(reply.size())?;
+        self.claimed.push(reply);
+        let pending = Pending {
+            consumer: self.consumer.into(),
+            delivered_ms: self.delivered_ms as u64,
+            deliveries: self
+                .deliveries
+                .unwrap_or(before.saturating_add((!self.just_id).into())),
+        };
+        self.stream
+            .touch_consumer(self.group, self.consumer, self.now_ms as u64);
+        self.stream.set_pending(self.group, id, &pending);
+        Ok(())
+    }
+
+    /// Stores the copy. Returns the claimed entries and the ids of deleted ones.
+    fn finish(self, cx: &mut Context, key: &[u8]) -> Outcome<[Value; 2]> {
+        cx.update(key, Kind::Stream, "", |stream| {
+            *stream = self.stream;
+            Ok([self.claimed, self.deleted].map(Value::Array))
+        })
+    }
+}
+
+fn xclaim(cx: &mut Context, words: Words) -> Outcome {
+    let (stream, mut group) = stream_with_group(cx, words)?;
+    let min_idle = integer(words[4]).ok_or("ERR Invalid min-idle-time argument for XCLAIM")?;
+    let mut claim = Claim::new(cx, words, stream, min_idle)?;
+    let ids: Vec<Id> = words[5..].iter().map_while(|word| id(word).ok()).collect();
+    let mut options = Options(&words[5 + ids.len()..]);
+    let number = |word, name| {
+        integer(word).ok_or_else(|| format!("ERR Invalid {name} option argument for XCLAIM"))
+    };
+    while let Some(word) = options.0.first() {
+        if options.flag("force") {
+            claim.force = true;
+        } else if options.flag("justid") {
+            claim.just_id = true;
+        } else if let Some(value) = options.value("idle") {
+            claim.delivered_ms = cx.unix_ms.saturating_sub(number(value, "IDLE")?);
+        } else if let Some(value) = options.value("time") {
+            claim.delivered_ms = number(value, "TIME")?;
+        } else if let Some(value) = options.value("retrycount") {
+            claim.deliveries = u64::try_from(number(value, "RETRYCOUNT")?).ok();
+        } else if let Some(value) = options.value("lastid") {
+            group.last_delivered = group.last_delivered.max(id(value)?);
+        } else {
+            return Err(format!("ERR Unrecognized XCLAIM option '{}'", text(word)).into());
+        }
+    }
+    if !(0..=cx.unix_ms).contains(&claim.delivered_ms) {
+        claim.delivered_ms = cx.unix_ms;
+    }
+    cx.charge(10 * ids.len())?;
+    claim.stream.set_group(claim.group, group);
+    ids.into_iter().try_for_each(|id| claim.take(id))?;
+    claim.finish(cx, words[1]).map(|[claimed, _]| claimed)
+}
+
+fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
+    /// It examines at most this many pending entries for each that it may claim.
+    const ATTEMPTS: usize = 10;
+    let min_idle = integer(words[4]).ok_or("ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let (start, mut options, mut count, mut just_id) =
+        (start_id(words[5])?, Options(&words[6..]), 100, false);
+    while options.remain() {
+        if options.flag("justid") {
+            just_id = true;
+        } else {
+            let number = integer(options.value("count").ok_or(SYNTAX)?);
+            count = number
+                .filter(|it| (1..=i64::MAX / 16).contains(it))
+                .ok_or("ERR COUNT must be > 0")? as usize;
+        }
+    }
+    let (stream, _) = stream_with_group(cx, words)?;
+    let mut claim = Claim {
+        just_id,
+        ..Claim::new(cx, words, stream.clone(), min_idle)?
+    };
+    let mut next = Id::MIN;
+    for (tried, id) in stream
+        .pending_ids(words[2], None, start..=Id::MAX)
+        .enumerate()
+    {
+        if tried == ATTEMPTS * count || claim.claimed.len() + claim.deleted.len() == count {
+            next = id;
+            break;
+        }
+        cx.charge(10)?;
+        claim.take(id)?;
+    }
+    let [claimed, deleted] = claim.finish(cx, words[1])?;
+    Ok(Value::Array(vec![next.into(), claimed, deleted]))
+}

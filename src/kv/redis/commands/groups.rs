@@ -1,0 +1,364 @@
+//! Reading streams from a position, alone or in a consumer group.
+
+use bytes::Bytes;
+
+use super::prelude::*;
+use super::stream_info::{count_up_to, has_gap_from};
+use super::streams::{entry, id, id_or_end};
+use crate::kv::collection::stream::{Group, Id, Pending};
+use crate::kv::redis::context::Caller;
+use crate::resp::number::integer;
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("xgroup CREATE|CREATECONSUMER|DELCONSUMER|DESTROY|SETID [key group [argument ...]]",
+        GROW | SLOW, SECOND, xgroup, "Manages consumer groups"),
+    row("xread [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]", READ | SLOW | BLOCK,
+        Keys::Streams, xread, "Returns the entries after an id, or waits for one"),
+    row("xreadgroup GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key [key ...] \
+        id [id ...]", WRITE | SLOW | BLOCK, Keys::Streams, xreadgroup,
+        "Delivers entries to a consumer, or waits for one"),
+];
+
+/// Each pending entry repeats the names of its group and its consumer.
+const MAX_NAME: usize = 1024;
+
+pub(super) fn check_name(name: &[u8]) -> Outcome<()> {
+    match name.len() {
+        ..=MAX_NAME => Ok(()),
+        _ => {
+            Err(format!("ERR names of groups and consumers are limited to {MAX_NAME} bytes").into())
+        }
+    }
+}
+
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> String {
+    format!(
+        "NOGROUP No such key '{}' or consumer group '{}'",
+        text(key),
+        text(group)
+    )
+}
+
+pub(super) fn no_group_in(key: &[u8], group: &[u8]) -> String {
+    format!(
+        "NOGROUP No such consumer group '{}' for key name '{}'",
+        text(group),
+        text(key)
+    )
+}
+
+/// The arguments of `XREAD` and `XREADGROUP`.
+#[derive(Default)]
+struct Read<'a> {
+    count: usize,
+    timeout_ms: Option<u64>,
+    /// The group and the consumer.
+    reader: Option<[&'a [u8]; 2]>,
+    no_ack: bool,
+    keys: Words<'a>,
+    ids: Words<'a>,
+}
+
+impl<'a> Read<'a> {
+    fn parse(cx: &Context, words: Words<'a>, in_group: bool) -> Outcome<Self> {
+        let (mut options, mut read) = (Options(&words[1..]), Self::default());
+        let only_in_group = |name| match in_group {
+            true => Ok(()),
+            false => Err(format!(
+                "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
+            )),
+        };
+        while options.0.len() < 2 || !options.flag("streams") {
+            if let Some(value) = options.value("block") {
+                if cx.caller == Caller::Script {
+                    let command = text(words[0]);
+                    return Err(format!(
+                        "ERR {command} command is not allowed with BLOCK option from scripts"
+                    )
+                    .into());
+                }
+                let ms = integer(value).ok_or("ERR timeout is not an integer or out of range")?;
+                read.timeout_ms = Some(timeout_ms(cx, ms)?);
+            } else if let Some(value) = options.value("count") {
+                read.count = integer_arg(value)?.max(0) as usize;
+            } else if let Some(reader) = options.take("group") {
+                only_in_group("GROUP")?;
+                read.reader = Some(reader);
+            } else if options.flag("noack") {
+                only_in_group("NOACK")?;
+                read.no_ack = true;
+            } else {
+                return Err(SYNTAX.into());
+            }
+        }
+        if options.0.len() % 2 == 1 {
+            return Err(
+                "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must \
+                        be specified."
+                    .into(),
+            );
+        }
+        (read.keys, read.ids) = options.0.split_at(options.0.len() / 2);
+        if read.count == 0 {
+            read.count = usize::MAX;
+        }
+        Ok(read)
+    }
+
+    fn reply(&self, cx: &Context, found: Vec<(Value, Value)>) -> Outcome {
+        match self.timeout_ms {
+            _ if !found.is_empty() => Ok(Value::Groups(found)),
+            Some(timeout) => cx.block(Kind::Stream, self.keys, timeout, Value::NullArray),
+            None => Ok(Value::NullArray),
+        }
+    }
+}
+
+/// Up to `count` entries after an id.
+fn after(stream: &Collection, id: Id, count: usize) -> std::ops::Range<usize> {
+    let ranks = id
+        .next()
+        .map_or(0..0, |next| stream.ranks_of(next..=Id::MAX));
+    ranks.start..ranks.start + count.min(ranks.len())
+}
+
+fn xread(cx: &mut Context, words: Words) -> Outcome {
+    let read = Read::parse(cx, words, false)?;
+    let mut positions = Vec::new();
+    for (key, word) in read.keys.iter().zip(read.ids) {
+        let stream = cx.read(key, Kind::Stream)?;
+        let position = match *word {
+            b"$" => stream.counters().last,
+            b">" => {
+                return Err(
+                    "ERR The > ID can be specified only when calling XREADGROUP using the \
+                                GROUP <group> <consumer> option."
+                        .into(),
+                );
+            }
+            _ => id(word)?,
+        };
+        positions.push((stream, position));
+    }
+    let (mut found, mut room) = (Vec::new(), cx.room);
+    for (key, (stream, position)) in read.keys.iter().zip(&positions) {
+        let entries = room.collect(
+            stream
+                .entries(after(stream, *position, read.count))
+                .map(entry),
+        )?;
+        if !entries.is_empty() {
+            let pair = (Value::copied(key), Value::Array(entries));
+            room.take(pair.0.size() + pair.1.size())?;
+            found.push(pair);
+        }
+    }
+    read.reply(cx, found).map_err(|mut stop| {
+        if let Stop::Blocked(wait) = &mut stop {
+            let kept = words[..words.len() - read.ids.len()]
+                .iter()
+                .map(|it| Bytes::copy_from_slice(it));
+            wait.words = kept
+                .chain(positions.iter().map(|(_, id)| id.to_string().into()))
+                .collect();
+        }
+        stop
+    })
+}
+
+/// What one stream gives to a consumer.
+struct Delivery {
+    ids: Vec<Id>,
+    /// Whether these are the consumer's pending entries, and not new ones.
+    is_repeated: bool,
+}
+
+impl Delivery {
+    fn record(
+        &self,
+        stream: &mut Collection,
+        [name, consumer]: [&[u8]; 2],
+        no_ack: bool,
+        now_ms: u64,
+    ) {
+        let mut group = stream.group(name).unwrap_or_default();
+        stream.touch_consumer(name, consumer, now_ms);
+        for id in self.ids.iter().copied() {
+            let mut deliveries = 1;
+            if self.is_repeated {
+                let Some(old) = stream.entry(id).and(stream.pending(name, id)) else {
+                    continue;
+                };
+                deliveries = old.deliveries.saturating_add(1);
+            } else {
+                let counted = group.read.filter(|_| !has_gap_from(stream, id));
+                let read = counted
+                    .map(|read| read + 1)
+                    .or_else(|| count_up_to(stream, id));
+                group = Group {
+                    last_delivered: id,
+                    read,
+                };
+            }
+            if self.is_repeated || !no_ack {
+                let pending = Pending {
+                    consumer: consumer.into(),
+                    delivered_ms: now_ms,
+                    deliveries,
+                };
+                stream.set_pending(name, id, &pending);
+            }
+        }
+        stream.set_group(name, group);
+    }
+}
+
+fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
+    let read = Read::parse(cx, words, true)?;
+    let [name, consumer] = read
+        .reader
+        .ok_or("ERR Missing GROUP option for XREADGROUP")?;
+    check_name(consumer)?;
+    let (mut found, mut deliveries, mut room) = (Vec::new(), Vec::new(), cx.room);
+    // A key that is named again continues after what it has given.
+    let mut reached = std::collections::BTreeMap::new();
+    for (key, word) in read.keys.iter().zip(read.ids) {
+        cx.writing(key)?;
+        let stream = cx.read(key, Kind::Stream)?;
+        let missing = || format!("{} in XREADGROUP with GROUP option", no_group(key, name));
+        let last = reached
+            .entry(key)
+            .or_insert(stream.group(name).ok_or_else(missing)?.last_delivered);
+        let most = read.count.min(room.0 / 16 + 1);
+        let ids: Vec<Id> = match *word {
+            b">" => stream
+                .entries(after(&stream, *last, most))
+                .map(|(id, _)| id)
+                .collect(),
+            b"$" => return Err(DOLLAR_IN_GROUP.into()),
+            _ => {
+                let start = id(word)?.next().unwrap_or(Id::MAX);
+                stream
+                    .pending_ids(name, Some(consumer), start..=Id::MAX)
+                    .take(most)
+                    .collect()
+            }
+        };
+        cx.charge(10 * ids.len())?;
+        let is_repeated = *word != b">";
+        *last = ids
+            .last()
+            .copied()
+            .filter(|_| !is_repeated)
+            .unwrap_or(*last);
+        let deleted = |id: Id| Value::Array(vec![id.into(), Value::NullArray]);
+        let entries = ids.iter().map(|id| {
+            stream
+                .entry(*id)
+                .map_or(deleted(*id), |it| entry((*id, it)))
+        });
+        if is_repeated || !ids.is_empty() {
+            let pair = (Value::copied(key), Value::Array(room.collect(entries)?));
+            room.take(pair.0.size() + pair.1.size())?;
+            found.push(pair);
+            deliveries.push((key, Delivery { ids, is_repeated }));
+        }
+    }
+    let now_ms = cx.unix_ms as u64;
+    for (key, delivery) in deliveries {
+        cx.update(key, Kind::Stream, "", |stream| {
+            delivery.record(stream, [name, consumer], read.no_ack, now_ms);
+            Ok(())
+        })?;
+    }
+    read.reply(cx, found)
+}
+
+const DOLLAR_IN_GROUP: &str = "ERR The $ ID is meaningless in the context of XREADGROUP: you want \
+    to read the history of this consumer by specifying a proper ID, or use the > ID to get new \
+    messages. The $ ID would just return an empty result set.";
+
+/// The options of `XGROUP CREATE` and `XGROUP SETID`: `MKSTREAM` and `ENTRIESREAD`.
+fn group_options(words: Words, is_new: bool) -> Outcome<(bool, Option<u64>)> {
+    let (mut options, mut creates, mut read) = (Options(&words[5..]), false, None);
+    while options.remain() {
+        if is_new && options.flag("mkstream") {
+            creates = true;
+        } else if let Some(value) = options.value("entriesread") {
+            read = match integer_arg(value)? {
+                ..-1 => return Err("ERR value for ENTRIESREAD must be positive or -1".into()),
+                count => u64::try_from(count).ok(),
+            };
+        } else {
+            let name = text(words[1]);
+            let error = "ERR unknown subcommand or wrong number of arguments";
+            return Err(format!("{error} for '{name}'. Try XGROUP HELP.").into());
+        }
+    }
+    Ok((creates, read))
+}
+
+fn xgroup(cx: &mut Context, words: Words) -> Outcome {
+    let event = match (&*text(words[1]).to_ascii_lowercase(), words.len()) {
+        ("create", 5..) => "xgroup-create",
+        ("setid", 5..) => "xgroup-setid",
+        ("destroy", 4) => "xgroup-destroy",
+        ("createconsumer", 5) => "xgroup-createconsumer",
+        ("delconsumer", 5) => "xgroup-delconsumer",
+        _ => return unknown_subcommand(words),
+    };
+    let (key, name, is_new) = (words[2], words[3], event == "xgroup-create");
+    let (creates, read) = if words.len() > 5 {
+        group_options(words, is_new)?
+    } else {
+        (false, None)
+    };
+    words[3..].iter().try_for_each(|name| check_name(name))?;
+    let now_ms = cx.unix_ms as u64;
+    cx.update(key, Kind::Stream, event, |stream| {
+        if !stream.exists() && !creates {
+            return Err(
+                "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you \
+                        may want to use the MKSTREAM option to create an empty stream \
+                        automatically."
+                    .into(),
+            );
+        }
+        let (exists, counters) = (stream.group(name).is_some(), stream.counters());
+        let reply = match event {
+            "xgroup-destroy" if !stream.remove_group(name) => return Ok(Value::Int(0)),
+            "xgroup-destroy" => Value::Int(1),
+            _ if !exists && !is_new => return Err(no_group_in(key, name).into()),
+            "xgroup-createconsumer" if stream.has_consumer(name, words[4]) => {
+                return Ok(Value::Int(0));
+            }
+            "xgroup-createconsumer" => {
+                stream.touch_consumer(name, words[4], now_ms);
+                Value::Int(1)
+            }
+            "xgroup-delconsumer" => Value::count(stream.remove_consumer(name, words[4])),
+            _ => {
+                let last_delivered = match words[4] {
+                    b"$" => counters.last,
+                    word if is_new => id(word)?,
+                    word => id_or_end(word, 0)?,
+                };
+                if exists && is_new {
+                    return Err("BUSYGROUP Consumer Group name already exists".into());
+                }
+                stream.set_group(
+                    name,
+                    Group {
+                        last_delivered,
+                        read,
+                    },
+                );
+                Value::OK
+            }
+        };
+        // This creates the stream, and wakes the consumers of a group that is gone or has moved.
+        stream.set_counters(counters);
+        Ok(reply)
+    })
+}

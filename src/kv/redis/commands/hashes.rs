@@ -1,0 +1,199 @@
+//! Hashes.
+
+use super::lists::length;
+use super::prelude::*;
+use super::strings::add_decimals;
+use crate::resp::number::integer;
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("hdel key field [field ...]", WRITE, ONE, |cx, words| remove(cx, words, Kind::Hash),
+        "Deletes fields"),
+    row("hexists key field", READ, ONE, |cx, words| contains(cx, words, Kind::Hash),
+        "Tells whether a field exists"),
+    row("hget key field", READ, ONE, hget, "Returns the value of a field"),
+    row("hgetall key", READ | SLOW, ONE, hgetall, "Returns all fields and values"),
+    row("hincrby key field amount", GROW, ONE, hincrby, "Adds to a field's number"),
+    row("hincrbyfloat key field amount", GROW, ONE, hincrbyfloat, "Adds a decimal number"),
+    row("hkeys key", READ | SLOW, ONE, hkeys, "Returns all fields"),
+    row("hlen key", READ, ONE, |cx, words| length(cx, words, Kind::Hash), "Counts the fields"),
+    row("hmget key field [field ...]", READ, ONE, hmget, "Returns the values of fields"),
+    row("hmset key field value [field value ...]", GROW, ONE,
+        |cx, words| hset(cx, words).map(|_| Value::OK), "Sets fields"),
+    row("hrandfield key [count [WITHVALUES]]", READ | COUNTED, ONE, hrandfield,
+        "Returns random fields"),
+    row("hscan key cursor [MATCH pattern] [COUNT count]", READ | SLOW, ONE,
+        |cx, words| scan(cx, words, Kind::Hash), "Returns some fields, and a cursor"),
+    row("hset key field value [field value ...]", GROW, ONE, hset,
+        "Sets fields, and counts the new ones"),
+    row("hsetnx key field value", GROW, ONE, hsetnx, "Sets a field that does not exist"),
+    row("hstrlen key field", READ, ONE, hstrlen, "Returns the length of a field's value"),
+    row("hvals key", READ | SLOW, ONE, hvals, "Returns all values"),
+];
+
+fn hset(cx: &mut Context, words: Words) -> Outcome {
+    let (pairs, []) = words[2..].as_chunks::<2>() else {
+        return Err(wrong_arity(&text(words[0]).to_ascii_lowercase()).into());
+    };
+    cx.update(words[1], Kind::Hash, "hset", |hash| {
+        let added = pairs
+            .iter()
+            .filter(|[name, value]| hash.set_field(name, value));
+        Ok(Value::count(added.count()))
+    })
+}
+
+fn hsetnx(cx: &mut Context, words: Words) -> Outcome {
+    cx.update(words[1], Kind::Hash, "hset", |hash| {
+        Ok(Value::flag(
+            hash.field(words[2]).is_none() && hash.set_field(words[2], words[3]),
+        ))
+    })
+}
+
+/// `HDEL` and `SREM`.
+pub(super) fn remove(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
+    cx.update(
+        words[1],
+        kind,
+        if kind == Kind::Hash { "hdel" } else { "srem" },
+        |all| {
+            Ok(Value::count(
+                words[2..]
+                    .iter()
+                    .filter(|name| all.remove_field(name))
+                    .count(),
+            ))
+        },
+    )
+}
+
+/// `HEXISTS` and `SISMEMBER`.
+pub(super) fn contains(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
+    Ok(Value::flag(
+        cx.read(words[1], kind)?.field(words[2]).is_some(),
+    ))
+}
+
+fn values(cx: &Context, words: Words) -> Outcome<Vec<Value>> {
+    let hash = cx.read(words[1], Kind::Hash)?;
+    cx.room.collect(
+        words[2..]
+            .iter()
+            .map(|name| hash.field(name).map_or(Value::Null, Value::copied)),
+    )
+}
+
+fn hget(cx: &mut Context, words: Words) -> Outcome {
+    Ok(values(cx, words)?.pop().unwrap_or(Value::Null))
+}
+
+fn hmget(cx: &mut Context, words: Words) -> Outcome {
+    values(cx, words).map(Value::Array)
+}
+
+fn hstrlen(cx: &mut Context, words: Words) -> Outcome {
+    Ok(Value::count(
+        cx.read(words[1], Kind::Hash)?
+            .field(words[2])
+            .map_or(0, <[u8]>::len),
+    ))
+}
+
+fn pair((name, value): (&[u8], &[u8])) -> (Value, Value) {
+    (Value::copied(name), Value::copied(value))
+}
+
+fn hgetall(cx: &mut Context, words: Words) -> Outcome {
+    cx.room
+        .pairs(cx.read(words[1], Kind::Hash)?.fields().map(pair))
+        .map(Value::Map)
+}
+
+fn hkeys(cx: &mut Context, words: Words) -> Outcome {
+    cx.room
+        .strings(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.0))
+        .map(Value::Array)
+}
+
+fn hvals(cx: &mut Context, words: Words) -> Outcome {
+    cx.room
+        .strings(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.1))
+        .map(Value::Array)
+}
+
+fn hincrby(cx: &mut Context, words: Words) -> Outcome {
+    let amount = integer_arg(words[3])?;
+    cx.update(words[1], Kind::Hash, "hincrby", |hash| {
+        let present = hash.field(words[2]).map_or(Some(0), integer);
+        let sum = present
+            .ok_or("ERR hash value is not an integer")?
+            .checked_add(amount)
+            .ok_or(OVERFLOW)?;
+        hash.set_field(words[2], sum.to_string().as_bytes());
+        Ok(Value::Int(sum))
+    })
+}
+
+fn hincrbyfloat(cx: &mut Context, words: Words) -> Outcome {
+    if float_arg(words[3])?.is_infinite() {
+        return Err("ERR value is NaN or Infinity".into());
+    }
+    cx.update(words[1], Kind::Hash, "hincrbyfloat", |hash| {
+        let present = hash.field(words[2]).unwrap_or(b"0");
+        let sum = add_decimals(present, words[3], "ERR hash value is not a float")?;
+        hash.set_field(words[2], sum.as_bytes());
+        Ok(Value::text(sum))
+    })
+}
+
+/// `HRANDFIELD` and `SRANDMEMBER`.
+pub(super) fn random(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
+    let has_count = words.len() > 2;
+    let (count, with_values) = if has_count {
+        random_count(&words[2..], "withvalues")?
+    } else {
+        (-1, false)
+    };
+    let all = cx.read(words[1], kind)?;
+    let ranks = random_ranks(cx, all.len(), count)?;
+    let fields = ranks.into_iter().filter_map(|rank| all.nth_field(rank));
+    if with_values {
+        return cx.room.pairs(fields.map(pair)).map(Value::Pairs);
+    }
+    let mut names = cx.room.strings(fields.map(|(name, _)| name))?;
+    Ok(if has_count {
+        Value::Array(names)
+    } else {
+        names.pop().unwrap_or(Value::Null)
+    })
+}
+
+fn hrandfield(cx: &mut Context, words: Words) -> Outcome {
+    random(cx, words, Kind::Hash)
+}
+
+/// `HSCAN` and `SSCAN`. A small collection is one page, as in Redis.
+pub(super) fn scan(cx: &mut Context, words: Words, kind: Kind) -> Outcome {
+    let (cursor, all) = (cursor(words[2])?, cx.read(words[1], kind)?);
+    if !all.exists() {
+        return Ok(Scan::reply(0, Vec::new()));
+    }
+    let scan = Scan::parse(&words[3..], false)?;
+    let (page, next): (Vec<_>, _) = match all.scan_index(cursor, scan.count) {
+        Some((page, next)) => (page.collect(), next),
+        None if kind == Kind::Set => (
+            super::sets::members(&all)
+                .map(|it| (it, &b""[..]))
+                .collect(),
+            0,
+        ),
+        None => (all.fields().collect(), 0),
+    };
+    cx.charge(page.iter().map(|(name, _)| 1 + name.len() / 64).sum())?;
+    let found = page
+        .into_iter()
+        .filter(|(name, _)| scan.pattern.matches(name));
+    let words = found.flat_map(|(name, value)| [Some(name), (kind == Kind::Hash).then_some(value)]);
+    Ok(Scan::reply(next, cx.room.strings(words.flatten())?))
+}

@@ -1,0 +1,187 @@
+//! Commands for a key of any type.
+
+use super::prelude::*;
+use crate::kv::authorize::Authorizer;
+use crate::kv::quota::KEY_OVERHEAD;
+use crate::kv::stamp::Until;
+use crate::kv::value;
+use crate::resp::number::integer;
+use crate::users::{Range, Right};
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("copy source destination [DB database] [REPLACE]", DERIVE, TWO, copy,
+        "Copies a value and its time to live to another key"),
+    row("del key [key ...]", WRITE, ALL, del, "Deletes keys"),
+    row("exists key [key ...]", READ, ALL, exists, "Counts the given keys that exist"),
+    row("memory USAGE [key [SAMPLES count]]", READ, SECOND, memory,
+        "Estimates the memory that a key takes"),
+    row("move key database", WRITE, ONE, move_key, "Moves a key to another database"),
+    row("object ENCODING|FREQ|IDLETIME|REFCOUNT [key]", READ, SECOND, object,
+        "Tells how Redis would store a value"),
+    row("rename key new-name", WRITE, TWO, rename, "Renames a key"),
+    row("renamenx key new-name", WRITE, TWO, rename, "Renames a key if the new name is free"),
+    row("touch key [key ...]", READ, ALL, exists, "Counts the given keys that exist"),
+    row("type key", READ, ONE, type_of, "Returns the type of a value"),
+    row("unlink key [key ...]", WRITE, ALL, del, "Deletes keys"),
+];
+
+const SAME: &str = "ERR source and destination objects are the same";
+
+fn del(cx: &mut Context, words: Words) -> Outcome {
+    let deleted = words[1..].iter().map(|key| cx.delete(key).map(i64::from));
+    deleted.sum::<Outcome<_>>().map(Value::Int)
+}
+
+fn exists(cx: &mut Context, words: Words) -> Outcome {
+    let found = words[1..].iter().map(|key| cx.exists(key).map(i64::from));
+    found.sum::<Outcome<_>>().map(Value::Int)
+}
+
+pub(super) fn type_name(value: &value::Value) -> &'static str {
+    value.kind().map_or("string", Kind::name)
+}
+
+fn type_of(cx: &mut Context, words: Words) -> Outcome {
+    Ok(Value::Simple(
+        cx.value(words[1])?.map_or("none", type_name).into(),
+    ))
+}
+
+/// A key's value and expiry, which are to go to the key `to` of a database.
+fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(value::Value, Until)>> {
+    let until = cx.until(from)?;
+    if let Some(Until::Lease(lease)) = until {
+        if database != 0 {
+            return Err("ERR a key with a lease cannot leave database 0".into());
+        }
+        let authorizer = Authorizer {
+            users: cx.users,
+            principal: cx.principal,
+            store: cx.store,
+        };
+        if !cx.has_full_access {
+            authorizer
+                .lease(lease)
+                .map_err(|why| Stop::Refused(format!("NOPERM {why}")))?;
+        }
+    }
+    Ok(cx.value(from)?.cloned().zip(until))
+}
+
+fn rename(cx: &mut Context, words: Words) -> Outcome {
+    let (from, to, replaces) = (words[1], words[2], is(words[0], "rename"));
+    let (value, until) = transferable(cx, from, cx.database)?.ok_or(NO_KEY)?;
+    let moves = from != to && (replaces || !cx.exists(to)?);
+    if moves {
+        cx.check_key(to)?;
+        // The key leaves its lease first, so there is room for the new name.
+        cx.delete(from)?;
+        cx.put(to, value, until, "rename_to")?;
+    }
+    Ok(if replaces {
+        Value::OK
+    } else {
+        Value::flag(moves)
+    })
+}
+
+fn move_key(cx: &mut Context, words: Words) -> Outcome {
+    let (key, target) = (words[1], database(words[2])?);
+    if target == cx.database {
+        return Err(SAME.into());
+    }
+    let found = transferable(cx, key, target)?;
+    let is_free = !cx.within(target, |cx| cx.exists(key))?;
+    let Some((value, until)) = found.filter(|_| is_free) else {
+        return Ok(Value::Int(0));
+    };
+    cx.delete(key)?;
+    cx.within(target, |cx| cx.put(key, value, until, "move_to"))
+        .map(|()| Value::Int(1))
+}
+
+fn copy(cx: &mut Context, words: Words) -> Outcome {
+    let (from, to) = (words[1], words[2]);
+    let (mut options, mut target, mut replaces) = (Options(&words[3..]), cx.database, false);
+    while options.remain() {
+        if options.flag("replace") {
+            replaces = true;
+        } else {
+            target = database(options.value("db").ok_or(SYNTAX)?)?;
+        }
+    }
+    if (from, cx.database) == (to, target) {
+        return Err(SAME.into());
+    }
+    cx.allow(Right::Write, Range::one(to))?;
+    let found = transferable(cx, from, target)?;
+    let is_free = replaces || !cx.within(target, |cx| cx.exists(to))?;
+    let Some((value, until)) = found.filter(|_| is_free) else {
+        return Ok(Value::Int(0));
+    };
+    // The copy shares its memory, but not in a snapshot or after a restart.
+    cx.charge(value.size() / 64)?;
+    if let (Until::Lease(lease), Some(details)) = (until, cx.store.details()) {
+        details
+            .deadlines
+            .check_room(lease, to)
+            .map_err(|why| format!("ERR {why}"))?;
+    }
+    cx.within(target, |cx| cx.put(to, value, until, "copy_to"))
+        .map(|()| Value::Int(1))
+}
+
+/// The encoding that Redis would choose for a new value, with its default thresholds.
+fn encoding(value: &value::Value) -> &'static str {
+    let Some(all) = value.collection() else {
+        return match value.len() {
+            ..=20 if integer(&value.to_bytes()).is_some() => "int",
+            ..=44 => "embstr",
+            _ => "raw",
+        };
+    };
+    let is_short = |bytes: &[u8]| bytes.len() <= 64;
+    match all.kind {
+        Kind::List => "quicklist",
+        Kind::Stream => "stream",
+        Kind::Set if super::sets::integers(&all).is_some() => "intset",
+        Kind::Hash
+            if all.len() <= 512 && all.fields().all(|it| is_short(it.0) && is_short(it.1)) =>
+        {
+            "listpack"
+        }
+        Kind::SortedSet if all.len() <= 128 && all.scored(0..128).all(|it| is_short(it.0)) => {
+            "listpack"
+        }
+        Kind::Set | Kind::Hash => "hashtable",
+        Kind::SortedSet => "skiplist",
+    }
+}
+
+fn object(cx: &mut Context, words: Words) -> Outcome {
+    let describe: fn(&value::Value) -> Outcome = match (
+        &*text(words[1]).to_ascii_lowercase(),
+        words.len(),
+    ) {
+        ("encoding", 3) => |value| Ok(Value::text(encoding(value))),
+        ("refcount", 3) => |_| Ok(Value::Int(1)),
+        ("idletime", 3) => |_| Ok(Value::Int(0)),
+        ("freq", 3) => |_| {
+            Err("ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
+                 note that when switching between policies at runtime LRU and LFU data will take \
+                 some time to adjust.".into())
+        },
+        _ => return unknown_subcommand(words),
+    };
+    cx.value(words[2])?.map_or(Ok(Value::Null), describe)
+}
+
+fn memory(cx: &mut Context, words: Words) -> Outcome {
+    let Some(key) = words.get(2).filter(|_| is(words[1], "usage")) else {
+        return unknown_subcommand(words);
+    };
+    let usage =
+        |value: &value::Value| Value::count(key.len() + value.size() + KEY_OVERHEAD as usize);
+    Ok(cx.value(key)?.map_or(Value::Null, usage))
+}

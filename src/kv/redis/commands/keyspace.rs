@@ -1,0 +1,264 @@
+//! Commands for whole databases. Outside transactions and scripts, the front end turns `KEYS` and
+//! `FLUSHDB` into a series of `SCANFROM` or `FLUSHSOME`, so that other clients are served between.
+//!
+//! A `SCAN` cursor is a number, but a position in the store is a key. So the cursor is a hash of
+//! the next key, with that key's approximate rank in its upper bits. If the key is not found near
+//! that rank, the scan restarts: keys may repeat, but none is missed. The front end remembers
+//! recent cursors' keys and passes them to `SCANFROM`, which needs no search.
+
+use std::ops::Range;
+
+use super::keys::type_name;
+use super::prelude::*;
+use crate::kv::history::Now;
+use crate::kv::key::Key;
+use crate::kv::redis::request::DATABASES;
+use crate::kv::stamp::Until;
+use crate::kv::tree::Tree;
+use crate::kv::{Digest, MAX_DELETED, value};
+use crate::resp::glob::Pattern;
+use crate::users::{self, Right};
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("dbsize", READ, NONE, dbsize, "Counts the keys of the database"),
+    row("flushall [ASYNC|SYNC]", WRITE | SLOW, NONE, flush, "Deletes the keys of all databases"),
+    row("flushdb [ASYNC|SYNC]", WRITE | SLOW, NONE, flush, "Deletes the keys of the database"),
+    row("flushsome FLUSHDB|FLUSHALL", WRITE | SLOW | INTERNAL, NONE, flush_some,
+        "Deletes some keys, and returns how many remain"),
+    row("keys pattern", READ | SLOW, NONE, keys, "Returns all keys that match a pattern"),
+    row("randomkey", READ, NONE, randomkey, "Returns any key"),
+    row("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", READ | SLOW, NONE, scan,
+        "Returns some keys, and a cursor for the next ones"),
+    row("scanfrom key cursor [option ...]", READ | SLOW | INTERNAL, NONE, scan_from,
+        "As SCAN, from a key unless that is empty. Also returns the next key"),
+    row("swapdb database database", WRITE | SLOW, NONE, swapdb, "Exchanges two databases"),
+];
+
+/// Cursor width. Some clients store the cursor in a double.
+const BITS: u32 = 53;
+/// How many of these bits are the key's hash. The others are its rank, divided by [`BUCKET`].
+const HASH_BITS: u32 = 43;
+const BUCKET: usize = 1024;
+/// A cursor holds the rank modulo this. Trying each multiple is cheap, and spares bits of the hash.
+const PERIOD: usize = BUCKET << (BITS - HASH_BITS);
+/// How far on either side of the cursor's bucket each pass looks for the key.
+const MARGINS: [usize; 2] = [512, 32 << 10];
+
+type Map = Tree<Key, value::Value>;
+
+/// The selected database's keys, and the ranks of those that begin like the pattern.
+fn candidates(cx: &Context, pattern: &Pattern) -> Outcome<(Map, Range<usize>)> {
+    let (start, end) = pattern.range();
+    cx.allow(Right::Read, users::Range::new(&start, end.as_deref()))?;
+    let map = cx.keys().map(|keys| keys.map().clone()).unwrap_or_default();
+    let ranks = map.rank(&start[..])..end.map_or(map.len(), |end| map.rank(&end[..]));
+    Ok((map, ranks))
+}
+
+/// The keys with these ranks that pass the filters.
+fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcome<Vec<Value>> {
+    let (mut found, mut room) = (Vec::new(), cx.room);
+    for (key, value) in map.iter_from(ranks.start).take(ranks.len()) {
+        cx.charge(1 + key.len() / 64)?;
+        let value = cx.unless_overdue(value)?;
+        if scan.pattern.matches(key) && scan.kind.is_none_or(|kind| is(kind, type_name(value))) {
+            room.take(key.len() + 5)?;
+            found.push(Value::copied(key));
+        }
+    }
+    Ok(found)
+}
+
+fn keys(cx: &mut Context, words: Words) -> Outcome {
+    let scan = Scan {
+        pattern: Pattern::new(words[1])?,
+        count: 0,
+        kind: None,
+    };
+    let (map, ranks) = candidates(cx, &scan.pattern)?;
+    matching(cx, &map, ranks, &scan).map(Value::Array)
+}
+
+/// The lower bits of a cursor that resumes at `key`. Cursors of 0.2.0 have the same ones.
+pub(crate) fn hash_of(key: &[u8]) -> u64 {
+    let mut digest = Digest::new();
+    digest.bytes(key);
+    let hash = digest.finish();
+    // 0 is where a scan begins and ends.
+    ((hash ^ (hash >> BITS)) % (1 << HASH_BITS)).max(1)
+}
+
+/// The rank of a cursor's key; that of the first key if it is not found.
+fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome<usize> {
+    let (bucket, hash) = (
+        (cursor >> HASH_BITS) as usize * BUCKET % PERIOD,
+        cursor % (1 << HASH_BITS),
+    );
+    for margin in MARGINS.into_iter().filter(|_| cursor != 0) {
+        for near in (ranks.start + bucket..ranks.end + margin).step_by(PERIOD) {
+            let start = near.saturating_sub(margin).max(ranks.start);
+            let end = (near + BUCKET + margin).min(ranks.end);
+            for (rank, (key, _)) in (start..end).zip(map.iter_from(start)) {
+                cx.charge(1 + key.len() / 64)?;
+                if hash_of(key) == hash {
+                    return Ok(rank);
+                }
+            }
+        }
+    }
+    Ok(ranks.start)
+}
+
+/// The reply to `SCAN` with these arguments, and the next key.
+fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
+    let (cursor, scan) = (cursor(words[0])?, Scan::parse(&words[1..], true)?);
+    let (map, ranks) = candidates(cx, &scan.pattern)?;
+    let start = match from {
+        [] => locate(cx, &map, &ranks, cursor)?,
+        key => map.rank(key).clamp(ranks.start, ranks.end),
+    };
+    // Long keys end a page early, so that every page fits into a reply.
+    let mut bytes = 0;
+    let keys = map.iter_from(start).take(scan.count.min(ranks.end - start));
+    let fitting = keys.take_while(|(key, _)| {
+        let before = bytes;
+        bytes += key.len();
+        before < cx.limits.max_scan_bytes
+    });
+    let end = start + fitting.count();
+    let found = matching(cx, &map, start..end, &scan)?;
+    Ok(match map.nth(end).filter(|_| end < ranks.end) {
+        Some((key, _)) => {
+            let bucket = ((end - ranks.start) % PERIOD / BUCKET) as u64;
+            (
+                Scan::reply(bucket << HASH_BITS | hash_of(key), found),
+                Value::copied(key),
+            )
+        }
+        None => (Scan::reply(0, found), Value::Null),
+    })
+}
+
+fn scan(cx: &mut Context, words: Words) -> Outcome {
+    page(cx, b"", &words[1..]).map(|(reply, _)| reply)
+}
+
+fn scan_from(cx: &mut Context, words: Words) -> Outcome {
+    page(cx, words[1], &words[2..]).map(|(reply, next)| Value::Array(vec![reply, next]))
+}
+
+fn size(cx: &Context, database: u8) -> usize {
+    cx.state
+        .database(cx.store, database)
+        .map_or(0, |keys| keys.len())
+}
+
+fn dbsize(cx: &mut Context, _: Words) -> Outcome {
+    Ok(Value::count(size(cx, cx.database)))
+}
+
+fn randomkey(cx: &mut Context, _: Words) -> Outcome {
+    cx.allow(Right::Read, users::Range::ALL)?;
+    let rank = cx.random_below(size(cx, cx.database));
+    let Some((key, value)) = cx.keys().and_then(|keys| keys.map().nth(rank)) else {
+        return Ok(Value::Null);
+    };
+    cx.unless_overdue(value).map(|_| Value::copied(key))
+}
+
+/// The databases that `FLUSHDB` or `FLUSHALL` empties.
+fn flushed(cx: &Context, command: &[u8]) -> Outcome<Range<u8>> {
+    cx.allow(Right::Write, users::Range::ALL)?;
+    Ok(if is(command, "flushall") {
+        0..DATABASES
+    } else {
+        cx.database..cx.database + 1
+    })
+}
+
+/// Deletes the first keys of a database, and returns them with their values.
+fn drain(cx: &mut Context, database: u8, count: usize) -> Vec<(Key, value::Value)> {
+    let at = cx.at;
+    let all = cx
+        .state
+        .database(cx.store, database)
+        .into_iter()
+        .flat_map(|keys| keys.iter());
+    let removed: Vec<_> = all
+        .take(count)
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect();
+    for (key, _) in &removed {
+        cx.state
+            .database_mut(cx.store, database)
+            .remove(at, key, Now::Deleted);
+    }
+    removed
+}
+
+/// Refuses to touch so many keys atomically that all other clients would be held up.
+fn check_atomic(cx: &Context, keys: usize, advice: &str) -> Outcome<()> {
+    const MOST: usize = 10 * MAX_DELETED;
+    if keys > MOST {
+        return Err(Stop::Refused(format!(
+            "ERR this would change more than {MOST} keys at once; {advice}"
+        )));
+    }
+    cx.charge(10 * keys)
+}
+
+fn flush(cx: &mut Context, words: Words) -> Outcome {
+    if !matches!(&words[1..], [] | [_])
+        || words
+            .get(1)
+            .is_some_and(|it| !is(it, "async") && !is(it, "sync"))
+    {
+        return Err(SYNTAX.into());
+    }
+    let databases = flushed(cx, words[0])?;
+    let keys = databases.clone().map(|database| size(cx, database)).sum();
+    check_atomic(cx, keys, "send it outside transactions and scripts")?;
+    databases.for_each(|database| drop(drain(cx, database, keys)));
+    Ok(Value::OK)
+}
+
+fn flush_some(cx: &mut Context, words: Words) -> Outcome {
+    let (databases, mut left) = (flushed(cx, words[1])?, MAX_DELETED);
+    cx.charge(10 * left)?;
+    for database in databases.clone() {
+        left -= drain(cx, database, left).len();
+    }
+    Ok(Value::count(
+        databases.map(|database| size(cx, database)).sum(),
+    ))
+}
+
+/// Moves the keys one by one, because native clients watch those of database 0.
+fn swapdb(cx: &mut Context, words: Words) -> Outcome {
+    integer_arg(words[1]).map_err(|_| "ERR invalid first DB index")?;
+    integer_arg(words[2]).map_err(|_| "ERR invalid second DB index")?;
+    let pair = [database(words[1])?, database(words[2])?];
+    cx.allow(Right::Write, users::Range::ALL)?;
+    if pair[0] == pair[1] {
+        return Ok(Value::OK);
+    }
+    check_atomic(cx, size(cx, pair[0]) + size(cx, pair[1]), "use MOVE")?;
+    let until = |value: &value::Value| value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
+    if pair.contains(&0)
+        && cx
+            .store
+            .iter()
+            .any(|(_, value)| matches!(until(value), Until::Lease(_)))
+    {
+        return Err("ERR a key with a lease cannot leave database 0".into());
+    }
+    let contents = pair.map(|database| drain(cx, database, usize::MAX));
+    for (database, keys) in pair.into_iter().rev().zip(contents) {
+        for (key, value) in keys {
+            let until = until(&value);
+            cx.within(database, |cx| cx.put(&key, value, until, "move_to"))?;
+        }
+    }
+    Ok(Value::OK)
+}

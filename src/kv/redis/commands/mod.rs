@@ -1,0 +1,66 @@
+//! The commands, one file for each type. A file begins with the rows of its commands.
+//!
+//! A function checks everything before it changes anything, in the order in which Redis does, so
+//! that a call with two mistakes gets the same error.
+
+mod arguments;
+mod bitfields;
+mod bits;
+mod claims;
+mod combinations;
+pub(super) mod expiry;
+mod groups;
+mod hashes;
+mod keys;
+pub(super) mod keyspace;
+mod lcs;
+mod lists;
+mod pubsub;
+mod ranges;
+mod scripting;
+mod sets;
+mod sort;
+mod sorted_sets;
+mod stream_info;
+mod streams;
+mod strings;
+
+use super::table::{Handler, Row};
+pub(crate) use arguments::database;
+
+/// What every file of commands needs.
+mod prelude {
+    pub(super) use super::arguments::*;
+    pub(super) use crate::kv::collection::{Collection, Kind};
+    pub(super) use crate::kv::redis::context::{Context, Outcome, Room, Stop};
+    pub(super) use crate::kv::redis::table::*;
+    pub(super) use crate::resp::number::integer_arg;
+    pub(super) use crate::resp::{SYNTAX, Value, wrong_arity};
+
+    pub(super) type Rows = &'static [Row<Handler>];
+    pub(super) type Words<'a> = &'a [&'a [u8]];
+}
+
+/// The rows, by the group that `COMMAND DOCS` reports.
+pub(super) const GROUPS: &[(&str, &[Row<Handler>])] = &[
+    ("string", strings::ROWS),
+    ("string", lcs::ROWS),
+    ("bitmap", bits::ROWS),
+    ("bitmap", bitfields::ROWS),
+    ("generic", keys::ROWS),
+    ("generic", expiry::ROWS),
+    ("generic", keyspace::ROWS),
+    ("generic", sort::ROWS),
+    ("list", lists::ROWS),
+    ("hash", hashes::ROWS),
+    ("set", sets::ROWS),
+    ("sorted-set", sorted_sets::ROWS),
+    ("sorted-set", ranges::ROWS),
+    ("sorted-set", combinations::ROWS),
+    ("stream", streams::ROWS),
+    ("stream", groups::ROWS),
+    ("stream", claims::ROWS),
+    ("stream", stream_info::ROWS),
+    ("pubsub", pubsub::ROWS),
+    ("scripting", scripting::ROWS),
+];

@@ -1,0 +1,100 @@
+//! Publishing, and counting subscribers. A message is a write that changes no key: each node finds
+//! it in its [feed](crate::kv::feed), in order with the changes. Permissions treat a channel like a
+//! key of the same name.
+
+use std::collections::BTreeSet;
+
+use super::prelude::*;
+use crate::kv::feed::Effect;
+use crate::kv::redis::state::subscribers::Topic;
+use crate::resp::glob::Pattern;
+use crate::resp::number::integer;
+use crate::users::{Range, Right};
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("publish channel message", WRITE, NONE, publish, "Sends a message to a channel"),
+    row("pubsub CHANNELS|NUMPAT|NUMSUB|SHARDCHANNELS|SHARDNUMSUB [argument ...]", READ | SLOW,
+        NONE, pubsub, "Lists the subscriptions of the cluster"),
+    row("spublish channel message", WRITE, NONE, publish, "Sends a message to a shard channel"),
+    row("subscribers node report is-first [name count ...]", WRITE | SLOW | INTERNAL, NONE, report,
+        "Records a node's subscriptions"),
+];
+
+fn publish(cx: &mut Context, words: Words) -> Outcome {
+    let (channel, message, at) = (words[1], words[2], cx.at);
+    cx.allow(Right::Write, Range::one(channel))?;
+    let refusal = |why| Stop::Refused(format!("ERR {why}"));
+    cx.limits
+        .check_value("the message", channel.len() + message.len())
+        .map_err(refusal)?;
+    let subscribers = &cx.state.subscribers;
+    let (count, effect) = if is(words[0], "spublish") {
+        (
+            subscribers.count(Topic::Shard, channel, at.time_ms),
+            Effect::ShardMessage(message),
+        )
+    } else {
+        cx.charge(
+            subscribers.names(Topic::Pattern, at.time_ms).count() * (1 + channel.len() / 64),
+        )?;
+        let direct = subscribers.count(Topic::Channel, channel, at.time_ms);
+        (
+            direct + subscribers.count_matching(channel, at.time_ms),
+            Effect::Message(message),
+        )
+    };
+    cx.store.notify(at, channel, effect);
+    Ok(Value::Int(count as i64))
+}
+
+fn names<'a>(cx: &'a Context, topic: Topic) -> Outcome<BTreeSet<&'a [u8]>> {
+    // Channel names reveal key names.
+    cx.allow_admin()?;
+    let names = cx.state.subscribers.names(topic, cx.at.time_ms);
+    names
+        .map(|name| cx.charge(1 + name.len() / 64).map(|()| name))
+        .collect()
+}
+
+fn pubsub(cx: &mut Context, words: Words) -> Outcome {
+    let name = text(words[1]).to_ascii_lowercase();
+    let unsharded = name.strip_prefix("shard");
+    let topic = unsharded.map_or(Topic::Channel, |_| Topic::Shard);
+    match (unsharded.unwrap_or(&name), &words[2..]) {
+        ("channels", [] | [_]) => {
+            let pattern = Pattern::new(words.get(2).copied().unwrap_or(b"*"))?;
+            let found = names(cx, topic)?
+                .into_iter()
+                .filter(|name| pattern.matches(name));
+            cx.room.strings(found).map(Value::Array)
+        }
+        ("numpat", []) if unsharded.is_none() => Ok(Value::count(names(cx, Topic::Pattern)?.len())),
+        ("numsub", channels) => {
+            channels
+                .iter()
+                .try_for_each(|name| cx.allow(Right::Read, Range::one(name)))?;
+            let count =
+                |name| Value::Int(cx.state.subscribers.count(topic, name, cx.at.time_ms) as i64);
+            let pairs = channels
+                .iter()
+                .flat_map(|name| [Value::copied(name), count(name)]);
+            cx.room.collect(pairs).map(Value::Array)
+        }
+        _ => unknown_subcommand(words),
+    }
+}
+
+fn report(cx: &mut Context, words: Words) -> Outcome {
+    cx.allow_admin()?;
+    let (node, report) = two_integers(words[1], words[2])?;
+    let counts = words[4..].as_chunks::<2>().0.iter();
+    let counts = counts.map(|[name, count]| (*name, integer(count).unwrap_or(0).max(0) as u64));
+    let (id, is_first) = ((node as u64, report as u64), words[3] == b"1");
+    Ok(Value::flag(cx.state.subscribers.report(
+        id,
+        is_first,
+        counts,
+        cx.at.time_ms,
+    )))
+}

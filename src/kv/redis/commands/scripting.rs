@@ -1,0 +1,47 @@
+//! The commands about scripts. Those that need Lua are run by [`scripts`](super::super::scripts)
+//! at the leader, and never reach the log.
+
+use super::prelude::*;
+use crate::lua::MAX_SCRIPT;
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("cachescript script", WRITE | INTERNAL, NONE, cache, "Adds a script to the cache"),
+    row("eval script numkeys [key ...] [arg ...]", SCRIPT, KEYS, unevaluated, "Runs a Lua script"),
+    row("eval_ro script numkeys [key ...] [arg ...]", SCRIPT, KEYS, unevaluated,
+        "Runs a Lua script that only reads"),
+    row("evalsha sha1 numkeys [key ...] [arg ...]", SCRIPT, KEYS, unevaluated,
+        "Runs a cached script"),
+    row("evalsha_ro sha1 numkeys [key ...] [arg ...]", SCRIPT, KEYS, unevaluated,
+        "Runs a cached script that only reads"),
+    row("flushscripts", WRITE | INTERNAL, NONE, flush, "SCRIPT FLUSH"),
+    row("hasscripts sha1 [sha1 ...]", READ | INTERNAL, NONE, exist, "SCRIPT EXISTS"),
+    row("loadscript script", SCRIPT | INTERNAL, NONE, unevaluated, "SCRIPT LOAD"),
+];
+
+const KEYS: Keys = Keys::Counted(2);
+
+/// Reached only if a program submits a request past the leader's evaluation.
+fn unevaluated(_: &mut Context, _: Words) -> Outcome {
+    Err("ERR the script was not evaluated by a leader".into())
+}
+
+fn cache(cx: &mut Context, words: Words) -> Outcome {
+    if words[1].len() > MAX_SCRIPT {
+        return Err(format!("ERR a script is limited to {MAX_SCRIPT} bytes").into());
+    }
+    cx.state.scripts.add(words[1]);
+    Ok(Value::OK)
+}
+
+fn flush(cx: &mut Context, _: Words) -> Outcome {
+    cx.state.scripts = Default::default();
+    Ok(Value::OK)
+}
+
+fn exist(cx: &mut Context, words: Words) -> Outcome {
+    let is_cached = |name: &&[u8]| cx.state.scripts.get(&name.to_ascii_lowercase()).is_some();
+    cx.room
+        .collect(words[1..].iter().map(|name| Value::flag(is_cached(name))))
+        .map(Value::Array)
+}

@@ -1,0 +1,239 @@
+//! Sets.
+
+use super::hashes::{contains, random, remove, scan};
+use super::lists::length;
+use super::prelude::*;
+use crate::resp::number::integer;
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("sadd key member [member ...]", GROW, ONE, sadd, "Adds members"),
+    row("scard key", READ, ONE, |cx, words| length(cx, words, Kind::Set), "Counts the members"),
+    row("sdiff key [key ...]", READ | SLOW, ALL, |cx, words| show(cx, words, difference),
+        "Returns the members of the first set that no other has"),
+    row("sdiffstore destination key [key ...]", DERIVE, ALL,
+        |cx, words| store(cx, words, difference, "sdiffstore"), "Stores a difference"),
+    row("sinter key [key ...]", READ | SLOW, ALL, |cx, words| show(cx, words, intersection),
+        "Returns the members that all sets have"),
+    row("sintercard numkeys key [key ...] [LIMIT limit]", READ | SLOW, Keys::Counted(1),
+        sintercard, "Counts the members that all sets have"),
+    row("sinterstore destination key [key ...]", DERIVE, ALL,
+        |cx, words| store(cx, words, intersection, "sinterstore"), "Stores an intersection"),
+    row("sismember key member", READ, ONE, |cx, words| contains(cx, words, Kind::Set),
+        "Tells whether a set has a member"),
+    row("smembers key", READ | SLOW, ONE, smembers, "Returns all members"),
+    row("smismember key member [member ...]", READ, ONE, smismember, "As SISMEMBER, for several"),
+    row("smove source destination member", GROW, TWO, smove, "Moves a member to another set"),
+    row("spop key [count]", WRITE | COUNTED, ONE, spop, "Removes and returns random members"),
+    row("srandmember key [count]", READ | COUNTED, ONE, srandmember, "Returns random members"),
+    row("srem key member [member ...]", WRITE, ONE, |cx, words| remove(cx, words, Kind::Set),
+        "Removes members"),
+    row("sscan key cursor [MATCH pattern] [COUNT count]", READ | SLOW, ONE,
+        |cx, words| scan(cx, words, Kind::Set), "Returns some members, and a cursor"),
+    row("sunion key [key ...]", READ | SLOW, ALL, |cx, words| show(cx, words, union),
+        "Returns the members that any set has"),
+    row("sunionstore destination key [key ...]", DERIVE, ALL,
+        |cx, words| store(cx, words, union, "sunionstore"), "Stores a union"),
+];
+
+/// The members of a small set of integers in ascending order, as Redis returns them.
+pub(super) fn integers(set: &Collection) -> Option<Vec<&[u8]>> {
+    let members = (set.len() <= 512).then(|| set.fields())?;
+    let mut all = members
+        .map(|(it, _)| Some((integer(it)?, it)))
+        .collect::<Option<Vec<_>>>()?;
+    all.sort_unstable();
+    Some(all.into_iter().map(|(_, member)| member).collect())
+}
+
+pub(super) fn members(set: &Collection) -> impl Iterator<Item = &[u8]> {
+    let sorted = integers(set);
+    let unsorted = sorted
+        .is_none()
+        .then(|| set.fields().map(|(member, _)| member));
+    sorted
+        .into_iter()
+        .flatten()
+        .chain(unsorted.into_iter().flatten())
+}
+
+fn sadd(cx: &mut Context, words: Words) -> Outcome {
+    cx.update(words[1], Kind::Set, "sadd", |set| {
+        Ok(Value::count(
+            words[2..]
+                .iter()
+                .filter(|member| set.add_member(member))
+                .count(),
+        ))
+    })
+}
+
+fn smembers(cx: &mut Context, words: Words) -> Outcome {
+    cx.room
+        .strings(members(&cx.read(words[1], Kind::Set)?))
+        .map(Value::Set)
+}
+
+fn smismember(cx: &mut Context, words: Words) -> Outcome {
+    let set = cx.read(words[1], Kind::Set)?;
+    cx.room
+        .collect(
+            words[2..]
+                .iter()
+                .map(|it| Value::flag(set.field(it).is_some())),
+        )
+        .map(Value::Array)
+}
+
+fn smove(cx: &mut Context, words: Words) -> Outcome {
+    let (source, destination, member) = (words[1], words[2], words[3]);
+    if !cx.exists(source)? {
+        return Ok(Value::Int(0));
+    }
+    let is_member = cx.read(source, Kind::Set)?.field(member).is_some();
+    cx.read(destination, Kind::Set)?;
+    if is_member && source != destination {
+        cx.update(
+            source,
+            Kind::Set,
+            "srem",
+            |set| Ok(set.remove_field(member)),
+        )?;
+        cx.update(destination, Kind::Set, "sadd", |set| {
+            Ok(set.add_member(member))
+        })?;
+    }
+    Ok(Value::flag(is_member))
+}
+
+fn spop(cx: &mut Context, words: Words) -> Outcome {
+    let count = match &words[2..] {
+        [] => None,
+        [count] => Some(at_least(count, 0, NOT_POSITIVE)?),
+        _ => return Err(SYNTAX.into()),
+    };
+    let len = cx.read(words[1], Kind::Set)?.len();
+    let (ranks, room) = (random_ranks(cx, len, count.unwrap_or(1) as i64)?, cx.room);
+    let mut taken = cx.update(words[1], Kind::Set, "spop", |set| {
+        let taken = room.strings(
+            ranks
+                .iter()
+                .filter_map(|rank| Some(set.nth_field(*rank)?.0)),
+        )?;
+        for member in &taken {
+            if let Value::Bulk(member) = member {
+                set.remove_field(member);
+            }
+        }
+        Ok(taken)
+    })?;
+    Ok(if count.is_some() {
+        Value::Set(taken)
+    } else {
+        taken.pop().unwrap_or(Value::Null)
+    })
+}
+
+fn srandmember(cx: &mut Context, words: Words) -> Outcome {
+    if words.len() > 3 {
+        Err(SYNTAX.into())
+    } else {
+        random(cx, words, Kind::Set)
+    }
+}
+
+/// Calls its last argument with each member of the result, until that returns false.
+type Combine = fn(&Context, &mut [Collection], &mut dyn FnMut(&[u8]) -> bool) -> Outcome<()>;
+
+/// The members of the first set that all others have, or that none has.
+fn filter(
+    cx: &Context,
+    sets: &[Collection],
+    in_others: bool,
+    found: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome<()> {
+    for (member, _) in sets[0].fields() {
+        cx.charge((sets.len() + 1) * (1 + member.len() / 64))?;
+        if sets[1..]
+            .iter()
+            .all(|set| set.field(member).is_some() == in_others)
+            && !found(member)
+        {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn intersection(
+    cx: &Context,
+    sets: &mut [Collection],
+    found: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome<()> {
+    sets.sort_by_key(Collection::len);
+    filter(cx, sets, true, found)
+}
+
+fn difference(
+    cx: &Context,
+    sets: &mut [Collection],
+    found: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome<()> {
+    filter(cx, sets, false, found)
+}
+
+fn union(
+    cx: &Context,
+    sets: &mut [Collection],
+    found: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome<()> {
+    sets.iter()
+        .chain(&*sets)
+        .try_for_each(|set| cx.charge_for(set))?;
+    sets.iter()
+        .flat_map(Collection::fields)
+        .all(|(member, _)| found(member));
+    Ok(())
+}
+
+fn read_all(cx: &Context, keys: Words) -> Outcome<Vec<Collection>> {
+    keys.iter().map(|key| cx.read(key, Kind::Set)).collect()
+}
+
+fn combined(cx: &Context, keys: Words, combine: Combine) -> Outcome<Collection> {
+    let mut result = Collection::new(Kind::Set);
+    combine(cx, &mut read_all(cx, keys)?, &mut |member| {
+        result.add_member(member);
+        true
+    })?;
+    Ok(result)
+}
+
+fn show(cx: &mut Context, words: Words, combine: Combine) -> Outcome {
+    cx.room
+        .strings(members(&combined(cx, &words[1..], combine)?))
+        .map(Value::Set)
+}
+
+fn store(cx: &mut Context, words: Words, combine: Combine, event: &'static str) -> Outcome {
+    cx.save(words[1], combined(cx, &words[2..], combine)?, event)
+}
+
+fn sintercard(cx: &mut Context, words: Words) -> Outcome {
+    let keys = at_least(words[1], 1, "ERR numkeys should be greater than 0")?;
+    let error = "ERR Number of keys can't be greater than number of args";
+    let (keys, rest) = words[2..].split_at_checked(keys).ok_or(error)?;
+    let (mut options, mut limit, mut count) = (Options(rest), 0, 0);
+    while options.remain() {
+        limit = at_least(
+            options.value("limit").ok_or(SYNTAX)?,
+            0,
+            "ERR LIMIT can't be negative",
+        )?;
+    }
+    intersection(cx, &mut read_all(cx, keys)?, &mut |_| {
+        count += 1;
+        count != limit
+    })?;
+    Ok(Value::count(count))
+}

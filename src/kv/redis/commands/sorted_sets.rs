@@ -1,0 +1,253 @@
+//! Sorted sets: single members, and pops. See also `ranges` and `combinations`.
+
+use super::lists::length;
+use super::prelude::*;
+use crate::resp::number::format_float;
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("bzmpop timeout numkeys key [key ...] MIN|MAX [COUNT count]", WRITE | SLOW | BLOCK,
+        Keys::Counted(2), bzmpop, "As ZMPOP, but waits for a member"),
+    row("bzpopmax key [key ...] timeout", WRITE | BLOCK, ALL_BUT_LAST,
+        |cx, words| blocking_pop(cx, words, true), "Pops a highest member, or waits for one"),
+    row("bzpopmin key [key ...] timeout", WRITE | BLOCK, ALL_BUT_LAST,
+        |cx, words| blocking_pop(cx, words, false), "Pops a lowest member, or waits for one"),
+    row("zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", GROW, ONE, zadd,
+        "Adds members or changes their scores"),
+    row("zcard key", READ, ONE, |cx, words| length(cx, words, SORTED), "Counts the members"),
+    row("zincrby key amount member", GROW, ONE, zadd, "Adds to a member's score"),
+    row("zmpop numkeys key [key ...] MIN|MAX [COUNT count]", WRITE | SLOW, Keys::Counted(1),
+        zmpop, "Pops members from the first sorted set that has any"),
+    row("zmscore key member [member ...]", READ, ONE, zmscore, "Returns the scores of members"),
+    row("zpopmax key [count]", WRITE | COUNTED, ONE, |cx, words| pop(cx, words, true),
+        "Removes and returns the highest members"),
+    row("zpopmin key [count]", WRITE | COUNTED, ONE, |cx, words| pop(cx, words, false),
+        "Removes and returns the lowest members"),
+    row("zrandmember key [count [WITHSCORES]]", READ | COUNTED, ONE, zrandmember,
+        "Returns random members"),
+    row("zrank key member", READ, ONE, |cx, words| rank(cx, words, false),
+        "Returns a member's rank, from the lowest"),
+    row("zrem key member [member ...]", WRITE, ONE, zrem, "Removes members"),
+    row("zrevrank key member", READ, ONE, |cx, words| rank(cx, words, true),
+        "Returns a member's rank, from the highest"),
+    row("zscan key cursor [MATCH pattern] [COUNT count]", READ | SLOW, ONE, zscan,
+        "Returns some members, and a cursor"),
+    row("zscore key member", READ, ONE, zscore, "Returns a member's score"),
+];
+
+pub(super) const SORTED: Kind = Kind::SortedSet;
+
+fn pair((member, score): (&[u8], f64)) -> (Value, Value) {
+    (Value::copied(member), Value::Double(score))
+}
+
+/// The reply that lists members.
+pub(super) fn listing<'a>(
+    room: Room,
+    members: impl Iterator<Item = (&'a [u8], f64)>,
+    with_scores: bool,
+) -> Outcome {
+    match with_scores {
+        true => room.pairs(members.map(pair)).map(Value::Pairs),
+        false => room
+            .strings(members.map(|(member, _)| member))
+            .map(Value::Array),
+    }
+}
+
+/// The flags of `ZADD` in the order of its syntax, and the words after them.
+fn zadd_flags<'a>(words: Words<'a>) -> Outcome<([bool; 6], Words<'a>)> {
+    let (mut flags, mut rest) = (
+        [false, false, false, false, false, is(words[0], "zincrby")],
+        &words[2..],
+    );
+    while let Some(word) = rest.first()
+        && let Some(place) = ["nx", "xx", "gt", "lt", "ch", "incr"]
+            .iter()
+            .position(|it| is(word, it))
+    {
+        (flags[place], rest) = (true, &rest[1..]);
+    }
+    let [nx, xx, gt, lt, _, incr] = flags;
+    Err(if rest.is_empty() || rest.len() % 2 == 1 {
+        SYNTAX
+    } else if nx && xx {
+        "ERR XX and NX options at the same time are not compatible"
+    } else if nx && (gt || lt) || gt && lt {
+        "ERR GT, LT, and/or NX options at the same time are not compatible"
+    } else if incr && rest.len() > 2 {
+        "ERR INCR option supports a single increment-element pair"
+    } else {
+        return Ok((flags, rest));
+    }
+    .into())
+}
+
+fn zadd(cx: &mut Context, words: Words) -> Outcome {
+    let ([nx, xx, gt, lt, ch, incr], rest) = zadd_flags(words)?;
+    let pairs = rest
+        .chunks(2)
+        .map(|pair| Ok((float_arg(pair[0])?, pair[1])));
+    let pairs = pairs.collect::<Outcome<Vec<_>>>()?;
+    cx.update(
+        words[1],
+        SORTED,
+        if incr { "zincr" } else { "zadd" },
+        |set| {
+            let (mut count, mut last) = (0, Value::Null);
+            for (given, member) in pairs {
+                let old = set.score(member);
+                if if old.is_some() { nx } else { xx } {
+                    continue;
+                }
+                let new = old.filter(|_| incr).map_or(given, |old| old + given);
+                if new.is_nan() {
+                    return Err("ERR resulting score is not a number (NaN)".into());
+                }
+                if old.is_none_or(|old| !(gt && new <= old || lt && new >= old)) {
+                    count += i64::from(old.is_none_or(|old| ch && old != new));
+                    set.set_score(member, old, new);
+                    last = Value::Double(new);
+                }
+            }
+            Ok(if incr { last } else { Value::Int(count) })
+        },
+    )
+}
+
+fn zrem(cx: &mut Context, words: Words) -> Outcome {
+    cx.update(words[1], SORTED, "zrem", |set| {
+        let remove = |member: &&[u8]| {
+            set.rank(member)
+                .map(|rank| set.remove_ranks(rank..rank + 1))
+        };
+        Ok(Value::count(words[2..].iter().filter_map(remove).count()))
+    })
+}
+
+fn zscore(cx: &mut Context, words: Words) -> Outcome {
+    Ok(cx
+        .read(words[1], SORTED)?
+        .score(words[2])
+        .map_or(Value::Null, Value::Double))
+}
+
+fn zmscore(cx: &mut Context, words: Words) -> Outcome {
+    let set = cx.read(words[1], SORTED)?;
+    let scores = words[2..]
+        .iter()
+        .map(|it| set.score(it).map_or(Value::Null, Value::Double));
+    cx.room.collect(scores).map(Value::Array)
+}
+
+fn rank(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
+    let set = cx.read(words[1], SORTED)?;
+    let rank = set
+        .rank(words[2])
+        .map(|it| if is_reversed { set.len() - 1 - it } else { it });
+    Ok(rank.map_or(Value::Null, Value::count))
+}
+
+/// Removes up to `count` members, and returns them with their scores.
+fn take(cx: &mut Context, key: &[u8], count: usize, is_max: bool) -> Outcome<Vec<(Value, Value)>> {
+    let room = cx.room;
+    cx.update(
+        key,
+        SORTED,
+        if is_max { "zpopmax" } else { "zpopmin" },
+        |set| {
+            let ranks = end_ranks(set.len(), count, is_max);
+            let taken = room.pairs(directed(set.scored(ranks.clone()), is_max).map(pair))?;
+            set.remove_ranks(ranks);
+            Ok(taken)
+        },
+    )
+}
+
+fn pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
+    match &words[2..] {
+        [] => {
+            let taken = take(cx, words[1], 1, is_max)?.into_iter();
+            Ok(Value::Array(taken.flat_map(<[Value; 2]>::from).collect()))
+        }
+        [count] => take(cx, words[1], at_least(count, 0, NOT_POSITIVE)?, is_max).map(Value::Pairs),
+        _ => Err(SYNTAX.into()),
+    }
+}
+
+fn blocking_pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
+    let (keys, timeout) = (
+        &words[1..words.len() - 1],
+        timeout(cx, words[words.len() - 1])?,
+    );
+    for key in keys {
+        if let Some((member, score)) = take(cx, key, 1, is_max)?.pop() {
+            return Ok(Value::Array(vec![Value::copied(key), member, score]));
+        }
+    }
+    cx.block(SORTED, keys, timeout, Value::NullArray)
+}
+
+fn pop_first(cx: &mut Context, pop: &MultiPop) -> Outcome<Option<Value>> {
+    for key in pop.keys {
+        let taken = take(cx, key, pop.count, pop.is_back)?.into_iter();
+        if taken.len() > 0 {
+            let pairs = taken.map(|(member, score)| Value::Array(vec![member, score]));
+            return Ok(Some(Value::Array(vec![
+                Value::copied(key),
+                Value::Array(pairs.collect()),
+            ])));
+        }
+    }
+    Ok(None)
+}
+
+fn zmpop(cx: &mut Context, words: Words) -> Outcome {
+    let pop = MultiPop::parse(&words[1..], ["min", "max"])?;
+    Ok(pop_first(cx, &pop)?.unwrap_or(Value::NullArray))
+}
+
+fn bzmpop(cx: &mut Context, words: Words) -> Outcome {
+    let (pop, timeout) = (
+        MultiPop::parse(&words[2..], ["min", "max"])?,
+        timeout(cx, words[1])?,
+    );
+    pop_first(cx, &pop)?.map_or_else(|| cx.block(SORTED, pop.keys, timeout, Value::NullArray), Ok)
+}
+
+fn zrandmember(cx: &mut Context, words: Words) -> Outcome {
+    let has_count = words.len() > 2;
+    let (count, with_scores) = if has_count {
+        random_count(&words[2..], "withscores")?
+    } else {
+        (-1, false)
+    };
+    let set = cx.read(words[1], SORTED)?;
+    let ranks = random_ranks(cx, set.len(), count)?;
+    let members = ranks
+        .into_iter()
+        .flat_map(|rank| set.scored(rank..rank + 1));
+    match listing(cx.room, members, with_scores)? {
+        Value::Array(mut one) if !has_count => Ok(one.pop().unwrap_or(Value::Null)),
+        all => Ok(all),
+    }
+}
+
+fn zscan(cx: &mut Context, words: Words) -> Outcome {
+    let (cursor, set) = (cursor(words[2])?, cx.read(words[1], SORTED)?);
+    if !set.exists() {
+        return Ok(Scan::reply(0, Vec::new()));
+    }
+    let scan = Scan::parse(&words[3..], false)?;
+    let (page, next): (Vec<_>, _) = match set.scan_scores(cursor, scan.count) {
+        Some((page, next)) => (page.collect(), next),
+        None => (set.scored(0..set.len()).collect(), 0),
+    };
+    cx.charge(page.iter().map(|(member, _)| 1 + member.len() / 64).sum())?;
+    let found = page
+        .into_iter()
+        .filter(|(member, _)| scan.pattern.matches(member));
+    let words =
+        found.flat_map(|(it, score)| [Value::copied(it), Value::text(format_float(score, 17))]);
+    Ok(Scan::reply(next, cx.room.collect(words)?))
+}

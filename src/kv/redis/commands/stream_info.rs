@@ -1,0 +1,197 @@
+//! `XINFO`, and how far a consumer group lags.
+
+use super::groups::no_group_in;
+use super::prelude::*;
+use super::streams::entry;
+use crate::kv::collection::stream::{Group, Id};
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("xinfo CONSUMERS|GROUPS|STREAM [key [argument ...]]", READ | SLOW, SECOND, xinfo,
+        "Describes a stream, its groups or their consumers"),
+];
+
+fn first_id(stream: &Collection) -> Id {
+    stream.entries(0..1).next().map_or(Id::MIN, |(id, _)| id)
+}
+
+/// Whether `XDEL` has removed an entry at or after `id` that would otherwise still be there.
+pub(super) fn has_gap_from(stream: &Collection, id: Id) -> bool {
+    let deleted = stream.counters().max_deleted;
+    stream.len() > 0 && deleted != Id::MIN && deleted >= id.max(first_id(stream))
+}
+
+/// How many entries were ever added up to `id`, if that can be told without counting.
+pub(super) fn count_up_to(stream: &Collection, id: Id) -> Option<u64> {
+    let (counters, first) = (stream.counters(), first_id(stream));
+    if counters.added == 0 || id == counters.last || id < counters.last && stream.len() == 0 {
+        return Some(counters.added);
+    }
+    let is_known = id <= first && id < counters.last && !has_gap_from(stream, Id::MIN);
+    is_known.then(|| counters.added.saturating_sub(stream.len() as u64) + u64::from(id == first))
+}
+
+/// The fields that both forms of a group's description have.
+fn progress(stream: &Collection, group: Group) -> [(&'static str, Value); 3] {
+    let added = stream.counters().added;
+    let read = group
+        .read
+        .filter(|_| added > 0 && !has_gap_from(stream, group.last_delivered));
+    let read = read.or_else(|| count_up_to(stream, group.last_delivered));
+    let number = |number: Option<i64>| number.map_or(Value::Null, Value::Int);
+    [
+        ("last-delivered-id", group.last_delivered.into()),
+        ("entries-read", number(group.read.map(|read| read as i64))),
+        (
+            "lag",
+            number(read.map(|read| added.wrapping_sub(read) as i64)),
+        ),
+    ]
+}
+
+fn pending_count(stream: &Collection, group: &[u8], consumer: Option<&[u8]>) -> Value {
+    Value::count(stream.pending_ids(group, consumer, Id::MIN..=Id::MAX).len())
+}
+
+fn overview(stream: &Collection) -> [(&'static str, Value); 7] {
+    let counters = stream.counters();
+    // There is no radix tree. Redis would have about this many nodes.
+    let nodes = stream.len().div_ceil(100);
+    [
+        ("length", Value::count(stream.len())),
+        ("radix-tree-keys", Value::count(nodes)),
+        ("radix-tree-nodes", Value::count(nodes + 1)),
+        ("last-generated-id", counters.last.into()),
+        ("max-deleted-entry-id", counters.max_deleted.into()),
+        ("entries-added", Value::Int(counters.added as i64)),
+        ("recorded-first-entry-id", first_id(stream).into()),
+    ]
+}
+
+/// Up to `count` pending entries of a group, or of one of its consumers.
+fn pending(
+    room: &mut Room,
+    stream: &Collection,
+    (group, consumer): (&[u8], Option<&[u8]>),
+    count: usize,
+) -> Outcome {
+    let lines = stream
+        .pending_ids(group, consumer, Id::MIN..=Id::MAX)
+        .take(count)
+        .map(|id| {
+            let pending = stream.pending(group, id).unwrap_or_default();
+            let owner = consumer.is_none().then(|| Value::copied(&pending.consumer));
+            let numbers =
+                [pending.delivered_ms, pending.deliveries].map(|it| Value::Int(it as i64));
+            Value::Array(
+                [id.into()]
+                    .into_iter()
+                    .chain(owner)
+                    .chain(numbers)
+                    .collect(),
+            )
+        });
+    let lines = Value::Array(room.collect(lines)?);
+    room.take(lines.size() + 256 + group.len() + consumer.map_or(0, <[u8]>::len))?;
+    Ok(lines)
+}
+
+fn full(mut room: Room, stream: &Collection, count: usize) -> Outcome {
+    let entries = Value::Array(room.collect(stream.entries(0..count).map(entry))?);
+    room.take(entries.size())?;
+    let mut groups = Vec::new();
+    for (group, state) in stream.groups() {
+        let mut consumers = Vec::new();
+        for (name, seen_ms) in stream.consumers(group) {
+            consumers.push(Value::map([
+                ("name", Value::copied(name)),
+                ("seen-time", Value::Int(seen_ms as i64)),
+                ("pel-count", pending_count(stream, group, Some(name))),
+                (
+                    "pending",
+                    pending(&mut room, stream, (group, Some(name)), count)?,
+                ),
+            ]));
+        }
+        let start = [("name", Value::copied(group))]
+            .into_iter()
+            .chain(progress(stream, state));
+        groups.push(Value::map(start.chain([
+            ("pel-count", pending_count(stream, group, None)),
+            ("pending", pending(&mut room, stream, (group, None), count)?),
+            ("consumers", Value::Array(consumers)),
+        ])));
+    }
+    let rest = [("entries", entries), ("groups", Value::Array(groups))];
+    Ok(Value::map(overview(stream).into_iter().chain(rest)))
+}
+
+fn describe(cx: &Context, stream: &Collection, words: Words) -> Outcome {
+    match &words[3..] {
+        [] => {
+            let end = |is_last| {
+                stream
+                    .entries(end_ranks(stream.len(), 1, is_last))
+                    .next()
+                    .map_or(Value::Null, entry)
+            };
+            let rest = [
+                ("groups", Value::count(stream.groups().len())),
+                ("first-entry", end(false)),
+                ("last-entry", end(true)),
+            ];
+            let reply = Value::map(overview(stream).into_iter().chain(rest));
+            { cx.room }.take(reply.size()).map(|()| reply)
+        }
+        [option] if is(option, "full") => full(cx.room, stream, 10),
+        [option, name, count] if is(option, "full") && is(name, "count") => {
+            let count = usize::try_from(integer_arg(count)?).unwrap_or(10);
+            full(cx.room, stream, if count == 0 { usize::MAX } else { count })
+        }
+        _ => {
+            let error = "ERR unknown subcommand or wrong number of arguments";
+            Err(format!("{error} for '{}'. Try XINFO HELP.", text(words[1])).into())
+        }
+    }
+}
+
+fn xinfo(cx: &mut Context, words: Words) -> Outcome {
+    let subject = text(words[1]).to_ascii_lowercase();
+    if !matches!(
+        (&*subject, words.len()),
+        ("stream", 3..) | ("groups", 3) | ("consumers", 4)
+    ) {
+        return unknown_subcommand(words);
+    }
+    let stream = &Some(cx.read(words[2], Kind::Stream)?)
+        .filter(Collection::exists)
+        .ok_or(NO_KEY)?;
+    if subject == "stream" {
+        return describe(cx, stream, words);
+    }
+    let Some(group) = words.get(3) else {
+        let groups = stream.groups().map(|(name, state)| {
+            let start = [
+                ("name", Value::copied(name)),
+                ("consumers", Value::count(stream.consumers(name).len())),
+                ("pending", pending_count(stream, name, None)),
+            ];
+            Value::map(start.into_iter().chain(progress(stream, state)))
+        });
+        return cx.room.collect(groups).map(Value::Array);
+    };
+    stream
+        .group(group)
+        .ok_or_else(|| no_group_in(words[2], group))?;
+    let consumers = stream.consumers(group).map(|(name, seen_ms)| {
+        Value::map([
+            ("name", Value::copied(name)),
+            ("pending", pending_count(stream, group, Some(name))),
+            (
+                "idle",
+                Value::Int(cx.unix_ms.saturating_sub(seen_ms as i64).max(0)),
+            ),
+        ])
+    });
+    cx.room.collect(consumers).map(Value::Array)
+}

@@ -1,0 +1,327 @@
+//! Streams: adding, trimming and reading ranges. See also `groups`, `claims` and `stream_info`.
+
+use std::ops::RangeInclusive;
+
+use super::lists::length;
+use super::prelude::*;
+use crate::kv::collection::stream::{Counters, Fields, Id};
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("xadd key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value \
+        [field value ...]", GROW, ONE, xadd, "Appends an entry"),
+    row("xdel key id [id ...]", WRITE, ONE, xdel, "Deletes entries"),
+    row("xlen key", READ, ONE, |cx, words| length(cx, words, Kind::Stream), "Counts the entries"),
+    row("xrange key start end [COUNT count]", READ | SLOW, ONE,
+        |cx, words| range(cx, words, false), "Returns a range of entries"),
+    row("xrevrange key end start [COUNT count]", READ | SLOW, ONE,
+        |cx, words| range(cx, words, true), "Returns a range of entries, the last first"),
+    row("xsetid key id [ENTRIESADDED count] [MAXDELETEDID id]", WRITE, ONE, xsetid,
+        "Sets the last id of a stream"),
+    row("xtrim key MAXLEN|MINID [=|~] threshold [LIMIT count]", WRITE, ONE, xtrim,
+        "Deletes the oldest entries"),
+];
+
+const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
+/// Approximate trimming removes multiples of this, as Redis removes whole nodes of this size.
+const TRIM_STEP: usize = 100;
+
+fn number(digits: &[u8]) -> Option<u64> {
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
+/// Parses `ms-seq`, or `ms` with the sequence number `missing`.
+fn id_or(word: &[u8], missing: u64) -> Outcome<Id> {
+    let mut parts = word.splitn(2, |byte| *byte == b'-').map(number);
+    let id = parts
+        .next()
+        .flatten()
+        .zip(parts.next().unwrap_or(Some(missing)));
+    Ok(id
+        .filter(|_| word.len() < 128)
+        .map(|(ms, seq)| Id(ms, seq))
+        .ok_or(INVALID_ID)?)
+}
+
+pub(super) fn id(word: &[u8]) -> Outcome<Id> {
+    id_or(word, 0)
+}
+
+/// As [`id_or`], and `-` and `+` are the lowest and the highest id.
+pub(super) fn id_or_end(word: &[u8], missing: u64) -> Outcome<Id> {
+    match word {
+        b"-" => Ok(Id::MIN),
+        b"+" => Ok(Id::MAX),
+        _ => id_or(word, missing),
+    }
+}
+
+/// The first id of a range. `(` excludes the given one.
+pub(super) fn start_id(word: &[u8]) -> Outcome<Id> {
+    match word.strip_prefix(b"(") {
+        Some(word) => Ok(id(word)?
+            .next()
+            .ok_or("ERR invalid start ID for the interval")?),
+        None => id_or_end(word, 0),
+    }
+}
+
+pub(super) fn interval(start: &[u8], end: &[u8]) -> Outcome<RangeInclusive<Id>> {
+    Ok(start_id(start)?..=match end.strip_prefix(b"(") {
+        Some(end) => id_or(end, u64::MAX)?
+            .previous()
+            .ok_or("ERR invalid end ID for the interval")?,
+        None => id_or_end(end, u64::MAX)?,
+    })
+}
+
+impl From<Id> for Value {
+    fn from(id: Id) -> Self {
+        Self::text(id.to_string())
+    }
+}
+
+pub(super) fn entry((id, fields): (Id, Fields)) -> Value {
+    Value::Array(vec![
+        id.into(),
+        Value::Array(fields.map(Value::copied).collect()),
+    ])
+}
+
+#[derive(Clone, Copy)]
+enum Threshold {
+    Length(usize),
+    Id(Id),
+}
+
+/// The options of `XADD` and `XTRIM`.
+#[derive(Default)]
+struct Trim {
+    threshold: Option<Threshold>,
+    is_approximate: bool,
+    limit: Option<usize>,
+    must_exist: bool,
+}
+
+impl Trim {
+    /// Reads options up to the first other word.
+    fn parse(options: &mut Options, is_add: bool) -> Outcome<Self> {
+        let mut trim = Self::default();
+        while let Some(word) = options.0.first() {
+            if let Some(mut value) = options.value("maxlen").or_else(|| options.value("minid")) {
+                if trim.threshold.is_some() {
+                    return Err(
+                        "ERR syntax error, MAXLEN and MINID options at the same time are not \
+                                compatible"
+                            .into(),
+                    );
+                }
+                if let (b"~" | b"=", [next, rest @ ..]) = (value, options.0) {
+                    (trim.is_approximate, value, options.0) = (value == b"~", next, rest);
+                }
+                trim.threshold = Some(match is(word, "maxlen") {
+                    true => Threshold::Length(not_negative(value, "MAXLEN")?),
+                    false => Threshold::Id(id(value)?),
+                });
+            } else if let Some(value) = options.value("limit") {
+                trim.limit = Some(not_negative(value, "LIMIT")?);
+            } else if is_add && options.flag("nomkstream") {
+                trim.must_exist = true;
+            } else if is_add {
+                break;
+            } else {
+                return Err(SYNTAX.into());
+            }
+        }
+        Ok(trim)
+    }
+
+    fn check(&self, is_add: bool) -> Outcome<()> {
+        Err(match (self.threshold, self.limit) {
+            (None, Some(1..)) => {
+                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+            }
+            (None, _) if !is_add => {
+                "ERR syntax error, XTRIM must be called with a trimming strategy"
+            }
+            (_, Some(_)) if !self.is_approximate => {
+                "ERR syntax error, LIMIT cannot be used without the special ~ option"
+            }
+            _ => return Ok(()),
+        }
+        .into())
+    }
+
+    /// Returns how many entries it has removed.
+    fn apply(&self, stream: &mut Collection) -> usize {
+        let mut count = match self.threshold {
+            Some(Threshold::Length(len)) => stream.len().saturating_sub(len),
+            Some(Threshold::Id(id)) => stream.ranks_of(id..=id).start,
+            None => 0,
+        };
+        if self.is_approximate {
+            let limit = self
+                .limit
+                .map_or(100 * TRIM_STEP, |it| if it == 0 { usize::MAX } else { it });
+            count = count.min(limit);
+            if count < stream.len() {
+                count -= count % TRIM_STEP;
+            }
+        }
+        stream.splice(0..count, None);
+        count
+    }
+}
+
+fn not_negative(word: &[u8], name: &str) -> Outcome<usize> {
+    let number = usize::try_from(integer_arg(word)?);
+    Ok(number.map_err(|_| format!("ERR The {name} argument must be >= 0."))?)
+}
+
+/// The id of a new entry. Ids never go back, even if the clocks of nodes differ.
+fn next_id(last: Id, wanted: (Option<u64>, Option<u64>), unix_ms: u64) -> Outcome<Id> {
+    let error = "ERR The stream has exhausted the last possible ID, unable to add more items";
+    let next = last.next().ok_or(error)?;
+    let id = match wanted {
+        (None, _) => next.max(Id(unix_ms, 0)),
+        (Some(ms), None) if ms == next.0 => next,
+        (Some(ms), seq) => Id(ms, seq.unwrap_or(0)),
+    };
+    let error = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+    Ok((id > last).then_some(id).ok_or(error)?)
+}
+
+fn xadd(cx: &mut Context, words: Words) -> Outcome {
+    let mut options = Options(&words[2..]);
+    let trim = Trim::parse(&mut options, true)?;
+    let wanted = match options.0.first().copied() {
+        None | Some(b"*") => (None, None),
+        Some([ms @ .., b'-', b'*']) => (Some(number(ms).ok_or(INVALID_ID)?), None),
+        Some(word) => id(word).map(|id| (Some(id.0), Some(id.1)))?,
+    };
+    trim.check(true)?;
+    let fields = options.0.get(1..).unwrap_or_default();
+    if fields.is_empty() || fields.len() % 2 == 1 {
+        return Err(wrong_arity("xadd").into());
+    }
+    if wanted == (Some(0), Some(0)) {
+        return Err("ERR The ID specified in XADD must be greater than 0-0".into());
+    }
+    let bytes = fields.iter().map(|field| field.len()).sum();
+    cx.limits
+        .check_value("the entry", bytes)
+        .map_err(|why| Stop::Refused(format!("ERR {why}")))?;
+    let unix_ms = cx.unix_ms as u64;
+    cx.update(words[1], Kind::Stream, "xadd", |stream| {
+        if trim.must_exist && !stream.exists() {
+            return Ok(Value::Null);
+        }
+        let id = next_id(stream.counters().last, wanted, unix_ms)?;
+        stream.append_entry(id, fields);
+        trim.apply(stream);
+        Ok(id.into())
+    })
+}
+
+fn xtrim(cx: &mut Context, words: Words) -> Outcome {
+    let trim = Trim::parse(&mut Options(&words[2..]), false)?;
+    trim.check(false)?;
+    cx.update(words[1], Kind::Stream, "xtrim", |stream| {
+        Ok(Value::count(trim.apply(stream)))
+    })
+}
+
+pub(super) fn ids(words: Words) -> Outcome<Vec<Id>> {
+    words.iter().map(|word| id(word)).collect()
+}
+
+fn xdel(cx: &mut Context, words: Words) -> Outcome {
+    cx.update(words[1], Kind::Stream, "xdel", |stream| {
+        let before = stream.len();
+        for id in if stream.exists() {
+            ids(&words[2..])?
+        } else {
+            Vec::new()
+        } {
+            let (ranks, old) = (stream.ranks_of(id..=id), stream.counters());
+            if !ranks.is_empty() {
+                stream.splice(ranks, None);
+                stream.set_counters(Counters {
+                    max_deleted: old.max_deleted.max(id),
+                    ..old
+                });
+            }
+        }
+        Ok(Value::count(before - stream.len()))
+    })
+}
+
+fn range(cx: &mut Context, words: Words, is_reversed: bool) -> Outcome {
+    let ids = if is_reversed {
+        interval(words[3], words[2])?
+    } else {
+        interval(words[2], words[3])?
+    };
+    let (mut options, mut count) = (Options(&words[4..]), usize::MAX);
+    while options.remain() {
+        count = integer_arg(options.value("count").ok_or(SYNTAX)?)?.max(0) as usize;
+    }
+    let stream = cx.read(words[1], Kind::Stream)?;
+    if count == 0 && stream.exists() {
+        return Ok(Value::NullArray);
+    }
+    let entries = directed(stream.entries(stream.ranks_of(ids)), is_reversed);
+    cx.room
+        .collect(entries.take(count).map(entry))
+        .map(Value::Array)
+}
+
+fn xsetid(cx: &mut Context, words: Words) -> Outcome {
+    let (last, mut options) = (id(words[2])?, Options(&words[3..]));
+    let (mut added, mut max_deleted) = (None, Id::MIN);
+    while options.remain() {
+        if let Some(value) = options.value("entriesadded") {
+            let count = u64::try_from(integer_arg(value)?);
+            added = Some(count.map_err(|_| "ERR entries_added must be positive")?);
+        } else {
+            max_deleted = id(options.value("maxdeletedid").ok_or(SYNTAX)?)?;
+            if last < max_deleted {
+                return Err(
+                    "ERR The ID specified in XSETID is smaller than the provided \
+                            max_deleted_entry_id"
+                        .into(),
+                );
+            }
+        }
+    }
+    cx.update(words[1], Kind::Stream, "xsetid", |stream| {
+        let old = stream.exists().then(|| stream.counters()).ok_or(NO_KEY)?;
+        if stream
+            .entries(0..stream.len())
+            .next_back()
+            .is_some_and(|(top, _)| last < top)
+        {
+            return Err(
+                "ERR The ID specified in XSETID is smaller than the target stream top item".into(),
+            );
+        }
+        if added.is_some_and(|added| added < stream.len() as u64) {
+            return Err(
+                "ERR The entries_added specified in XSETID is smaller than the target stream \
+                        length"
+                    .into(),
+            );
+        }
+        let max_deleted = if max_deleted == Id::MIN {
+            old.max_deleted
+        } else {
+            max_deleted
+        };
+        stream.set_counters(Counters {
+            last,
+            max_deleted,
+            added: added.unwrap_or(old.added),
+        });
+        Ok(Value::OK)
+    })
+}

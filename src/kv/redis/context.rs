@@ -1,0 +1,368 @@
+//! How a command reaches keys. Every access is authorized here, because scripts and `SORT` compute
+//! the names of their keys.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use bytes::Bytes;
+
+use super::response::Wait;
+use super::state::RedisState;
+use crate::kv::collection::{Collection, Kind};
+use crate::kv::history::Now;
+use crate::kv::limits::Limits;
+use crate::kv::stamp::{Stamp, Until};
+use crate::kv::store::Store;
+use crate::kv::value;
+use crate::machine::At;
+use crate::resp::{TOO_LONG, Value, WRONG_TYPE};
+use crate::users::{Principal, Range, Right, Users};
+
+/// Why a command has no ordinary reply. Unless a transaction or a script is undone, a command
+/// must stop before its first change.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// An error that concerns only this command.
+    Error(Cow<'static, str>),
+    /// Also aborts a transaction, whose later commands may rely on this one. A script can catch it.
+    Refused(String),
+    /// Also aborts a transaction or a script.
+    Limit(String),
+    Blocked(Wait),
+    /// A read has met a key whose TTL has passed.
+    Overdue,
+}
+
+pub(super) type Outcome<T = Value> = Result<T, Stop>;
+
+impl From<&'static str> for Stop {
+    fn from(text: &'static str) -> Self {
+        Self::Error(text.into())
+    }
+}
+
+impl From<String> for Stop {
+    fn from(text: String) -> Self {
+        Self::Error(text.into())
+    }
+}
+
+impl From<Value> for Stop {
+    fn from(error: Value) -> Self {
+        match error {
+            Value::Error(text) => Self::Error(text),
+            _ => "ERR the command failed".into(),
+        }
+    }
+}
+
+/// The most bytes of replies to one command or transaction. One message must hold them.
+pub(in crate::kv) const MAX_REPLY: usize = 16 << 20;
+/// How many elements one command, transaction or script may process. Every replica repeats that
+/// work, also when it restarts. 64 bytes count as an element.
+pub(super) const MAX_WORK: u64 = 20_000_000;
+
+/// How many bytes the reply may still have.
+#[derive(Clone, Copy)]
+pub(super) struct Room(pub usize);
+
+impl Room {
+    pub fn take(&mut self, bytes: usize) -> Outcome<()> {
+        let error = || format!("ERR the reply exceeds {MAX_REPLY} bytes; ask for less at once");
+        self.0 = self
+            .0
+            .checked_sub(bytes)
+            .ok_or_else(|| Stop::Limit(error()))?;
+        Ok(())
+    }
+
+    /// Collects values, and gives up as soon as they are too large.
+    pub fn collect(mut self, values: impl Iterator<Item = Value>) -> Outcome<Vec<Value>> {
+        values
+            .map(|value| self.take(value.size()).map(|()| value))
+            .collect()
+    }
+
+    pub fn strings<'a>(self, strings: impl Iterator<Item = &'a [u8]>) -> Outcome<Vec<Value>> {
+        self.collect(strings.map(Value::copied))
+    }
+
+    pub fn pairs(
+        mut self,
+        pairs: impl Iterator<Item = (Value, Value)>,
+    ) -> Outcome<Vec<(Value, Value)>> {
+        pairs
+            .map(|pair| self.take(pair.0.size() + pair.1.size()).map(|()| pair))
+            .collect()
+    }
+}
+
+/// Where a command comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    /// A client that can wait.
+    Blocking,
+    Client,
+    Script,
+}
+
+pub(super) struct Context<'a> {
+    /// Database 0.
+    pub store: &'a mut Store,
+    pub state: &'a mut RedisState,
+    pub limits: &'a Limits,
+    pub users: &'a Users,
+    pub principal: Principal,
+    pub has_full_access: bool,
+    /// The request, whose large values the store may share.
+    pub source: &'a Bytes,
+    /// The revision and the cluster time.
+    pub at: At,
+    /// The wall clock of the client's node. It stands still during a request.
+    pub unix_ms: i64,
+    /// Whether this is a query, and some key's TTL has passed.
+    pub may_meet_overdue: bool,
+    pub database: u8,
+    pub caller: Caller,
+    pub room: Room,
+    pub work_left: Cell<u64>,
+    pub random: u64,
+    /// How many keys the reads of this job have found, and how many they have not.
+    pub lookups: Cell<(u64, u64)>,
+    /// During a read, the address of the last key that was counted. A command may look twice.
+    pub counted: Cell<Option<usize>>,
+}
+
+impl Context<'_> {
+    pub fn allow(&self, right: Right, range: Range<'_>) -> Outcome<()> {
+        if self.has_full_access {
+            return Ok(());
+        }
+        let allowed = self.users.allow(self.principal, right, range);
+        allowed.map_err(|why| Stop::Refused(format!("NOPERM {why}")))
+    }
+
+    pub fn allow_admin(&self) -> Outcome<()> {
+        let allowed = self.users.allow_all(self.principal);
+        allowed.map_err(|why| Stop::Refused(format!("NOPERM {why}")))
+    }
+
+    /// Refuses a name that no key can have.
+    pub fn check_key(&self, key: &[u8]) -> Outcome<()> {
+        self.limits
+            .check_key(key)
+            .map_err(|why| Stop::Refused(format!("ERR {why}")))
+    }
+
+    /// Pays for processing this many elements.
+    pub fn charge(&self, elements: usize) -> Outcome<()> {
+        let error = || format!("ERR the work exceeds {MAX_WORK} elements; process fewer at once");
+        let left = self.work_left.get().checked_sub(elements as u64);
+        self.work_left
+            .set(left.ok_or_else(|| Stop::Limit(error()))?);
+        Ok(())
+    }
+
+    /// Pays for one pass over a collection.
+    pub fn charge_for(&self, collection: &Collection) -> Outcome<()> {
+        self.charge(collection.len() + collection.size() / 64)
+    }
+
+    /// A number below `bound`, from SplitMix64.
+    pub fn random_below(&mut self, bound: usize) -> usize {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        ((u128::from(mix(self.random)) * bound as u128) >> 64) as usize
+    }
+
+    /// The selected database, unless nothing was ever written to it. Not authorized.
+    pub fn keys(&self) -> Option<&Store> {
+        self.state.database(self.store, self.database)
+    }
+
+    /// The selected database. Not authorized.
+    pub fn keys_mut(&mut self) -> &mut Store {
+        self.state.database_mut(self.store, self.database)
+    }
+
+    /// The selected database, to change this key.
+    pub fn writing(&mut self, key: &[u8]) -> Outcome<&mut Store> {
+        self.allow(Right::Write, Range::one(key))?;
+        Ok(self.keys_mut())
+    }
+
+    /// Runs `act` with another database selected.
+    pub fn within<T>(&mut self, database: u8, act: impl FnOnce(&mut Self) -> T) -> T {
+        let selected = std::mem::replace(&mut self.database, database);
+        let result = act(self);
+        self.database = selected;
+        result
+    }
+
+    pub fn value(&self, key: &[u8]) -> Outcome<Option<&value::Value>> {
+        self.allow(Right::Read, Range::one(key))?;
+        let value = self.keys().and_then(|keys| keys.value(key));
+        if self
+            .counted
+            .get()
+            .is_some_and(|last| last != key.as_ptr().addr())
+            && self.caller != Caller::Script
+        {
+            let (hits, misses) = self.lookups.get();
+            self.lookups.set((
+                hits + u64::from(value.is_some()),
+                misses + u64::from(value.is_none()),
+            ));
+        }
+        self.counted
+            .update(|last| last.map(|_| key.as_ptr().addr()));
+        value.map(|value| self.unless_overdue(value)).transpose()
+    }
+
+    /// A read must not hide an overdue key, because a new leader's clock may be slightly behind.
+    pub fn unless_overdue<'v>(&self, value: &'v value::Value) -> Outcome<&'v value::Value> {
+        let stamp = self.may_meet_overdue.then(|| value.stamp()).flatten();
+        match stamp.map(|stamp| stamp.until) {
+            Some(Until::Time(end)) if end < self.at.time_ms => Err(Stop::Overdue),
+            _ => Ok(value),
+        }
+    }
+
+    pub fn exists(&self, key: &[u8]) -> Outcome<bool> {
+        Ok(self.value(key)?.is_some())
+    }
+
+    /// `None` if the key is missing.
+    pub fn until(&self, key: &[u8]) -> Outcome<Option<Until>> {
+        let until = |stamp: Option<Stamp>| stamp.map_or(Until::Deleted, |stamp| stamp.until);
+        Ok(self.value(key)?.map(|value| until(value.stamp())))
+    }
+
+    /// A key's value, which must be a string.
+    pub fn string(&self, key: &[u8]) -> Outcome<Option<&value::Value>> {
+        match self.value(key)? {
+            Some(value) if value.kind().is_some() => Err(WRONG_TYPE.into()),
+            value => Ok(value),
+        }
+    }
+
+    /// A string in one piece; empty if the key is missing.
+    pub fn bytes(&self, key: &[u8]) -> Outcome<Bytes> {
+        let value = self.string(key)?;
+        self.charge(value.map_or(0, value::Value::len) / 64)?;
+        Ok(value.map(value::Value::to_bytes).unwrap_or_default())
+    }
+
+    /// A string as a reply.
+    pub fn reply_with(&self, value: Option<&value::Value>) -> Outcome {
+        let mut room = self.room;
+        room.take(value.map_or(0, value::Value::len))?;
+        Ok(value.map_or(Value::Null, |value| Value::Bulk(value.to_bytes())))
+    }
+
+    /// `until: None` keeps the TTL.
+    pub fn set_string(&mut self, key: &[u8], value: &[u8], until: Option<Until>) -> Outcome<()> {
+        self.check_key(key)?;
+        self.check_length(value.len())?;
+        let (at, source) = (self.at, self.source);
+        self.writing(key)?.put(at, source, key, value, until);
+        Ok(())
+    }
+
+    pub fn check_length(&self, len: usize) -> Outcome<()> {
+        if len > self.limits.max_value_bytes {
+            Err(TOO_LONG.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether the key existed.
+    pub fn delete(&mut self, key: &[u8]) -> Outcome<bool> {
+        let at = self.at;
+        Ok(self.exists(key)? && self.writing(key)?.remove(at, key, Now::Deleted))
+    }
+
+    /// Replaces a key of any type.
+    pub fn put(
+        &mut self,
+        key: &[u8],
+        mut value: value::Value,
+        until: Until,
+        event: &'static str,
+    ) -> Outcome<()> {
+        self.check_key(key)?;
+        let at = self.at;
+        let keys = self.writing(key)?;
+        keys.event = event;
+        keys.set(at, key, Some(until), |_, stamp| {
+            value.restamp(stamp);
+            value
+        });
+        Ok(())
+    }
+
+    /// A key's collection, which is empty if the key is missing.
+    pub fn read(&self, key: &[u8], kind: Kind) -> Outcome<Collection> {
+        match self.value(key)? {
+            Some(value) => value
+                .collection()
+                .filter(|it| it.kind == kind)
+                .ok_or(WRONG_TYPE.into()),
+            None => Ok(Collection::new(kind)),
+        }
+    }
+
+    /// See [`Store::update`].
+    pub fn update<T>(
+        &mut self,
+        key: &[u8],
+        kind: Kind,
+        event: &'static str,
+        change: impl FnOnce(&mut Collection) -> Outcome<T>,
+    ) -> Outcome<T> {
+        let at = self.at;
+        self.writing(key)?
+            .update(at, (key, kind), event, change)
+            .ok_or(WRONG_TYPE)?
+    }
+
+    /// Stores the result of a command such as `SUNIONSTORE`, and replies with its length.
+    pub fn save(&mut self, key: &[u8], collection: Collection, event: &'static str) -> Outcome {
+        self.allow(Right::Write, Range::one(key))?;
+        let len = collection.len();
+        if len == 0 {
+            self.delete(key)?;
+        } else {
+            self.put(
+                key,
+                value::Value::of_collection(collection, None),
+                Until::Deleted,
+                event,
+            )?;
+        }
+        Ok(Value::count(len))
+    }
+
+    /// Ends a blocking command that found nothing. A caller that cannot wait gets `nothing`.
+    pub fn block(&self, kind: Kind, keys: &[&[u8]], timeout_ms: u64, nothing: Value) -> Outcome {
+        if self.caller != Caller::Blocking {
+            return Ok(nothing);
+        }
+        // The response repeats the keys, and may repeat the command.
+        { self.room }.take(keys.iter().map(|key| 2 * key.len() + 64).sum())?;
+        let keys = keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+        Err(Stop::Blocked(Wait {
+            kind,
+            keys,
+            timeout_ms,
+            words: Vec::new(),
+        }))
+    }
+}
+
+/// The output function of SplitMix64.
+pub(super) fn mix(mut bits: u64) -> u64 {
+    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ bits >> 31
+}

@@ -1,0 +1,434 @@
+//! Runs the jobs of a request.
+//!
+//! The *unit* of limits, of the quota and of undo is one command, one script or one transaction,
+//! so one client's excess never fails another's command.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::context::{Caller, Context, MAX_REPLY, MAX_WORK, Outcome, Room, Stop, mix};
+use super::request::{Call, Effects, Job, Mode, Request, Step, Watched};
+use super::response::End;
+use super::scripts;
+use super::state::RedisState;
+use super::table::{COMMANDS, DERIVE, GROW, SCRIPT, SLOW, Spec, WRITE};
+use crate::kv::limits::Limits;
+use crate::kv::quota;
+use crate::kv::store::{EXPIRED_AT_ONCE, Store};
+use crate::machine::At;
+use crate::resp::Value;
+use crate::resp::binary::{put_number, put_value};
+use crate::users::{Principal, Range, Right, Users};
+
+/// Once the replies have this many bytes, the remaining commands are left for another request.
+const FULL_REPLY: usize = 512 << 10;
+/// The same for their work.
+const FULL_WORK: u64 = 200_000;
+/// The work of a query that must be quick.
+const QUICK_WORK: u64 = 4096;
+/// An upper bound on the size of a response.
+pub(in crate::kv) const MAX_RESPONSE: usize = crate::kv::MAX_MESSAGE - 1024;
+/// An upper bound on what a word of a command adds to the usage, besides three times its bytes.
+const WORD_GROWTH: u64 = 160;
+
+/// Everything that a request depends on besides the keys.
+#[derive(Clone, Copy)]
+pub(in crate::kv) struct Setting<'a> {
+    pub limits: &'a Limits,
+    pub users: &'a Users,
+    pub principal: Principal,
+    pub source: &'a Bytes,
+    pub at: At,
+    pub quota: Option<u64>,
+}
+
+/// The state before a unit that may have to be undone.
+struct Saved(Store, RedisState, usize);
+
+pub(in crate::kv) struct Executor<'a> {
+    pub(super) cx: Context<'a>,
+    quota: Option<u64>,
+    seed: u64,
+    /// The response so far.
+    out: Vec<u8>,
+    /// The encoded notices of the commands so far.
+    notices: Vec<u8>,
+    work: u64,
+    /// The reply and the work that a unit may have.
+    allowance: (usize, u64),
+    /// Whether the remaining commands are left for another request.
+    is_full: bool,
+    has_met_limit: bool,
+    /// Set while the leader evaluates the request.
+    pub(super) engine: Option<scripts::Engine>,
+}
+
+impl<'a> Executor<'a> {
+    pub fn new(store: &'a mut Store, state: &'a mut RedisState, setting: Setting<'a>) -> Self {
+        let Setting {
+            limits,
+            users,
+            principal,
+            source,
+            at,
+            quota,
+        } = setting;
+        let cx = Context {
+            store,
+            state,
+            limits,
+            users,
+            principal,
+            source,
+            at,
+            has_full_access: users.allow_all(principal).is_ok(),
+            unix_ms: 0,
+            may_meet_overdue: false,
+            database: 0,
+            caller: Caller::Client,
+            room: Room(MAX_REPLY),
+            work_left: Cell::new(MAX_WORK),
+            random: 0,
+            lookups: Cell::default(),
+            counted: Cell::new(None),
+        };
+        Self {
+            cx,
+            quota,
+            seed: 0,
+            out: Vec::new(),
+            notices: Vec::new(),
+            work: 0,
+            allowance: (MAX_REPLY, MAX_WORK),
+            is_full: false,
+            has_met_limit: false,
+            engine: None,
+        }
+    }
+
+    /// Executes a logged request. Returns the response and the encoded notices.
+    pub fn write(mut self, mut request: Request<&[u8]>) -> (Bytes, Vec<u8>) {
+        self.expire();
+        let heard = self.cx.store.history_bytes();
+        self.run(&mut request);
+        self.cx.store.settle(self.cx.at, heard, self.cx.limits);
+        // Sessions keep the response.
+        (self.out.into_boxed_slice().into(), self.notices)
+    }
+
+    /// Executes a query on a copy of the state. `None` if it needs more than `room` bytes.
+    pub fn read(mut self, mut request: Request<&[u8]>, room: usize) -> Option<Bytes> {
+        let first = self.cx.state.first_deadline(self.cx.store);
+        self.cx.may_meet_overdue = first.is_some_and(|first| first <= self.cx.at.time_ms);
+        let is_quick = room < MAX_REPLY;
+        if is_quick {
+            self.allowance = (room, QUICK_WORK);
+        }
+        self.run(&mut request);
+        (!is_quick || !self.has_met_limit).then(|| self.out.into())
+    }
+
+    /// Executes a request on a copy of the state, and rewrites it so that it has the same result
+    /// without running Lua. Scripts are off without a time limit.
+    pub fn evaluate(mut self, request: &mut Request<&[u8]>, time_limit: Option<Duration>) {
+        let room = MAX_RESPONSE.saturating_sub(self.cx.source.len() + 1024);
+        self.engine = Some(scripts::Engine::new(time_limit, room, request.unix_us));
+        self.expire();
+        self.run(request);
+    }
+
+    /// Removes overdue keys first, so that no write sees one. A batch has fewer commands than this
+    /// removes, so expiry keeps pace with it.
+    fn expire(&mut self) {
+        let count = 2 * EXPIRED_AT_ONCE;
+        self.cx
+            .state
+            .expire(self.cx.store, self.cx.at, count, self.cx.limits);
+        self.take_notices();
+    }
+
+    fn run(&mut self, request: &mut Request<&[u8]>) {
+        self.cx.unix_ms = (request.unix_us / 1000) as i64;
+        put_number(&mut self.out, self.cx.at.index);
+        for (number, job) in (0_u64..).zip(&mut request.jobs) {
+            self.seed = mix(request.seed ^ mix(number));
+            let end = match &job.mode {
+                Mode::Aborted(reply) => {
+                    self.out.extend_from_slice(reply);
+                    End::Aborted
+                }
+                _ if self.is_full => {
+                    *job = Job {
+                        mode: Mode::Pipeline,
+                        steps: Vec::new(),
+                    };
+                    End::Stopped
+                }
+                Mode::Transaction(watched) if watched.iter().any(|it| self.has_changed(it)) => {
+                    self.abort(job, &Value::NullArray)
+                }
+                Mode::Transaction(_) => self.transaction(job),
+                Mode::Pipeline | Mode::Blocking => self.pipeline(job),
+            };
+            end.encode(self.cx.lookups.take(), &mut self.out);
+        }
+    }
+
+    fn has_changed(&self, watched: &Watched<&[u8]>) -> bool {
+        let keys = self.cx.state.database(self.cx.store, watched.database);
+        let found = keys.and_then(|keys| Some(keys.details()?.stamp(keys.value(watched.key)?)));
+        // The answer would tell when a key was changed.
+        self.cx.allow(Right::Read, Range::one(watched.key)).is_err()
+            || found.map_or(watched.left_ms.is_some(), |stamp| {
+                stamp.modified > watched.revision
+            })
+            || self
+                .cx
+                .state
+                .removals
+                .has_since(watched.database, watched.key, watched.revision)
+    }
+
+    fn pipeline(&mut self, job: &mut Job<&[u8]>) -> End {
+        let is_blocking = matches!(job.mode, Mode::Blocking);
+        for place in 0..job.steps.len() {
+            if self.is_full {
+                job.steps.truncate(place);
+                break;
+            }
+            let (step, start) = (&mut job.steps[place], self.out.len());
+            let is_script = self.is_script(step);
+            let saved = (!is_script && self.may_exceed_quota(step)).then(|| self.save());
+            let contents = if is_script || saved.is_some() {
+                self.contents()
+            } else {
+                u64::MAX
+            };
+            self.begin_unit();
+            self.cx.caller = if is_blocking {
+                Caller::Blocking
+            } else {
+                Caller::Client
+            };
+            let result = self
+                .step(step, place)
+                .and_then(|()| self.check_quota(contents));
+            self.end_unit();
+            let error = match result {
+                Ok(()) => continue,
+                Err(Stop::Blocked(wait)) => return End::Blocked(wait),
+                Err(Stop::Overdue) => return End::Overdue,
+                Err(stop) => self.error_of(stop),
+            };
+            self.out.truncate(start);
+            put_value(&mut self.out, &error);
+            saved.into_iter().for_each(|saved| self.undo(saved));
+            if is_script {
+                // Its writes are not logged. They remain on this copy, which is thus of no more use.
+                *step = Step::Effects(Effects::encode(&self.out[start..], b""));
+                self.is_full = true;
+            }
+        }
+        End::Stopped
+    }
+
+    fn transaction(&mut self, job: &mut Job<&[u8]>) -> End {
+        let (saved, contents, start) = (self.save(), self.contents(), self.out.len());
+        let may_grow = job
+            .calls()
+            .any(|call| call.flags().is_some_and(|it| it & GROW == GROW))
+            || job.calls().count() < job.steps.len();
+        self.begin_unit();
+        let mut steps = job.steps.iter_mut().enumerate();
+        let result = steps.try_for_each(|(place, step)| {
+            self.cx.caller = Caller::Client;
+            let before = self.out.len();
+            match self.step(step, place) {
+                Err(Stop::Error(text)) => put_value(&mut self.out, &Value::Error(text)),
+                result => result?,
+            }
+            self.cx.room.take(self.out.len() - before)
+        });
+        let result =
+            result.and_then(|()| self.check_quota(if may_grow { contents } else { u64::MAX }));
+        self.end_unit();
+        let Err(stop) = result else {
+            return End::Committed;
+        };
+        self.out.truncate(start);
+        self.undo(saved);
+        if matches!(stop, Stop::Overdue) {
+            return End::Overdue;
+        }
+        let error = self.error_of(stop);
+        self.abort(job, &error)
+    }
+
+    fn abort(&mut self, job: &mut Job<&[u8]>, reply: &Value) -> End {
+        let start = self.out.len();
+        put_value(&mut self.out, reply);
+        *job = Job {
+            mode: Mode::Aborted(Bytes::copy_from_slice(&self.out[start..])),
+            steps: Vec::new(),
+        };
+        End::Aborted
+    }
+
+    fn error_of(&mut self, stop: Stop) -> Value {
+        self.has_met_limit |= matches!(stop, Stop::Limit(_));
+        self.is_full |= self.has_met_limit && self.allowance.0 < MAX_REPLY;
+        match stop {
+            Stop::Error(text) => Value::Error(text),
+            Stop::Refused(text) | Stop::Limit(text) => Value::error(text),
+            Stop::Blocked(_) | Stop::Overdue => Value::error("ERR this command cannot wait here"),
+        }
+    }
+
+    fn begin_unit(&mut self) {
+        let (room, work) = self.allowance;
+        // A quick query has one allowance for all its units.
+        let (used, done) = if room < MAX_REPLY {
+            (self.out.len(), self.work)
+        } else {
+            (0, 0)
+        };
+        self.cx.room = Room(room.saturating_sub(used));
+        self.cx.work_left.set(work.saturating_sub(done));
+        self.work += self.cx.work_left.get();
+    }
+
+    fn end_unit(&mut self) {
+        self.work -= self.cx.work_left.get();
+        let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
+        self.is_full |= is_spent || self.out.len() > FULL_REPLY || self.work > FULL_WORK;
+    }
+
+    fn is_script(&self, step: &Step<&[u8]>) -> bool {
+        let is_script = |call: &Call<_>| call.flags().is_some_and(|flags| flags & SCRIPT == SCRIPT);
+        self.engine.is_some() && matches!(step, Step::Call(call) if is_script(call))
+    }
+
+    /// Runs a step and appends its reply.
+    fn step(&mut self, step: &mut Step<&[u8]>, place: usize) -> Outcome<()> {
+        let seed = mix(self.seed.wrapping_add(place as u64));
+        match &*step {
+            Step::Call(call) if self.is_script(step) => {
+                let (reply, calls) = scripts::run(self, call, seed)?;
+                let start = self.out.len();
+                put_value(&mut self.out, &reply);
+                *step = Step::Effects(Effects::encode(&self.out[start..], &calls));
+            }
+            Step::Call(call) => {
+                let reply = self.call(call, seed)?;
+                put_value(&mut self.out, &reply);
+            }
+            Step::Effects(effects) => {
+                let effects = Effects::decode(effects).ok_or("ERR malformed script effects")?;
+                self.cx.caller = Caller::Script;
+                for (number, call) in &effects.calls {
+                    // The script has seen these results, errors included.
+                    let _ = self.call(call, seed.wrapping_add(mix(*number)));
+                }
+                self.out.extend_from_slice(effects.reply);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs one command.
+    pub(super) fn call(&mut self, call: &Call<&[u8]>, seed: u64) -> Outcome {
+        let (spec, handler) = COMMANDS.get(call.words[0]).ok_or("ERR unknown command")?;
+        (self.cx.database, self.cx.random) = (call.database, seed);
+        self.cx.charge(call.words.len())?;
+        self.cx.counted.set((!spec.is(WRITE)).then_some(0));
+        if !spec.is(WRITE) {
+            return handler(&mut self.cx, &call.words);
+        }
+        self.check_write(spec, &call.words)?;
+        let result = handler(&mut self.cx, &call.words);
+        self.take_notices();
+        result
+    }
+
+    /// Checks all keys first, so that a command on several cannot fail halfway.
+    fn check_write(&self, spec: &Spec, words: &[&[u8]]) -> Outcome<()> {
+        let longest = words.iter().map(|word| word.len()).max().unwrap_or(0);
+        let limits = self.cx.limits;
+        if spec.is(GROW) && longest > limits.max_key_bytes && spec.group != "scripting" {
+            let refusal = |why| Stop::Refused(format!("ERR {why}"));
+            limits
+                .check_value("an argument", longest)
+                .map_err(refusal)?;
+        }
+        for key in spec.keys(words).filter(|_| !spec.is(DERIVE)) {
+            self.cx.allow(Right::Write, Range::one(key))?;
+            if spec.is(GROW) {
+                self.cx.check_key(key)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn take_notices(&mut self) {
+        self.cx.state.take_notices(self.cx.store, &mut self.notices);
+    }
+
+    /// Saving is O(1), but makes later writes copy tree nodes.
+    fn save(&self) -> Saved {
+        Saved(
+            self.cx.store.clone(),
+            self.cx.state.clone(),
+            self.notices.len(),
+        )
+    }
+
+    fn undo(&mut self, Saved(store, state, notices): Saved) {
+        (*self.cx.store, *self.cx.state) = (store, state);
+        self.notices.truncate(notices);
+    }
+
+    fn usage(&self) -> u64 {
+        self.cx.store.usage() + self.cx.state.usage()
+    }
+
+    fn contents(&self) -> u64 {
+        self.cx.state.all(self.cx.store).map(Store::contents).sum()
+    }
+
+    fn may_exceed_quota(&self, step: &Step<&[u8]>) -> bool {
+        let growth = |call: &Call<&[u8]>| match call.flags().unwrap_or(0) {
+            flags if flags & GROW != GROW => 0,
+            flags if flags & SLOW == SLOW => u64::MAX,
+            _ => 3 * call.size() as u64 + WORD_GROWTH * call.words.len() as u64,
+        };
+        let most = || match step {
+            Step::Call(call) => growth(call),
+            Step::Effects(effects) => {
+                let calls = Effects::decode(effects)
+                    .map(|it| it.calls)
+                    .unwrap_or_default();
+                calls
+                    .iter()
+                    .map(|(_, call)| growth(call))
+                    .fold(0, u64::saturating_add)
+            }
+        };
+        self.quota.is_some_and(|quota| {
+            let most = most();
+            most > 0 && self.usage().saturating_add(most) > quota
+        })
+    }
+
+    /// Refuses a unit that has grown the contents and leaves the store above its quota. Only the
+    /// net effect counts, so that a script can drain a queue in a full store.
+    fn check_quota(&self, contents_before: u64) -> Outcome<()> {
+        match self.quota.filter(|_| contents_before < u64::MAX) {
+            Some(quota) if self.usage() > quota && self.contents() > contents_before => Err(
+                Stop::Refused(format!("OOM {}", quota::refusal(self.usage(), quota))),
+            ),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,390 @@
+//! Redis requests as they travel to the leader and lie in the log.
+//!
+//! A query is [`PREFIX`] and a body. A command has a session's id, a sequence number and the lowest
+//! unanswered number between the two. Numbers and strings are those of [`binary`](crate::resp::binary).
+//!
+//! | part | content |
+//! | --- | --- |
+//! | body | the [`Traits`], the sender's wall clock in microseconds, a random seed, jobs |
+//! | job | its [`Mode`]: 0 pipeline, 1 blocking, 2 transaction and its watched keys, 3 aborted and its reply; the number of steps; the steps |
+//! | step | a call, or 255 and a script's [`Effects`] as a string |
+//! | call | the database, the number of words, the words |
+
+use bytes::Bytes;
+
+use super::table::{self, Flags, GROW, SCRIPT, SLOW, WRITE};
+use crate::kv::{Revision, SessionId};
+use crate::resp::binary::{Reader, put_number, put_string};
+use crate::users::Principal;
+
+/// The first byte. No variant of `Command` or `Query` has this number.
+pub const PREFIX: u8 = 248;
+pub const DATABASES: u8 = 16;
+/// The most words of a request or of a script's effects. Each takes 16 bytes once decoded.
+pub const MAX_WORDS: usize = 1 << 20;
+/// The most jobs, steps and watched keys of a request.
+const MAX_PARTS: usize = 100_000;
+/// A request with more words is slow, whatever its commands.
+const MANY_WORDS: usize = 8192;
+const EFFECTS: u8 = 255;
+
+/// A command with its database. `B` is `Bytes` at the sender, and `&[u8]` at the store.
+#[derive(Clone, Debug)]
+pub struct Call<B> {
+    pub database: u8,
+    pub words: Vec<B>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Step<B> {
+    Call(Call<B>),
+    /// Encoded [`Effects`], which the leader has put in the place of a script.
+    Effects(Bytes),
+}
+
+/// What a script has done.
+pub struct Effects<'a> {
+    /// The encoded reply. Only the node that asked decodes it.
+    pub reply: &'a [u8],
+    /// Its writes, each with its number among all its calls, which seeds its random numbers.
+    pub calls: Vec<(u64, Call<&'a [u8]>)>,
+}
+
+/// A key that must not have changed after a revision.
+#[derive(Clone, Debug)]
+pub struct Watched<B> {
+    pub database: u8,
+    pub key: B,
+    pub revision: Revision,
+    /// Its TTL then, if it existed; [`u64::MAX`] without one. The store learns only whether it
+    /// existed, which matters for a `WATCH` from before cluster version 5.
+    pub left_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Mode<B> {
+    /// Independent commands. The store may leave the last ones for another request.
+    Pipeline,
+    /// One command, whose client can wait.
+    Blocking,
+    Transaction(Vec<Watched<B>>),
+    /// A transaction that the leader has aborted, with its encoded reply.
+    Aborted(Bytes),
+}
+
+/// One client's commands.
+#[derive(Clone, Debug)]
+pub struct Job<B = Bytes> {
+    pub mode: Mode<B>,
+    pub steps: Vec<Step<B>>,
+}
+
+/// The jobs of clients of one user.
+#[derive(Clone, Debug)]
+pub struct Request<B = Bytes> {
+    pub unix_us: u64,
+    pub seed: u64,
+    pub jobs: Vec<Job<B>>,
+}
+
+/// The [`Flags`] of a request's commands that the node needs before it applies them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traits(pub u8);
+
+impl Traits {
+    pub fn of(flags: Flags) -> Self {
+        Self((flags & (WRITE | GROW | SLOW | SCRIPT)) as u8)
+    }
+
+    pub fn are(self, flags: Flags) -> bool {
+        Flags::from(self.0) & flags == flags
+    }
+}
+
+/// The place of a command in its session.
+#[derive(Clone, Copy, Debug)]
+pub struct Numbers {
+    pub session: SessionId,
+    pub seq: u64,
+    pub lowest_unanswered: u64,
+}
+
+/// A command whose body is not decoded yet.
+pub struct Envelope<'a> {
+    pub principal: Principal,
+    pub numbers: Numbers,
+    pub traits: Traits,
+    pub body: &'a [u8],
+}
+
+impl<'a> Envelope<'a> {
+    /// `None` for a command of another kind.
+    pub fn open(command: &'a [u8]) -> Option<Self> {
+        let (principal, command) = Principal::read(command).ok()?;
+        let mut input = Reader(command.strip_prefix(&[PREFIX])?);
+        let (session, seq, lowest_unanswered) = (input.number()?, input.number()?, input.number()?);
+        let numbers = Numbers {
+            session,
+            seq,
+            lowest_unanswered,
+        };
+        Some(Self {
+            principal,
+            numbers,
+            traits: Traits(*input.0.first()?),
+            body: input.0,
+        })
+    }
+}
+
+impl Numbers {
+    /// The command with this body.
+    pub fn command(self, body: &[u8]) -> Bytes {
+        let mut head = vec![PREFIX];
+        for number in [self.session, self.seq, self.lowest_unanswered] {
+            put_number(&mut head, number);
+        }
+        [&head, body].concat().into()
+    }
+}
+
+/// The query with this body.
+pub fn query(body: &[u8]) -> Bytes {
+    [&[PREFIX], body].concat().into()
+}
+
+impl<B: AsRef<[u8]>> Call<B> {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.database);
+        put_number(out, self.words.len() as u64);
+        self.words
+            .iter()
+            .for_each(|word| put_string(out, word.as_ref()));
+    }
+
+    /// `None` if the command is unknown or has the wrong number of arguments.
+    pub fn flags(&self) -> Option<Flags> {
+        let spec = table::spec(self.words.first()?.as_ref())?;
+        spec.accepts(self.words.len())
+            .then(|| spec.flags_with(self.words.len()))
+    }
+
+    /// An upper bound on the size of its encoding.
+    pub fn size(&self) -> usize {
+        self.words
+            .iter()
+            .map(|word| word.as_ref().len() + 4)
+            .sum::<usize>()
+            + 4
+    }
+}
+
+impl Job {
+    pub fn of(mode: Mode<Bytes>, calls: impl IntoIterator<Item = Call<Bytes>>) -> Self {
+        Self {
+            mode,
+            steps: calls.into_iter().map(Step::Call).collect(),
+        }
+    }
+
+    /// A job of one command.
+    pub fn single(database: u8, words: Vec<Bytes>) -> Self {
+        Self::of(Mode::Pipeline, [Call { database, words }])
+    }
+}
+
+impl<B: AsRef<[u8]>> Job<B> {
+    /// The steps that are not effects.
+    pub fn calls(&self) -> impl Iterator<Item = &Call<B>> {
+        self.steps.iter().filter_map(|step| match step {
+            Step::Call(call) => Some(call),
+            Step::Effects(_) => None,
+        })
+    }
+
+    /// An upper bound on the size of its encoding, without effects.
+    pub fn size(&self) -> usize {
+        let watched = match &self.mode {
+            Mode::Transaction(all) => all.iter().map(|it| it.key.as_ref().len() + 16).sum(),
+            _ => 0,
+        };
+        8 + watched + self.calls().map(Call::size).sum::<usize>()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        match &self.mode {
+            Mode::Pipeline => out.push(0),
+            Mode::Blocking => out.push(1),
+            Mode::Transaction(all) => {
+                out.push(2);
+                put_number(out, all.len() as u64);
+                for watched in all {
+                    out.extend([watched.database, watched.left_ms.is_some().into()]);
+                    put_string(out, watched.key.as_ref());
+                    put_number(out, watched.revision);
+                }
+            }
+            Mode::Aborted(reply) => {
+                out.push(3);
+                put_string(out, reply);
+            }
+        }
+        put_number(out, self.steps.len() as u64);
+        for step in &self.steps {
+            match step {
+                Step::Call(call) => call.encode(out),
+                Step::Effects(effects) => {
+                    out.push(EFFECTS);
+                    put_string(out, effects);
+                }
+            }
+        }
+    }
+}
+
+impl<B: AsRef<[u8]>> Request<B> {
+    /// `None` if a command is unknown or has the wrong number of arguments.
+    pub fn traits(&self) -> Option<Traits> {
+        let (mut flags, mut words) = (0, 0);
+        for job in &self.jobs {
+            if let Mode::Transaction(watched) = &job.mode {
+                words += watched.len();
+            }
+            for step in &job.steps {
+                match step {
+                    Step::Call(call) => {
+                        (flags, words) = (flags | call.flags()?, words + call.words.len())
+                    }
+                    Step::Effects(effects) => {
+                        flags |= WRITE;
+                        for (_, call) in Effects::decode(effects)?.calls {
+                            (flags, words) = (flags | call.flags()?, words + call.words.len());
+                        }
+                    }
+                }
+            }
+        }
+        Some(Traits::of(
+            flags | if words > MANY_WORDS { SLOW } else { 0 },
+        ))
+    }
+
+    /// Encodes the body.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(24 + self.jobs.iter().map(Job::size).sum::<usize>());
+        out.push(self.traits().unwrap_or_default().0);
+        put_number(&mut out, self.unix_us);
+        put_number(&mut out, self.seed);
+        self.jobs.iter().for_each(|job| job.encode(&mut out));
+        out
+    }
+}
+
+/// Reads a body. It limits the numbers of items, which are far larger in memory than in the input.
+struct Decoder<'a> {
+    input: Reader<'a>,
+    words: usize,
+    parts: usize,
+}
+
+impl<'a> Decoder<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        Self {
+            input: Reader(bytes),
+            words: MAX_WORDS,
+            parts: MAX_PARTS,
+        }
+    }
+
+    fn database(&mut self) -> Option<u8> {
+        self.input.byte().filter(|number| *number < DATABASES)
+    }
+
+    fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let count = self.input.count()?;
+        self.parts = self.parts.checked_sub(count.max(1))?;
+        let mut items = Vec::with_capacity(count);
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Some(items)
+    }
+
+    fn call(&mut self) -> Option<Call<&'a [u8]>> {
+        let (database, count) = (self.database()?, self.input.count().filter(|it| *it > 0)?);
+        self.words = self.words.checked_sub(count)?;
+        let mut words = Vec::with_capacity(count);
+        for _ in 0..count {
+            words.push(self.input.string()?);
+        }
+        Some(Call { database, words })
+    }
+
+    fn watched(&mut self) -> Option<Watched<&'a [u8]>> {
+        Some(Watched {
+            database: self.database()?,
+            left_ms: (self.input.byte()? != 0).then_some(u64::MAX),
+            key: self.input.string()?,
+            revision: self.input.number()?,
+        })
+    }
+
+    fn job(&mut self, source: &dyn Fn(&[u8]) -> Bytes) -> Option<Job<&'a [u8]>> {
+        let mode = match self.input.byte()? {
+            0 => Mode::Pipeline,
+            1 => Mode::Blocking,
+            2 => Mode::Transaction(self.list(Self::watched)?),
+            3 => Mode::Aborted(source(self.input.string()?)),
+            _ => return None,
+        };
+        let steps = self.list(|this| match this.input.0 {
+            [EFFECTS, rest @ ..] => {
+                this.input.0 = rest;
+                Some(Step::Effects(source(this.input.string()?)))
+            }
+            _ => this.call().map(Step::Call),
+        })?;
+        Some(Job { mode, steps })
+    }
+}
+
+impl<'a> Request<&'a [u8]> {
+    /// Decodes a body. `own` returns a part of it as `Bytes`.
+    pub fn decode(body: &'a [u8], own: &dyn Fn(&[u8]) -> Bytes) -> Option<Self> {
+        let mut decoder = Decoder::new(body.get(1..)?);
+        let (unix_us, seed) = (decoder.input.number()?, decoder.input.number()?);
+        let mut jobs = Vec::new();
+        while !decoder.input.0.is_empty() {
+            jobs.push(decoder.job(own)?);
+        }
+        Some(Self {
+            unix_us,
+            seed,
+            jobs,
+        })
+    }
+}
+
+impl<'a> Effects<'a> {
+    /// Appends a write to the `calls` of [`encode`](Self::encode).
+    pub fn add(calls: &mut Vec<u8>, number: u64, call: &Call<&[u8]>) {
+        put_number(calls, number);
+        call.encode(calls);
+    }
+
+    pub fn encode(reply: &[u8], calls: &[u8]) -> Bytes {
+        let mut out = Vec::with_capacity(4 + reply.len() + calls.len());
+        put_string(&mut out, reply);
+        out.extend_from_slice(calls);
+        out.into()
+    }
+
+    pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut decoder = Decoder::new(bytes);
+        let (reply, mut calls) = (decoder.input.string()?, Vec::new());
+        while !decoder.input.0.is_empty() {
+            calls.push((decoder.input.number()?, decoder.call()?));
+        }
+        Some(Self { reply, calls })
+    }
+}

@@ -1,0 +1,124 @@
+//! The store's answer to a Redis [request](super::request). It travels and is kept as the value of
+//! a [`Reply::Value`], because released clients could not decode a new variant.
+//!
+//! It is the revision, then for each job its replies, a zero byte, how the job ended, and how many
+//! keys its reads have found and missed.
+
+use bytes::Bytes;
+
+use crate::kv::collection::Kind;
+use crate::kv::{Reply, Revision};
+use crate::resp::Value;
+use crate::resp::binary::{Reader, put_number, put_string};
+
+/// What a blocking command waits for.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Wait {
+    pub kind: Kind,
+    pub keys: Vec<Bytes>,
+    /// 0: no limit.
+    pub timeout_ms: u64,
+    /// The command to repeat, if it differs from the first: `XREAD` has resolved its `$`.
+    pub words: Vec<Bytes>,
+}
+
+/// How a job ended.
+#[derive(Clone, Debug, PartialEq)]
+pub enum End {
+    /// If replies are missing, their commands did not run: send them again.
+    Stopped,
+    /// The next command did not run, because it met an overdue key. Only a write can remove that.
+    Overdue,
+    /// The command found nothing, and did nothing.
+    Blocked(Wait),
+    /// The transaction has run.
+    Committed,
+    /// The transaction has changed nothing. The last reply is that of `EXEC`.
+    Aborted,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct JobResult {
+    pub revision: Revision,
+    pub replies: Vec<Value>,
+    pub end: End,
+    /// How many keys its reads have found, and how many they have not.
+    pub lookups: (u64, u64),
+}
+
+impl JobResult {
+    pub fn of(revision: Revision, replies: Vec<Value>, end: End) -> Self {
+        Self {
+            revision,
+            replies,
+            end,
+            lookups: (0, 0),
+        }
+    }
+}
+
+impl End {
+    /// Ends the replies of a job.
+    pub(super) fn encode(&self, (hits, misses): (u64, u64), out: &mut Vec<u8>) {
+        let tag = match self {
+            Self::Stopped => 0,
+            Self::Overdue => 1,
+            Self::Blocked(_) => 2,
+            Self::Committed => 3,
+            Self::Aborted => 4,
+        };
+        out.extend([0, tag]);
+        if let Self::Blocked(wait) = self {
+            out.push(wait.kind as u8);
+            put_number(out, wait.timeout_ms);
+            for list in [&wait.keys, &wait.words] {
+                put_number(out, list.len() as u64);
+                list.iter().for_each(|word| put_string(out, word));
+            }
+        }
+        put_number(out, hits);
+        put_number(out, misses);
+    }
+
+    fn decode(input: &mut Reader) -> Option<Self> {
+        let list = |input: &mut Reader| {
+            let words = (0..input.count()?).map(|_| input.string().map(Bytes::copy_from_slice));
+            words.collect::<Option<Vec<_>>>()
+        };
+        Some(match input.take(2)? {
+            [0, 0] => Self::Stopped,
+            [0, 1] => Self::Overdue,
+            [0, 2] => Self::Blocked(Wait {
+                kind: Kind::from_number(input.byte()?)?,
+                timeout_ms: input.number()?,
+                keys: list(input)?,
+                words: list(input)?,
+            }),
+            [0, 3] => Self::Committed,
+            [0, 4] => Self::Aborted,
+            _ => return None,
+        })
+    }
+}
+
+/// The result of each job; `None` if the reply is of another kind.
+pub fn decode(reply: &Reply) -> Option<Vec<JobResult>> {
+    let Reply::Value(Some(bytes)) = reply else {
+        return None;
+    };
+    let mut input = Reader(bytes);
+    let (revision, mut results) = (input.number()?, Vec::new());
+    while !input.0.is_empty() {
+        let mut replies = Vec::new();
+        while *input.0.first()? != 0 {
+            replies.push(input.value(bytes)?);
+        }
+        results.push(JobResult {
+            revision,
+            replies,
+            end: End::decode(&mut input)?,
+            lookups: (input.number()?, input.number()?),
+        });
+    }
+    Some(results)
+}

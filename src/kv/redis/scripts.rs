@@ -1,0 +1,242 @@
+//! Runs `EVAL`, `EVALSHA` and `SCRIPT LOAD` at the leader, and records what they write.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::commands::database;
+use super::context::{Caller, Outcome, Stop};
+use super::execute::Executor;
+use super::request::{Call, Effects, MAX_WORDS};
+use super::table::{self, BLOCK, INTERNAL, Keys, SCRIPT, WRITE};
+use crate::lua::{self, Script};
+use crate::resp::number::integer_arg;
+use crate::resp::{Value, sha1_hex, wrong_arity};
+
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+pub const SCRIPTS_OFF: &str = "ERR scripting is turned off (--script-time-limit)";
+/// Once the scripts of a request have taken this long, the rest are left for another request.
+const FULL_TIME: Duration = Duration::from_millis(20);
+/// The same for the bytes of their effects.
+const FULL_EFFECTS: usize = 1 << 20;
+
+/// The limits that the scripts of one request share.
+pub(super) struct Engine {
+    time_limit: Option<Duration>,
+    spent: Duration,
+    /// How many bytes of effects and replies the log entry has room for, and how many it has.
+    room: usize,
+    logged: usize,
+    unix_us: u64,
+}
+
+impl Engine {
+    pub fn new(time_limit: Option<Duration>, room: usize, unix_us: u64) -> Self {
+        Self {
+            time_limit,
+            spent: Duration::ZERO,
+            room,
+            logged: 0,
+            unix_us,
+        }
+    }
+
+    pub fn is_spent(&self) -> bool {
+        self.spent > FULL_TIME || self.logged > FULL_EFFECTS
+    }
+}
+
+/// Splits `numkeys key... arg...` into `KEYS` and `ARGV`.
+pub fn keys_and_arguments<B: AsRef<[u8]>>(words: &[B]) -> Result<(&[B], &[B]), Value> {
+    let count = usize::try_from(integer_arg(words[0].as_ref())?);
+    let count = count.map_err(|_| Value::error("ERR Number of keys can't be negative"))?;
+    let error = "ERR Number of keys can't be greater than number of args";
+    words[1..]
+        .split_at_checked(count)
+        .ok_or(Value::error(error))
+}
+
+/// Answers a script's call if it needs no keys, or if scripts may not make it. `None` if the store
+/// is to execute it.
+pub fn intercept(
+    words: &[&[u8]],
+    selected: &mut u8,
+    unix_us: u64,
+    is_read_only: bool,
+) -> Option<Value> {
+    let Some(spec) = table::spec(words[0]).filter(|spec| !spec.is(INTERNAL)) else {
+        return Some(without_store(words, selected, unix_us));
+    };
+    Some(Value::error(if !spec.accepts(words.len()) {
+        "ERR Wrong number of args calling Redis command from script"
+    } else if spec.group == "scripting" || spec.is(BLOCK) && !matches!(spec.keys, Keys::Streams) {
+        "ERR This Redis command is not allowed from script"
+    } else if is_read_only && spec.is(WRITE) {
+        "ERR Write commands are not allowed from read-only scripts."
+    } else {
+        return None;
+    }))
+}
+
+fn without_store(words: &[&[u8]], selected: &mut u8, unix_us: u64) -> Value {
+    let name = crate::resp::shown(words[0]).to_ascii_lowercase();
+    match (&name[..], &words[1..]) {
+        (b"ping", []) => Value::Simple("PONG".into()),
+        (b"ping" | b"echo", [message]) => Value::copied(message),
+        (b"time", []) => {
+            let parts = [unix_us / 1_000_000, unix_us % 1_000_000];
+            Value::Array(parts.map(|part| Value::text(part.to_string())).into())
+        }
+        (b"select", [number]) => match database(number) {
+            Ok(number) => {
+                *selected = number;
+                Value::OK
+            }
+            Err(error) => error,
+        },
+        (b"ping" | b"echo" | b"time" | b"select", _) => {
+            wrong_arity(&String::from_utf8_lossy(&name))
+        }
+        (
+            b"acl" | b"auth" | b"client" | b"cluster" | b"config" | b"exec" | b"hello" | b"info"
+            | b"multi" | b"psubscribe" | b"subscribe" | b"wait" | b"watch",
+            _,
+        ) => Value::error("ERR This Redis command is not allowed from script"),
+        _ => Value::error("ERR Unknown Redis command called from script"),
+    }
+}
+
+/// Executes a script's calls and records its writes.
+struct Recorder<'a, 'b> {
+    executor: &'a mut Executor<'b>,
+    seed: u64,
+    calls: u64,
+    writes: Vec<u8>,
+    words: usize,
+    room: usize,
+}
+
+impl Recorder<'_, '_> {
+    /// The error says which limit the script has exceeded.
+    fn call(&mut self, call: &Call<&[u8]>) -> Result<Value, String> {
+        self.calls += 1;
+        if call.flags().is_some_and(|flags| flags & WRITE == WRITE) {
+            Effects::add(&mut self.writes, self.calls, call);
+            self.words += call.words.len();
+            if self.writes.len() > self.room || self.words > MAX_WORDS {
+                return Err(self.too_large());
+            }
+        }
+        self.executor.cx.caller = Caller::Script;
+        let seed = self.seed.wrapping_add(super::context::mix(self.calls));
+        match self.executor.call(call, seed) {
+            Ok(reply) => Ok(reply),
+            Err(Stop::Error(text)) => Ok(Value::Error(text)),
+            Err(Stop::Refused(text)) => Ok(Value::error(text)),
+            Err(Stop::Limit(text)) => Err(text),
+            Err(Stop::Blocked(_) | Stop::Overdue) => Err("ERR a script cannot wait".into()),
+        }
+    }
+
+    fn too_large(&self) -> String {
+        format!(
+            "ERR the script's writes and reply exceed {} bytes or {MAX_WORDS} arguments",
+            self.room
+        )
+    }
+
+    /// Compiles a script, and adds it to the replicated cache unless it is there.
+    fn load(&mut self, body: &[u8]) -> Outcome<String> {
+        let name = sha1_hex(body);
+        if self
+            .executor
+            .cx
+            .state
+            .scripts
+            .get(name.as_bytes())
+            .is_none()
+        {
+            lua::compile(Script { name: &name, body })?;
+            let call = Call {
+                database: 0,
+                words: vec![&b"cachescript"[..], body],
+            };
+            if let error @ Value::Error(_) = self.call(&call).map_err(Stop::Limit)? {
+                return Err(error.into());
+            }
+        }
+        Ok(name)
+    }
+
+    fn evaluate(&mut self, call: &Call<&[u8]>, engine: &mut Engine) -> Outcome {
+        let time_limit = engine.time_limit.ok_or(SCRIPTS_OFF)?;
+        let command = call.words[0].to_ascii_lowercase();
+        if command == b"loadscript" {
+            return self.load(call.words[1]).map(Value::text);
+        }
+        let (keys, arguments) = keys_and_arguments(&call.words[2..])?;
+        let name = match command.starts_with(b"evalsha") {
+            true => String::from_utf8_lossy(crate::resp::shown(call.words[1])).to_ascii_lowercase(),
+            false => self.load(call.words[1])?,
+        };
+        let body: Bytes = self
+            .executor
+            .cx
+            .state
+            .scripts
+            .get(name.as_bytes())
+            .ok_or(NO_SCRIPT)?
+            .clone();
+        let script = Script {
+            name: &name,
+            body: &body,
+        };
+        let is_read_only = command.ends_with(b"_ro") || script.is_read_only();
+        let (mut database, unix_us) = (call.database, engine.unix_us);
+        let mut host =
+            |words: &[&[u8]]| match intercept(words, &mut database, unix_us, is_read_only) {
+                Some(reply) => Ok(reply),
+                None => self.call(&Call {
+                    database,
+                    words: words.to_vec(),
+                }),
+            };
+        // The scripts of a transaction share one limit.
+        let time_limit = time_limit.saturating_sub(engine.spent.saturating_sub(FULL_TIME));
+        let (reply, took) = lua::run(script, (keys, arguments), time_limit, &mut host);
+        engine.spent += took;
+        reply.map_err(|why| Stop::Limit(format!("{why}; the script has changed nothing")))
+    }
+}
+
+/// Runs a call that has the flag [`SCRIPT`]. Returns its reply and its encoded writes. After an
+/// error, some writes may have been made, and the caller must not keep them.
+pub(super) fn run(
+    executor: &mut Executor,
+    call: &Call<&[u8]>,
+    seed: u64,
+) -> Outcome<(Value, Vec<u8>)> {
+    debug_assert!(call.flags().is_some_and(|flags| flags & SCRIPT == SCRIPT));
+    let mut engine = executor.engine.take().ok_or(SCRIPTS_OFF)?;
+    let room = engine.room.saturating_sub(engine.logged);
+    let mut recorder = Recorder {
+        executor,
+        seed,
+        calls: 0,
+        writes: Vec::new(),
+        words: 0,
+        room,
+    };
+    let result = match recorder.evaluate(call, &mut engine) {
+        Err(Stop::Error(text)) => Ok(Value::Error(text)),
+        result => result,
+    };
+    let bytes = recorder.writes.len() + result.as_ref().map_or(0, Value::size) + 16;
+    let result = result.and_then(|reply| match bytes <= room {
+        true => Ok(reply),
+        false => Err(Stop::Limit(recorder.too_large())),
+    });
+    engine.logged += bytes;
+    recorder.executor.engine = Some(engine);
+    Ok((result?, recorder.writes))
+}

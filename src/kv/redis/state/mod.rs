@@ -1,0 +1,129 @@
+//! The replicated state that cluster version 5 adds.
+
+mod removals;
+mod script_cache;
+pub(crate) mod subscribers;
+
+use std::collections::BTreeMap;
+
+use crate::kv::digest::Digest;
+use crate::kv::feed::{Effect, Notices};
+use crate::kv::limits::Limits;
+use crate::kv::store::{Details, Store};
+use crate::machine::At;
+use crate::resp::binary::Reader;
+use removals::Removals;
+use script_cache::ScriptCache;
+use subscribers::Subscribers;
+
+/// A clone takes O(1). Methods that concern all databases take database 0 as `first`.
+#[derive(Clone, Default)]
+pub(in crate::kv) struct RedisState {
+    /// The databases 1 to 15 that have been written to.
+    pub databases: BTreeMap<u8, Store>,
+    pub(super) removals: Removals,
+    pub scripts: ScriptCache,
+    pub(super) subscribers: Subscribers,
+}
+
+impl RedisState {
+    pub fn database<'a>(&'a self, first: &'a Store, number: u8) -> Option<&'a Store> {
+        if number == 0 {
+            Some(first)
+        } else {
+            self.databases.get(&number)
+        }
+    }
+
+    pub fn database_mut<'a>(&'a mut self, first: &'a mut Store, number: u8) -> &'a mut Store {
+        if number == 0 {
+            return first;
+        }
+        self.databases.entry(number).or_insert_with(|| {
+            let since = first.details().map_or(1, |details| details.since);
+            Store::default()
+                .with_details(Details::new(since))
+                .numbered(number)
+        })
+    }
+
+    pub fn all<'a>(&'a self, first: &'a Store) -> impl Iterator<Item = &'a Store> {
+        [first].into_iter().chain(self.databases.values())
+    }
+
+    /// What the databases 1 to 15 count against the quota.
+    pub fn usage(&self) -> u64 {
+        self.databases.values().map(Store::usage).sum()
+    }
+
+    /// An upper bound on the size of [`encode`](Self::encode).
+    pub fn encoded_size(&self) -> u64 {
+        (self.removals.size() + self.scripts.size() + self.subscribers.size()) as u64
+    }
+
+    /// The earliest time at which something has expired.
+    pub fn first_deadline(&self, first: &Store) -> Option<u64> {
+        self.all(first)
+            .filter_map(|store| store.details()?.deadlines.first())
+            .min()
+    }
+
+    /// Deletes up to `count` expired keys of each database.
+    pub fn expire(&mut self, first: &mut Store, at: At, count: usize, limits: &Limits) {
+        for store in [first].into_iter().chain(self.databases.values_mut()) {
+            store.expire_earliest(at, count, limits);
+        }
+    }
+
+    /// Starts a new history. The subscribers were clients of the old cluster.
+    pub fn fork(&mut self, at: At) {
+        self.databases.values_mut().for_each(|store| store.fork(at));
+        self.subscribers = Subscribers::default();
+    }
+
+    /// Moves the databases' notices to `out`, and remembers the removals among them.
+    pub fn take_notices(&mut self, first: &mut Store, out: &mut Vec<u8>) {
+        for store in [first].into_iter().chain(self.databases.values_mut()) {
+            for notice in Notices(Reader(&store.notices)) {
+                if matches!(
+                    notice.effect,
+                    Effect::Deleted | Effect::Expired | Effect::Ttl
+                ) {
+                    self.removals
+                        .add(notice.database, notice.name, notice.revision);
+                }
+            }
+            store.move_notices(out);
+        }
+    }
+
+    /// Encodes all but the databases.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.removals.encode(&mut out);
+        self.scripts.encode(&mut out);
+        self.subscribers.encode(&mut out);
+        out
+    }
+
+    /// `None` unless [`encode`](Self::encode) writes exactly these bytes for some state.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let input = &mut Reader(bytes);
+        let state = Self {
+            databases: BTreeMap::new(),
+            removals: Removals::decode(input)?,
+            scripts: ScriptCache::decode(input)?,
+            subscribers: Subscribers::decode(input)?,
+        };
+        (state.encode() == bytes).then_some(state)
+    }
+
+    pub fn digest(&self, digest: &mut Digest) {
+        digest.number(self.databases.len() as u64);
+        for (number, store) in &self.databases {
+            digest.number((*number).into());
+            store.digest(digest);
+        }
+        digest.bytes(&self.encode());
+    }
+}

@@ -1,0 +1,257 @@
+//! The command table: what each command is called, takes and may do.
+
+use std::sync::LazyLock;
+
+use super::commands::GROUPS;
+use super::context::{Context, Outcome};
+use crate::resp::number::integer;
+use crate::resp::{Value, shown, wrong_arity};
+
+/// A command's properties, as bits.
+pub type Flags = u16;
+
+pub const READ: Flags = 1;
+/// Needs a log entry.
+pub const WRITE: Flags = 1 << 1;
+/// A write that the quota and the disk reserve can refuse.
+pub const GROW: Flags = WRITE | 1 << 2;
+/// Its time depends on the size of its keys' values, so it is not applied on the event loop.
+pub const SLOW: Flags = 1 << 3;
+/// Is [`SLOW`] if it has an optional argument.
+pub const COUNTED: Flags = 1 << 4;
+/// Reads several keys and then writes one, so it needs write permission on that one only.
+pub const DERIVE: Flags = GROW | SLOW | 1 << 5;
+/// May wait for a key.
+pub const BLOCK: Flags = 1 << 6;
+/// Needs the Lua engine.
+pub const SCRIPT: Flags = GROW | 1 << 7;
+/// Sent by nodes, and unknown to clients.
+pub const INTERNAL: Flags = 1 << 8;
+pub const NO_MULTI: Flags = 1 << 9;
+pub const ADMIN: Flags = 1 << 10;
+
+/// Where a command's keys are among its words.
+#[derive(Clone, Copy, Debug)]
+pub enum Keys {
+    /// The first, the last (negative: from the end) and the step.
+    Range(usize, isize, usize),
+    /// The word at this place says how many keys follow it.
+    Counted(usize),
+    /// A destination, then as `Counted(2)`.
+    StoreCounted,
+    /// The first half of the words after `STREAMS`.
+    Streams,
+}
+
+pub const NONE: Keys = Keys::Range(0, 0, 0);
+pub const ONE: Keys = Keys::Range(1, 1, 1);
+pub const TWO: Keys = Keys::Range(1, 2, 1);
+pub const ALL: Keys = Keys::Range(1, -1, 1);
+/// All but a timeout at the end.
+pub const ALL_BUT_LAST: Keys = Keys::Range(1, -2, 1);
+/// The word after a subcommand.
+pub const SECOND: Keys = Keys::Range(2, 2, 1);
+
+/// A command as a table lists it. `H` is its handler.
+#[derive(Clone, Copy)]
+pub struct Row<H> {
+    /// The name in lowercase, then the arguments, with optional ones in brackets.
+    pub usage: &'static str,
+    pub flags: Flags,
+    pub keys: Keys,
+    pub handler: H,
+    pub summary: &'static str,
+}
+
+/// Takes the command's name and arguments, after the arity check.
+pub(super) type Handler = fn(&mut Context<'_>, &[&[u8]]) -> Outcome;
+
+pub(super) const fn row(
+    usage: &'static str,
+    flags: Flags,
+    keys: Keys,
+    handler: Handler,
+    summary: &'static str,
+) -> Row<Handler> {
+    Row {
+        usage,
+        flags,
+        keys,
+        handler,
+        summary,
+    }
+}
+
+/// What `COMMAND` reports of a command.
+#[derive(Debug)]
+pub struct Spec {
+    /// Its place in its table.
+    pub place: usize,
+    pub name: &'static str,
+    /// The number of words, including the name. A negative value is a minimum.
+    pub arity: i64,
+    pub flags: Flags,
+    pub keys: Keys,
+    pub group: &'static str,
+    pub syntax: &'static str,
+    pub summary: &'static str,
+}
+
+/// Commands sorted by name.
+pub struct Table<H> {
+    names: Vec<u128>,
+    commands: Vec<(Spec, H)>,
+}
+
+/// A name in lowercase as a number, which compares faster than text.
+fn packed(name: &[u8]) -> Option<u128> {
+    let mut bytes = [0; 16];
+    bytes.get_mut(..name.len())?.copy_from_slice(name);
+    bytes.make_ascii_lowercase();
+    (name.last() != Some(&0)).then(|| u128::from_be_bytes(bytes))
+}
+
+impl<H: Copy> Table<H> {
+    pub fn new(groups: &[(&'static str, &[Row<H>])]) -> Self {
+        let mut commands = Vec::new();
+        for (group, rows) in groups {
+            commands.extend(rows.iter().map(|row| {
+                let (name, syntax) = row.usage.split_once(' ').unwrap_or((row.usage, ""));
+                let Row {
+                    flags,
+                    keys,
+                    summary,
+                    ..
+                } = *row;
+                let arity = arity(syntax);
+                (
+                    Spec {
+                        place: 0,
+                        name,
+                        arity,
+                        flags,
+                        keys,
+                        group,
+                        syntax,
+                        summary,
+                    },
+                    row.handler,
+                )
+            }));
+        }
+        commands.sort_by_key(|(spec, _)| spec.name);
+        (0..)
+            .zip(&mut commands)
+            .for_each(|(place, (spec, _))| spec.place = place);
+        let name = |(spec, _): &(Spec, H)| {
+            packed(spec.name.as_bytes()).expect("a name has at most 16 bytes")
+        };
+        Self {
+            names: commands.iter().map(name).collect(),
+            commands,
+        }
+    }
+
+    /// Looks up a command, ignoring case.
+    pub fn get(&self, name: &[u8]) -> Option<(&Spec, H)> {
+        let (spec, handler) = &self.commands[self.names.binary_search(&packed(name)?).ok()?];
+        Some((spec, *handler))
+    }
+
+    pub fn specs(&self) -> impl Iterator<Item = &Spec> {
+        self.commands.iter().map(|(spec, _)| spec)
+    }
+}
+
+pub(super) static COMMANDS: LazyLock<Table<Handler>> = LazyLock::new(|| Table::new(GROUPS));
+
+/// Looks up a command of the store, including internal ones.
+pub fn spec(name: &[u8]) -> Option<&'static Spec> {
+    COMMANDS.get(name).map(|(spec, _)| spec)
+}
+
+/// The store's commands that clients may send.
+pub fn public_specs() -> impl Iterator<Item = &'static Spec> {
+    COMMANDS.specs().filter(|spec| !spec.is(INTERNAL))
+}
+
+/// Counts the words outside brackets.
+fn arity(syntax: &str) -> i64 {
+    let (mut depth, mut count) = (0, 1);
+    for word in syntax.split_whitespace() {
+        count += i64::from(depth == 0 && !word.starts_with('['));
+        depth += word.matches('[').count();
+        depth -= word.matches(']').count();
+    }
+    if syntax.contains('[') { -count } else { count }
+}
+
+impl Spec {
+    /// Whether the command has all these flags.
+    pub fn is(&self, flags: Flags) -> bool {
+        self.flags & flags == flags
+    }
+
+    /// The flags of a call with this many words.
+    pub fn flags_with(&self, words: usize) -> Flags {
+        let has_count = self.is(COUNTED) && words as u64 > self.arity.unsigned_abs();
+        self.flags | if has_count { SLOW } else { 0 }
+    }
+
+    pub fn accepts(&self, words: usize) -> bool {
+        words as i64 == self.arity || self.arity < 0 && words as i64 >= -self.arity
+    }
+
+    /// The keys of a call. If its arguments are malformed, some may be missing.
+    pub fn keys<'a, B: AsRef<[u8]>>(
+        &self,
+        words: &'a [B],
+    ) -> impl Iterator<Item = &'a B> + use<'a, B> {
+        let counted = |place: usize| {
+            let count = words.get(place).and_then(|word| integer(word.as_ref()));
+            let count = count.and_then(|count| usize::try_from(count).ok());
+            place + 1..count.unwrap_or(0).saturating_add(place + 1)
+        };
+        let (first, places, step) = match self.keys {
+            Keys::Range(0, ..) => (None, 0..0, 1),
+            Keys::Range(first, last @ 0.., step) => (None, first..last as usize + 1, step),
+            Keys::Range(first, last, step) => (
+                None,
+                first..words.len().saturating_add_signed(last + 1),
+                step,
+            ),
+            Keys::Counted(place) => (None, counted(place), 1),
+            Keys::StoreCounted => (words.get(1), counted(2), 1),
+            Keys::Streams => {
+                // The group or the consumer may be called "streams".
+                let skip = if self.is(WRITE) { 4 } else { 1 };
+                let is_start = |word: &B| word.as_ref().eq_ignore_ascii_case(b"streams");
+                let found = words.iter().skip(skip).position(is_start);
+                let start = found.map_or(words.len(), |place| skip + place + 1);
+                (None, start..start + (words.len() - start) / 2, 1)
+            }
+        };
+        let keys = words.get(places).unwrap_or_default();
+        first.into_iter().chain(keys.iter().step_by(step))
+    }
+
+    /// The reply to a subcommand that the handler did not accept: the `HELP` text, or an error.
+    pub fn unknown_subcommand(&self, words: &[impl AsRef<[u8]>]) -> Value {
+        let (command, name) = (self.name.to_ascii_uppercase(), words[1].as_ref());
+        let is_help = name.eq_ignore_ascii_case(b"HELP");
+        if is_help && words.len() == 2 {
+            let lines = [format!("{command} {}", self.syntax), self.summary.into()];
+            return Value::Array(lines.map(|line| Value::Simple(line.into())).into());
+        }
+        let names = self.syntax.split([' ', ']']).next();
+        let mut names = names.unwrap_or("").trim_start_matches('[').split('|');
+        let is_known = is_help || names.any(|known| known.as_bytes().eq_ignore_ascii_case(name));
+        let name = String::from_utf8_lossy(shown(name));
+        match is_known {
+            true => wrong_arity(&format!("{command}|{name}").to_ascii_lowercase()),
+            false => Value::error(format!(
+                "ERR unknown subcommand '{name}'. Try {command} HELP."
+            )),
+        }
+    }
+}

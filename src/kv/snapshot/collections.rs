@@ -1,0 +1,114 @@
+//! What cluster version 5 adds to a snapshot: collections, databases and the other Redis state.
+
+use std::io;
+
+use super::{Reader, Writer, invalid};
+use crate::kv::collection::packed::{Builder, Entries, Packed, encode};
+use crate::kv::collection::{Collection, Kind};
+use crate::kv::redis::request::DATABASES;
+use crate::kv::redis::state::RedisState;
+use crate::machine::At;
+use crate::resp::binary;
+
+/// The length of a value that is a collection.
+pub(super) const COLLECTION: usize = u32::MAX as usize;
+/// How many bytes of entries are read at a time, unless one entry has more.
+const PIECE: usize = 64 << 10;
+/// More than any entry has.
+const MAX_ENTRY: usize = 64 << 20;
+
+impl Writer<'_> {
+    pub(super) fn collection(&mut self, collection: &Collection) -> io::Result<()> {
+        self.bytes(&[collection.kind as u8])?;
+        for sequence in [&collection.items, &collection.index] {
+            let mut length = Vec::new();
+            binary::put_number(&mut length, sequence.bytes() as u64);
+            self.bytes(&length)?;
+            sequence.pieces().try_for_each(|piece| self.bytes(piece))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn redis_state(&mut self, state: &RedisState) -> io::Result<()> {
+        for (number, store) in &state.databases {
+            self.bytes(&[*number])?;
+            let details = store.details().expect("every database has details");
+            self.detailed_store(store, details, false)?;
+        }
+        self.bytes(&[0])?;
+        let rest = state.encode();
+        self.u64(rest.len() as u64)?;
+        self.bytes(&rest)
+    }
+}
+
+impl Reader<'_> {
+    pub(super) fn collection(&mut self) -> io::Result<Collection> {
+        let [kind] = self.array()?;
+        let kind = Kind::from_number(kind).ok_or_else(|| invalid("a key has an unknown type"))?;
+        let collection = Collection::of(kind, self.sequence()?, self.sequence()?);
+        match collection.is_valid() {
+            true => Ok(collection),
+            false => Err(invalid(format!("a {} is inconsistent", kind.name()))),
+        }
+    }
+
+    fn length(&mut self) -> io::Result<usize> {
+        let (mut bytes, mut canonical) = (Vec::new(), Vec::new());
+        while bytes.len() < 10 && bytes.last().is_none_or(|byte| *byte >= 0x80) {
+            bytes.extend(self.array::<1>()?);
+        }
+        let length = binary::Reader(&bytes).number().unwrap_or(0);
+        binary::put_number(&mut canonical, length);
+        (canonical == bytes)
+            .then_some(length as usize)
+            .ok_or_else(|| invalid("a length is malformed"))
+    }
+
+    fn sequence(&mut self) -> io::Result<Packed> {
+        let (mut left, mut builder) = (self.length()?, Builder::default());
+        let (mut bytes, mut canonical) = (Vec::new(), Vec::new());
+        while left > 0 && bytes.len() < MAX_ENTRY {
+            let (start, len) = (bytes.len(), left.min(PIECE.max(bytes.len())));
+            bytes.resize(start + len, 0);
+            self.fill(&mut bytes[start..])?;
+            left -= len;
+            canonical.clear();
+            for entry in Entries(binary::Reader(&bytes)) {
+                builder.push(entry);
+                encode(entry, &mut canonical);
+            }
+            if !bytes.starts_with(&canonical) {
+                break;
+            }
+            bytes.drain(..canonical.len());
+        }
+        match bytes.is_empty() {
+            true => Ok(builder.finish()),
+            false => Err(invalid("the entries of a collection are malformed")),
+        }
+    }
+
+    /// The number of the next database, which is above `former`; `None` after the last.
+    pub(super) fn next_database(&mut self, former: u8) -> io::Result<Option<u8>> {
+        match self.array()? {
+            [0] => Ok(None),
+            [number] if number > former && number < DATABASES => Ok(Some(number)),
+            _ => Err(invalid("the databases are not in order")),
+        }
+    }
+
+    pub(super) fn redis_state(&mut self, last: At) -> io::Result<RedisState> {
+        let (mut databases, mut former) = (std::collections::BTreeMap::new(), 0);
+        while let Some(number) = self.next_database(former)? {
+            databases.insert(number, self.detailed_store(last, false)?.numbered(number));
+            former = number;
+        }
+        let len = self.u64()?;
+        let state = RedisState::decode(&self.long(len as usize)?);
+        let mut state =
+            state.ok_or_else(|| invalid("the scripts or the subscribers are malformed"))?;
+        state.databases = databases;
+        Ok(state)
+    }
+}

@@ -1,0 +1,120 @@
+//! Keys that hold a [`Collection`], and what native requests make of them.
+//!
+//! Released clients know only strings. To them such a key exists, has a version and a TTL, can be
+//! deleted or overwritten, and is empty in scans and watches. Reading or extending its value is
+//! refused.
+
+use std::ops::Deref;
+
+use super::Store;
+use crate::kv::collection::{Collection, Kind};
+use crate::kv::command::{OpOf, Reply};
+use crate::kv::feed::Effect;
+use crate::kv::history::Now;
+use crate::kv::transaction::{StepOf, TestOf, TransactionOf};
+use crate::kv::value::Value;
+use crate::machine::At;
+
+/// How the refusal of a native request for a collection begins.
+pub(crate) const WRONG_TYPE: &str = "wrong type";
+
+impl Store {
+    pub fn value(&self, key: &[u8]) -> Option<&Value> {
+        self.map.get(key)
+    }
+
+    /// Calls `change` with a key's collection, which is empty if the key is missing. A collection
+    /// that ends up empty is deleted. `None` if the key has another type.
+    pub fn update<T>(
+        &mut self,
+        at: At,
+        (key, kind): (&[u8], Kind),
+        event: &'static str,
+        change: impl FnOnce(&mut Collection) -> T,
+    ) -> Option<T> {
+        let Some(value) = self.map.get_mut(key) else {
+            let mut collection = Collection::new(kind);
+            let result = change(&mut collection);
+            self.replace(at, key, collection, event);
+            return Some(result);
+        };
+        if value.kind() != Some(kind) {
+            return None;
+        }
+        // Taken out of the map, its nodes are unshared and are changed in place.
+        let before = value.size();
+        let mut collection = value.take_collection()?;
+        let result = change(&mut collection);
+        if collection.is_changed {
+            self.bytes -= (before - value.size()) as u64;
+            self.replace(at, key, collection, event);
+        } else {
+            value.restore_collection(collection);
+            self.bytes = self.bytes + value.size() as u64 - before as u64;
+        }
+        Some(result)
+    }
+
+    fn replace(&mut self, at: At, key: &[u8], collection: Collection, event: &'static str) {
+        if collection.exists() {
+            self.event = event;
+            self.set(at, key, None, |_, stamp| {
+                Value::of_collection(collection, stamp)
+            });
+        } else if self.value(key).is_some() {
+            self.notify(
+                at,
+                key,
+                Effect::Changed(collection.kind, 0, event.as_bytes()),
+            );
+            self.remove(at, key, Now::Deleted);
+        }
+    }
+
+    /// The refusal of a native operation that needs a string and names a collection.
+    pub(super) fn refuse_collection(&self, op: &OpOf<&[u8]>) -> Option<Reply> {
+        match op {
+            OpOf::Get { key } | OpOf::Append { key, .. } | OpOf::Cas { key, .. } => {
+                self.refuse_key(key)
+            }
+            OpOf::Transact(transaction) => self.refuse_transaction(transaction),
+            OpOf::Put { .. } | OpOf::Delete { .. } | OpOf::ChangeUsers(_) => None,
+        }
+    }
+
+    /// Judges both branches by the state before the transaction. No step can create a collection,
+    /// because copying and renaming one are refused too.
+    pub fn refuse_transaction<B: Deref<Target = [u8]>>(
+        &self,
+        transaction: &TransactionOf<B>,
+    ) -> Option<Reply> {
+        if self.collections == 0 {
+            return None;
+        }
+        let compared = transaction.conditions.iter();
+        let compared = compared
+            .filter(|it| matches!(it.test, TestOf::Value(_)))
+            .map(|it| &it.key);
+        let steps = transaction.then.iter().chain(&transaction.otherwise);
+        let read = steps.filter_map(|step| match step {
+            StepOf::Get { key }
+            | StepOf::Append { key, .. }
+            | StepOf::Add { key, .. }
+            | StepOf::Overwrite { key, .. }
+            | StepOf::AddDecimal { key, .. }
+            | StepOf::Copy { from: key, .. }
+            | StepOf::Rename { from: key, .. } => Some(key),
+            _ => None,
+        });
+        compared.chain(read).find_map(|key| self.refuse_key(key))
+    }
+
+    pub fn refuse_key(&self, key: &[u8]) -> Option<Reply> {
+        let kind = (self.collections > 0).then(|| self.value(key)?.kind())??;
+        Some(Reply::Refused(format!(
+            "{WRONG_TYPE}: \"{}\" holds a Redis {}, not a string; use a Redis client, or kvcli show",
+            crate::resp::shown(key).escape_ascii(),
+            kind.name()
+        )))
+    }
+}

@@ -1,0 +1,290 @@
+//! A thread's Lua state, and the limits on a script.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use mlua::chunk::ChunkMode;
+use mlua::{Error, Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, VmState};
+
+use super::convert::{self, Replier};
+use super::formats::{self, JsonSettings};
+use super::{Host, Input, MAX_SCRIPT, Script};
+use crate::resp::{Value, Version, sha1_hex};
+
+/// The memory of one script's data and of all compiled scripts.
+const MAX_MEMORY: usize = 128 << 20;
+/// An engine that holds more between two scripts is replaced. That also bounds its cache.
+const IDLE_MEMORY: usize = 32 << 20;
+
+thread_local! {
+    static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
+}
+
+/// The state of the running script that callbacks share.
+#[derive(Default)]
+pub(super) struct Run {
+    deadline: Cell<Option<Instant>>,
+    /// The limit that it has exceeded. From then on every call and every loop raises an error.
+    exceeded: RefCell<Option<String>>,
+    /// Set by `redis.setresp`.
+    version: Cell<Version>,
+    pub json: Cell<JsonSettings>,
+}
+
+impl Run {
+    fn stop(&self, why: String) -> Error {
+        Error::runtime(self.exceeded.borrow_mut().get_or_insert(why).clone())
+    }
+
+    fn check(&self) -> mlua::Result<VmState> {
+        let is_late = self.deadline.get().is_some_and(|end| Instant::now() > end);
+        if is_late || self.exceeded.borrow().is_some() {
+            return Err(
+                self.stop("ERR the script exceeds its time limit (--script-time-limit)".into())
+            );
+        }
+        Ok(VmState::Continue)
+    }
+
+    /// The text of an error. If it reports a lack of memory or stack, the script is stopped.
+    fn caught(&self, error: &Error) -> String {
+        let text = match error {
+            Error::CallbackError { cause, .. } => return self.caught(cause),
+            Error::RuntimeError(text) | Error::MemoryError(text) => text.clone(),
+            other => other.to_string(),
+        };
+        if matches!(error, Error::MemoryError(_)) || text.starts_with("not enough memory") {
+            self.stop(format!(
+                "ERR the script exceeds its memory limit of {MAX_MEMORY} bytes"
+            ));
+        } else if text.ends_with("stack overflow") {
+            self.stop("ERR the script nests its calls too deeply".into());
+        }
+        text
+    }
+}
+
+struct Engine {
+    lua: Lua,
+    run: Rc<Run>,
+    /// What `sandbox.luau` takes from Rust.
+    native: Table,
+    /// The globals of scripts.
+    environment: Table,
+    /// Calls a script, and returns its result, or its error and the line of that.
+    protected: Function,
+    compiled: HashMap<String, Function>,
+}
+
+fn natives(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
+    let native = lua.create_table()?;
+    let sha1 = |_: &Lua, text: LuaString| Ok(sha1_hex(&text.as_bytes()));
+    native.set("sha1hex", lua.create_function(sha1)?)?;
+    let shared = run.clone();
+    let set_version = move |_: &Lua, is_new: bool| {
+        shared
+            .version
+            .set(if is_new { Version::Three } else { Version::Two });
+        Ok(())
+    };
+    native.set("setresp", lua.create_function(set_version)?)?;
+    let shared = run.clone();
+    let caught = move |_: &Lua, error: mlua::Value| {
+        Ok(match error {
+            mlua::Value::Error(error) => Some(shared.caught(&error)),
+            mlua::Value::String(text) => {
+                shared.caught(&Error::RuntimeError(text.to_string_lossy()));
+                None
+            }
+            _ => None,
+        })
+    };
+    native.set("caught", lua.create_function(caught)?)?;
+    let log = |_: &Lua, text: LuaString| {
+        log::debug!(
+            "a script logs: {}",
+            crate::resp::shown(&text.as_bytes()).escape_ascii()
+        );
+        Ok(())
+    };
+    native.set("log", lua.create_function(log)?)?;
+    native.set("cjson", formats::cjson(lua, run)?)?;
+    native.set("cmsgpack", formats::cmsgpack(lua)?)?;
+    Ok(native)
+}
+
+impl Engine {
+    fn new() -> mlua::Result<Self> {
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::BIT | StdLib::DEBUG;
+        let lua = Lua::new_with(libraries, LuaOptions::new())?;
+        let run = Rc::new(Run::default());
+        let native = natives(&lua, &run)?;
+        let sandbox = lua.load(include_str!("sandbox.luau")).set_name("=sandbox");
+        let (environment, protected) = sandbox.call(&native)?;
+        lua.set_memory_limit(MAX_MEMORY)?;
+        let shared = run.clone();
+        lua.set_interrupt(move |_| shared.check());
+        Ok(Self {
+            lua,
+            run,
+            native,
+            environment,
+            protected,
+            compiled: HashMap::new(),
+        })
+    }
+
+    fn function(&mut self, script: Script<'_>) -> Result<Function, Value> {
+        if let Some(function) = self.compiled.get(script.name) {
+            return Ok(function.clone());
+        }
+        if script.body.len() > MAX_SCRIPT {
+            return Err(Value::error(format!(
+                "ERR a script is limited to {MAX_SCRIPT} bytes"
+            )));
+        }
+        let skipped = script
+            .shebang()
+            .map(check_shebang)
+            .transpose()?
+            .unwrap_or(0);
+        // As text only: forged bytecode could corrupt memory.
+        let chunk = self
+            .lua
+            .load(&script.body[skipped..])
+            .set_mode(ChunkMode::Text);
+        let chunk = chunk
+            .set_name("@user_script")
+            .set_environment(self.environment.clone());
+        let function = chunk.into_function().map_err(|error| {
+            let why = match error {
+                Error::SyntaxError { message, .. } => message,
+                other => other.to_string(),
+            };
+            Value::error(format!("ERR Error compiling script (new function): {why}"))
+        })?;
+        self.compiled.insert(script.name.into(), function.clone());
+        Ok(function)
+    }
+
+    fn set_input(&self, (keys, arguments): Input<'_>) -> mlua::Result<()> {
+        let list = |words: &[&[u8]]| {
+            self.lua
+                .create_sequence_from(words.iter().map(|it| convert::Text(it)))
+        };
+        let (keys, arguments) = (list(keys)?, list(arguments)?);
+        self.environment.set_readonly(false);
+        let set = self.environment.raw_set("KEYS", keys);
+        let set = set.and_then(|()| self.environment.raw_set("ARGV", arguments));
+        self.environment.set_readonly(true);
+        set
+    }
+
+    fn call(
+        &self,
+        name: &str,
+        function: Function,
+        input: Input<'_>,
+        host: &mut Host<'_>,
+    ) -> mlua::Result<Value> {
+        self.set_input(input)?;
+        let (result, line): (mlua::Value, Option<i64>) = self.lua.scope(|scope| {
+            let call = scope.create_function_mut(|lua, arguments: MultiValue| {
+                self.run.check()?;
+                let reply = convert::with_words(&arguments, &mut *host)
+                    .map_err(|why| self.run.stop(why))?;
+                let is_error = matches!(reply, Value::Error(_));
+                Ok((
+                    convert::to_lua(lua, reply, self.run.version.get())?,
+                    is_error,
+                ))
+            })?;
+            self.native.raw_set(1, call)?;
+            self.protected.call(function)
+        })?;
+        let Some(line) = line else {
+            let reply = Replier::new(self.run.version.get()).reply(&result);
+            return reply.map_err(|why| self.run.stop(why));
+        };
+        let text = String::from_utf8_lossy(&result.as_string().map_or(Vec::new(), |it| {
+            it.as_bytes().iter().copied().take(4096).collect()
+        }))
+        .replace(
+            "attempt to modify a readonly",
+            "Attempt to modify a readonly",
+        );
+        Ok(Value::error(format!(
+            "{text} script: {name}, on @user_script:{line}."
+        )))
+    }
+}
+
+/// Checks the first line of a script, and returns how many bytes it has.
+fn check_shebang(line: &str) -> Result<usize, Value> {
+    const FLAGS: [&str; 6] = [
+        "",
+        "no-writes",
+        "allow-oom",
+        "allow-stale",
+        "no-cluster",
+        "allow-cross-slot-keys",
+    ];
+    let error = |what, word: &str| {
+        let word = String::from_utf8_lossy(crate::resp::shown(word.as_bytes()));
+        Value::error(format!("ERR {what}{word}"))
+    };
+    let mut words = line.split_whitespace();
+    match words.next().unwrap_or_default() {
+        "lua" => {}
+        other => return Err(error("Unexpected engine in script shebang: #!", other)),
+    }
+    for option in words {
+        let flags = option.strip_prefix("flags=");
+        let flags = flags.ok_or_else(|| error("Unknown lua shebang option: ", option))?;
+        if let Some(flag) = flags.split(',').find(|flag| !FLAGS.contains(flag)) {
+            return Err(error("Unexpected flag in script shebang: ", flag));
+        }
+    }
+    Ok(line.len() + 2)
+}
+
+fn with_engine<T>(act: impl FnOnce(&mut Engine) -> Result<T, Value>) -> Result<T, Value> {
+    let engine = ENGINE.take().map_or_else(Engine::new, Ok);
+    let mut engine = engine.map_err(|why| Value::error(format!("ERR cannot start Lua: {why}")))?;
+    let result = act(&mut engine);
+    if engine.lua.used_memory() <= IDLE_MEMORY {
+        ENGINE.set(Some(engine));
+    }
+    result
+}
+
+/// Checks that a script compiles. The error is a reply.
+pub fn compile(script: Script<'_>) -> Result<(), Value> {
+    with_engine(|engine| engine.function(script).map(drop))
+}
+
+/// Runs a script, and also returns how long it took. An error that the script raises is a reply.
+/// The outer error says which limit it has exceeded.
+pub fn run(
+    script: Script<'_>,
+    input: Input<'_>,
+    time_limit: Duration,
+    host: &mut Host<'_>,
+) -> (Result<Value, String>, Duration) {
+    let began = Instant::now();
+    let result = with_engine(|engine| {
+        let function = engine.function(script)?;
+        let run = &engine.run;
+        run.deadline.set(Instant::now().checked_add(time_limit));
+        run.version.take();
+        run.json.take();
+        let reply = engine.call(script.name, function, input, host);
+        let reply =
+            reply.unwrap_or_else(|error| Value::error(format!("ERR {}", run.caught(&error))));
+        run.deadline.take();
+        Ok(run.exceeded.take().map_or(Ok(reply), Err))
+    });
+    (result.unwrap_or_else(Ok), began.elapsed())
+}

@@ -1,0 +1,87 @@
+//! Runs Redis scripts in a sandbox, on [Luau](https://luau.org).
+//!
+//! A script sees only what `sandbox.luau` gives it: no files, network, processes or bytecode. It
+//! reaches the store through one callback. Its time, memory and nesting are limited, and it cannot
+//! catch the error that a limit raises. Each thread has its own engine, which caches compiled
+//! scripts.
+//!
+//! Without the feature `lua`, every script is refused.
+
+#[cfg(feature = "lua")]
+mod convert;
+#[cfg(feature = "lua")]
+mod engine;
+#[cfg(feature = "lua")]
+mod formats;
+#[cfg(all(test, feature = "lua"))]
+mod tests;
+
+#[cfg(not(feature = "lua"))]
+pub use absent::{compile, run};
+#[cfg(feature = "lua")]
+pub use engine::{compile, run};
+
+use crate::resp::Value;
+
+/// The most bytes of a script's text.
+pub const MAX_SCRIPT: usize = 1 << 20;
+
+/// Executes a script's command. An error stops the script, and says which limit it has exceeded.
+pub type Host<'a> = dyn FnMut(&[&[u8]]) -> Result<Value, String> + 'a;
+
+/// `KEYS` and `ARGV`.
+pub type Input<'a> = (&'a [&'a [u8]], &'a [&'a [u8]]);
+
+#[derive(Clone, Copy)]
+pub struct Script<'a> {
+    /// The hex SHA-1 of `body`.
+    pub name: &'a str,
+    pub body: &'a [u8],
+}
+
+impl Script<'_> {
+    /// The first line without its `#!`, if it has that.
+    fn shebang(&self) -> Option<&str> {
+        let line = self
+            .body
+            .strip_prefix(b"#!")?
+            .split(|byte| *byte == b'\n')
+            .next()?;
+        Some(str::from_utf8(line).unwrap_or_default())
+    }
+
+    /// Whether the script declares the flag `no-writes`.
+    pub fn is_read_only(&self) -> bool {
+        let mut words = self
+            .shebang()
+            .unwrap_or_default()
+            .split([' ', '=', ',', '\r']);
+        words.any(|word| word == "no-writes")
+    }
+}
+
+#[cfg(not(feature = "lua"))]
+mod absent {
+    use std::time::Duration;
+
+    use super::{Host, Input, Script, Value};
+
+    pub fn compile(script: Script<'_>) -> Result<(), Value> {
+        Err(Value::error(format!(
+            "ERR cannot run script {}: built without the feature lua",
+            script.name
+        )))
+    }
+
+    pub fn run(
+        script: Script<'_>,
+        _: Input<'_>,
+        _: Duration,
+        _: &mut Host<'_>,
+    ) -> (Result<Value, String>, Duration) {
+        (
+            Ok(compile(script).err().unwrap_or(Value::Null)),
+            Duration::ZERO,
+        )
+    }
+}

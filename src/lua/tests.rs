@@ -1,0 +1,129 @@
+use std::time::Duration;
+
+use super::{Script, run};
+use crate::resp::{Value, sha1_hex};
+
+/// Runs a script whose commands are all answered with their last word.
+fn within(time_limit: Duration, body: &str) -> Result<Value, String> {
+    let script = Script {
+        name: &sha1_hex(body.as_bytes()),
+        body: body.as_bytes(),
+    };
+    let mut echo = |words: &[&[u8]]| Ok(Value::copied(words[words.len() - 1]));
+    run(script, (&[b"key"], &[b"argument"]), time_limit, &mut echo).0
+}
+
+fn eval(body: &str) -> Result<Value, String> {
+    within(Duration::from_secs(600), body)
+}
+
+#[track_caller]
+fn error_of(body: &str) -> String {
+    match eval(body) {
+        Ok(Value::Error(text)) => text.into(),
+        other => panic!("{body}: {other:?}"),
+    }
+}
+
+#[test]
+fn endless_scripts_are_stopped_even_under_pcall() {
+    for body in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "xpcall(function() while true do end end, function() while true do end end)",
+        "pcall(function() while true do end end) return 1",
+        "return string.find(string.rep('a', 20000), '.-.-.-.-.-b')",
+        "return string.gsub(string.rep('a', 20000), 'a*a*a*a*b', '')",
+    ] {
+        let error = within(Duration::from_millis(20), body).unwrap_err();
+        assert!(error.contains("time limit"), "{body}: {error}");
+    }
+    assert_eq!(
+        eval("return KEYS[1] .. ARGV[1]"),
+        Ok(Value::text("keyargument"))
+    );
+}
+
+#[test]
+fn limits_on_memory_and_nesting_cannot_be_caught() {
+    for (body, limit) in [
+        ("pcall(string.rep, 'x', 500e6) return 1", "memory limit"),
+        ("local s = 'x' while true do s = s .. s end", "memory limit"),
+        (
+            "local function f() return 1 + f() end pcall(f) return 1",
+            "too deeply",
+        ),
+        (
+            "local function f() string.gsub('a', 'a', f) end pcall(f) return 1",
+            "too deeply",
+        ),
+        (
+            "local t = {('x'):rep(1e5)} for i = 1, 40 do t = {t, t} end return t",
+            "reply exceeds",
+        ),
+    ] {
+        let error = eval(body).unwrap_err();
+        assert!(error.contains(limit), "{body}: {error}");
+    }
+}
+
+#[test]
+fn nothing_outside_the_sandbox_is_reachable() {
+    let names = "os io debug require load loadstring loadfile dofile getfenv setfenv newproxy \
+                 coroutine print collectgarbage buffer";
+    for name in names.split(' ') {
+        assert!(
+            error_of(&format!("return {name}")).contains("nonexistent global"),
+            "{name}"
+        );
+    }
+    for body in [
+        "x = 1",
+        "rawset(_G, 'x', 1)",
+        "redis.call = nil",
+        "string.rep = nil",
+        "cjson.encode = nil",
+        "getmetatable('').__index = nil",
+        "getmetatable(_G).__index = nil",
+        "setmetatable(_G, {})",
+    ] {
+        assert!(error_of(body).contains("readonly table"), "{body}");
+    }
+}
+
+#[test]
+fn bytecode_and_deeply_nested_source_do_not_compile() {
+    let bytecode = mlua::chunk::Compiler::new().compile("return 1").unwrap();
+    let script = Script {
+        name: "bytecode",
+        body: &bytecode,
+    };
+    assert!(super::compile(script).is_err());
+    for body in [
+        "(".repeat(100_000),
+        "{".repeat(100_000),
+        "1+".repeat(100_000),
+    ] {
+        assert!(error_of(&format!("return {body}1")).contains("Error compiling"));
+    }
+}
+
+#[test]
+fn cyclic_and_deep_data_is_refused_by_the_encoders() {
+    assert!(error_of("local t = {} t[1] = t return cjson.encode(t)").contains("nesting"));
+    assert!(error_of("return cjson.decode(('['):rep(1e5))").contains("nested"));
+    assert!(error_of("return cmsgpack.unpack(('\\145'):rep(1e5))").contains("nested"));
+}
+
+#[test]
+fn a_script_does_not_inherit_the_settings_of_another() {
+    eval("redis.setresp(3) cjson.encode_max_depth(1) KEYS[1] = 'changed'").unwrap();
+    let reply = eval("return {true, cjson.encode({{KEYS[1]}})}");
+    assert_eq!(
+        reply,
+        Ok(Value::Array(vec![
+            Value::Int(1),
+            Value::text("[[\"key\"]]")
+        ]))
+    );
+}

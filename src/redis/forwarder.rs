@@ -1,0 +1,240 @@
+//! Sends the front end's requests to the leader.
+//!
+//! On the leader, the event loop submits a request directly. Attempts on other nodes go through the
+//! `forward` thread. [`Dispatcher`] handles sessions and retries.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use mio::Waker;
+use parking_lot::Mutex;
+
+use crate::client::{
+    Attempt, Dispatcher, Error, Fence, Multiplexer, Options, RequestKind, Routes, Step,
+};
+use crate::kv::Reply;
+use crate::net::{DialAddress, NodeContext, Replies, ReplyTo, Service};
+
+use crate::users::Principal;
+use crate::wire::client::{Ask, Request};
+
+/// Longer than an election, but shorter than most client timeouts: a client that times out cannot
+/// know whether its write was applied.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// How long to wait for one node before trying another.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The requests in flight for all Redis clients of a node.
+pub struct Forwarder {
+    context: NodeContext,
+    pub dial_address: OnceLock<DialAddress>,
+    dispatcher: Mutex<Dispatcher<Then>>,
+    /// The origin of the dispatcher's clock.
+    start: Instant,
+    /// Attempts on this node, for the event loop.
+    inbox: Mutex<Vec<Attempt>>,
+    /// Attempts on other nodes, for the `forward` thread.
+    outbox: Mutex<Vec<Attempt>>,
+    waker: Waker,
+    /// Set from a wake-up until the thread next drains the outbox.
+    is_woken: AtomicBool,
+    is_stopping: AtomicBool,
+}
+
+pub enum Outgoing {
+    Native(RequestKind),
+    /// An encoded Redis query.
+    Query(Bytes),
+    /// The body of a Redis request that writes.
+    Write(Bytes),
+}
+
+/// Takes a request's result. It runs on any thread and must not block.
+type Then = Box<dyn FnOnce(Result<Reply, Error>, &mut Replies) + Send>;
+
+impl Forwarder {
+    /// `start` and `waker` belong to the multiplexer that [`Self::forward`] will get.
+    pub fn new(context: NodeContext, start: Instant, waker: Waker) -> io::Result<Arc<Self>> {
+        let routes = Routes::new([context.address.clone()], Options::default().seed);
+        let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Arc::new(Self {
+            dispatcher: Mutex::new(
+                Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT).patient(),
+            ),
+            dial_address: OnceLock::new(),
+            start,
+
+            inbox: Mutex::default(),
+            outbox: Mutex::default(),
+            waker,
+            is_woken: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
+            context,
+        }))
+    }
+
+    /// Begins a request. Outside the event loop and the `then` of another request, the caller has to
+    /// wake the event loop.
+    pub fn request(
+        &self,
+        principal: Principal,
+        request: Outgoing,
+        then: impl FnOnce(Result<Reply, Error>, &mut Replies) + Send + 'static,
+    ) {
+        let (now, then) = (self.now(), Box::new(then));
+        let mut dispatcher = self.dispatcher.lock();
+        match request {
+            _ if self.is_stopping.load(Ordering::SeqCst) => {}
+            Outgoing::Native(request) => dispatcher.begin_for(principal, now, request, then),
+            Outgoing::Query(query) => dispatcher.begin_query(principal, now, query, then),
+            Outgoing::Write(body) => dispatcher.begin_redis(principal, now, body, then),
+        }
+    }
+
+    /// Submits queued work, on the event loop. Returns whether this node received a request.
+    pub fn flush(self: &Arc<Self>, node: &mut dyn Service) -> bool {
+        let mut replies = Replies::new();
+        self.drain(&mut replies);
+        let attempts = std::mem::take(&mut *self.inbox.lock());
+        let has_asked = !attempts.is_empty();
+        for attempt in attempts {
+            self.submit_local(attempt, node);
+        }
+        has_asked
+    }
+
+    /// Drains the dispatcher, queueing each attempt for its thread. Returns whether one is local.
+    fn drain(&self, replies: &mut Replies) -> bool {
+        let (mut has_local, mut has_remote) = (false, false);
+        loop {
+            let step = self.dispatcher.lock().step();
+            match step {
+                None => break,
+                Some(Step::Done(then, result)) => then(result, replies),
+                Some(Step::Ask(attempt)) if self.context.is_at(&attempt.address) => {
+                    self.inbox.lock().push(attempt);
+                    has_local = true;
+                }
+                Some(Step::Ask(attempt)) => {
+                    self.outbox.lock().push(attempt);
+                    has_remote = true;
+                }
+            }
+        }
+        if has_remote {
+            self.wake();
+        }
+        has_local
+    }
+
+    /// [`Self::drain`] for callers outside the event loop.
+    fn drain_and_wake(&self, replies: &mut Replies) {
+        if self.drain(replies) {
+            (self.context.wake)();
+        }
+    }
+
+    fn submit_local(self: &Arc<Self>, attempt: Attempt, node: &mut dyn Service) {
+        let forwarder = self.clone();
+        let of = (attempt.errand, attempt.server);
+        let reply = ReplyTo::function(move |answer, replies| {
+            let now = forwarder.now();
+            let mut dispatcher = forwarder.dispatcher.lock();
+            dispatcher.heard(now, of, Ok(answer));
+            let has_backoff = dispatcher.due().is_some();
+            drop(dispatcher);
+            forwarder.drain_and_wake(replies);
+            // A backoff has started, and the `forward` thread owns the timer.
+            if has_backoff {
+                forwarder.wake();
+            }
+        });
+        let request = Request::new(0, attempt.ask, attempt.known, attempt.timeout);
+        node.request(request, reply);
+    }
+
+    /// Sends a status or maintenance request to this node.
+    pub fn ask_node(&self, ask: Ask, node: &mut dyn Service, reply: ReplyTo) {
+        let timeout_ms = REQUEST_TIMEOUT.as_millis() as u32;
+        let (id, known) = (0, 0);
+        node.request(
+            Request {
+                id,
+                timeout_ms,
+                known,
+                ask,
+            },
+            reply,
+        );
+    }
+
+    fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    fn wake(&self) {
+        if !self.is_woken.swap(true, Ordering::SeqCst)
+            && let Err(error) = self.waker.wake()
+        {
+            log::error!("cannot wake the Redis forwarding thread: {error}");
+        }
+    }
+
+    /// Stops the `forward` thread, and drops all requests.
+    pub fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.is_woken.store(false, Ordering::SeqCst);
+        self.wake();
+        let unanswered = self.dispatcher.lock().take_contexts();
+        drop(unanswered);
+    }
+
+    /// Ends the next backoff early, for tests. Returns whether there was one.
+    pub fn skip_backoff(&self) -> bool {
+        let mut dispatcher = self.dispatcher.lock();
+        let due = dispatcher.due();
+        if let Some(due) = due {
+            dispatcher.wake(due);
+        }
+        due.is_some()
+    }
+
+    /// The body of the `forward` thread.
+    pub fn forward(self: &Arc<Self>, mut multiplexer: Multiplexer) -> io::Result<()> {
+        let (mut completions, mut replies) = (Vec::new(), Replies::new());
+        let mut fence = Fence::default();
+        while !self.is_stopping.load(Ordering::SeqCst) {
+            // Clear the flag first, so that an attempt queued after the drain wakes this thread.
+            self.is_woken.store(false, Ordering::SeqCst);
+            let attempts = std::mem::take(&mut *self.outbox.lock());
+            if !attempts.is_empty() && !fence.has_lineage() {
+                fence.learn(&(self.context.look)().members);
+            }
+            for attempt in attempts {
+                let other = self.dial_address.get().and_then(|it| it(&attempt.address));
+                let target = (attempt.server, other.as_deref().unwrap_or(&attempt.address));
+                let ask = (attempt.ask, Fence::KNOWN);
+                multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
+            }
+            let due = self.dispatcher.lock().due();
+            multiplexer.wait(due.unwrap_or(Duration::MAX), &mut completions)?;
+            let mut dispatcher = self.dispatcher.lock();
+            dispatcher.wake(multiplexer.now());
+            for completion in completions.drain(..) {
+                dispatcher.heard(
+                    completion.at,
+                    (completion.tag, completion.server),
+                    fence.check(completion.server, completion.result),
+                );
+            }
+            drop(dispatcher);
+            self.drain_and_wake(&mut replies);
+            replies.flush();
+        }
+        Ok(())
+    }
+}

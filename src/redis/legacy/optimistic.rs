@@ -1,0 +1,420 @@
+//! Runs commands at this node, on a temporary store with a copy of the keys that they use.
+//!
+//! Their changes are then written as a native transaction, on the condition that none of those
+//! keys has changed. Otherwise they run again. So lock libraries keep their scripts during an
+//! upgrade, though a contended key makes them retry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::fragment::{delete, expire, get, put};
+use super::{transacted, unchanged};
+use crate::client::RequestKind;
+use crate::kv::redis::request::{Call, Job, Mode, Numbers, Watched};
+use crate::kv::redis::response::{self, End, JobResult};
+use crate::kv::redis::scripts::{NO_SCRIPT, SCRIPTS_OFF, intercept, keys_and_arguments};
+use crate::kv::redis::table;
+use crate::kv::{
+    Command, Expiry, Kv, Life, Limits, Op, Outcome, Query, Reply, Revision, Step, Transaction,
+    Versioned,
+};
+use crate::lua::{self, Script};
+use crate::machine::{At, StateMachine};
+use crate::net::Replies;
+use crate::redis::errors::{cluster_error, unexpected_reply};
+use crate::redis::forwarder::{Outgoing, REQUEST_TIMEOUT};
+use crate::redis::router::{Task, new_request};
+use crate::redis::server::Server;
+use crate::resp::{Value, sha1_hex};
+
+/// The size of the script cache.
+const MAX_SCRIPT_BYTES: usize = 4 << 20;
+
+/// The scripts that this node has seen, by name. Libraries resend theirs after `NOSCRIPT`.
+#[derive(Default)]
+pub struct ScriptCache(Mutex<BTreeMap<String, Bytes>>);
+
+impl ScriptCache {
+    fn load(&self, body: &[u8]) -> Result<String, Value> {
+        let name = sha1_hex(body);
+        lua::compile(Script { name: &name, body })?;
+        let mut all = self.0.lock();
+        if all.values().map(|body| body.len() + 1024).sum::<usize>() > MAX_SCRIPT_BYTES {
+            all.clear();
+        }
+        all.insert(name.clone(), Bytes::copy_from_slice(body));
+        Ok(name)
+    }
+
+    fn get(&self, name: &[u8]) -> Option<Bytes> {
+        self.0
+            .lock()
+            .get(&str::from_utf8(name).ok()?.to_ascii_lowercase())
+            .cloned()
+    }
+}
+
+/// Why commands could not run to their end.
+enum Interrupted {
+    /// They use keys that were not read.
+    Missing(Vec<Bytes>),
+    NeedsUpgrade,
+    Limit(String),
+}
+
+/// The temporary store.
+struct Sandbox<'a> {
+    store: Kv,
+    index: u64,
+    read: &'a BTreeMap<Bytes, Option<Versioned>>,
+    scripts: &'a ScriptCache,
+    time_limit: Option<Duration>,
+}
+
+impl Sandbox<'_> {
+    /// `command` takes a sequence number in the store's one session.
+    fn apply(&mut self, command: impl FnOnce(u64) -> Bytes) -> Reply {
+        self.index += 1;
+        self.store.apply(
+            At {
+                index: self.index,
+                time_ms: 0,
+            },
+            &command(self.index),
+        )
+    }
+
+    fn fill(&mut self) {
+        let level = self.store.newest_level();
+        self.apply(|_| Command::OpenSession.to_bytes());
+        self.apply(|_| Command::Raise { level }.to_bytes());
+        for (key, found) in self
+            .read
+            .iter()
+            .filter_map(|(key, found)| Some((key, found.as_ref()?)))
+        {
+            let life = match found.expiry {
+                Expiry::In(left_ms) => Life::For(left_ms.max(1)),
+                Expiry::Never | Expiry::Lease(_) => Life::UntilDeleted,
+            };
+            let op = Op::Transact(Transaction {
+                then: vec![put(key, &found.value, life)],
+                ..Transaction::default()
+            });
+            self.apply(|seq| {
+                Command::Execute {
+                    session: 1,
+                    seq,
+                    lowest_unanswered: seq,
+                    op,
+                }
+                .to_bytes()
+            });
+        }
+    }
+
+    fn call(&mut self, call: &Call<Bytes>) -> Result<Value, Interrupted> {
+        let spec = table::spec(&call.words[0])
+            .filter(|_| call.database == 0)
+            .ok_or(Interrupted::NeedsUpgrade)?;
+        let keys: Vec<Bytes> = spec.keys(&call.words).cloned().collect();
+        let is_served = matches!(spec.group, "string" | "bitmap" | "generic") && !keys.is_empty();
+        if spec.group != "scripting"
+            && (!is_served || matches!(spec.name, "move" | "sort" | "sort_ro"))
+        {
+            return Err(Interrupted::NeedsUpgrade);
+        }
+        if keys.iter().any(|key| !self.read.contains_key(key)) {
+            return Err(Interrupted::Missing(keys));
+        }
+        if spec.group == "scripting" {
+            return self.scripting(spec.name, &call.words).unwrap_or_else(Ok);
+        }
+        let body = new_request(vec![Job::of(Mode::Pipeline, [call.clone()])]).encode();
+        let reply = self.apply(|seq| {
+            Numbers {
+                session: 1,
+                seq,
+                lowest_unanswered: seq,
+            }
+            .command(&body)
+        });
+        // `COPY` can name another database.
+        let has_other_database = self
+            .store
+            .gauges()
+            .iter()
+            .any(|(name, _)| name.starts_with("db"));
+        let reply = response::decode(&reply).and_then(|mut results| results.pop()?.replies.pop());
+        reply
+            .filter(|_| !has_other_database)
+            .ok_or(Interrupted::NeedsUpgrade)
+    }
+
+    fn scripting(
+        &mut self,
+        command: &str,
+        words: &[Bytes],
+    ) -> Result<Result<Value, Interrupted>, Value> {
+        let time_limit = self.time_limit.ok_or(Value::error(SCRIPTS_OFF));
+        let name = match command {
+            "hasscripts" => {
+                let is_cached = |name: &Bytes| Value::flag(self.scripts.get(name).is_some());
+                return Ok(Ok(Value::Array(words[1..].iter().map(is_cached).collect())));
+            }
+            "flushscripts" => {
+                self.scripts.0.lock().clear();
+                return Ok(Ok(Value::OK));
+            }
+            "loadscript" => {
+                return time_limit
+                    .and_then(|_| self.scripts.load(&words[1]))
+                    .map(|it| Ok(Value::text(it)));
+            }
+            "evalsha" | "evalsha_ro" => String::from_utf8_lossy(&words[1]).to_ascii_lowercase(),
+            _ => time_limit
+                .clone()
+                .and_then(|_| self.scripts.load(&words[1]))?,
+        };
+        let words: Vec<&[u8]> = words[2..].iter().map(|word| &word[..]).collect();
+        let input = keys_and_arguments(&words)?;
+        let body = self
+            .scripts
+            .get(name.as_bytes())
+            .ok_or(Value::error(NO_SCRIPT))?;
+        let script = Script {
+            name: &name,
+            body: &body,
+        };
+        let is_read_only = command.ends_with("_ro") || script.is_read_only();
+        let (mut database, mut interrupted, unix_us) = (0, None, new_request(Vec::new()).unix_us);
+        let (reply, _) = lua::run(script, input, time_limit?, &mut |words| {
+            let reply = intercept(words, &mut database, unix_us, is_read_only).map_or_else(
+                || {
+                    self.call(&Call {
+                        database,
+                        words: words.iter().map(|it| Bytes::copy_from_slice(it)).collect(),
+                    })
+                },
+                Ok,
+            );
+            reply
+                .map_err(|why| interrupted = Some(why))
+                .map_err(|()| String::new())
+        });
+        Ok(reply.map_err(|why| interrupted.unwrap_or(Interrupted::Limit(why))))
+    }
+
+    /// The steps that make the cluster's keys like those here. `filled` is the index after `fill`.
+    fn changes(&self, filled: Revision) -> Vec<Step> {
+        let change = |(key, old): (&Bytes, &Option<Versioned>)| {
+            let query = Query::Transact(Transaction {
+                then: vec![get(key)],
+                ..Transaction::default()
+            });
+            let Some(new) = found(
+                transacted(self.store.query(0, &query.to_bytes()))?
+                    .outcomes
+                    .pop()?,
+            ) else {
+                return old.as_ref().map(|_| delete(key));
+            };
+            let life = match new.expiry {
+                now if old
+                    .as_ref()
+                    .is_some_and(|old| old.expiry.left_ms().max(1) == now.left_ms()) =>
+                {
+                    Life::AsBefore
+                }
+                Expiry::In(left_ms) => Life::For(left_ms),
+                _ => Life::UntilDeleted,
+            };
+            match new.modified > filled {
+                true => Some(put(key, &new.value, life)),
+                false => (life != Life::AsBefore).then(|| expire(key, life)),
+            }
+        };
+        self.read.iter().filter_map(change).collect()
+    }
+}
+
+fn found(outcome: Outcome) -> Option<Versioned> {
+    match outcome {
+        Outcome::Found(found) => found,
+        _ => None,
+    }
+}
+
+/// A transaction, or the first command of a pipeline, on its way.
+struct Attempt {
+    server: Arc<Server>,
+    task: Task,
+    keys: BTreeSet<Bytes>,
+    began: Instant,
+}
+
+pub fn run(server: &Arc<Server>, task: Task, replies: &mut Replies) {
+    let mut attempt = Attempt {
+        server: server.clone(),
+        task,
+        keys: BTreeSet::new(),
+        began: Instant::now(),
+    };
+    let keys = |call: &Call<Bytes>| {
+        table::spec(&call.words[0]).map(|it| it.keys(&call.words).cloned().collect::<Vec<_>>())
+    };
+    attempt.keys = attempt.calls().filter_map(keys).flatten().collect();
+    let is_first_database = attempt.watched().iter().all(|it| it.database == 0);
+    // A failed condition would use up the number of a `ONCE` write.
+    if attempt.task.once.is_some() || !is_first_database {
+        return server.send_anyway(attempt.task);
+    }
+    attempt.read(replies);
+}
+
+impl Attempt {
+    fn is_transaction(&self) -> bool {
+        matches!(self.task.job.mode, Mode::Transaction(_))
+    }
+
+    fn calls(&self) -> impl Iterator<Item = &Call<Bytes>> {
+        self.task
+            .job
+            .calls()
+            .take(if self.is_transaction() { usize::MAX } else { 1 })
+    }
+
+    fn watched(&self) -> &[Watched<Bytes>] {
+        match &self.task.job.mode {
+            Mode::Transaction(watched) => watched,
+            _ => &[],
+        }
+    }
+
+    fn finish(self, replies: Result<Vec<Value>, Value>, out: &mut Replies) {
+        let end = match replies {
+            _ if !self.is_transaction() => End::Stopped,
+            Ok(_) => End::Committed,
+            Err(_) => End::Aborted,
+        };
+        self.server.deliver(
+            self.task,
+            JobResult::of(0, replies.unwrap_or_else(|it| vec![it]), end),
+            out,
+        );
+    }
+
+    fn request(
+        self,
+        request: RequestKind,
+        then: impl FnOnce(Self, crate::kv::Transacted, &mut Replies) + Send + 'static,
+    ) {
+        let (forwarder, principal) = (self.server.forwarder.clone(), self.task.principal);
+        forwarder.request(
+            principal,
+            Outgoing::Native(request),
+            move |answer, replies| match answer.map(transacted) {
+                Ok(Some(done)) => then(self, done, replies),
+                Ok(None) => self.finish(Err(unexpected_reply("wrong reply type")), replies),
+                Err(error) => self.finish(Err(cluster_error(&error)), replies),
+            },
+        );
+    }
+
+    fn read(self, replies: &mut Replies) {
+        if self.began.elapsed() > REQUEST_TIMEOUT {
+            return self.finish(
+                Err(Value::error(
+                    "TRYAGAIN other clients keep changing these keys",
+                )),
+                replies,
+            );
+        }
+        let read = Transaction {
+            conditions: unchanged(self.watched()),
+            then: self.keys.iter().map(get).collect(),
+            ..Transaction::default()
+        };
+        self.request(
+            RequestKind::Read(Query::Transact(read)),
+            |attempt, done, replies| {
+                if !done.held {
+                    return attempt.finish(Err(Value::NullArray), replies);
+                }
+                let read = attempt
+                    .keys
+                    .iter()
+                    .cloned()
+                    .zip(done.outcomes.into_iter().map(found))
+                    .collect();
+                // Lua must not run on the event loop.
+                attempt.server.notifier.clone().submit(move |_, replies| {
+                    let wake = attempt.server.context.wake.clone();
+                    attempt.execute(&read, done.revision, replies);
+                    wake();
+                });
+            },
+        );
+    }
+
+    fn execute(
+        mut self,
+        read: &BTreeMap<Bytes, Option<Versioned>>,
+        revision: Revision,
+        out: &mut Replies,
+    ) {
+        let limit_ms = (self.server.context.look)()
+            .status
+            .gauge("script_time_limit_ms");
+        let time_limit = limit_ms.filter(|ms| *ms > 0).map(Duration::from_millis);
+        let (store, scripts) = (Kv::new(Limits::default()), &self.server.legacy_scripts);
+        let mut sandbox = Sandbox {
+            store,
+            index: 0,
+            read,
+            scripts,
+            time_limit,
+        };
+        sandbox.fill();
+        let filled = sandbox.index;
+        let replies = self.calls().map(|call| sandbox.call(call)).collect();
+        let then = sandbox.changes(filled);
+        let replies = match replies {
+            Ok(replies) if then.is_empty() => return self.finish(Ok(replies), out),
+            Ok(replies) => replies,
+            Err(Interrupted::Missing(keys)) => {
+                self.keys.extend(keys);
+                return self.read(out);
+            }
+            Err(Interrupted::NeedsUpgrade) => return self.server.send_anyway(self.task),
+            Err(Interrupted::Limit(why)) => return self.finish(Err(Value::error(why)), out),
+        };
+        let seen = read.iter().map(|(key, found)| Watched {
+            database: 0,
+            key: key.clone(),
+            revision,
+            left_ms: found.as_ref().map(|it| it.expiry.left_ms()),
+        });
+        let conditions = unchanged(
+            &seen
+                .chain(self.watched().iter().cloned())
+                .collect::<Vec<_>>(),
+        );
+        let write = Transaction {
+            conditions,
+            then,
+            ..Transaction::default()
+        };
+        self.request(
+            RequestKind::Write(Op::Transact(write)),
+            |attempt, done, out| match done.held {
+                true => attempt.finish(Ok(replies), out),
+                false => attempt.read(out),
+            },
+        );
+    }
+}

@@ -1,0 +1,54 @@
+//! What a command's handler returns: the work to do.
+
+use bytes::Bytes;
+
+use super::client::responder::Responder;
+use super::errors::unexpected_reply;
+use crate::kv::redis::request::Call;
+use crate::resp::Value;
+use crate::wire::client::{Answer, Ask, Status};
+use crate::wire::handshake::Login;
+
+/// How to execute a command.
+pub enum Plan {
+    /// Reply immediately.
+    Reply(Value),
+    /// Have the store execute a command, possibly in a pipeline or a transaction.
+    Call(Call<Bytes>),
+    /// Send a request to this node, leader or not.
+    Node(Ask, MapAnswer),
+    /// Start work that replies later. It must not block.
+    Handoff(Box<dyn FnOnce(Responder) + Send>),
+    /// Authenticate, then dispatch the command again.
+    LogIn(Login),
+    /// Confirm that the node's users are current, then dispatch the command again.
+    Confirm,
+    /// Reply, then close the connection.
+    Close(Value),
+    /// The handler does not know this subcommand. `Command::plan` turns that into a reply.
+    UnknownSubcommand,
+}
+
+/// Converts the node's response to a Redis reply.
+pub type MapAnswer = Box<dyn FnOnce(Answer) -> Value + Send>;
+
+impl From<Value> for Plan {
+    fn from(value: Value) -> Self {
+        Self::Reply(value)
+    }
+}
+
+impl Plan {
+    pub fn handoff(start: impl FnOnce(Responder) + Send + 'static) -> Self {
+        Self::Handoff(Box::new(start))
+    }
+
+    /// Builds the reply from this node's status.
+    pub fn status(to_reply: impl FnOnce(&Status) -> Value + Send + 'static) -> Self {
+        let to_reply = |answer| match answer {
+            Answer::Status(status) => to_reply(&status),
+            _ => unexpected_reply("expected a status"),
+        };
+        Self::Node(Ask::Status, Box::new(to_reply))
+    }
+}

@@ -1,0 +1,392 @@
+//! Blocking commands such as `BLPOP`.
+//!
+//! The store never waits: a command that finds nothing says so, with its revision. The client then
+//! waits at its own node until the feed shows a later change of a key, and the command is sent
+//! again. Only log entries pop, so no element is delivered twice, and a leader change goes
+//! unnoticed. Clients of one node are served in the order in which they began to wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::kv::Revision;
+use crate::kv::collection::Kind;
+use crate::kv::feed::{Effect, Notice};
+use crate::kv::redis::request::{Call, Job, Mode};
+use crate::kv::redis::response::{End, JobResult, Wait};
+use crate::kv::redis::table::WRITE;
+use crate::net::Replies;
+use crate::redis::client::info::ClientInfo;
+use crate::redis::client::responder::Responder;
+use crate::redis::client::state::{ClientState, detached};
+use crate::redis::plan::Plan;
+use crate::redis::router::{Task, only_reply};
+use crate::redis::server::Server;
+use crate::resp::Value;
+
+/// A larger request would keep its admission to the node's buffers for as long as it waits.
+const MAX_COMMAND: usize = 60 << 10;
+/// The size of the table of recent changes.
+const SLOTS: usize = 4096;
+
+struct Waiter {
+    info: Arc<ClientInfo>,
+    responder: Responder,
+    call: Call<Bytes>,
+    kind: Kind,
+    keys: Vec<Bytes>,
+    deadline: Option<Duration>,
+    /// Its last attempt has seen all changes before this revision.
+    from: Revision,
+    is_trying: bool,
+    /// Its reply if the attempt in flight finds nothing. An attempt cannot be taken back.
+    last_reply: Option<Value>,
+}
+
+/// The clients that wait for one key to have one type.
+#[derive(Default)]
+struct Queue {
+    waiters: BTreeSet<u64>,
+    /// The revision of the key's last change, and how many waiters it could satisfy.
+    offer: (Revision, u64),
+    /// The revision of the last pop by one of them. Until the feed is there, `offer` is stale.
+    popped: Revision,
+}
+
+/// The blocked clients of a node.
+pub struct Waiters {
+    /// By a number that grows.
+    all: BTreeMap<u64, Waiter>,
+    arrived: u64,
+    queues: BTreeMap<Bytes, BTreeMap<(u8, Kind), Queue>>,
+    deadlines: BTreeSet<(Duration, u64)>,
+    /// The keys whose queues have to be looked at.
+    stirred: BTreeSet<Bytes>,
+    /// By a hash of the key, the last change. It covers the time between an attempt's result and
+    /// its arrival here.
+    recent: Vec<Revision>,
+    /// Those that have come since the last [`wake`](Self::wake).
+    new: Vec<u64>,
+}
+
+impl Default for Waiters {
+    fn default() -> Self {
+        Self {
+            all: BTreeMap::new(),
+            arrived: 0,
+            queues: BTreeMap::new(),
+            deadlines: BTreeSet::new(),
+            stirred: BTreeSet::new(),
+            recent: vec![0; SLOTS],
+            new: Vec::new(),
+        }
+    }
+}
+
+fn slot(key: &[u8]) -> usize {
+    crc32c::crc32c(key) as usize % SLOTS
+}
+
+/// The first revision whose changes an attempt may have missed. A write shares its revision with
+/// the commands after it in the same log entry.
+fn unseen(call: &Call<Bytes>, revision: Revision) -> Revision {
+    revision + u64::from(call.flags().is_some_and(|flags| flags & WRITE == 0))
+}
+
+/// Sends a blocking command for the first time.
+pub fn plan(client: &ClientState, args: &[Bytes]) -> Plan {
+    let (server, info, call) = (
+        client.server.clone(),
+        client.info.clone(),
+        client.call(args.to_vec()),
+    );
+    Plan::handoff(move |responder| {
+        let (job, notifier) = (
+            Job::of(Mode::Blocking, [call.clone()]),
+            server.notifier.clone(),
+        );
+        server.run(Task::new(
+            info.principal(),
+            job,
+            move |result, replies| match result {
+                Ok(JobResult {
+                    end: End::Blocked(_),
+                    ..
+                }) if call.size() > MAX_COMMAND => {
+                    let error =
+                        format!("ERR a command that waits is limited to {MAX_COMMAND} bytes");
+                    responder.send(&[Value::error(error)], replies);
+                }
+                Ok(JobResult {
+                    end: End::Blocked(wait),
+                    revision,
+                    ..
+                }) => notifier.submit(move |listeners, _| {
+                    listeners
+                        .waiters
+                        .add((info, responder), call, (wait, revision), listeners.now);
+                }),
+                result => responder.send(&[only_reply(result)], replies),
+            },
+        ));
+    })
+}
+
+impl Waiters {
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// The first revision whose changes a waiter needs.
+    pub fn from(&self) -> Option<Revision> {
+        self.all.values().map(|waiter| waiter.from).min()
+    }
+
+    pub fn first_deadline(&self) -> Option<Duration> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    fn add(
+        &mut self,
+        (info, responder): (Arc<ClientInfo>, Responder),
+        mut call: Call<Bytes>,
+        (wait, revision): (Wait, Revision),
+        now: Duration,
+    ) {
+        self.arrived += 1;
+        let (
+            id,
+            Wait {
+                kind,
+                keys,
+                timeout_ms,
+                words,
+            },
+        ) = (self.arrived, wait);
+        call.words = if words.is_empty() {
+            detached(&call.words)
+        } else {
+            words
+        };
+        let deadline =
+            (timeout_ms > 0).then(|| now.saturating_add(Duration::from_millis(timeout_ms)));
+        self.deadlines
+            .extend(deadline.map(|deadline| (deadline, id)));
+        for key in &keys {
+            let queues = self.queues.entry(key.clone()).or_default();
+            queues
+                .entry((call.database, kind))
+                .or_default()
+                .waiters
+                .insert(id);
+        }
+        info.set_blocked(true);
+        let from = unseen(&call, revision);
+        self.all.insert(
+            id,
+            Waiter {
+                info,
+                responder,
+                call,
+                kind,
+                keys,
+                deadline,
+                from,
+                is_trying: false,
+                last_reply: None,
+            },
+        );
+        self.new.push(id);
+    }
+
+    /// Takes in a change from the feed.
+    pub fn notice(&mut self, notice: &Notice) {
+        if matches!(
+            notice.effect,
+            Effect::Ttl | Effect::Message(_) | Effect::ShardMessage(_)
+        ) {
+            return;
+        }
+        self.recent[slot(notice.name)] = notice.revision;
+        let Some(queues) = self.queues.get_mut(notice.name) else {
+            return;
+        };
+        for ((_, kind), queue) in queues.iter_mut().filter(|(of, _)| of.0 == notice.database) {
+            let offered = match notice.effect {
+                // Readers do not use up entries, and a group may have been destroyed.
+                _ if *kind == Kind::Stream => u64::MAX,
+                Effect::Changed(now, len, _) if now == *kind => len,
+                _ => 0,
+            };
+            queue.offer = (notice.revision, offered);
+        }
+        self.stirred.insert(Bytes::copy_from_slice(notice.name));
+    }
+
+    /// Sends the commands that may succeed now. The feed has shown all changes in `shown`.
+    pub fn wake(
+        &mut self,
+        server: &Arc<Server>,
+        shown: std::ops::Range<Revision>,
+        replies: &mut Replies,
+    ) {
+        let may_have_missed = |waiter: &Waiter| {
+            waiter.from < shown.start
+                || waiter
+                    .keys
+                    .iter()
+                    .any(|key| self.recent[slot(key)] >= waiter.from)
+        };
+        let mut woken = std::mem::take(&mut self.new);
+        woken.retain(|id| self.all.get(id).is_some_and(may_have_missed));
+        self.stirred.retain(|key| {
+            let mut is_stale = false;
+            for queue in self.queues.get(key).into_iter().flat_map(BTreeMap::values) {
+                let (revision, offered) = queue.offer;
+                is_stale |= queue.popped >= shown.end;
+                let first = queue.waiters.iter().take(if queue.popped < shown.end {
+                    offered as usize
+                } else {
+                    0
+                });
+                woken.extend(first.filter(|id| self.all[id].from <= revision));
+            }
+            is_stale
+        });
+        woken.sort_unstable();
+        woken
+            .into_iter()
+            .for_each(|id| self.retry(server, id, replies));
+    }
+
+    /// Sends all commands again, because changes may have been missed.
+    pub fn wake_all(&mut self, server: &Arc<Server>, replies: &mut Replies) {
+        let all: Vec<u64> = self.all.keys().copied().collect();
+        all.into_iter()
+            .for_each(|id| self.retry(server, id, replies));
+    }
+
+    fn retry(&mut self, server: &Arc<Server>, id: u64, replies: &mut Replies) {
+        let Some(waiter) = self.all.get_mut(&id).filter(|waiter| !waiter.is_trying) else {
+            return;
+        };
+        // An element that is popped for a client that has left would be lost.
+        if waiter.info.conn.has_hung_up() {
+            return self.end(id, None, replies);
+        }
+        waiter.is_trying = true;
+        let (job, notifier) = (
+            Job::of(Mode::Blocking, [waiter.call.clone()]),
+            server.notifier.clone(),
+        );
+        server.run_and_wake(Task::new(waiter.info.principal(), job, move |result, _| {
+            notifier.submit(move |listeners, replies| listeners.waiters.tried(id, result, replies));
+        }));
+    }
+
+    fn tried(&mut self, id: u64, result: Result<JobResult, Value>, replies: &mut Replies) {
+        let Some(waiter) = self.all.get_mut(&id) else {
+            return;
+        };
+        waiter.is_trying = false;
+        let (revision, is_blocked) = result.as_ref().map_or((0, false), |it| {
+            (it.revision, matches!(it.end, End::Blocked(_)))
+        });
+        if is_blocked && waiter.last_reply.is_none() {
+            waiter.from = unseen(&waiter.call, revision);
+            // Changes that came during the attempt may be for others of its queues, too.
+            self.stirred.extend(waiter.keys.iter().cloned());
+            return self.new.push(id);
+        }
+        let reply = waiter
+            .last_reply
+            .take()
+            .filter(|_| is_blocked)
+            .unwrap_or_else(|| only_reply(result));
+        // Only a pop is certain to bring a notice, and with it the feed to this revision.
+        if !is_blocked && waiter.kind != Kind::Stream && !matches!(reply, Value::Error(_)) {
+            for key in &waiter.keys {
+                let queue = self
+                    .queues
+                    .get_mut(key)
+                    .and_then(|it| it.get_mut(&(waiter.call.database, waiter.kind)));
+                queue
+                    .into_iter()
+                    .for_each(|queue| queue.popped = queue.popped.max(revision));
+            }
+        }
+        self.end(id, Some(reply), replies);
+    }
+
+    /// Ends a wait. Without a reply, the connection is closed.
+    fn end(&mut self, id: u64, reply: Option<Value>, replies: &mut Replies) {
+        let Some(mut waiter) = self.all.remove(&id) else {
+            return;
+        };
+        waiter
+            .deadline
+            .inspect(|deadline| _ = self.deadlines.remove(&(*deadline, id)));
+        for key in waiter.keys {
+            let Some(queues) = self.queues.get_mut(&key) else {
+                continue;
+            };
+            queues.retain(|_, queue| !queue.waiters.remove(&id) || !queue.waiters.is_empty());
+            if queues.is_empty() {
+                self.queues.remove(&key);
+            }
+            // What it was woken for may be left for the next one.
+            self.stirred.insert(key);
+        }
+        waiter.info.set_blocked(false);
+        if let Some(reply) = reply {
+            waiter.responder.restart_timer();
+            waiter.responder.send(&[reply], replies);
+        }
+    }
+
+    /// Ends a wait with this reply, unless an attempt in flight succeeds.
+    fn interrupt(&mut self, id: u64, reply: Value, replies: &mut Replies) {
+        match self.all.get_mut(&id) {
+            Some(waiter) if waiter.is_trying => waiter.last_reply = Some(reply),
+            _ => self.end(id, Some(reply), replies),
+        }
+    }
+
+    pub fn time_out(&mut self, now: Duration, replies: &mut Replies) {
+        while self
+            .first_deadline()
+            .is_some_and(|deadline| deadline <= now)
+            && let Some((_, id)) = self.deadlines.pop_first()
+        {
+            self.interrupt(id, Value::NullArray, replies);
+        }
+    }
+
+    /// Ends the waits of the clients that `is_meant` chooses. Returns how many there are.
+    pub fn unblock(
+        &mut self,
+        is_meant: impl Fn(&ClientInfo) -> bool,
+        reply: &Value,
+        replies: &mut Replies,
+    ) -> usize {
+        let meant = self.all.iter().filter(|(_, waiter)| is_meant(&waiter.info));
+        let meant: Vec<u64> = meant.map(|(id, _)| *id).collect();
+        meant
+            .iter()
+            .for_each(|id| self.interrupt(*id, reply.clone(), replies));
+        meant.len()
+    }
+
+    /// Removes the clients that have hung up.
+    pub fn sweep(&mut self, replies: &mut Replies) {
+        let gone = self
+            .all
+            .iter()
+            .filter(|(_, it)| !it.is_trying && it.info.conn.has_hung_up());
+        for id in gone.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.end(id, None, replies);
+        }
+    }
+}

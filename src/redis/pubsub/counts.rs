@@ -1,0 +1,183 @@
+//! Reports this node's subscriber counts to the cluster, for `PUBLISH` and `PUBSUB`.
+//!
+//! One report is in flight at a time. It has the current counts of the names that have changed.
+//! After a failure, or if the cluster has let this node's lease expire, all names are reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::notifier::Listeners;
+use super::subscriptions::Name;
+use crate::kv::Revision;
+use crate::kv::redis::request::Job;
+use crate::kv::redis::response::JobResult;
+use crate::kv::redis::state::subscribers::LEASE_MS;
+use crate::net::Replies;
+use crate::redis::router::Task;
+use crate::redis::server::Server;
+use crate::redis::time::random_number;
+use crate::resp::Value;
+
+const RENEWAL: Duration = Duration::from_millis(LEASE_MS / 3);
+/// The [weight](Name::weight) of the names in one report.
+const MAX_REPORT: usize = 512 << 10;
+
+/// Takes the revision of the report, or an error reply.
+type Then = Box<dyn FnOnce(&mut Listeners, Result<Revision, Value>, &mut Replies) + Send>;
+
+pub struct Counts {
+    node: u64,
+    reports: u64,
+    /// Subscriptions that are counted already, and begin once that is reported.
+    announced: BTreeMap<Name, usize>,
+    changed: BTreeSet<Name>,
+    /// Each with the names that it has announced.
+    waiting: Vec<(Vec<Name>, Then)>,
+    is_reporting: bool,
+    /// Whether the cluster has this node's earlier reports.
+    is_known: bool,
+    renew_at: Duration,
+}
+
+impl Default for Counts {
+    fn default() -> Self {
+        Self {
+            node: random_number() >> 1,
+            reports: 0,
+            announced: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            waiting: Vec::new(),
+            is_reporting: false,
+            is_known: false,
+            renew_at: Duration::ZERO,
+        }
+    }
+}
+
+impl Counts {
+    /// Counts a new subscriber of each name. Calls `then` once that, and all earlier changes, are
+    /// reported. `then` has to make the subscriptions.
+    pub fn report(
+        &mut self,
+        new: Vec<Name>,
+        then: impl FnOnce(&mut Listeners, Result<Revision, Value>, &mut Replies) + Send + 'static,
+    ) {
+        for name in &new {
+            *self.announced.entry(name.clone()).or_default() += 1;
+            self.changed.insert(name.clone());
+        }
+        self.waiting.push((new, Box::new(then)));
+    }
+}
+
+impl Listeners {
+    /// When the lease has to be renewed.
+    pub(super) fn renewal(&self) -> Option<Duration> {
+        let is_needed = self.subscriptions.names().next().is_some() && !self.counts.is_reporting;
+        is_needed.then_some(self.counts.renew_at)
+    }
+
+    /// Sends a report, if one is due.
+    pub(super) fn report_counts(&mut self, server: &Arc<Server>) {
+        let is_due = self.renewal().is_some_and(|at| at <= self.now);
+        let (counts, subscriptions) = (&mut self.counts, &mut self.subscriptions);
+        counts.changed.extend(subscriptions.take_ended());
+        if counts.is_reporting || counts.changed.is_empty() && counts.waiting.is_empty() && !is_due
+        {
+            return;
+        }
+        let is_first = !counts.is_known;
+        if is_first {
+            counts.changed = subscriptions
+                .names()
+                .chain(counts.announced.keys())
+                .cloned()
+                .collect();
+        }
+        (counts.reports, counts.is_reporting, counts.renew_at) =
+            (counts.reports + 1, true, self.now + RENEWAL);
+        let numbers =
+            [counts.node, counts.reports, is_first.into()].map(|it| Bytes::from(it.to_string()));
+        let (mut words, mut weight) = (
+            Vec::from_iter(["subscribers".into()].into_iter().chain(numbers)),
+            0,
+        );
+        while weight < MAX_REPORT
+            && let Some(name) = counts.changed.pop_first()
+        {
+            let count =
+                subscriptions.subscribers(&name) + counts.announced.get(&name).unwrap_or(&0);
+            words.extend([
+                [&[name.0 as u8], &name.1[..]].concat().into(),
+                count.to_string().into(),
+            ]);
+            weight += name.weight();
+        }
+        let covered = if counts.changed.is_empty() {
+            counts.waiting.len()
+        } else {
+            0
+        };
+        let notifier = server.notifier.clone();
+        server.run_and_wake(Task::new(
+            server.own_principal(),
+            Job::single(0, words),
+            move |result, _| {
+                notifier.submit(move |listeners, replies| {
+                    listeners.reported(result, (is_first, covered), replies)
+                });
+            },
+        ));
+    }
+
+    /// `covered` is how many of those who wait need no further report.
+    fn reported(
+        &mut self,
+        result: Result<JobResult, Value>,
+        (is_first, mut covered): (bool, usize),
+        replies: &mut Replies,
+    ) {
+        let result = result.and_then(|mut result| match result.replies.pop() {
+            Some(error @ Value::Error(_)) => Err(error),
+            reply => Ok((result.revision, reply == Some(Value::Int(1)))),
+        });
+        let counts = &mut self.counts;
+        (counts.is_reporting, counts.is_known) = (false, matches!(result, Ok((_, true))));
+        match result {
+            Ok((_, true)) => {}
+            // The lease has expired: start afresh at once.
+            Ok((_, false)) if !is_first => (covered, counts.renew_at) = (0, Duration::ZERO),
+            // There is no leader, or the cluster keeps no counts yet. Try at the next renewal.
+            _ => {
+                counts.changed.clear();
+                covered = if result.is_err() || covered == 0 {
+                    counts.waiting.len()
+                } else {
+                    covered
+                };
+            }
+        }
+        let later = counts.waiting.split_off(covered);
+        for (names, then) in mem::replace(&mut counts.waiting, later) {
+            let before: Vec<usize> = names
+                .iter()
+                .map(|name| self.subscriptions.subscribers(name))
+                .collect();
+            then(self, result.clone().map(|(revision, _)| revision), replies);
+            for (name, before) in names.into_iter().zip(before) {
+                let counts = &mut self.counts;
+                match counts.announced.get_mut(&name) {
+                    Some(count @ 2..) => *count -= 1,
+                    _ => drop(counts.announced.remove(&name)),
+                }
+                if counts.is_known && self.subscriptions.subscribers(&name) == before {
+                    counts.changed.insert(name);
+                }
+            }
+        }
+    }
+}

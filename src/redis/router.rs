@@ -1,0 +1,348 @@
+//! Puts the jobs of many clients into few requests, and gives each its result.
+//!
+//! Jobs from one iteration of the event loop share a log entry or a read if they have the same
+//! user and the same needs. What the store leaves undone is sent again.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::client::responder::Responder;
+use super::errors::{cluster_error, unexpected_reply};
+use super::forwarder::Outgoing;
+use super::legacy;
+use super::pipeline::MAX_BATCH;
+use super::server::Server;
+use super::time::{now_us, random_number};
+use crate::client::{Error, RequestKind, WINDOW};
+use crate::kv::redis::request::{self, Job, Mode, Numbers, Request};
+use crate::kv::redis::response::{self, End, JobResult};
+use crate::kv::redis::table::{Flags, SCRIPT, WRITE};
+use crate::kv::{Reply, SessionId};
+use crate::net::Replies;
+use crate::resp::Value;
+use crate::users::Principal;
+
+/// The most bytes of a job. One message must hold it.
+const MAX_JOB: usize = (16 << 20) + (512 << 10);
+
+/// Takes a job's result, or an error reply. It runs on any thread and must not block.
+pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Send>;
+
+enum Sink {
+    /// Gets the replies of a pipeline as they come.
+    Client(Responder),
+    /// Gets all replies at the end. Has those so far.
+    Callback(Callback, Vec<Value>),
+}
+
+/// A job on its way.
+pub struct Task {
+    pub principal: Principal,
+    pub job: Job,
+    /// The session and sequence number of a `ONCE` write.
+    pub once: Option<(SessionId, u64)>,
+    sink: Sink,
+    /// Steps that wait, because the store has refused the job as a whole.
+    later: Vec<request::Step<bytes::Bytes>>,
+    /// Whether a read has to go through the log, which removes overdue keys.
+    is_logged: bool,
+}
+
+/// Tasks that become one request.
+struct Group {
+    principal: Principal,
+    needs: Flags,
+    steps: usize,
+    bytes: usize,
+    tasks: Vec<Task>,
+}
+
+#[derive(Default)]
+pub struct Router {
+    groups: Mutex<Vec<Group>>,
+    /// Tasks that wait for their clients to read.
+    paused: Mutex<Vec<Task>>,
+    /// Set once the cluster is known to be at cluster version 5.
+    is_upgraded: AtomicBool,
+}
+
+impl Task {
+    fn with_sink(principal: Principal, job: Job, sink: Sink) -> Self {
+        Self {
+            principal,
+            job,
+            once: None,
+            sink,
+            later: Vec::new(),
+            is_logged: false,
+        }
+    }
+
+    /// A pipeline whose replies go to a client.
+    pub fn for_client(principal: Principal, job: Job, responder: Responder) -> Self {
+        Self::with_sink(principal, job, Sink::Client(responder))
+    }
+
+    pub fn new(
+        principal: Principal,
+        job: Job,
+        then: impl FnOnce(Result<JobResult, Value>, &mut Replies) + Send + 'static,
+    ) -> Self {
+        Self::with_sink(principal, job, Sink::Callback(Box::new(then), Vec::new()))
+    }
+
+    /// What keeps jobs apart: reads need no log, a full disk refuses only growth, and only scripts
+    /// wait for their evaluation.
+    fn needs(&self) -> Flags {
+        let flags = self
+            .job
+            .calls()
+            .fold(0, |all, call| all | call.flags().unwrap_or(0));
+        flags & SCRIPT | if self.is_logged { WRITE } else { 0 }
+    }
+
+    /// Ends the task with an error for each remaining command.
+    pub fn fail(self, error: Value, replies: &mut Replies) {
+        match self.sink {
+            Sink::Client(client) => client.send(
+                &vec![error; self.job.steps.len() + self.later.len()],
+                replies,
+            ),
+            Sink::Callback(then, _) => then(Err(error), replies),
+        }
+    }
+}
+
+impl Server {
+    /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
+    pub fn run(&self, task: Task) {
+        let (principal, needs) = (task.principal, task.needs());
+        let (steps, bytes) = (task.job.steps.len().max(1), task.job.size());
+        if bytes > MAX_JOB {
+            let error = format!("ERR the request has {bytes} bytes; the limit is {MAX_JOB}");
+            return task.fail(Value::error(error), &mut Replies::new());
+        }
+        // A logged read is alone, so that the revision in its result has no later change.
+        let is_alone = task.is_logged || task.once.is_some();
+        let steps = if is_alone { MAX_BATCH.0 } else { steps };
+        let mut groups = self.router.groups.lock();
+        let open = groups.iter_mut().rev().take(8).find(|group| {
+            (group.principal, group.needs) == (principal, needs)
+                && group.steps + steps <= MAX_BATCH.0
+                && group.bytes + bytes <= MAX_BATCH.1
+        });
+        match open {
+            Some(group) => {
+                (group.steps, group.bytes) = (group.steps + steps, group.bytes + bytes);
+                group.tasks.push(task);
+            }
+            None => groups.push(Group {
+                principal,
+                needs,
+                steps,
+                bytes,
+                tasks: vec![task],
+            }),
+        }
+    }
+
+    /// As [`run`](Self::run), on any thread.
+    pub fn run_and_wake(&self, task: Task) {
+        self.run(task);
+        (self.context.wake)();
+    }
+
+    /// Hands the queued tasks to the forwarder. Returns whether there were any.
+    pub fn flush(self: &Arc<Self>) -> bool {
+        // A client that reads or leaves wakes the event loop.
+        let is_ready =
+            |task: &mut Task| !matches!(&task.sink, Sink::Client(client) if !client.has_room());
+        let resumed: Vec<Task> = self.router.paused.lock().extract_if(.., is_ready).collect();
+        resumed.into_iter().for_each(|task| self.run(task));
+        let groups = mem::take(&mut *self.router.groups.lock());
+        let has_work = !groups.is_empty();
+        for group in groups {
+            match self.router.is_upgraded.load(Ordering::Relaxed) {
+                true => self.send(group.principal, group.needs, group.tasks),
+                false => self.probe(group),
+            }
+        }
+        has_work
+    }
+
+    /// Asks the leader for the cluster version, because this node's own may be stale.
+    fn probe(self: &Arc<Self>, group: Group) {
+        let (server, query) = (
+            self.clone(),
+            request::query(&new_request(Vec::new()).encode()),
+        );
+        self.forwarder.request(
+            group.principal,
+            Outgoing::Query(query),
+            move |answer, replies| {
+                let tasks = group.tasks.into_iter();
+                match answer {
+                    Ok(_) => {
+                        server.router.is_upgraded.store(true, Ordering::Relaxed);
+                        server.send(group.principal, group.needs, tasks.collect());
+                    }
+                    Err(Error::No { .. }) => {
+                        tasks.for_each(|task| legacy::run(&server, task, replies))
+                    }
+                    Err(error) => tasks.for_each(|task| task.fail(cluster_error(&error), replies)),
+                }
+            },
+        );
+    }
+
+    /// Sends a task that needs cluster version 5, although the cluster may not be there yet. The
+    /// leader holds it if the version is being raised, and otherwise says which node is too old.
+    pub fn send_anyway(self: &Arc<Self>, mut task: Task) {
+        task.is_logged = true;
+        self.send(task.principal, task.needs(), vec![task]);
+    }
+
+    fn send(self: &Arc<Self>, principal: Principal, needs: Flags, mut tasks: Vec<Task>) {
+        let empty = || Job {
+            mode: Mode::Pipeline,
+            steps: Vec::new(),
+        };
+        let request = new_request(
+            tasks
+                .iter_mut()
+                .map(|task| mem::replace(&mut task.job, empty()))
+                .collect(),
+        );
+        let body = request.encode();
+        tasks
+            .iter_mut()
+            .zip(request.jobs)
+            .for_each(|(task, job)| task.job = job);
+        let outgoing = match tasks[0].once {
+            _ if needs & WRITE == 0 => Outgoing::Query(request::query(&body)),
+            Some(number) => Outgoing::Native(RequestKind::Submit(numbered(number).command(&body))),
+            None => Outgoing::Write(body.into()),
+        };
+        let server = self.clone();
+        self.forwarder
+            .request(principal, outgoing, move |answer, replies| match answer {
+                Ok(reply) => server.distribute(tasks, reply, replies),
+                Err(error) => tasks
+                    .into_iter()
+                    .for_each(|task| server.refused(task, &error, replies)),
+            });
+    }
+
+    fn distribute(&self, mut tasks: Vec<Task>, reply: Reply, replies: &mut Replies) {
+        let results = match response::decode(&reply) {
+            Some(results) => Some(results),
+            None => legacy::retried(&tasks[0], reply).map(|result| vec![result]),
+        };
+        let Some(results) = results.filter(|results| results.len() == tasks.len()) else {
+            let error = unexpected_reply("wrong reply type");
+            return tasks
+                .drain(..)
+                .for_each(|task| task.fail(error.clone(), replies));
+        };
+        for (task, result) in tasks.into_iter().zip(results) {
+            self.deliver(task, result, replies);
+        }
+    }
+
+    /// Handles a request that failed as a whole.
+    pub fn refused(&self, mut task: Task, error: &Error, replies: &mut Replies) {
+        let is_definite = matches!(error, Error::No { .. } | Error::Denied { .. });
+        let is_pipeline = matches!(
+            (&task.sink, &task.job.mode),
+            (Sink::Client(_), Mode::Pipeline)
+        );
+        if !is_definite || !is_pipeline {
+            return task.fail(cluster_error(error), replies);
+        }
+        // One command may be at fault. A full disk, for one, still takes deletes.
+        if task.job.steps.len() > 1 {
+            let half = task.job.steps.split_off(task.job.steps.len() / 2);
+            task.later.splice(..0, half);
+            return self.run_and_wake(task);
+        }
+        self.deliver(
+            task,
+            JobResult::of(0, vec![cluster_error(error)], End::Stopped),
+            replies,
+        );
+    }
+
+    /// Passes on a result, and sends what the store has left undone.
+    pub fn deliver(&self, mut task: Task, mut result: JobResult, replies: &mut Replies) {
+        self.stats.count_lookups(result.lookups);
+        if matches!(result.end, End::Stopped | End::Overdue) {
+            let done = result.replies.len().min(task.job.steps.len());
+            task.job.steps.drain(..done);
+            if task.job.steps.is_empty() {
+                let more = task.later.len().min(2 * done);
+                task.job.steps.extend(task.later.drain(..more));
+            }
+            // A transaction without commands is still undone unless it has committed.
+            if !task.job.steps.is_empty() || matches!(task.job.mode, Mode::Transaction(_)) {
+                task.is_logged = result.end == End::Overdue;
+                return self.resume(task, result.replies);
+            }
+        }
+        match task.sink {
+            Sink::Client(client) => client.send(&result.replies, replies),
+            Sink::Callback(then, earlier) => {
+                result.replies.splice(..0, earlier);
+                then(Ok(result), replies);
+            }
+        }
+    }
+
+    fn resume(&self, mut task: Task, values: Vec<Value>) {
+        match &mut task.sink {
+            Sink::Callback(_, earlier) => earlier.extend(values),
+            Sink::Client(client) if client.send_partial(&values) => {}
+            Sink::Client(_) => {
+                self.router.paused.lock().push(task);
+                // The client may have caught up just after the event loop looked.
+                return (self.context.wake)();
+            }
+        }
+        self.run_and_wake(task);
+    }
+
+    /// Stops the threads and drops all tasks, which closes their clients' connections.
+    pub fn stop(&self) {
+        self.notifier.stop();
+        self.forwarder.stop();
+        let groups = mem::take(&mut *self.router.groups.lock());
+        let paused = mem::take(&mut *self.router.paused.lock());
+        drop((groups, paused));
+    }
+}
+
+pub fn new_request(jobs: Vec<Job>) -> Request {
+    Request {
+        unix_us: now_us() as u64,
+        seed: random_number() >> 32,
+        jobs,
+    }
+}
+
+/// The numbers of a `ONCE` write. The last [`WINDOW`] of them are deduplicated.
+pub fn numbered((session, seq): (SessionId, u64)) -> Numbers {
+    Numbers {
+        session,
+        seq,
+        lowest_unanswered: seq.saturating_sub(WINDOW - 1).max(1),
+    }
+}
+
+/// The reply to a job of one command.
+pub fn only_reply(result: Result<JobResult, Value>) -> Value {
+    let reply =
+        result.and_then(|mut result| result.replies.pop().ok_or(unexpected_reply("no reply")));
+    reply.unwrap_or_else(|error| error)
+}

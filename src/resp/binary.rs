@@ -1,0 +1,180 @@
+//! The compact encoding of Redis requests and replies between nodes, in the log and in sessions.
+//!
+//! A number is LEB128. A string is its length and its bytes. A [`Value`] is a tag and its content,
+//! whichever RESP version its client speaks.
+
+use bytes::Bytes;
+
+use super::Value;
+
+/// The deepest nesting of a reply. It bounds recursion.
+pub const MAX_DEPTH: usize = 128;
+
+pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// Reads from the front of a slice. Each method returns `None` if the input is malformed.
+#[derive(Clone, Copy, Default)]
+pub struct Reader<'a>(pub &'a [u8]);
+
+impl<'a> Reader<'a> {
+    #[inline]
+    pub fn byte(&mut self) -> Option<u8> {
+        self.0.split_off_first().copied()
+    }
+
+    #[inline]
+    pub fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..len)
+    }
+
+    #[inline]
+    pub fn number(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = self.byte()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    /// A number of items, each of which takes at least a byte.
+    #[inline]
+    pub fn count(&mut self) -> Option<usize> {
+        let count = usize::try_from(self.number()?).ok()?;
+        (count <= self.0.len()).then_some(count)
+    }
+
+    #[inline]
+    pub fn string(&mut self) -> Option<&'a [u8]> {
+        let len = self.count()?;
+        self.take(len)
+    }
+
+    /// Reads a value whose strings share `source`, of which the input is a part.
+    pub fn value(&mut self, source: &Bytes) -> Option<Value> {
+        self.nested(source, MAX_DEPTH + 1)
+    }
+
+    fn nested(&mut self, source: &Bytes, depth: usize) -> Option<Value> {
+        let text = |input: &mut Self| Some(String::from_utf8_lossy(input.string()?).into_owned());
+        let next = |input: &mut Self| input.nested(source, depth.checked_sub(1)?);
+        let items = |input: &mut Self| {
+            (0..input.count()?)
+                .map(|_| next(input))
+                .collect::<Option<_>>()
+        };
+        let pairs = |input: &mut Self| {
+            let pairs = (0..input.count()?).map(|_| Some((next(input)?, next(input)?)));
+            pairs.collect::<Option<_>>()
+        };
+        Some(match self.byte()? {
+            b'k' => Value::OK,
+            b'+' => Value::Simple(text(self)?.into()),
+            b'-' => Value::error(text(self)?),
+            b':' => Value::Int(self.number()? as i64),
+            b',' => Value::Double(f64::from_bits(self.number()?)),
+            b'#' => Value::Bool(self.byte()? != 0),
+            b'$' => Value::Bulk(source.slice_ref(self.string()?)),
+            b'(' => Value::BigNumber(text(self)?),
+            b'=' => Value::Text(text(self)?),
+            b'_' => Value::Null,
+            b'n' => Value::NullArray,
+            b'r' => Value::Encoded(source.slice_ref(self.string()?)),
+            b'*' => Value::Array(items(self)?),
+            b'~' => Value::Set(items(self)?),
+            b'>' => Value::Push(items(self)?),
+            b'%' => Value::Map(pairs(self)?),
+            b'p' => Value::Pairs(pairs(self)?),
+            b'g' => Value::Groups(pairs(self)?),
+            _ => return None,
+        })
+    }
+}
+
+pub fn put_value(out: &mut Vec<u8>, value: &Value) {
+    let string = |out: &mut Vec<u8>, tag: u8, bytes: &[u8]| {
+        out.push(tag);
+        put_string(out, bytes);
+    };
+    let number = |out: &mut Vec<u8>, tag: u8, number: u64| {
+        out.push(tag);
+        put_number(out, number);
+    };
+    let items = |out: &mut Vec<u8>, tag: u8, items: &[Value]| {
+        number(out, tag, items.len() as u64);
+        items.iter().for_each(|item| put_value(out, item));
+    };
+    let pairs = |out: &mut Vec<u8>, tag: u8, pairs: &[(Value, Value)]| {
+        number(out, tag, pairs.len() as u64);
+        for (first, second) in pairs {
+            put_value(out, first);
+            put_value(out, second);
+        }
+    };
+    match value {
+        Value::Simple(text) if text == "OK" => out.push(b'k'),
+        Value::Simple(text) => string(out, b'+', text.as_bytes()),
+        Value::Error(text) => string(out, b'-', text.as_bytes()),
+        Value::Int(integer) => number(out, b':', *integer as u64),
+        Value::Double(float) => number(out, b',', float.to_bits()),
+        Value::Bool(flag) => number(out, b'#', u64::from(*flag)),
+        Value::Bulk(bytes) => string(out, b'$', bytes),
+        Value::BigNumber(text) => string(out, b'(', text.as_bytes()),
+        Value::Text(text) => string(out, b'=', text.as_bytes()),
+        Value::Null => out.push(b'_'),
+        Value::NullArray => out.push(b'n'),
+        Value::Encoded(bytes) => string(out, b'r', bytes),
+        Value::Array(all) => items(out, b'*', all),
+        Value::Set(all) => items(out, b'~', all),
+        Value::Push(all) => items(out, b'>', all),
+        Value::Map(all) => pairs(out, b'%', all),
+        Value::Pairs(all) => pairs(out, b'p', all),
+        Value::Groups(all) => pairs(out, b'g', all),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decoded(value: &Value) -> Option<Value> {
+        let mut out = Vec::new();
+        put_value(&mut out, value);
+        let bytes = Bytes::from(out);
+        assert!((0..bytes.len()).all(|len| Reader(&bytes[..len]).value(&bytes).is_none()));
+        Reader(&bytes).value(&bytes)
+    }
+
+    #[test]
+    fn values_survive_encoding() {
+        let value = Value::Array(vec![
+            Value::OK,
+            Value::Int(i64::MIN),
+            Value::Pairs(vec![(Value::text(""), Value::Double(-0.5))]),
+            Value::map([("a", Value::Set(vec![Value::Null, Value::Bool(true)]))]),
+            Value::error("ERR no"),
+        ]);
+        assert_eq!(decoded(&value), Some(value));
+    }
+
+    #[test]
+    fn deep_nesting_is_refused() {
+        let nested = |depth| (0..depth).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
+        assert!(decoded(&nested(MAX_DEPTH)).is_some());
+        assert!(decoded(&nested(MAX_DEPTH + 2)).is_none());
+    }
+}

@@ -1,0 +1,34 @@
+//! What the Redis front end, the store's [Redis commands](crate::kv) and scripts share: reply
+//! values, the syntax of numbers, and glob patterns. Pure.
+
+pub(crate) mod binary;
+pub(crate) mod glob;
+pub(crate) mod number;
+pub(crate) mod value;
+
+pub(crate) use value::{Value, Version};
+
+pub const SYNTAX: &str = "ERR syntax error";
+pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+pub const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+
+pub fn wrong_arity(command: &str) -> Value {
+    Value::error(format!(
+        "ERR wrong number of arguments for '{command}' command"
+    ))
+}
+
+/// As much of an argument as an error reply repeats.
+pub fn shown(arg: &[u8]) -> &[u8] {
+    &arg[..arg.len().min(128)]
+}
+
+/// The lowercase hex SHA-1 by which Redis names a script.
+pub fn sha1_hex(text: &[u8]) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
+    digest
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
