@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lints shell (shellcheck), Python (ruff, mypy) and JavaScript (eslint) files, except those in
-# scripts/lint/exempt.txt, which predate these checks.
+# Lints shell (shellcheck), Python (ruff, mypy), JavaScript (eslint, tsc) and Ruby (rubocop) files,
+# except those in scripts/lint/exempt.txt, which predate these checks.
 #
 # usage: scripts/lint_scripts.sh
 set -euo pipefail
@@ -26,3 +26,15 @@ modules=$TARGET/eslint/node_modules
 [[ -x $modules/.bin/eslint ]] || npm install --silent --no-audit --prefix "$TARGET/eslint" \
     eslint@9 @eslint/js@9 globals@16
 NODE_PATH=$modules "$modules/.bin/eslint" --config scripts/lint/eslint.config.cjs "${javascript[@]}"
+
+# tsc looks for packages beside the sources, so it checks a copy.
+example=$TARGET/job_queue
+mkdir -p "$example"
+rm -f "$example"/*.js
+cp examples/job_queue/{*.js,package.json} "$example"
+npm install --silent --no-audit --prefer-offline --prefix "$example"
+(cd "$example" && node_modules/.bin/tsc --noEmit --strict --allowJs --checkJs --skipLibCheck \
+    --target es2022 --module node16 ./*.js)
+
+mapfile -t ruby < <(files '*.rb')
+rubocop --cache false --format quiet --config scripts/lint/rubocop.yml "${ruby[@]}"

@@ -1,0 +1,129 @@
+#!/usr/bin/env bash
+# Runs job queues, rate limiters, caches and locks, unchanged from their registries, on a cluster
+# of three nodes. The programs are in tests/redis/apps.
+#
+# usage: scripts/redis_apps.sh [all | NAME...]
+#
+#   Python       celery, rq, huey, dramatiq, django, limits, locks (python-redis-lock, redis-py)
+#   JavaScript   bullmq, rate_limiter (rate-limiter-flexible), socket_io, redlock
+#   Ruby         sidekiq (Debian's ruby-sidekiq)
+#   job_queue    a short run of examples/job_queue, which has a cluster of its own
+#
+# The default is all. A missing language is an error. The libraries are installed in a temporary
+# directory, so this needs the network and is not part of scripts/test.sh.
+#
+#   RAFTKV_BIN_DIR   a directory with kvnode and kvcli to use, instead of building them
+set -euo pipefail
+# shellcheck source=scripts/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+
+# The slowest come first.
+ALL=(job_queue sidekiq celery rq bullmq huey dramatiq locks django limits socket_io rate_limiter
+    redlock)
+# Major versions are pinned, so that an incompatible release cannot fail an unrelated change.
+declare -A PIP=(
+    [celery]='celery==5.*' [rq]='rq==3.*' [huey]='huey==3.*' [dramatiq]='dramatiq==2.*'
+    [django]='django==5.*' [limits]='limits==5.*' [locks]='python-redis-lock==4.*'
+)
+declare -A NPM=(
+    [bullmq]='bullmq@6 ioredis@6' [rate_limiter]='rate-limiter-flexible@11 ioredis@6'
+    [socket_io]='socket.io@4 socket.io-client@4 @socket.io/redis-adapter@8 redis@6'
+    [redlock]='redlock@4 ioredis@6'
+)
+APPS=$ROOT/tests/redis/apps
+# The applications mostly wait, and use separate keys.
+PARALLEL=3
+WORK=
+
+cluster() { "$ROOT/scripts/cluster.sh" --quiet --data "$WORK/cluster" "$@"; }
+
+# shellcheck disable=SC2317 # Called by the trap.
+clean_up() {
+    local code=$?
+    trap - EXIT
+    wait
+    if [[ -d $WORK/cluster ]]; then cluster stop >&2 || code=1; fi
+    rm -rf -- "$WORK"
+    exit "$code"
+}
+
+install_python() { # NAME...
+    local name packages=()
+    for name in "$@"; do
+        if [[ -v PIP[$name] ]]; then packages+=("${PIP[$name]}"); fi
+    done
+    ((${#packages[@]} > 0)) || return 0
+    python3 -m venv "$WORK/python" || die "this needs Python: apt-get install python3-venv"
+    "$WORK/python/bin/pip" install --quiet --disable-pip-version-check --no-compile \
+        'redis==8.*' "${packages[@]}"
+}
+
+install_node() { # NAME...
+    local name more packages=()
+    for name in "$@"; do
+        read -r -a more <<<"${NPM[$name]:-}"
+        packages+=("${more[@]}")
+    done
+    ((${#packages[@]} > 0)) || return 0
+    command -v npm >/dev/null || die "this needs npm: apt-get install npm"
+    npm install --loglevel=error --no-fund --no-audit --omit=optional --prefix "$WORK/node" \
+        "${packages[@]}"
+}
+
+# Runs one application, and leaves NAME.ok if it succeeds.
+run() { # NAME
+    local command started=$SECONDS
+    if [[ -v PIP[$1] ]]; then
+        command=("$WORK/python/bin/python" "$APPS/$1_app.py")
+    elif [[ -v NPM[$1] ]]; then
+        command=(node "$APPS/$1_app.js")
+    elif [[ $1 == sidekiq ]]; then
+        command=(ruby "$APPS/sidekiq_app.rb")
+    else
+        command=("$ROOT/examples/job_queue/run.sh" --jobs 300 --faults 2 raftkv)
+    fi
+    if timeout --verbose --kill-after 5 240 "${command[@]}" </dev/null >"$WORK/$1.log" 2>&1; then
+        touch "$WORK/$1.ok"
+        say "$1: ok ($((SECONDS - started)) s)"
+    else
+        say "$(tail -n 60 "$WORK/$1.log")"$'\n'"$1: FAILED"
+    fi
+}
+
+main() {
+    local name base installer names=("$@") failed=()
+    case $* in
+    -h | --help) print_help && exit 0 ;;
+    '' | all) names=("${ALL[@]}") ;;
+    esac
+    for name in "${names[@]}"; do
+        [[ $name != *' '* && " ${ALL[*]} " == *" $name "* ]] ||
+            die 2 "there is no application '$name'; see --help"
+        [[ $name != sidekiq ]] || command -v sidekiq >/dev/null ||
+            die "this needs Sidekiq: apt-get install ruby-sidekiq"
+    done
+    find_binaries
+    WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-apps.XXXXXX")
+    trap clean_up EXIT
+
+    install_python "${names[@]}" >&2 &
+    installer=$!
+    install_node "${names[@]}" >&2
+    wait "$installer"
+    base=$(free_ports 7501 3)
+    cluster --ports "$base" start 3
+
+    export RAFTKV_PORTS=$base,$((base + 1)),$((base + 2))
+    export NODE_PATH=$WORK/node/node_modules PYTHONPYCACHEPREFIX=$WORK/bytecode
+    for name in "${names[@]}"; do
+        while (($(jobs -pr | wc -l) >= PARALLEL)); do sleep 0.1; done
+        run "$name" &
+    done
+    wait
+    for name in "${names[@]}"; do
+        [[ -e $WORK/$name.ok ]] || failed+=("$name")
+    done
+    ((${#failed[@]} == 0)) || die "failed: ${failed[*]}"
+}
+
+main "$@"
