@@ -13,7 +13,7 @@ use super::error::{EndpointError, Error};
 use super::options::{Options, Stats};
 use super::retry::call::{AttemptOutcome, Call, Idempotency, Next};
 use super::retry::routes::Routes;
-use super::retry::session::{PoolTicket, SessionPool};
+use super::retry::session::{PoolTicket, SessionPool, Ticket};
 use super::transport::{Stop, Transport};
 use crate::kv::{Command, Maintenance, Op, Reply, Revision, SessionId};
 use crate::wire::client::Ask;
@@ -25,6 +25,9 @@ const MAX_COMMAND: usize = frame::MAX_PAYLOAD - 64;
 
 /// How long dropping a Clerk waits for its session to be closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Encodes a command with its place in a session.
+type Encode<'a> = &'a dyn Fn(Ticket) -> bytes::Bytes;
 
 pub(crate) struct ClerkInner {
     pub(super) transport: Arc<dyn Transport>,
@@ -119,13 +122,23 @@ impl ClerkInner {
 
     /// As [`execute`](Self::execute), with a deadline of its own.
     pub(super) fn execute_within(&self, op: &Op, within: Duration) -> Result<Reply, Error> {
+        let call = self.begin_within(Idempotency::of(op), within);
+        self.execute_call(call, &|ticket| ticket.command(op.clone()))
+    }
+
+    /// As [`execute`](Self::execute), for a write that is no [`Op`].
+    #[cfg(feature = "cli")]
+    pub(super) fn execute_encoded(&self, encode: Encode) -> Result<Reply, Error> {
+        self.execute_call(self.begin(Idempotency::Once), encode)
+    }
+
+    fn execute_call(&self, mut call: Call, encode: Encode) -> Result<Reply, Error> {
         let stop = self.stop();
-        let mut call = self.begin_within(Idempotency::of(op), within);
         loop {
             let issued = self.ticket(&call, &stop)?;
             let _settle = Settle(self, issued);
             // Encode the command once: every attempt must send the same bytes under this number.
-            let command = issued.ticket.command(op.clone());
+            let command = encode(issued.ticket);
             check_len(command.len())?;
             match self.run(&mut call, &Ask::Submit(command), &stop)? {
                 AttemptOutcome::Reply(reply) => return Ok(reply),

@@ -23,6 +23,10 @@ pub use api::lease::Lease;
 pub use api::lock::Lock;
 pub use api::maintenance::{NodeRequestError, Piece, ServerStatus, SnapshotBegun};
 pub use api::members::MembersChanged;
+#[cfg(feature = "cli")]
+pub(crate) use api::preview::{Preview, Start};
+#[cfg(feature = "cli")]
+pub(crate) use api::redis::{Replies, transaction};
 pub use api::txn::Txn;
 pub use api::watch::{Changeset, Ended, WatchStop, Watcher};
 pub use clerk::{Canceller, CasOutcome, Clerk, Pages};

@@ -5,6 +5,10 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod members;
+#[cfg(feature = "cli")]
+pub(crate) mod preview;
+#[cfg(feature = "cli")]
+pub(crate) mod redis;
 pub(crate) mod txn;
 pub(crate) mod users;
 pub(crate) mod watch;

@@ -13,6 +13,7 @@
 
 mod fields;
 pub(super) mod packed;
+pub(crate) mod rows;
 mod scores;
 pub(super) mod stream;
 

@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use bytes::Bytes;
 
 use super::collections::COLLECTION;
-use super::{DETAILED, PLAIN, Reader, WITH_USERS, invalid};
+use super::{DETAILED, PLAIN, Reader, Snapshot, WITH_USERS, invalid};
 use crate::kv::collection::Collection;
-use crate::kv::stamp::Until;
+use crate::kv::stamp::{Stamp, Until};
 use crate::kv::{Expiry, Limits, Revision};
 use crate::machine::At;
 
@@ -21,6 +21,33 @@ pub(crate) struct Record {
 pub(crate) enum Content {
     String(Bytes),
     Collection(Collection),
+}
+
+fn expiry(stamp: Option<Stamp>, now_ms: u64) -> Expiry {
+    match stamp.map(|stamp| stamp.until) {
+        None | Some(Until::Deleted) => Expiry::Never,
+        Some(Until::Time(end)) => Expiry::In(end.saturating_sub(now_ms)),
+        Some(Until::Lease(id)) => Expiry::Lease(id),
+    }
+}
+
+impl Snapshot {
+    /// As [`Records`], for a state in memory. TTLs count from the cluster time `now_ms`.
+    pub(crate) fn records(&self, now_ms: u64) -> impl Iterator<Item = Record> {
+        let others = self.redis.iter().flat_map(|state| &state.databases);
+        let databases = [(&0, &self.store)].into_iter().chain(others);
+        databases.flat_map(move |(database, store)| {
+            store.iter().map(move |(key, value)| Record {
+                database: *database,
+                key: Bytes::copy_from_slice(key),
+                content: match value.collection() {
+                    Some(collection) => Content::Collection(collection),
+                    None => Content::String(value.to_bytes()),
+                },
+                expiry: expiry(value.stamp(), now_ms),
+            })
+        })
+    }
 }
 
 /// A snapshot's keys, in ascending order within each database.
@@ -95,11 +122,7 @@ impl<'a> Records<'a> {
         let limits = reader.limits;
         limits.check_key_len(key_len).map_err(invalid)?;
         let stamp = self.since.map(|since| reader.stamp(since, self.last));
-        let expiry = match stamp.transpose()?.flatten().map(|stamp| stamp.until) {
-            None | Some(Until::Deleted) => Expiry::Never,
-            Some(Until::Time(end)) => Expiry::In(end.saturating_sub(self.last.time_ms)),
-            Some(Until::Lease(id)) => Expiry::Lease(id),
-        };
+        let expiry = expiry(stamp.transpose()?.flatten(), self.last.time_ms);
         let key = reader.bytes(key_len)?.into();
         let content = if value_len == COLLECTION && reader.has_collections {
             Content::Collection(reader.collection()?)

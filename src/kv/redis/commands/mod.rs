@@ -24,6 +24,7 @@ mod sorted_sets;
 mod stream_info;
 mod streams;
 mod strings;
+mod tools;
 
 use super::table::{Handler, Row};
 pub(crate) use arguments::database;
@@ -51,6 +52,7 @@ pub(super) const GROUPS: &[(&str, &[Row<Handler>])] = &[
     ("generic", expiry::ROWS),
     ("generic", keyspace::ROWS),
     ("generic", sort::ROWS),
+    ("generic", tools::ROWS),
     ("list", lists::ROWS),
     ("hash", hashes::ROWS),
     ("set", sets::ROWS),

@@ -1,0 +1,180 @@
+//! The type, length and first elements of any key, for `kvcli show` and the web page.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use serde_json::{Value as Json, json};
+
+use super::redis::{replies, request_of, transaction};
+use crate::client::clerk::Clerk;
+use crate::client::error::Error;
+use crate::kv::redis::request::{self, Job};
+use crate::kv::redis::response;
+use crate::kv::{Expiry, Reply, Revision};
+use crate::resp::Value;
+
+/// How many keys one request asks about.
+const BATCH: usize = 4096;
+
+#[derive(Debug)]
+pub(crate) struct Preview {
+    /// The reply to `TYPE`.
+    pub kind: String,
+    /// The number of elements, or of a string's bytes.
+    pub length: u64,
+    pub expiry: Expiry,
+    pub modified: Revision,
+    /// The first elements. A string is one row of one word.
+    pub rows: Vec<Start<Vec<Start<Bytes>>>>,
+}
+
+/// The start of a word or a row.
+#[derive(Debug)]
+pub(crate) struct Start<T> {
+    pub start: T,
+    /// The length of the whole, in bytes or words.
+    pub length: usize,
+}
+
+fn job(database: u8, key: Bytes, rows: u32) -> Job {
+    transaction(
+        database,
+        [vec!["preview".into(), key, rows.to_string().into()]],
+    )
+}
+
+fn number(value: &Value) -> Option<u64> {
+    match value {
+        Value::Int(number) => Some(*number as u64),
+        _ => None,
+    }
+}
+
+fn items(value: &Value) -> Option<&[Value]> {
+    match value {
+        Value::Array(items) => Some(items),
+        _ => None,
+    }
+}
+
+fn row(value: &Value) -> Option<Start<Vec<Start<Bytes>>>> {
+    let word = |value| match items(value)? {
+        [length, Value::Bulk(start)] => Some(Start {
+            start: start.clone(),
+            length: number(length)? as usize,
+        }),
+        _ => None,
+    };
+    let (length, words) = items(value)?.split_first()?;
+    Some(Start {
+        start: words.iter().map(word).collect::<Option<_>>()?,
+        length: number(length)? as usize,
+    })
+}
+
+impl Start<Bytes> {
+    pub fn is_cut(&self) -> bool {
+        self.start.len() < self.length
+    }
+
+    fn json(&self) -> Json {
+        let text = match str::from_utf8(&self.start) {
+            Ok(text) => json!(text),
+            Err(_) => json!({"base64": BASE64_STANDARD.encode(&self.start)}),
+        };
+        if self.is_cut() {
+            json!({"start": text, "bytes": self.length})
+        } else {
+            text
+        }
+    }
+}
+
+impl Preview {
+    /// The default and the maximum number of rows.
+    pub const ROWS: (u32, u32) = (20, 1000);
+
+    /// The encoded query, for a caller that does not block.
+    pub fn query(database: u8, key: Bytes, rows: u32) -> Bytes {
+        request::query(&request_of(vec![job(database, key, rows)]).encode())
+    }
+
+    /// Reads the reply to a [`query`](Self::query). `None` if the key is missing.
+    pub fn from_reply(reply: &Reply) -> Result<Option<Self>, Error> {
+        let result = response::decode(reply).and_then(|mut results| results.pop());
+        let result = result.ok_or_else(|| Error::bad_answer(reply, "a preview"))?;
+        Self::from_replies(&replies("the leader", result)?)
+    }
+
+    fn from_replies(replies: &[Value]) -> Result<Option<Self>, Error> {
+        if replies == [Value::Null] {
+            return Ok(None);
+        }
+        let preview = replies.first().and_then(Self::decode).map(Some);
+        preview.ok_or_else(|| Error::bad_answer(&replies, "a preview"))
+    }
+
+    fn decode(value: &Value) -> Option<Self> {
+        let [Value::Bulk(kind), length, ttl_ms, lease, modified, rows] = items(value)? else {
+            return None;
+        };
+        let expiry = number(ttl_ms).map(Expiry::In);
+        let expiry = expiry.or(number(lease).map(Expiry::Lease));
+        Some(Self {
+            kind: kind.escape_ascii().to_string(),
+            length: number(length)?,
+            expiry: expiry.unwrap_or(Expiry::Never),
+            modified: number(modified)?,
+            rows: items(rows)?.iter().map(row).collect::<Option<_>>()?,
+        })
+    }
+
+    pub fn is_string(&self) -> bool {
+        self.kind == "string"
+    }
+
+    /// Whether elements, words or bytes are left out.
+    pub fn is_truncated(&self) -> bool {
+        let is_cut = |row: &Start<Vec<Start<Bytes>>>| {
+            row.start.len() < row.length || row.start.iter().any(Start::is_cut)
+        };
+        let all = if self.is_string() { 1 } else { self.length };
+        (self.rows.len() as u64) < all || self.rows.iter().any(is_cut)
+    }
+
+    pub fn json(&self) -> Json {
+        let (ttl_ms, lease) = match self.expiry {
+            Expiry::Never => (None, None),
+            Expiry::In(ms) => (Some(ms), None),
+            Expiry::Lease(lease) => (None, Some(lease)),
+        };
+        let rows = self.rows.iter().map(|row| match &row.start[..] {
+            [word] => word.json(),
+            words => words.iter().map(Start::json).collect(),
+        });
+        json!({
+            "type": self.kind, "length": self.length, "ttl_ms": ttl_ms, "lease": lease,
+            "revision": self.modified, "items": rows.collect::<Json>(),
+            "truncated": self.is_truncated(),
+        })
+    }
+}
+
+impl Clerk {
+    /// A preview of each key with up to `rows` elements; `None` for a missing key.
+    pub(crate) fn previews(
+        &self,
+        database: u8,
+        keys: &[Bytes],
+        rows: u32,
+    ) -> Result<Vec<Option<Preview>>, Error> {
+        let mut previews = Vec::new();
+        for keys in keys.chunks(BATCH) {
+            let jobs = keys.iter().map(|key| job(database, key.clone(), rows));
+            for replies in self.redis(jobs.collect())? {
+                previews.push(Preview::from_replies(&replies?)?);
+            }
+        }
+        Ok(previews)
+    }
+}

@@ -1,0 +1,97 @@
+//! Redis commands through a Clerk, for the types and databases that native requests cannot reach.
+
+use bytes::Bytes;
+
+use crate::client::clerk::Clerk;
+use crate::client::error::Error;
+use crate::kv::redis::request::{self, Call, Job, Mode, Numbers, Request};
+use crate::kv::redis::response::{self, End, JobResult};
+use crate::kv::redis::table::WRITE;
+use crate::resp::Value;
+
+/// The replies of a transaction, or its first error.
+pub(crate) type Replies = Result<Vec<Value>, Error>;
+
+/// A transaction of commands in one database.
+pub(crate) fn transaction(database: u8, commands: impl IntoIterator<Item = Vec<Bytes>>) -> Job {
+    let calls = commands.into_iter().map(|words| Call { database, words });
+    Job::of(Mode::Transaction(Vec::new()), calls)
+}
+
+/// The commands must not depend on the wall clock or on random numbers.
+pub(super) fn request_of(jobs: Vec<Job>) -> Request {
+    Request {
+        unix_us: 0,
+        seed: 0,
+        jobs,
+    }
+}
+
+/// Turns the first error reply into the error that a native request would get.
+pub(super) fn replies(server: &str, result: JobResult) -> Replies {
+    let error = result.replies.iter().find_map(|reply| match reply {
+        Value::Error(text) => Some(&**text),
+        _ => None,
+    });
+    let error = match error {
+        Some(error) => error,
+        None if result.end == End::Aborted => "ERR another client has deleted it, or it expired",
+        None => return Ok(result.replies),
+    };
+    let (code, reason) = error.split_once(' ').unwrap_or(("", error));
+    let (server, reason) = (server.into(), reason.into());
+    Err(match code {
+        "NOPERM" => Error::Denied { server, reason },
+        _ => Error::No { server, reason },
+    })
+}
+
+impl Clerk {
+    /// Runs each [`transaction`] exactly once; those that write, in order. Below cluster version 5
+    /// the whole call fails with [`Error::No`].
+    pub(crate) fn redis(&self, jobs: Vec<Job>) -> Result<Vec<Replies>, Error> {
+        let mut done = vec![Ok(Vec::new()); jobs.len()];
+        let mut places: Vec<usize> = (0..jobs.len()).collect();
+        let mut request = request_of(jobs);
+        let mut is_logged = request.traits().is_some_and(|traits| traits.are(WRITE));
+        while !places.is_empty() {
+            let results = self.send_redis(&request, is_logged)?;
+            let server = self.leader().unwrap_or_default();
+            let jobs = std::mem::take(&mut request.jobs);
+            let sent = std::mem::take(&mut places).into_iter().zip(jobs);
+            for ((place, job), result) in sent.zip(results) {
+                if matches!(result.end, End::Committed | End::Aborted) {
+                    done[place] = replies(&server, result);
+                } else {
+                    // The store has left it for another request. Only a write removes overdue keys.
+                    is_logged |= result.end == End::Overdue;
+                    places.push(place);
+                    request.jobs.push(job);
+                }
+            }
+        }
+        Ok(done)
+    }
+
+    fn send_redis(&self, request: &Request, is_logged: bool) -> Result<Vec<JobResult>, Error> {
+        let body = request.encode();
+        let reply = if is_logged {
+            self.shared.execute_encoded(&|ticket| {
+                let numbers = Numbers {
+                    session: ticket.session,
+                    seq: ticket.seq,
+                    lowest_unanswered: ticket.lowest_unanswered,
+                };
+                numbers.command(&body)
+            })?
+        } else {
+            self.shared.query(request::query(&body))?
+        };
+        // The first job always runs, which bounds the number of requests.
+        let is_complete = |results: &Vec<JobResult>| {
+            results.len() == request.jobs.len() && results[0].end != End::Stopped
+        };
+        let results = response::decode(&reply).filter(is_complete);
+        results.ok_or_else(|| Error::bad_answer(&reply, "a Redis request"))
+    }
+}

@@ -1,0 +1,256 @@
+//! A collection as rows of words, in which it is exported, imported and restored.
+//!
+//! Redis commands could not rebuild a stream exactly: none of them sets the time at which a
+//! consumer was seen, or makes a deleted entry pending.
+
+use std::borrow::Cow;
+use std::iter;
+
+use super::stream::{Counters, Group, Id, Pending};
+use super::{Collection, Kind};
+use crate::resp::number::float;
+
+/// The longest name of a group or a consumer, as in `XGROUP`.
+const MAX_NAME: usize = 1024;
+
+pub(crate) type Row<'a> = Vec<Cow<'a, [u8]>>;
+
+/// What a row describes. The last five make up a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RowType {
+    List,
+    Set,
+    Hash,
+    SortedSet,
+    Stream,
+    Counters,
+    Group,
+    Consumer,
+    Pending,
+}
+
+/// Each type with its name and the words of its rows, in the order of the variants.
+#[rustfmt::skip]
+const TYPES: [(RowType, &str, &str); 9] = [
+    (RowType::List, "list", "one element"),
+    (RowType::Set, "set", "one member"),
+    (RowType::Hash, "hash", "[field, value]"),
+    (RowType::SortedSet, "zset", "[member, score]"),
+    (RowType::Stream, "stream", "[id, field, value, ...]"),
+    (RowType::Counters, "stream-counters", "[last id, highest deleted id, entries added]"),
+    (RowType::Group, "stream-groups", "[group, last delivered id, entries read]"),
+    (RowType::Consumer, "stream-consumers", "[group, consumer, time seen]"),
+    (RowType::Pending, "stream-pending", "[group, id, consumer, time delivered, deliveries]"),
+];
+
+/// A row whose words are valid.
+pub(crate) enum Parsed<'a> {
+    Element(&'a [u8]),
+    Field(&'a [u8], &'a [u8]),
+    Scored(&'a [u8], f64),
+    Entry(Id, &'a [&'a [u8]]),
+    Counters(Counters),
+    Group(&'a [u8], Group),
+    Consumer(&'a [u8], &'a [u8], u64),
+    Pending(&'a [u8], Id, Pending),
+}
+
+impl RowType {
+    pub fn named(name: &[u8]) -> Option<Self> {
+        let found = TYPES.iter().find(|(_, known, _)| known.as_bytes() == name);
+        found.map(|(row_type, ..)| *row_type)
+    }
+
+    pub fn name(self) -> &'static str {
+        TYPES[self as usize].1
+    }
+
+    pub fn kind(self) -> Kind {
+        match self {
+            Self::List => Kind::List,
+            Self::Set => Kind::Set,
+            Self::Hash => Kind::Hash,
+            Self::SortedSet => Kind::SortedSet,
+            _ => Kind::Stream,
+        }
+    }
+
+    /// Checks all that does not depend on other rows.
+    pub fn parse<'a>(self, row: &'a [&'a [u8]]) -> Result<Parsed<'a>, String> {
+        Ok(match (self, row) {
+            (Self::List, [element]) => Parsed::Element(element),
+            (Self::Set, [member]) => Parsed::Field(member, b""),
+            (Self::Hash, [field, value]) => Parsed::Field(field, value),
+            (Self::SortedSet, [member, score]) => {
+                Parsed::Scored(member, float(score).ok_or_else(|| not(score, "a score"))?)
+            }
+            (Self::Stream, [entry, fields @ ..]) if row.len() > 1 && row.len() % 2 == 1 => {
+                Parsed::Entry(id(entry)?, fields)
+            }
+            (Self::Counters, [last, max_deleted, added]) => Parsed::Counters(Counters {
+                last: id(last)?,
+                max_deleted: id(max_deleted)?,
+                added: number(added)?,
+            }),
+            (Self::Group, [group, last, read]) => {
+                let state = Group {
+                    last_delivered: id(last)?,
+                    read: (!read.is_empty()).then(|| number(read)).transpose()?,
+                };
+                Parsed::Group(name(group)?, state)
+            }
+            (Self::Consumer, [group, consumer, seen_ms]) => {
+                Parsed::Consumer(name(group)?, name(consumer)?, number(seen_ms)?)
+            }
+            (Self::Pending, [group, entry, consumer, delivered_ms, deliveries]) => {
+                let pending = Pending {
+                    consumer: name(consumer)?.into(),
+                    delivered_ms: number(delivered_ms)?,
+                    deliveries: number(deliveries)?,
+                };
+                Parsed::Pending(name(group)?, id(entry)?, pending)
+            }
+            _ => return Err(format!("expected {}", TYPES[self as usize].2)),
+        })
+    }
+}
+
+fn not(word: &[u8], what: &str) -> String {
+    format!(
+        "\"{}\" is not {what}",
+        crate::resp::shown(word).escape_ascii()
+    )
+}
+
+fn decimal(word: &[u8]) -> Option<u64> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+fn number(word: &[u8]) -> Result<u64, String> {
+    let number = decimal(word).filter(|it| i64::try_from(*it).is_ok());
+    number.ok_or_else(|| not(word, "a whole number"))
+}
+
+/// Parses `ms-seq`.
+pub(crate) fn id(word: &[u8]) -> Result<Id, String> {
+    let mut parts = word.splitn(2, |byte| *byte == b'-').map(decimal);
+    let id = parts.next().flatten().zip(parts.next().flatten());
+    id.map(|(ms, seq)| Id(ms, seq))
+        .ok_or_else(|| not(word, "a stream id such as 1700000000000-0"))
+}
+
+fn name(word: &[u8]) -> Result<&[u8], String> {
+    (word.len() <= MAX_NAME)
+        .then_some(word)
+        .ok_or_else(|| format!("names of groups and consumers are limited to {MAX_NAME} bytes"))
+}
+
+fn text<'a>(value: impl ToString) -> Cow<'a, [u8]> {
+    value.to_string().into_bytes().into()
+}
+
+/// The shortest digits that parse to the same score.
+fn score_text<'a>(score: f64) -> Cow<'a, [u8]> {
+    if score == 0.0 || (1e-5..1e17).contains(&score.abs()) {
+        text(score)
+    } else {
+        text(format!("{score:e}"))
+    }
+}
+
+impl Collection {
+    /// The first [`len`](Self::len) rows are the elements. Those of a stream's state follow.
+    pub fn rows(&self) -> Box<dyn Iterator<Item = (RowType, Row<'_>)> + '_> {
+        let all = 0..self.len();
+        match self.kind {
+            Kind::List => Box::new(
+                self.elements(all)
+                    .map(|it| (RowType::List, vec![it.into()])),
+            ),
+            Kind::Set => Box::new(self.fields().map(|it| (RowType::Set, vec![it.0.into()]))),
+            Kind::Hash => Box::new(
+                self.fields()
+                    .map(|(field, value)| (RowType::Hash, vec![field.into(), value.into()])),
+            ),
+            Kind::SortedSet => Box::new(self.scored(all).map(|(member, score)| {
+                (RowType::SortedSet, vec![member.into(), score_text(score)])
+            })),
+            Kind::Stream => {
+                let entries = self.entries(all).map(|(id, fields)| {
+                    let words = iter::once(text(id)).chain(fields.map(Cow::from));
+                    (RowType::Stream, words.collect())
+                });
+                Box::new(entries.chain(self.state_rows()))
+            }
+        }
+    }
+
+    fn state_rows(&self) -> impl Iterator<Item = (RowType, Row<'_>)> {
+        let it = self.counters();
+        let counters = vec![text(it.last), text(it.max_deleted), text(it.added)];
+        let groups = self.groups().map(|(name, group)| {
+            let read = group.read.map(text).unwrap_or_default();
+            let row = vec![name.into(), text(group.last_delivered), read];
+            (RowType::Group, row)
+        });
+        let consumers = self.groups().flat_map(|(group, _)| {
+            self.consumers(group).map(move |(name, seen_ms)| {
+                let row = vec![group.into(), name.into(), text(seen_ms)];
+                (RowType::Consumer, row)
+            })
+        });
+        let pending = self.groups().flat_map(move |(group, _)| {
+            let ids = self.pending_ids(group, None, Id::MIN..=Id::MAX);
+            ids.map(move |id| {
+                let it = self.pending(group, id).unwrap_or_default();
+                let mut row = vec![group.into(), text(id), it.consumer.into()];
+                row.extend([text(it.delivered_ms), text(it.deliveries)]);
+                (RowType::Pending, row)
+            })
+        });
+        let counters = iter::once((RowType::Counters, counters));
+        counters.chain(groups).chain(consumers).chain(pending)
+    }
+
+    /// Adds a row of a type of this collection's kind.
+    pub(in crate::kv) fn add_row(&mut self, row: Parsed) -> Result<(), String> {
+        match row {
+            Parsed::Element(element) => self.splice(self.len()..self.len(), Some(element)),
+            Parsed::Field(field, value) => _ = self.set_field(field, value),
+            Parsed::Scored(member, score) => self.set_score(member, self.score(member), score),
+            Parsed::Entry(id, fields) => match self.counters().last {
+                last if id > last => self.append_entry(id, fields),
+                last => return Err(format!("ids must ascend, but {id} follows {last}")),
+            },
+            Parsed::Counters(counters) => {
+                let (last, old) = (counters.last, self.counters());
+                if last < old.last {
+                    return Err(format!("the last id {last} is below {}", old.last));
+                }
+                let added = counters.added.max(old.added);
+                self.set_counters(Counters { added, ..counters });
+            }
+            Parsed::Group(name, group) => {
+                self.set_counters(self.counters());
+                self.set_group(name, group);
+            }
+            Parsed::Consumer(group, name, seen_ms) => {
+                self.check_group(group)?;
+                self.touch_consumer(group, name, seen_ms);
+            }
+            Parsed::Pending(group, id, pending) => {
+                self.check_group(group)?;
+                if !self.has_consumer(group, &pending.consumer) {
+                    self.touch_consumer(group, &pending.consumer, pending.delivered_ms);
+                }
+                self.set_pending(group, id, &pending);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_group(&self, name: &[u8]) -> Result<(), String> {
+        let group = self.group(name).map(drop);
+        group.ok_or_else(|| not(name, "a group of the stream"))
+    }
+}

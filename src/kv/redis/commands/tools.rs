@@ -1,0 +1,106 @@
+//! What kvcli and the web page need: a preview of any key, and loading [rows](RowType).
+
+use super::keys::type_name;
+use super::prelude::*;
+use crate::kv::collection::rows::{Row, RowType};
+use crate::kv::stamp::Until;
+use crate::users::{Range, Right};
+
+#[rustfmt::skip]
+pub const ROWS: Rows = &[
+    row("loadrows key type length word [word ...]", GROW | SLOW | INTERNAL, ONE, load_rows,
+        "Adds rows to a collection. Each is its number of words, then the words"),
+    row("preview key count", READ | SLOW | INTERNAL, ONE, preview,
+        "Returns the type, length, TTL, lease, revision and first rows of a key"),
+];
+
+/// A preview has at most this many bytes of a word, and words of a row.
+const PREVIEW_WORD: usize = 1024;
+const PREVIEW_ROW: usize = 201;
+/// A preview gets no further row once it has this many bytes.
+const PREVIEW_BYTES: usize = 256 << 10;
+
+/// A bad row is a refusal, which aborts the transaction that has deleted the key's old value.
+fn load_rows(cx: &mut Context, words: Words) -> Outcome {
+    let refusal = |why: String| Stop::Refused(format!("ERR {why}"));
+    let row_type = RowType::named(words[2]).ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
+    cx.update(words[1], row_type.kind(), "restore", |collection| {
+        let (mut copy, mut rest) = (collection.clone(), &words[3..]);
+        while let [length, after @ ..] = rest {
+            let length = usize::try_from(integer_arg(length)?).ok();
+            let split = length.and_then(|length| after.split_at_checked(length));
+            let (row, after) = split.ok_or_else(|| Stop::Refused(SYNTAX.into()))?;
+            let added = row_type.parse(row).and_then(|row| copy.add_row(row));
+            added.map_err(refusal)?;
+            rest = after;
+        }
+        *collection = copy;
+        Ok(Value::OK)
+    })
+}
+
+/// Like a native read, it shows an overdue key. It therefore never needs a write, which a backup
+/// could not serve.
+fn preview(cx: &mut Context, words: Words) -> Outcome {
+    let count = usize::try_from(integer_arg(words[2])?).map_err(|_| SYNTAX)?;
+    cx.allow(Right::Read, Range::one(words[1]))?;
+    let Some(value) = cx.keys().and_then(|keys| keys.value(words[1])) else {
+        return Ok(Value::Null);
+    };
+    let (length, rows) = match value.collection() {
+        Some(it) => {
+            let rows = it.rows().take(count.min(it.len()));
+            (it.len(), first_rows(rows.map(|(_, row)| row)))
+        }
+        None => {
+            let start = value.pieces().flatten().take(PREVIEW_WORD);
+            let start: Vec<u8> = start.copied().collect();
+            let row = Value::Array(vec![Value::count(1), word(&start, value.len())]);
+            (value.len(), Vec::from_iter((count > 0).then_some(row)))
+        }
+    };
+    let number = |number: u64| Value::Int(number as i64);
+    let (ttl_ms, lease) = match value.stamp().map(|stamp| stamp.until) {
+        Some(Until::Time(end)) => (number(end.saturating_sub(cx.at.time_ms)), Value::Null),
+        Some(Until::Lease(id)) => (Value::Null, number(id)),
+        Some(Until::Deleted) | None => (Value::Null, Value::Null),
+    };
+    let details = cx.keys().and_then(|keys| keys.details());
+    let reply = Value::Array(vec![
+        Value::text(type_name(value)),
+        Value::count(length),
+        ttl_ms,
+        lease,
+        number(details.map_or(0, |details| details.stamp(value).modified)),
+        Value::Array(rows),
+    ]);
+    cx.charge(reply.size() / 64)?;
+    { cx.room }.take(reply.size()).map(|()| reply)
+}
+
+/// Each row as its number of words, then its first words.
+fn first_rows<'a>(rows: impl Iterator<Item = Row<'a>>) -> Vec<Value> {
+    let rows = rows.map(|row| {
+        let words = row.iter().take(PREVIEW_ROW).map(|it| word(it, it.len()));
+        Value::Array([Value::count(row.len())].into_iter().chain(words).collect())
+    });
+    let mut bytes = 0;
+    let fitting = rows.take_while(|row| {
+        let before = bytes;
+        bytes += row.size();
+        before < PREVIEW_BYTES
+    });
+    fitting.collect()
+}
+
+/// A word's length and its first bytes. Text is cut between characters, so that it remains text.
+fn word(bytes: &[u8], length: usize) -> Value {
+    let mut start = &bytes[..bytes.len().min(PREVIEW_WORD)];
+    if let Err(error) = str::from_utf8(start)
+        && error.error_len().is_none()
+        && start.len() < length
+    {
+        start = &start[..error.valid_up_to()];
+    }
+    Value::Array(vec![Value::count(length), Value::copied(start)])
+}
