@@ -7,8 +7,11 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::exchange::Exchange;
 use super::keys::{self, KeyOp};
+use super::preview;
 use super::watch::{self, Streams};
 use crate::client::{
     Completion, Dispatcher, Fence, Multiplexer, Options, RequestKind, Routes, Step,
@@ -68,6 +71,23 @@ impl Forwarder {
         self.dispatcher.begin_for(principal, now, kind, in_flight);
     }
 
+    /// As [`begin`](Self::begin), for the query of a [`preview`].
+    pub fn begin_preview(
+        &mut self,
+        principal: Principal,
+        now: Duration,
+        query: Bytes,
+        exchange: Exchange,
+    ) {
+        let in_flight = InFlight {
+            exchange,
+            op: KeyOp::Preview,
+            principal,
+        };
+        self.dispatcher
+            .begin_query(principal, now, query, in_flight);
+    }
+
     /// Sends the attempts that are due, and responds to completed requests.
     pub fn poll(&mut self, dialled: impl Fn(&str) -> String, multiplexer: &mut Multiplexer) {
         self.dispatcher.wake(multiplexer.now());
@@ -83,6 +103,7 @@ impl Forwarder {
                         let streams = &mut self.streams;
                         streams.open(done.exchange, done.principal, watch, read.revision);
                     }
+                    (KeyOp::Preview, result) => done.exchange.respond(preview::answer(result)),
                     (op, result) => done.exchange.respond(keys::answer(&op, result)),
                 },
             }

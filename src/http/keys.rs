@@ -35,6 +35,8 @@ pub enum KeyOp {
     Page(Bytes, u32),
     /// Get, with the request's `If-None-Match`.
     Value(Option<String>),
+    /// See [`preview`](super::preview).
+    Preview,
     /// Put or delete.
     Change,
     /// Start a stream. The read checks the permission, and finds the current revision.
@@ -126,7 +128,7 @@ fn after(key: &[u8]) -> Bytes {
     after.freeze()
 }
 
-fn decoded(text: &str) -> Bytes {
+pub fn decoded(text: &str) -> Bytes {
     percent_decode_str(text).collect()
 }
 
@@ -138,7 +140,7 @@ fn parameter(request: &Request, name: &str) -> Option<Bytes> {
     Some(decoded(&value.replace('+', " ")))
 }
 
-fn text_parameter(request: &Request, name: &str) -> Option<String> {
+pub fn text_parameter(request: &Request, name: &str) -> Option<String> {
     parameter(request, name).map(|value| String::from_utf8_lossy(&value).into_owned())
 }
 
@@ -320,7 +322,7 @@ fn value(found: Versioned) -> Response {
     }
 }
 
-fn failed(error: &Error) -> Response {
+pub fn failed(error: &Error) -> Response {
     let (status, why) = match (error, error.kind()) {
         // This node has not heard of the first user yet.
         (Error::Denied { reason, .. }, _) if reason == LOG_IN => {

@@ -27,6 +27,7 @@ mod forwarder;
 mod hosts;
 mod keys;
 pub mod metrics;
+mod preview;
 mod process;
 mod request;
 mod response;

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::exchange::Exchange;
 use super::forwarder::{self, Forwarder};
 use super::response::{Response, Status};
-use super::{hosts, keys, metrics, status};
+use super::{hosts, keys, metrics, preview, status};
 use crate::client::{Completion, Multiplexer};
 use crate::kv::Query;
 use crate::net::{ConfirmTimeout, DialAddress, LoginError, NodeContext, Overview, Service};
@@ -351,16 +351,21 @@ impl Batch<'_> {
                     "authorization, if-match, if-none-match",
                 )
                 .with("access-control-max-age", 600),
-            Route::Keys => match keys::translate(&exchange.request) {
-                Ok((op, kind)) => {
-                    return self
-                        .forwarder
-                        .begin(principal, self.now, op, kind, exchange);
-                }
-                Err(response) => response,
-            },
+            Route::Keys => return self.forward(principal, exchange),
         };
         exchange.respond(response);
+    }
+
+    fn forward(&mut self, principal: Principal, exchange: Exchange) {
+        let (forwarder, now) = (&mut self.forwarder, self.now);
+        match preview::translate(&exchange.request) {
+            Some(Ok(query)) => forwarder.begin_preview(principal, now, query, exchange),
+            Some(Err(response)) => exchange.respond(response),
+            None => match keys::translate(&exchange.request) {
+                Ok((op, kind)) => forwarder.begin(principal, now, op, kind, exchange),
+                Err(response) => exchange.respond(response),
+            },
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 "use strict";
 const { spawn } = require("node:child_process");
 const { writeFileSync } = require("node:fs");
+const { connect } = require("node:net");
 
 const [url, folder, follower] = process.argv.slice(2);
 const PATIENCE = 30000;
@@ -154,6 +155,24 @@ async function users(wide) {
   await until("who may not change a key is not told so", says("#list .value", "may not write"));
 }
 
+/** A Redis hash shows its type, length and fields, and markup in it stays text. */
+async function collection() {
+  const { hostname, port } = new URL(url);
+  const redis = connect(port, hostname);
+  const ask = (command) => new Promise((resolve) => redis.once("data", resolve).write(command));
+  await ask('HSET basket <i>fig</i> "\\xff"\r\n');
+  await type("#find input", "basket");
+  await key("Enter", 13);
+  await until("the hash is not listed", says("#list", "basket"));
+  await click("#list summary");
+  await until("it does not show the type", says("#list .says", "hash, length 1"));
+  await until("it does not show the field as text", says("#list .elements", "<i>fig</i>"));
+  await until("it does not show bytes", says("#list .elements", "hex ff"));
+  await picture("hash", { width: 390, height: 2500, scheme: "light", of: "#keys" });
+  await ask("DEL basket\r\n");
+  redis.end();
+}
+
 async function main() {
   const { targetId } = await tell("Target.createTarget", { url: "about:blank" });
   session = (await tell("Target.attachToTarget", { targetId, flatten: true })).sessionId;
@@ -196,6 +215,7 @@ async function main() {
     "is reachable again"]) {
     if (!events.includes(word)) throw new Error(`no event "${word}" in: ${events}`);
   }
+  await collection();
   await users(wide);
   if (problems.length) throw new Error(problems.join("\n"));
   console.log("done");

@@ -8,6 +8,7 @@ mod common;
 mod keys;
 mod metrics;
 mod names;
+mod preview;
 mod prometheus;
 mod users;
 mod watch;

@@ -74,13 +74,39 @@ function textOf(bytes) {
 async function open(row, item, says) {
   const answer = await askAny(item.path);
   if (!row.open || row.querySelector(".value")) return;
-  if (!answer.ok) return row.append(make("p", "value", await answer.text()));
+  if (!answer.ok) {
+    const why = await answer.text();
+    if (why.startsWith("wrong type")) return openCollection(row, item, says);
+    return row.append(make("p", "value", why));
+  }
   const bytes = new Uint8Array(await answer.arrayBuffer());
   const version = answer.headers.get("kv-version"), ttl = answer.headers.get("kv-ttl-ms");
   show(says, [`version ${version}`, `${size(bytes.length)}`, stays({ ttl_ms: ttl })]
     .filter(Boolean).join(", "));
   const condition = { "if-match": answer.headers.get("etag") };
   row.append(editor({ bytes, condition, name: item.key, pathOf: () => item.path, row, says }));
+}
+
+/** A word of a preview: text, base64, or the start of a longer one. */
+function wordOf(word) {
+  if (typeof word === "string") return word;
+  if (word.bytes) return `${wordOf(word.start)}… (${size(word.bytes)})`;
+  return `hex ${hexOf(Uint8Array.from(atob(word.base64), (it) => it.charCodeAt(0)))}`;
+}
+
+/** Shows the type, length and first elements of a Redis collection. It cannot be edited here. */
+async function openCollection(row, item, says) {
+  const answer = await askAny(`${item.path}?preview&limit=50`);
+  const body = await answer.text();
+  if (!row.open || row.querySelector(".value")) return;
+  if (!answer.ok) return row.append(make("p", "value", body));
+  const key = JSON.parse(body);
+  show(says, [key.type, `length ${key.length}`, stays(key)].filter(Boolean).join(", "));
+  const lines = key.items.map((words) =>
+    make("li", "", ...[words].flat().map((word) => make("span", "", wordOf(word)))));
+  const rest = key.items.length < key.length
+    ? [make("p", "quiet", `The first ${key.items.length} of ${key.length}.`)] : [];
+  row.append(make("div", "value", make("ul", "elements", ...lines), ...rest));
 }
 
 function button(text, act) {
