@@ -8,12 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::commands::backup::contents::Contents;
 use super::commands::member::list::Listing;
 use super::commands::migrate::export::{self, Export};
 use super::commands::migrate::import;
 use super::commands::status::Report;
 use super::commands::{
-    backup, doctor, help, lease, lock, member, quota, snapshot, tls, top, txn, user, verify, watch,
+    backup, doctor, help, lease, lock, member, quota, show, snapshot, tls, top, txn, user, verify,
+    watch,
 };
 use super::error::{Failure, Outcome, exit};
 use super::interrupt::Interrupt;
@@ -42,10 +44,9 @@ pub struct Session {
 }
 
 /// What a session's Clerk talks to.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Backend {
     Tcp,
-    Backup,
+    Backup(Arc<Contents>),
     /// A transport of the program that embeds the session.
     Other,
 }
@@ -103,6 +104,7 @@ impl Session {
             Invocation::Request(request) => self.execute(&request.command, printer),
             Invocation::Verify(_) => print(verify::run(&self.clerk, &self.interrupt), printer),
             Invocation::Quota(setting, _) => print(quota::run(&self.clerk, *setting), printer),
+            Invocation::Show(args, _) => print(show::run(&self.clerk, args), printer),
             Invocation::Export(args, _) => self.export(args, printer),
             Invocation::Import(args, _) => {
                 let imported = import::run(&self.clerk, args, printer.is_single(), &interrupt);
@@ -123,7 +125,10 @@ impl Session {
     fn export(&self, args: &export::Args, printer: &mut Printer) -> Result<Outcome, Failure> {
         let export = Export {
             clerk: &self.clerk,
-            is_backup: self.backend == Backend::Backup,
+            backup: match &self.backend {
+                Backend::Backup(contents) => Some(contents),
+                Backend::Tcp | Backend::Other => None,
+            },
             args,
             interrupt: &self.interrupt,
         };
@@ -239,7 +244,7 @@ impl Session {
                 report: Box::new(Report::ask(clerk)?),
                 verbose: *verbose,
             },
-            Command::Doctor => of(doctor::run(clerk, self.backend == Backend::Tcp)?),
+            Command::Doctor => of(doctor::run(clerk, matches!(self.backend, Backend::Tcp))?),
             Command::Members => Answer::Members(Listing::new(clerk.members()?)),
             Command::ChangeMembers { change, force } => self.change_members(change, *force)?,
             Command::User(subcommand) => user::execute(clerk, subcommand, printer.is_piped())?,
@@ -356,7 +361,13 @@ impl Session {
                 limit_bytes: 0,
                 keys_only: range.keys_only,
             })?;
-            printer.scan_items(&page.items, range.keys_only)?;
+            let with_values = if range.keys_only {
+                &[][..]
+            } else {
+                &page.items
+            };
+            let types = show::collection_types(&self.clerk, with_values)?;
+            printer.scan_typed_items(&page.items, &types, range.keys_only)?;
             left = left.saturating_sub(page.items.len() as u64);
             match page.next {
                 Some(next) if range.extent != Extent::Page && left > 0 => start = next,

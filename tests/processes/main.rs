@@ -7,6 +7,7 @@ mod backups;
 mod bad_frames;
 mod bench;
 mod cluster;
+mod collections;
 mod commands;
 mod connection_flood;
 mod data_dirs;

@@ -25,12 +25,12 @@ fn with_input(command: &mut Command, input: &[u8]) -> Output {
     })
 }
 
-fn import(cluster: &Cluster, options: &[&str], input: &[u8]) -> Output {
+pub fn import(cluster: &Cluster, options: &[&str], input: &[u8]) -> Output {
     with_input(cluster.cli().args(["import", "-"]).args(options), input)
 }
 
 #[track_caller]
-fn check(output: &Output, code: i32, summary: &str, errors: &[&str]) {
+pub fn check(output: &Output, code: i32, summary: &str, errors: &[&str]) {
     let printed = (output.status.code(), text(&output.stdout).trim_end());
     assert_eq!(printed, (Some(code), summary), "{output:?}");
     let lines: Vec<_> = text(&output.stderr).lines().collect();
@@ -189,16 +189,11 @@ fn the_strings_of_a_running_redis_are_imported() {
          HSET hash f v\nSETRANGE large 9000000 v\nSETRANGE huge 20000000 v\nSET m* v\nSAVE\n"
     ));
     let url = format!("redis://:p%40ss@{at}/2");
-    let errors = [
-        "database 0 has keys too",
-        "key hash: it is a hash",
-        "key large: ",
-        "key huge: ",
-    ];
+    let errors = ["database 0 has keys too", "key large: ", "key huge: "];
     let by_prefix = cluster.run(&["import", &url, "--prefix", "m*"]);
     check(&by_prefix, 0, "imported=1 skipped=0", &errors[..1]);
-    let output = cluster.run(&["import", &url]);
-    check(&output, 1, "imported=1203 skipped=3", &errors);
+    let output = cluster.run(&["import", &url, "--db", "0"]);
+    check(&output, 1, "imported=1204 skipped=2", &errors);
     check_ttl(&cluster, "ttl");
     assert_eq!(cluster.clerk().get(b"\xff*").unwrap().unwrap(), "\0\r\n");
     assert_eq!(cluster.clerk().expiry("m/7").unwrap(), Some(Expiry::Never));

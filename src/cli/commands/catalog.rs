@@ -1,8 +1,8 @@
 //! The command table, which drives parsing, help, completion and hints, and the shell's built-ins.
 
 use super::{
-    backup, doctor, keys, lease, lock, member, migrate, nodes, quota, tls, top, ttl, txn, user,
-    verify, watch,
+    backup, doctor, keys, lease, lock, member, migrate, nodes, quota, show, tls, top, ttl, txn,
+    user, verify, watch,
 };
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, Format};
@@ -19,6 +19,7 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 /// All commands, in the order in which help lists them.
 pub static COMMANDS: &[Spec] = &[
     keys::GET,
+    show::SPEC,
     keys::PUT,
     keys::APPEND,
     keys::INCR,

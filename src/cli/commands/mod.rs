@@ -14,6 +14,7 @@ pub mod member;
 pub(super) mod migrate;
 mod nodes;
 pub(crate) mod quota;
+pub(crate) mod show;
 pub mod snapshot;
 pub mod status;
 pub mod tls;

@@ -25,6 +25,7 @@
 //!   an empty scan is `(empty)`.
 //! - Everywhere else a value is on one line, in quotes if it is not plain text. So a line that
 //!   starts with `(` is not a value. Keys and values of a scan are quoted as in commands.
+//! - A scan shows a collection as its type in parentheses; in json as `"type"`, with a null value.
 //! - In a table, long values of a scan are cut: a table is for people.
 //! - In json, bytes that are not UTF-8 are `{"base64":"..."}` in place of a string.
 

@@ -205,14 +205,25 @@ impl<'a> Printer<'a> {
 
     /// Writes some items of a scan.
     pub fn scan_items(&mut self, items: &[Item], keys_only: bool) -> io::Result<()> {
+        self.scan_typed_items(items, &[], keys_only)
+    }
+
+    /// As [`scan_items`](Self::scan_items). `types` names the type of each collection among them.
+    pub(crate) fn scan_typed_items(
+        &mut self,
+        items: &[Item],
+        types: &[Option<String>],
+        keys_only: bool,
+    ) -> io::Result<()> {
         if self.format == Format::Table {
             self.begun |= !items.is_empty();
             return match items {
                 [] => Ok(()),
-                items => self.line(&item_table(items, keys_only)),
+                items => self.line(&item_table(items, types, keys_only)),
             };
         }
-        for item in items {
+        for (place, item) in items.iter().enumerate() {
+            let kind = types.get(place).and_then(Option::as_ref);
             let separator = match (self.format, self.style) {
                 _ if !self.begun => "",
                 (Format::Json, _) => ",",
@@ -223,6 +234,10 @@ impl<'a> Printer<'a> {
             write!(self.out, "{separator}")?;
             match (self.format, keys_only) {
                 (Format::Json, true) => write!(self.out, "{}", json!({"key": text(&item.key)})),
+                (Format::Json, false) if kind.is_some() => {
+                    let item = json!({"key": text(&item.key), "type": kind, "value": null});
+                    write!(self.out, "{item}")
+                }
                 (Format::Json, false) => {
                     let (key, value) = (text(&item.key), text(&item.value));
                     write!(self.out, "{}", json!({"key": key, "value": value}))
@@ -230,6 +245,7 @@ impl<'a> Printer<'a> {
                 (_, true) => write!(self.out, "{}", lexer::word(&item.key)),
                 (_, false) => {
                     let (key, value) = (lexer::word(&item.key), lexer::word(&item.value));
+                    let value = kind.map_or(value, |kind| format!("({kind})").into());
                     write!(self.out, "{key} {value}")
                 }
             }?;
@@ -307,18 +323,22 @@ fn to_table(answer: &Answer) -> String {
     }
 }
 
-fn item_table(items: &[Item], keys_only: bool) -> String {
+fn item_table(items: &[Item], types: &[Option<String>], keys_only: bool) -> String {
     let mut table = new_table();
     if keys_only {
         table.set_header(["key"])
     } else {
         table.set_header(["key", "value"])
     };
-    for item in items {
+    for (place, item) in items.iter().enumerate() {
         if keys_only {
             table.add_row([lexer::word(&item.key).into_owned()])
         } else {
-            table.add_row([lexer::word(&item.key).into_owned(), shortened(&item.value)])
+            let value = match types.get(place) {
+                Some(Some(kind)) => format!("({kind})"),
+                _ => shortened(&item.value),
+            };
+            table.add_row([lexer::word(&item.key).into_owned(), value])
         };
     }
     table.to_string()

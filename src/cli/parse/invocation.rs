@@ -7,7 +7,7 @@ use super::parser;
 use super::request::{Command, Format, Request};
 use super::spec::Arguments;
 use crate::cli::commands::migrate::{export, import};
-use crate::cli::commands::{catalog, quota};
+use crate::cli::commands::{catalog, quota, show};
 use crate::cli::error::UsageError;
 use crate::kv::Quota;
 
@@ -16,6 +16,7 @@ pub enum Invocation {
     Request(Request),
     Verify(Option<Format>),
     Quota(Option<Quota>, Option<Format>),
+    Show(show::Args, Option<Format>),
     Export(export::Args, Option<Format>),
     Import(import::Args, Option<Format>),
 }
@@ -36,6 +37,7 @@ impl Invocation {
         Ok(Some(match spec.name {
             "verify" => Self::Verify(format),
             "quota" => Self::Quota(quota::setting(arguments).map_err(UsageError)?, format),
+            "show" => Self::Show(show::Args::parse(arguments).map_err(UsageError)?, format),
             "export" => Self::Export(export::Args::parse(arguments), format),
             "import" => Self::Import(import::Args::parse(arguments).map_err(UsageError)?, format),
             _ => Self::Request(request),
@@ -59,6 +61,7 @@ impl Invocation {
             Self::Request(request) => request.format,
             Self::Verify(format)
             | Self::Quota(_, format)
+            | Self::Show(_, format)
             | Self::Export(_, format)
             | Self::Import(_, format) => *format,
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::cli::error::describe_file_error;
 use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport};
-use crate::kv::Kv;
+use crate::kv::{Kv, Record, Revision};
 use crate::machine::{At, StateMachine};
 use crate::raft::Index;
 use crate::storage::{StorageError, open_backup};
@@ -39,6 +39,19 @@ impl Contents {
         let admin = users.iter().find(|user| user.is_admin());
         let by = admin.map_or(Principal::Nobody, |admin| Principal::User(admin.id));
         Ok(Arc::new(Self { store, now_ms, by }))
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        self.store.last().index
+    }
+
+    /// Visits the keys of all databases, in order.
+    pub(crate) fn try_for_each<E>(
+        &self,
+        visit: impl FnMut(Record) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let state = self.store.snapshot();
+        state.records(self.now_ms).try_for_each(visit)
     }
 
     /// A Clerk that reads from the backup. Its writes are refused.
@@ -113,7 +126,7 @@ mod tests {
             store.restore(&mut &bytes[..]).unwrap()
         });
         let (now_ms, by) = (store.last().time_ms + HOUR_MS, Principal::Nobody);
-        let backup = Arc::new(Contents { store, now_ms, by }).clerk(Options::default());
+        let backup = Contents { store, now_ms, by };
         clerk
             .txn()
             .put("due", "new")

@@ -8,12 +8,11 @@ use serde_json::{Value, json};
 use super::contents::Contents;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::Loader;
+use crate::cli::loader::{Key, Loader};
 use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
-use crate::cli::parse::lexer;
-use crate::client::{Clerk, Error, Options};
-use crate::kv::{Expiry, Life, Outcome, Step, Transaction, Versioned};
+use crate::client::{Clerk, Error};
+use crate::kv::{Content, Expiry, Life};
 
 /// After this many refused keys the cause is hardly a single key, and the restore stops.
 const MAX_REFUSED: usize = 100;
@@ -28,7 +27,7 @@ pub struct Restored {
     /// Keys skipped because they had expired when the backup was taken.
     expired: u64,
     /// The keys that the cluster refused, for instance because it has lower limits.
-    refused: Vec<(Bytes, Error)>,
+    refused: Vec<(Key, Error)>,
 }
 
 impl Restored {
@@ -40,7 +39,7 @@ impl Restored {
         let names: Vec<_> = self
             .refused
             .iter()
-            .map(|(key, _)| lexer::word(key))
+            .map(|(key, _)| key.to_string())
             .collect();
         let (keys, count, names) = (self.keys, names.len(), names.join(" "));
         Err(Failure::Partly {
@@ -73,8 +72,8 @@ impl Forms for Restored {
     }
 }
 
-/// Restores the keys in `[start, end)` in batches, with the TTL they had left in the backup. Skips
-/// expired keys, and leased keys because nothing would renew their lease.
+/// Restores the keys in `[start, end)` of every database, with the TTL they had left in the backup.
+/// Skips expired keys, and leased keys because nothing would renew their lease.
 ///
 /// # Errors
 /// The error says how many keys were already restored.
@@ -85,16 +84,11 @@ pub fn restore(
     interrupt: &Interrupt,
 ) -> Result<Restored, Failure> {
     let backup = Contents::open(file).map_err(Failure::Input)?;
-    copy(
-        &backup.clerk(Options::default()),
-        clerk,
-        (start, end),
-        interrupt,
-    )
+    copy(&backup, clerk, (start, end), interrupt)
 }
 
 pub(super) fn copy(
-    backup: &Clerk,
+    backup: &Contents,
     clerk: &Clerk,
     (start, end): (&Bytes, Option<&Bytes>),
     interrupt: &Interrupt,
@@ -111,56 +105,45 @@ pub(super) fn copy(
         }
     };
     let mut loader = Loader::new(clerk, interrupt, "restored", &mut on_refusal);
-    let (mut start, end) = (start.clone(), end.cloned());
-    loop {
-        let (records, next) = page(backup, start, end.clone())?;
-        for (key, record) in records {
-            let life = match record.expiry {
-                Expiry::Never => Life::UntilDeleted,
-                // The key was due, but the command that removes it came after the backup.
-                Expiry::In(0) => {
-                    restored.expired += 1;
-                    continue;
-                }
-                Expiry::In(ms) => Life::For(ms),
-                Expiry::Lease(_) => {
-                    restored.leased += 1;
-                    continue;
-                }
-            };
-            loader.put(key, record.value, life)?;
+    backup.try_for_each(|record| {
+        if record.key < start || end.is_some_and(|end| record.key >= end) {
+            return Ok(());
         }
-        loader.flush()?;
+        let life = match record.expiry {
+            Expiry::Never => Life::UntilDeleted,
+            // The key was due, but the command that removes it came after the backup.
+            Expiry::In(0) => {
+                restored.expired += 1;
+                return Ok(());
+            }
+            Expiry::In(ms) => Life::For(ms),
+            Expiry::Lease(_) => {
+                restored.leased += 1;
+                return Ok(());
+            }
+        };
         bar.set_position(loader.written);
-        match next {
-            Some(next) => start = next,
-            None => break,
-        }
-    }
+        let (database, name) = (record.database, record.key);
+        write(&mut loader, Key { database, name }, record.content, life)
+    })?;
+    loader.flush()?;
     bar.finish_and_clear();
     restored.keys = loader.written;
+    drop(loader);
     restored.refused = refusals.refused;
     restored.check("no others remain")?;
     Ok(restored)
 }
 
-/// A page of keys with their metadata, and the start of the next page.
-type Page = (Vec<(Bytes, Versioned)>, Option<Bytes>);
-
-fn page(backup: &Clerk, start: Bytes, end: Option<Bytes>) -> Result<Page, Failure> {
-    let range = Step::Range {
-        start,
-        end,
-        limit: 0,
-        keys_only: false,
+fn write(loader: &mut Loader, key: Key, content: Content, life: Life) -> Result<(), Failure> {
+    let collection = match content {
+        Content::String(value) => return loader.put(key, value, life),
+        Content::Collection(collection) => collection,
     };
-    let then = vec![range];
-    let answer = backup.transact(Transaction {
-        then,
-        ..Transaction::default()
-    })?;
-    match answer.outcomes.into_iter().next() {
-        Some(Outcome::Records { records, next }) => Ok((records, next)),
-        other => unreachable!("a range is answered with records, and not with {other:?}"),
+    loader.begin(key, life);
+    for (row_type, row) in collection.rows() {
+        let words = row.into_iter().map(|word| word.into_owned().into());
+        loader.row(row_type, words.collect())?;
     }
+    loader.finish()
 }

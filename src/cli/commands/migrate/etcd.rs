@@ -9,6 +9,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use super::lines::decode;
 use super::sink::Sink;
 use crate::cli::error::Failure;
+use crate::cli::loader::Key;
 use crate::kv::Expiry;
 
 /// etcdctl leaves out empty and zero fields.
@@ -61,10 +62,10 @@ impl<'de> Visitor<'de> for &mut Response<'_, '_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         while let Some(entry) = entries.next_element::<Entry>()? {
-            let key = decode("a key", &entry.key).map_err(A::Error::custom)?;
+            let name = decode("a key", &entry.key).map_err(A::Error::custom)?;
             let value = decode("a value", &entry.value).map_err(A::Error::custom)?;
             let expiry = entry.lease.map_or(Expiry::Never, |_| Expiry::Lease(0));
-            if let Err(failure) = self.sink.put(key, value, expiry) {
+            if let Err(failure) = self.sink.put(Key { database: 0, name }, value, expiry) {
                 self.failure = Some(failure);
                 return Err(A::Error::custom("stopped"));
             }

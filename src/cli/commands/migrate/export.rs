@@ -1,6 +1,6 @@
 //! `kvcli export`: writes the keys of one revision as JSON Lines.
 //!
-//! The store keeps no old revisions, so more than one page is read from a node's snapshot.
+//! The store keeps no old revisions, so all but one page of strings is read from a node's snapshot.
 
 use std::fs::{self, DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};
@@ -12,7 +12,8 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
-use super::{lines, path};
+use super::{lines, path, pattern};
+use crate::cli::commands::backup::contents::Contents;
 use crate::cli::commands::backup::download;
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
@@ -20,17 +21,20 @@ use crate::cli::output::Forms;
 use crate::cli::output::format::progress_bar;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::client::{Clerk, Error};
-use crate::kv::{Expiry, Kv, Outcome, Records, Revision, Scan};
+use crate::client::{Clerk, Error, transaction};
+use crate::kv::redis::request::DATABASES;
+use crate::kv::{Content, Expiry, Kv, Outcome, Record, Records, Revision, Scan};
+use crate::resp;
 use crate::storage::{check_absent, open_backup};
 
 pub const SPEC: Spec = Spec {
     name: "export",
     usage: "export [FILE] [--prefix P]",
     summary: "write keys as JSON Lines",
-    details: "Writes the keys of one revision, with their values and TTLs, to a new FILE or to \
-              standard output. kvcli import reads them. More than 10,000 keys or 8 MiB are read \
-              from a snapshot, which needs an administrator, and room for it in TMPDIR.",
+    details: "Writes the keys of one revision, of all types and databases and with their TTLs, to \
+              a new FILE or to standard output. kvcli import reads them. Collections, databases \
+              other than 0, and more than 10,000 keys or 8 MiB are read from a snapshot, which \
+              needs an administrator, and room for it in TMPDIR.",
     examples: &["export keys.jsonl", "export --prefix config/"],
     options: &[Opt::taking("--prefix", "P", "only keys with this prefix")],
     operands: &[Operand::Value],
@@ -39,7 +43,8 @@ pub const SPEC: Spec = Spec {
     ..Spec::BASE
 };
 
-const FROM_SNAPSHOT: &str = "more than 10,000 keys or 8 MiB are exported from a snapshot";
+const FROM_SNAPSHOT: &str = "collections, databases other than 0, and more than 10,000 keys or \
+                             8 MiB are exported from a snapshot";
 
 pub struct Args {
     /// `None`: standard output.
@@ -82,8 +87,8 @@ fn random_name() -> String {
 
 pub struct Export<'a> {
     pub clerk: &'a Clerk,
-    /// Whether `clerk` reads a backup, where all pages have the same revision.
-    pub is_backup: bool,
+    /// The backup that `clerk` reads, if it does.
+    pub backup: Option<&'a Contents>,
     pub args: &'a Args,
     pub interrupt: &'a Interrupt,
 }
@@ -115,7 +120,7 @@ impl Export<'_> {
 
     pub fn to(&self, out: &mut dyn Write) -> Result<Exported, Failure> {
         let bar = progress_bar("exporting {spinner} {pos} keys, {elapsed}");
-        let revision = self.pages(out, &bar);
+        let revision = self.records(out, &bar);
         let keys = bar.position();
         bar.finish_and_clear();
         let revision = revision?;
@@ -123,24 +128,75 @@ impl Export<'_> {
         Ok(Exported { keys, revision })
     }
 
-    fn pages(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
-        let mut scan = Scan::prefix(self.args.prefix.clone());
-        loop {
-            let read = self.clerk.txn().scan(scan.clone()).commit()?;
-            let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
-                return Err(Error::BadAnswer("a range was answered without records".into()).into());
-            };
-            if next.is_some() && !self.is_backup {
-                return self.snapshot(out, bar);
-            }
-            for (key, record) in records {
-                self.write(out, bar, (key, record.value, record.expiry))?;
-            }
-            match next {
-                Some(next) => scan.start = next,
-                None => return Ok(read.revision),
+    fn records(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
+        if let Some(backup) = self.backup {
+            backup.try_for_each(|record| self.write(out, bar, &record))?;
+            return Ok(backup.revision());
+        }
+        let Some((records, revision)) = self.one_page()? else {
+            return self.snapshot(out, bar);
+        };
+        records.iter().try_for_each(|it| self.write(out, bar, it))?;
+        Ok(revision)
+    }
+
+    /// The keys, if they are one page of strings in database 0.
+    fn one_page(&self) -> Result<Option<(Vec<Record>, Revision)>, Error> {
+        // Asked before and after the scan, because a key may move between databases.
+        if self.is_in_other_databases()? == Some(true) {
+            return Ok(None);
+        }
+        let scan = Scan::prefix(self.args.prefix.clone());
+        let read = self.clerk.txn().scan(scan).commit()?;
+        let Some(Outcome::Records { records, next }) = read.outcomes.into_iter().next() else {
+            return Err(Error::BadAnswer(
+                "a range was answered without records".into(),
+            ));
+        };
+        let elsewhere = self.is_in_other_databases()?;
+        if next.is_some() || elsewhere == Some(true) {
+            return Ok(None);
+        }
+        if elsewhere.is_some() {
+            // A scan returns a collection as an empty string.
+            let empty = records.iter().filter(|(_, record)| record.value.is_empty());
+            let empty: Vec<Bytes> = empty.map(|(key, _)| key.clone()).collect();
+            let mut previews = self.clerk.previews(0, &empty, 0)?.into_iter();
+            if !previews
+                .all(|it| it.is_some_and(|it| it.is_string() && it.modified <= read.revision))
+            {
+                return Ok(None);
             }
         }
+        let records = records.into_iter().map(|(key, record)| Record {
+            database: 0,
+            key,
+            content: Content::String(record.value),
+            expiry: record.expiry,
+        });
+        Ok(Some((records.collect(), read.revision)))
+    }
+
+    /// Whether another database may have a key with the prefix. `None` below cluster version 5.
+    fn is_in_other_databases(&self) -> Result<Option<bool>, Error> {
+        let pattern = Bytes::from(pattern(&self.args.prefix));
+        let mut scan = Vec::from(["scan", "0", "count", "1", "match"].map(Bytes::from));
+        scan.push(pattern);
+        let jobs = (1..DATABASES).map(|database| transaction(database, [scan.clone()]));
+        let results = match self.clerk.redis(jobs.collect()) {
+            Err(Error::No { .. }) => return Ok(None),
+            results => results?,
+        };
+        let end = vec![resp::Value::text("0"), resp::Value::Array(Vec::new())];
+        let nothing = [resp::Value::Array(end)];
+        for replies in results {
+            match replies {
+                Ok(replies) if replies == nothing => {}
+                Err(error @ Error::Denied { .. }) => return Err(error),
+                _ => return Ok(Some(true)),
+            }
+        }
+        Ok(Some(false))
     }
 
     fn snapshot(&self, out: &mut dyn Write, bar: &ProgressBar) -> Result<Revision, Failure> {
@@ -174,10 +230,7 @@ impl Export<'_> {
         let records = Records::new(&mut state, store.limits()).map_err(invalid)?;
         let revision = records.revision();
         for record in records {
-            let r = record.map_err(invalid)?;
-            if let crate::kv::Content::String(v) = r.content {
-                self.write(out, bar, (r.key, v, r.expiry))?;
-            }
+            self.write(out, bar, &record.map_err(invalid)?)?;
         }
         Ok(revision)
     }
@@ -186,14 +239,14 @@ impl Export<'_> {
         &self,
         out: &mut dyn Write,
         bar: &ProgressBar,
-        (key, value, expiry): (Bytes, Bytes, Expiry),
+        record: &Record,
     ) -> Result<(), Failure> {
         if self.interrupt.is_set() {
             return Err(Failure::Interrupted);
         }
         // A key without time left is about to be removed.
-        if key.starts_with(&self.args.prefix) && expiry != Expiry::In(0) {
-            lines::write(out, &key, &value, expiry)?;
+        if record.key.starts_with(&self.args.prefix) && record.expiry != Expiry::In(0) {
+            lines::write(out, record)?;
             bar.inc(1);
         }
         Ok(())

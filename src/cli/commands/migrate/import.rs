@@ -12,10 +12,11 @@ use super::sink::{Report, Sink};
 use super::{etcd, lines, path, redis};
 use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::Loader;
+use crate::cli::loader::{Key, Loader};
 use crate::cli::output::Forms;
 use crate::cli::parse::request::Command;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
+use crate::cli::parse::values::database;
 use crate::client::{Clerk, Error};
 use crate::input;
 use crate::storage::foreign_snapshot;
@@ -26,13 +27,15 @@ pub const SPEC: Spec = Spec {
     usage: "import FILE | import - | import redis://HOST",
     summary: "load keys from JSON Lines, Redis or etcd",
     details: "FILE, or standard input, holds the output of kvcli export or of etcdctl get -w json. \
-              A URL redis://[USER:PASSWORD@]HOST[:PORT][/DB] copies the strings of a running \
-              Redis, with their TTLs; REDISCLI_AUTH may hold the password. Existing keys are \
-              overwritten, so an interrupted import is safe to repeat. Each key or line that is \
-              skipped is named on standard error, and the exit code is then 1.",
+              A URL redis://[USER:PASSWORD@]HOST[:PORT][/DB] copies one database of a running \
+              Redis, with all types and TTLs; REDISCLI_AUTH may hold the password. Keys keep \
+              their database number unless --db is given. Existing keys are overwritten, so an \
+              interrupted import is safe to repeat. Each key or line that is skipped is named on \
+              standard error, and the exit code is then 1.",
     examples: &["import keys.jsonl", "import keys.jsonl --dry-run"],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
+        Opt::taking("--db", "N", "write all keys to this database"),
         Opt::flag("--dry-run", "read and check, but write nothing"),
         Opt::taking("--leased-ttl", "TIME", "import leased keys, with this TTL"),
         Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
@@ -52,6 +55,7 @@ const ETCD_FIELDS: [&str; 4] = ["\"header\"", "\"kvs\"", "\"count\"", "\"more\""
 pub struct Args {
     source: Source,
     prefix: Bytes,
+    database: Option<u8>,
     is_dry_run: bool,
     leased_ttl: Option<Duration>,
 }
@@ -92,6 +96,7 @@ impl Args {
         Ok(Self {
             source,
             prefix: arguments.take("--prefix").unwrap_or_default(),
+            database: arguments.take("--db").map(|it| database(&it)).transpose()?,
             is_dry_run: arguments.flag("--dry-run"),
             leased_ttl: arguments.take("--leased-ttl").map(ttl).transpose()?,
         })
@@ -137,7 +142,7 @@ pub fn run(
     interrupt: &Interrupt,
 ) -> Result<Imported, Failure> {
     let report = Report::new();
-    let mut on_refusal = |key: Bytes, error: Error, _| {
+    let mut on_refusal = |key: Key, error: Error, _| {
         match error {
             Error::No { reason, .. } => report.skip_key(&key, &reason),
             other => report.skip_key(&key, &other.to_string()),
@@ -150,8 +155,10 @@ pub fn run(
         interrupt,
         prefix: &args.prefix,
         leased_ttl: args.leased_ttl,
+        database: args.database,
         loader: (!args.is_dry_run).then_some(loader),
         accepted: 0,
+        open: None,
     };
     let read = match &args.source {
         Source::Redis(url) => redis::read(url, clerk.options().deadline, &mut sink),

@@ -1,4 +1,8 @@
 //! The JSON Lines format: `{"key":"k","value":{"base64":"AP8="},"ttl_ms":5000}` on each line.
+//!
+//! The line of a collection also has a `type`, and its value is an array of [rows](RowType). If it
+//! takes several lines, each but the first has a `part` number and each but the last has `more`, so
+//! that a lost line is noticed.
 
 use std::io::{self, BufRead, Read, Write};
 
@@ -10,12 +14,19 @@ use serde_json::Value;
 
 use super::sink::Sink;
 use crate::cli::error::Failure;
+use crate::cli::loader::Key;
 use crate::cli::output::format::text;
-use crate::kv::{Expiry, LeaseId};
+use crate::kv::collection::rows::RowType;
+use crate::kv::collection::{Collection, Kind};
+use crate::kv::redis::request::DATABASES;
+use crate::kv::{Content, Expiry, LeaseId, Record};
 use crate::wire::frame::MAX_PAYLOAD;
 
 /// The longest request, with every byte escaped as `\u0000`.
 const MAX_LINE: usize = 6 * MAX_PAYLOAD;
+
+/// A line gets no further row once its rows have this many bytes.
+const FULL_LINE: usize = 64 << 10;
 
 /// If this many lines at the start are bad, the file has another format.
 const MAX_BAD_START: u64 = 10;
@@ -24,28 +35,91 @@ const MAX_BAD_START: u64 = 10;
 #[serde(deny_unknown_fields, expecting = "an object with a key and a value")]
 struct Line {
     key: Value,
+    db: Option<u64>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    part: Option<u64>,
     value: Value,
+    more: Option<bool>,
     ttl_ms: Option<u64>,
     lease: Option<LeaseId>,
 }
 
-pub fn write(out: &mut dyn Write, key: &[u8], value: &[u8], expiry: Expiry) -> io::Result<()> {
-    let expiry = match expiry {
+/// A valid line.
+struct Parsed {
+    key: Key,
+    expiry: Expiry,
+    body: Body,
+}
+
+enum Body {
+    String(Bytes),
+    Rows(Part),
+}
+
+struct Part {
+    row_type: RowType,
+    rows: Vec<Vec<Bytes>>,
+    /// Counts from 1.
+    number: u64,
+    has_more: bool,
+}
+
+pub fn write(out: &mut dyn Write, record: &Record) -> io::Result<()> {
+    let mut head = format!("{{\"key\":{}", text(&record.key));
+    if record.database != 0 {
+        head += &format!(",\"db\":{}", record.database);
+    }
+    let expiry = match record.expiry {
         Expiry::Never => String::new(),
         Expiry::In(ms) => format!(",\"ttl_ms\":{ms}"),
         Expiry::Lease(id) => format!(",\"lease\":{id}"),
     };
-    let line = format!(
-        "{{\"key\":{},\"value\":{}{expiry}}}\n",
-        text(key),
-        text(value)
-    );
-    out.write_all(line.as_bytes())
+    match &record.content {
+        Content::String(value) => {
+            out.write_all(format!("{head},\"value\":{}{expiry}}}\n", text(value)).as_bytes())
+        }
+        Content::Collection(collection) => write_collection(out, &head, collection, &expiry),
+    }
+}
+
+fn write_collection(
+    out: &mut dyn Write,
+    head: &str,
+    collection: &Collection,
+    expiry: &str,
+) -> io::Result<()> {
+    let (mut rows, mut number) = (collection.rows().peekable(), 1);
+    while let Some(&(row_type, _)) = rows.peek() {
+        let mut value = String::new();
+        while let Some((_, row)) = rows.next_if(|it| it.0 == row_type && value.len() < FULL_LINE) {
+            let row = match &row[..] {
+                [word] => text(word),
+                words => words.iter().map(|word| text(word)).collect(),
+            };
+            value += if value.is_empty() { "" } else { "," };
+            value += &row.to_string();
+        }
+        let (part, expiry) = match number {
+            1 => (String::new(), expiry),
+            _ => (format!(",\"part\":{number}"), ""),
+        };
+        let (name, more) = (
+            row_type.name(),
+            rows.peek().map_or("", |_| ",\"more\":true"),
+        );
+        let line =
+            format!("{head},\"type\":\"{name}\"{part},\"value\":[{value}]{more}{expiry}}}\n");
+        out.write_all(line.as_bytes())?;
+        number += 1;
+    }
+    Ok(())
 }
 
 pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), Failure> {
     let unreadable = |error| Failure::Input(format!("cannot read {name}: {error}"));
     let (mut line, mut bad_start) = (Vec::new(), Some(0));
+    let mut assembler = Assembler::default();
     for number in 1_u64.. {
         line.clear();
         let read = (&mut *input)
@@ -61,9 +135,9 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
             _ => parse(line.trim_ascii_end()),
         };
         match parsed {
-            Ok((key, value, expiry)) => {
+            Ok(parsed) => {
                 bad_start = None;
-                sink.put(key, value, expiry)?;
+                assembler.take(number, parsed, sink)?;
             }
             Err(why) => {
                 sink.report.skip(&format!("line {number}"), &why);
@@ -77,10 +151,69 @@ pub fn read(name: &str, input: &mut dyn BufRead, sink: &mut Sink) -> Result<(), 
             )));
         }
     }
+    assembler.give_up("the end of the input", sink);
     Ok(())
 }
 
-fn parse(line: &[u8]) -> Result<(Bytes, Bytes, Expiry), String> {
+/// Joins the lines of a collection, and skips the whole key if one is missing.
+#[derive(Default)]
+struct Assembler {
+    /// The key, its type and the number of the part that must come next.
+    expected: Option<(Key, Kind, u64)>,
+    /// The last key that was reported as incomplete. Its other lines are dropped silently.
+    broken: Option<Key>,
+}
+
+impl Assembler {
+    fn take(&mut self, line: u64, parsed: Parsed, sink: &mut Sink) -> Result<(), Failure> {
+        let Parsed { key, expiry, body } = parsed;
+        let part = match body {
+            Body::Rows(part) => part,
+            Body::String(value) => {
+                self.give_up(format_args!("line {line}"), sink);
+                return sink.put(key, value, expiry);
+            }
+        };
+        let kind = part.row_type.kind();
+        if self.expected != Some((key.clone(), kind, part.number)) {
+            self.give_up(format_args!("line {line}"), sink);
+            if part.number > 1 {
+                if self.broken.as_ref() != Some(&key) {
+                    self.report(key, 1, format_args!("line {line}"), sink);
+                }
+                return Ok(());
+            }
+            self.broken = None;
+            sink.begin(key.clone(), expiry)?;
+        }
+        for row in part.rows {
+            sink.row(part.row_type, row)?;
+        }
+        self.expected = part.has_more.then(|| (key, kind, part.number + 1));
+        if part.has_more { Ok(()) } else { sink.finish() }
+    }
+
+    /// Discards the collection that still lacks a part, if there is one.
+    fn give_up(&mut self, place: impl std::fmt::Display, sink: &mut Sink) {
+        if let Some((key, _, part)) = self.expected.take() {
+            sink.abandon();
+            self.report(key, part, place, sink);
+        }
+    }
+
+    fn report(&mut self, key: Key, part: u64, place: impl std::fmt::Display, sink: &Sink) {
+        if key.name.starts_with(sink.prefix) {
+            let why = format!(
+                "part {part} is missing before {place}, so the key is unchanged. Keep its lines \
+                 complete and in order, or export it again"
+            );
+            sink.report.skip_key(&key, &why);
+        }
+        self.broken = Some(key);
+    }
+}
+
+fn parse(line: &[u8]) -> Result<Parsed, String> {
     let line: Line = serde_json::from_slice(line).map_err(|error| {
         error
             .to_string()
@@ -92,7 +225,61 @@ fn parse(line: &[u8]) -> Result<(Bytes, Bytes, Expiry), String> {
         (Some(ms), _) => Expiry::In(ms),
         (None, Some(id)) => Expiry::Lease(id),
     };
-    Ok((bytes("key", line.key)?, bytes("value", line.value)?, expiry))
+    let database = u8::try_from(line.db.unwrap_or(0)).ok();
+    let database = database.filter(|it| *it < DATABASES);
+    let key = Key {
+        name: bytes("key", line.key)?,
+        database: database.ok_or("db must be a number from 0 to 15")?,
+    };
+    let (number, has_more) = (line.part.unwrap_or(1), line.more.unwrap_or(false));
+    let body = match line.kind.as_deref() {
+        _ if number == 0 => return Err("part counts from 1".into()),
+        _ if number > 1 && expiry != Expiry::Never => {
+            return Err("ttl_ms and lease belong in the first part".into());
+        }
+        None | Some("string") if number > 1 || has_more => {
+            return Err("part and more need the type of a collection".into());
+        }
+        None if line.value.is_array() => {
+            return Err(format!("value must be a string, or add a type: {TYPES}"));
+        }
+        None | Some("string") => Body::String(bytes("value", line.value)?),
+        Some(name) => {
+            let row_type = RowType::named(name.as_bytes());
+            let row_type = row_type.ok_or_else(|| format!("type {name:?} is not {TYPES}"))?;
+            Body::Rows(Part {
+                row_type,
+                rows: rows(row_type, line.value)?,
+                number,
+                has_more,
+            })
+        }
+    };
+    Ok(Parsed { key, expiry, body })
+}
+
+const TYPES: &str = "list, set, hash, zset or stream";
+
+fn rows(row_type: RowType, value: Value) -> Result<Vec<Vec<Bytes>>, String> {
+    let name = row_type.name();
+    let rows = match value {
+        Value::Array(rows) if !rows.is_empty() => rows,
+        _ => return Err(format!("the value of a {name} must be a non-empty array")),
+    };
+    let row = |row| {
+        let words = match row {
+            Value::Array(words) => words,
+            word => vec![word],
+        };
+        let words = words.into_iter().map(|word| bytes("each item", word));
+        let words = words.collect::<Result<Vec<_>, _>>()?;
+        row_type.parse(&words.iter().map(|it| &it[..]).collect::<Vec<_>>())?;
+        Ok(words)
+    };
+    let rows = (1..).zip(rows).map(|(place, it): (u64, _)| {
+        row(it).map_err(|why: String| format!("element {place} of the {name}: {why}"))
+    });
+    rows.collect()
 }
 
 fn bytes(field: &str, value: Value) -> Result<Bytes, String> {

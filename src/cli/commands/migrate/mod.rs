@@ -7,6 +7,7 @@ pub mod export;
 pub mod import;
 mod lines;
 mod redis;
+mod redis_collections;
 mod sink;
 
 use std::ffi::OsStr;
@@ -16,4 +17,10 @@ use std::path::PathBuf;
 /// A file operand; `None` for `-`, which is a standard stream.
 fn path(word: &[u8]) -> Option<PathBuf> {
     (word != b"-").then(|| OsStr::from_bytes(word).into())
+}
+
+/// The glob pattern of the keys with this prefix.
+fn pattern(prefix: &[u8]) -> Vec<u8> {
+    let escaped = prefix.iter().flat_map(|byte| [b'\\', *byte]);
+    escaped.chain([b'*']).collect()
 }

@@ -1,4 +1,4 @@
-//! Reads the strings of a running Redis, with `SCAN`, `PTTL` and `GET`.
+//! Reads a database of a running Redis with `SCAN`. Strings are fetched a page at a time.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStringExt;
@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
+use super::redis_collections::Reader;
 use super::sink::Sink;
 use crate::cli::error::Failure;
+use crate::cli::loader::Key;
 use crate::cli::resp::{Client, Reply};
 use crate::dial;
 use crate::kv::Expiry;
+use crate::kv::collection::rows::RowType;
+use crate::kv::redis::request::DATABASES;
 use crate::tls::{Credentials, Settings};
 
 /// The keys per `SCAN`. Redis buffers their values until they are read.
@@ -66,9 +70,11 @@ impl Url {
 }
 
 /// Why reading ended early.
-enum Stop {
+pub(super) enum Stop {
     Source(io::Error),
     Sink(Failure),
+    /// Only the current key cannot be read, for this reason.
+    Key(String),
 }
 
 impl From<io::Error> for Stop {
@@ -78,13 +84,21 @@ impl From<io::Error> for Stop {
 }
 
 pub fn read(url: &Url, timeout: Duration, sink: &mut Sink) -> Result<(), Failure> {
+    let own = u8::try_from(url.database).ok().filter(|it| *it < DATABASES);
+    let database = sink.database.or(own).ok_or_else(|| {
+        let number = url.database;
+        Failure::Input(format!(
+            "the cluster has databases 0 to 15, and not {number}: choose one with --db"
+        ))
+    })?;
     let copied = connect(url, timeout).map_err(Stop::Source);
     let copied = copied.and_then(|mut redis| {
         note_other_keys(&mut redis, url.database, sink)?;
-        copy(&mut redis, sink)
+        copy(&mut redis, database, sink)
     });
     copied.map_err(|stop| match stop {
         Stop::Sink(failure) => failure,
+        Stop::Key(why) => Failure::Input(why),
         Stop::Source(error) => {
             let why = match error.kind() {
                 ErrorKind::WouldBlock => "timed out".into(),
@@ -117,7 +131,7 @@ fn text(reply: Reply) -> io::Result<Vec<u8>> {
     }
 }
 
-fn unexpected(reply: Reply) -> io::Error {
+pub(super) fn unexpected(reply: Reply) -> io::Error {
     match reply {
         Reply::Error(why) => io::Error::other(why),
         _ => io::Error::other("unexpected reply"),
@@ -144,9 +158,8 @@ fn note_other_keys(redis: &mut Client, database: u32, sink: &Sink) -> io::Result
     Ok(())
 }
 
-fn copy(redis: &mut Client, sink: &mut Sink) -> Result<(), Stop> {
-    let escaped = sink.prefix.iter().flat_map(|byte| [b'\\', *byte]);
-    let pattern: Vec<u8> = escaped.chain([b'*']).collect();
+fn copy(redis: &mut Client, database: u8, sink: &mut Sink) -> Result<(), Stop> {
+    let pattern = super::pattern(sink.prefix);
     let mut cursor = b"0".to_vec();
     loop {
         match redis.call(&[b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", COUNT])? {
@@ -157,8 +170,15 @@ fn copy(redis: &mut Client, sink: &mut Sink) -> Result<(), Stop> {
             Reply::Array(count) => (0..count).map(|_| text(redis.read()?)),
             other => return Err(unexpected(other).into()),
         };
+        let keys = keys.map(|name| {
+            Ok(Key {
+                database,
+                name: name?.into(),
+            })
+        });
         let keys = keys.collect::<io::Result<Vec<_>>>()?;
-        copy_keys(redis, keys, sink)?;
+        let collections = copy_strings(redis, keys, sink)?;
+        copy_collections(redis, collections, sink)?;
         if cursor == b"0" {
             return Ok(());
         }
@@ -168,10 +188,19 @@ fn copy(redis: &mut Client, sink: &mut Sink) -> Result<(), Stop> {
     }
 }
 
-fn copy_keys(redis: &mut Client, keys: Vec<Vec<u8>>, sink: &mut Sink) -> Result<(), Stop> {
+fn expiry(ttl: i64) -> Expiry {
+    u64::try_from(ttl).map_or(Expiry::Never, Expiry::In)
+}
+
+/// Returns the keys of other types.
+fn copy_strings(
+    redis: &mut Client,
+    keys: Vec<Key>,
+    sink: &mut Sink,
+) -> Result<Vec<(Key, Expiry)>, Stop> {
     for key in &keys {
-        redis.queue(&[b"PTTL", key]);
-        redis.queue(&[b"GET", key]);
+        redis.queue(&[b"PTTL", &key.name]);
+        redis.queue(&[b"GET", &key.name]);
     }
     let mut other_types = Vec::new();
     for key in keys {
@@ -179,11 +208,12 @@ fn copy_keys(redis: &mut Client, keys: Vec<Vec<u8>>, sink: &mut Sink) -> Result<
             // Deleted or expired since the scan.
             (_, Reply::Null) | (Reply::Integer(-2), _) => {}
             (Reply::Integer(ttl), Reply::Text(value)) => {
-                let expiry = u64::try_from(ttl).map_or(Expiry::Never, Expiry::In);
-                let put = sink.put(key.into(), value.into(), expiry);
-                put.map_err(Stop::Sink)?;
+                sink.put(key, value.into(), expiry(ttl))
+                    .map_err(Stop::Sink)?;
             }
-            (_, Reply::Error(why)) if why.starts_with("WRONGTYPE") => other_types.push(key),
+            (Reply::Integer(ttl), Reply::Error(why)) if why.starts_with("WRONGTYPE") => {
+                other_types.push((key, expiry(ttl)));
+            }
             (Reply::Error(why), _) | (_, Reply::Error(why)) => sink.report.skip_key(&key, &why),
             (_, Reply::TooLong(len)) => {
                 let why = format!("the value has {len} bytes, more than any cluster takes");
@@ -192,13 +222,51 @@ fn copy_keys(redis: &mut Client, keys: Vec<Vec<u8>>, sink: &mut Sink) -> Result<
             (_, other) => return Err(unexpected(other).into()),
         }
     }
-    for key in &other_types {
-        redis.queue(&[b"TYPE", key]);
+    Ok(other_types)
+}
+
+fn copy_collections(
+    redis: &mut Client,
+    keys: Vec<(Key, Expiry)>,
+    sink: &mut Sink,
+) -> Result<(), Stop> {
+    for (key, _) in &keys {
+        redis.queue(&[b"TYPE", &key.name]);
     }
-    for key in other_types {
-        let kind = text(redis.read()?).unwrap_or_else(|_| b"collection".to_vec());
-        let why = format!("it is a {}, not a string", kind.escape_ascii());
-        sink.report.skip_key(&key, &why);
+    let types = keys.iter().map(|_| redis.read());
+    let types = types.collect::<io::Result<Vec<_>>>()?;
+    for ((key, expiry), reply) in keys.into_iter().zip(types) {
+        let copied = match text(reply) {
+            // Deleted or expired since the scan.
+            Ok(name) if name == b"none" => Ok(()),
+            Ok(name) => copy_collection(redis, (&key, expiry), &name, sink),
+            Err(why) => Err(Stop::Key(why.to_string())),
+        };
+        match copied {
+            Err(Stop::Key(why)) => {
+                sink.abandon();
+                sink.report.skip_key(&key, &why);
+            }
+            other => other?,
+        }
     }
     Ok(())
+}
+
+fn copy_collection(
+    redis: &mut Client,
+    (key, expiry): (&Key, Expiry),
+    type_name: &[u8],
+    sink: &mut Sink,
+) -> Result<(), Stop> {
+    let row_type = RowType::named(type_name).ok_or_else(|| {
+        Stop::Key(match type_name {
+            b"string" => "it was replaced while it was being read: import it again".into(),
+            _ => format!("the type {} is not supported", type_name.escape_ascii()),
+        })
+    })?;
+    sink.begin(key.clone(), expiry).map_err(Stop::Sink)?;
+    let key = &key.name;
+    Reader { redis, sink, key }.copy(row_type)?;
+    sink.finish().map_err(Stop::Sink)
 }

@@ -1,0 +1,203 @@
+//! Writes many keys in batched transactions, for `restore` and `import`.
+//!
+//! Strings of database 0 are native puts, which also work below cluster version 5. All other keys
+//! are written with Redis commands.
+
+mod collections;
+
+use std::collections::BTreeSet;
+use std::{fmt, mem};
+
+use bytes::Bytes;
+
+use super::error::Failure;
+use super::interrupt::Interrupt;
+use super::parse::lexer;
+use crate::client::{Clerk, Error, Kind, Replies, transaction};
+use crate::kv::redis::request::Job;
+use crate::kv::{Life, MAX_STEPS, Step, Transaction};
+
+/// The maximum size of a batch of puts. A larger value is sent alone.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// The maximum number of Redis transactions in a batch.
+const BATCH_JOBS: usize = 1000;
+
+const CANCELLED: Error = Error::Cancelled {
+    maybe_executed: false,
+};
+
+/// A key with its database.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    pub database: u8,
+    pub name: Bytes,
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.database {
+            0 => write!(f, "{}", lexer::word(&self.name)),
+            number => write!(f, "{} in database {number}", lexer::word(&self.name)),
+        }
+    }
+}
+
+/// Is told of a key that the cluster refuses, and how many were written so far. May end the load.
+pub type OnRefusal<'a> = &'a mut dyn FnMut(Key, Error, u64) -> Result<(), Failure>;
+
+/// Writes keys in the order given. An error says how many were written before it.
+pub struct Loader<'a> {
+    clerk: &'a Clerk,
+    interrupt: &'a Interrupt,
+    on_refusal: OnRefusal<'a>,
+    /// `restored` or `imported`, for messages.
+    verb: &'static str,
+    steps: Vec<Step>,
+    /// Sent after `steps`.
+    jobs: Vec<(Key, Job)>,
+    /// The keys of `jobs`. A put of one of them must not overtake its job.
+    job_keys: BTreeSet<Key>,
+    bytes: usize,
+    open: Option<collections::Open>,
+    pub written: u64,
+}
+
+impl<'a> Loader<'a> {
+    pub fn new(
+        clerk: &'a Clerk,
+        interrupt: &'a Interrupt,
+        verb: &'static str,
+        on_refusal: OnRefusal<'a>,
+    ) -> Self {
+        Self {
+            clerk,
+            interrupt,
+            on_refusal,
+            verb,
+            steps: Vec::new(),
+            jobs: Vec::new(),
+            job_keys: BTreeSet::new(),
+            bytes: 0,
+            open: None,
+            written: 0,
+        }
+    }
+
+    pub fn put(&mut self, key: Key, value: Bytes, life: Life) -> Result<(), Failure> {
+        if key.database != 0 {
+            let mut words = vec!["set".into(), key.name.clone(), value];
+            words.extend(ttl_ms(life).into_iter().flat_map(|ms| ["px".into(), ms]));
+            return self.queue(key, vec![words]);
+        }
+        let bytes = key.name.len() + value.len();
+        let is_full = self.steps.len() == MAX_STEPS || self.bytes + bytes > BATCH_BYTES;
+        if is_full || self.job_keys.contains(&key) {
+            self.flush()?;
+        }
+        let key = key.name;
+        self.steps.push(Step::Put { key, value, life });
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    /// Adds the transaction that writes a key to the batch.
+    fn queue(&mut self, key: Key, commands: Vec<Vec<Bytes>>) -> Result<(), Failure> {
+        let job = transaction(key.database, commands);
+        let bytes = job.size();
+        if self.jobs.len() == BATCH_JOBS || self.bytes + bytes > BATCH_BYTES {
+            self.flush()?;
+        }
+        self.job_keys.insert(key.clone());
+        self.jobs.push((key, job));
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    pub fn flush(&mut self) -> Result<(), Failure> {
+        let steps = mem::take(&mut self.steps);
+        self.bytes = 0;
+        self.write(&steps)?;
+        self.write_jobs()
+    }
+
+    fn write_jobs(&mut self) -> Result<(), Failure> {
+        self.job_keys.clear();
+        let (keys, jobs): (Vec<_>, Vec<_>) = self.jobs.drain(..).unzip();
+        let results = self.send(jobs);
+        let results = results.unwrap_or_else(|error| vec![Err(error); keys.len()]);
+        self.written += results.iter().filter(|result| result.is_ok()).count() as u64;
+        for (key, result) in keys.into_iter().zip(results) {
+            match result {
+                Ok(_) => {}
+                Err(error) if is_about_keys(&error) => (self.on_refusal)(key, error, self.written)?,
+                Err(error) => return Err(self.failure(error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&self, jobs: Vec<Job>) -> Result<Vec<Replies>, Error> {
+        if self.interrupt.is_set() {
+            return Err(CANCELLED);
+        }
+        self.clerk.redis(jobs)
+    }
+
+    fn failure(&mut self, error: Error) -> Failure {
+        if error.kind() != Kind::No && !self.interrupt.is_set() {
+            // Deleting a staging key would only wait for another timeout.
+            self.open = None;
+        }
+        let done = format!("{} keys were {} before the error", self.written, self.verb);
+        Failure::Partly { done, error }
+    }
+
+    /// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.
+    fn write(&mut self, steps: &[Step]) -> Result<(), Failure> {
+        if steps.is_empty() {
+            return Ok(());
+        }
+        let done = if self.interrupt.is_set() {
+            Err(CANCELLED)
+        } else {
+            self.clerk.transact(Transaction {
+                then: steps.to_vec(),
+                ..Transaction::default()
+            })
+        };
+        match (done, steps) {
+            (Ok(_), _) => self.written += steps.len() as u64,
+            (Err(error), [Step::Put { key, .. }]) if is_about_keys(&error) => {
+                let (database, name) = (0, key.clone());
+                (self.on_refusal)(Key { database, name }, error, self.written)?;
+            }
+            (Err(error), [_, _, ..]) if is_about_keys(&error) => {
+                let (first, second) = steps.split_at(steps.len() / 2);
+                self.write(first)?;
+                self.write(second)?;
+            }
+            (Err(error), _) => return Err(self.failure(error)),
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Loader<'_> {
+    fn drop(&mut self) {
+        self.abandon();
+    }
+}
+
+/// Whether the cluster has refused particular keys, and may take others.
+fn is_about_keys(error: &Error) -> bool {
+    matches!(error, Error::No { .. }) && !error.is_store_full()
+}
+
+/// A TTL as an argument of a Redis command, which takes no more than an `i64`.
+fn ttl_ms(life: Life) -> Option<Bytes> {
+    match life {
+        Life::For(ms) => Some(ms.min(i64::MAX as u64).to_string().into()),
+        _ => None,
+    }
+}
