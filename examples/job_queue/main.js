@@ -1,4 +1,5 @@
-// The workload, the fault schedule and the count. Started by run.sh: main.js STORE JOBS FAULTS DIR
+// The workload, the fault schedule and the count.
+// Started by run.sh as: main.js STORE JOBS FAULTS DELAY DIRECTORY
 const { setTimeout: sleep } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 const { createMachines, partition } = require("./network");
@@ -83,14 +84,17 @@ function consume(connection) {
 }
 
 async function main() {
-  const [name, jobsText, faultsText, data] = process.argv.slice(2);
-  const [jobs, faults] = [Number(jobsText), Number(faultsText)];
+  const [name, jobsText, faultsText, delayText, data] = process.argv.slice(2);
+  const [jobs, faults, delay] = [jobsText, faultsText, delayText].map(Number);
   const cluster = new Cluster(name === "raftkv" ? raftkv : redis, await createMachines(), data);
   const healthyLeader = () => persist("a healthy cluster", () => cluster.healthyLeader());
   await healthyLeader();
 
   const started = performance.now();
-  const queue = new Queue("jobs", { connection: cluster.connection() });
+  const queue = new Queue("jobs", {
+    connection: cluster.connection(),
+    defaultJobOptions: { delay },
+  });
   queue.on("error", () => {});
   const runs = consume(cluster.connection());
   /** @type {Set<string>} */
@@ -114,7 +118,7 @@ async function main() {
   }
 
   await persist("the queue to drain", async () =>
-    (await queue.getJobCountByTypes("waiting", "active")) === 0 ? true : undefined,
+    (await queue.getJobCountByTypes("delayed", "waiting", "active")) === 0 ? true : undefined,
   );
   const completed = new Set(
     await persist("the completed jobs", () => queue.getRanges(["completed"], 0, -1)),
