@@ -264,7 +264,7 @@ mod tests {
         history.trim(history.bytes() / 10 * 8);
         Events {
             history: Some(history),
-            ..Events::new(10, 0, None, &Users::default())
+            ..Events::new(10, 0, None, &Users::default(), &Feed::default())
         }
     }
 

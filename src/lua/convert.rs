@@ -136,9 +136,7 @@ impl Replier {
             mlua::Value::String(text) => Value::copied(&text.as_bytes()),
             mlua::Value::Boolean(flag) if self.version == Version::Three => Value::Bool(*flag),
             mlua::Value::Boolean(true) => Value::Int(1),
-            mlua::Value::Table(_) if self.depth == MAX_DEPTH - 2 => {
-                Value::error("ERR reached lua stack limit")
-            }
+            mlua::Value::Table(_) if self.depth == MAX_DEPTH - 2 => Value::error(super::TOO_DEEP),
             mlua::Value::Table(table) => match Self::scalar(table) {
                 Some(reply) => reply,
                 None => {

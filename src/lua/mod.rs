@@ -85,3 +85,18 @@ mod absent {
         )
     }
 }
+
+/// Takes the place of a table that is nested too deeply in a reply, as in Redis.
+const TOO_DEEP: &str = "ERR reached lua stack limit";
+
+/// Whether a part of a script's reply is missing because of its nesting.
+pub fn is_too_deep(reply: &Value) -> bool {
+    match reply {
+        Value::Error(text) => text == TOO_DEEP,
+        Value::Array(items) | Value::Set(items) => items.iter().any(is_too_deep),
+        Value::Map(pairs) => pairs
+            .iter()
+            .any(|(key, value)| is_too_deep(key) || is_too_deep(value)),
+        _ => false,
+    }
+}

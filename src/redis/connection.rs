@@ -21,6 +21,7 @@ use super::forwarder::REQUEST_TIMEOUT;
 use super::parser::{Parser, ProtocolError, Words};
 use super::pipeline::Pipeline;
 use super::plan::Plan;
+use super::pubsub::confirmations::{self, Change, MAX_UNCONFIRMED};
 use super::router::Task;
 use super::server::Server;
 use super::slow_log::Timer;
@@ -260,6 +261,15 @@ impl Connection {
                 self.backlog.push_front(args);
                 break;
             }
+            let unconfirmed = self.client.info.unconfirmed.weight();
+            let may_overtake = || {
+                unconfirmed < MAX_UNCONFIRMED
+                    && command.as_ref().is_ok_and(|it| it.changes_subscriptions())
+            };
+            if unconfirmed > 0 && !may_overtake() {
+                self.backlog.push_front(args.clone());
+                return Some((pubsub::on_notifier(&self.client, |_, _| Vec::new()), args));
+            }
             let plan = match self.admit(command, &args, now) {
                 Ok(command) if command.is_pipelined() => {
                     pipeline.add(command.spec.flags, self.client.call(args));
@@ -274,6 +284,10 @@ impl Connection {
                 Err(plan) => plan,
             };
             match plan {
+                Plan::Reply(value) if unconfirmed > 0 => {
+                    self.change_subscriptions(&args, Box::new(|_| vec![value]), out)
+                }
+                Plan::Subscriptions(change) => self.change_subscriptions(&args, change, out),
                 Plan::Reply(value) => self.answer(&args, now, &value, out),
                 Plan::LogIn(_) | Plan::Confirm => {
                     self.backlog.push_front(args.clone());
@@ -283,6 +297,16 @@ impl Connection {
             }
         }
         None
+    }
+
+    /// Sends the replies in `out` first, because the notifier thread will write the next ones.
+    fn change_subscriptions(&mut self, args: &[Bytes], change: Change, out: &mut Vec<u8>) {
+        if !out.is_empty() {
+            self.client.info.conn.say(|buffer| buffer.append(out));
+        }
+        let bytes = args.iter().map(|arg| arg.len() + 64).sum();
+        confirmations::submit(&self.client, bytes, change);
+        self.advance_reply_mode();
     }
 
     fn run(&self, calls: Vec<Call<Bytes>>, responder: Responder) {
@@ -319,7 +343,11 @@ impl Connection {
                 responder.send(&[value], &mut crate::net::Replies::new());
                 return ReadOutcome::Farewell(why);
             }
-            Plan::Reply(_) | Plan::LogIn(_) | Plan::Confirm | Plan::UnknownSubcommand => {
+            Plan::Reply(_)
+            | Plan::Subscriptions(_)
+            | Plan::LogIn(_)
+            | Plan::Confirm
+            | Plan::UnknownSubcommand => {
                 unreachable!("these plans are carried out before")
             }
         }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::client::responder::Responder;
 use super::errors::unexpected_reply;
+use super::pubsub::confirmations::Change;
 use crate::kv::redis::request::Call;
 use crate::resp::Value;
 use crate::wire::client::{Answer, Ask, Status};
@@ -19,6 +20,8 @@ pub enum Plan {
     Node(Ask, MapAnswer),
     /// Start work that replies later. It must not block.
     Handoff(Box<dyn FnOnce(Responder) + Send>),
+    /// Change the client's subscriptions, without waiting for the replies.
+    Subscriptions(Change),
     /// Authenticate, then dispatch the command again.
     LogIn(Login),
     /// Confirm that the node's users are current, then dispatch the command again.

@@ -5,7 +5,7 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -20,7 +20,7 @@ use crate::client::{Error, RequestKind, WINDOW};
 use crate::kv::redis::request::{self, Job, Mode, Numbers, Request};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{Flags, SCRIPT, WRITE};
-use crate::kv::{Reply, SessionId};
+use crate::kv::{Reply, Revision, SessionId};
 use crate::net::Replies;
 use crate::resp::Value;
 use crate::users::Principal;
@@ -67,6 +67,14 @@ pub struct Router {
     paused: Mutex<Vec<Task>>,
     /// Set once the cluster is known to be at cluster version 5.
     is_upgraded: AtomicBool,
+    last_revision: AtomicU64,
+}
+
+impl Router {
+    /// The highest revision in any result so far.
+    pub fn last_revision(&self) -> Revision {
+        self.last_revision.load(Ordering::SeqCst)
+    }
 }
 
 impl Task {
@@ -278,6 +286,9 @@ impl Server {
     /// Passes on a result, and sends what the store has left undone.
     pub fn deliver(&self, mut task: Task, mut result: JobResult, replies: &mut Replies) {
         self.stats.count_lookups(result.lookups);
+        self.router
+            .last_revision
+            .fetch_max(result.revision, Ordering::SeqCst);
         if matches!(result.end, End::Stopped | End::Overdue) {
             let done = result.replies.len().min(task.job.steps.len());
             task.job.steps.drain(..done);

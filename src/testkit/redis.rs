@@ -59,6 +59,14 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn new(limits: Limits) -> io::Result<Self> {
+        Self::at_cluster_version(limits, Kv::new(limits).newest_level())
+    }
+
+    /// As [`new`](Self::new), in a cluster that is not fully upgraded.
+    ///
+    /// # Errors
+    /// If the system refuses a file descriptor.
+    pub fn at_cluster_version(limits: Limits, level: u32) -> io::Result<Self> {
         let kv = Kv::new(limits);
         let mut leader = Leader {
             gate: kv.gate(),
@@ -67,7 +75,7 @@ impl RedisNode {
             log: Vec::new(),
             asked: 0,
         };
-        let level = leader.kv.newest_level();
+
         leader.execute(Command::Raise { level }.to_bytes());
         let (address, status) = (SocketAddr::from(ADDRESS), leader.status());
         let host = host_alone(NodeContext {
@@ -167,9 +175,16 @@ impl Leader {
         if let Err(why) = (self.gate)(&command) {
             return Answer::Invalid(why);
         }
+        if self.kv.level() > 1 && Kv::level_of(&command) > self.kv.level() {
+            return Answer::Invalid("this command needs a higher cluster version".into());
+        }
         let at = At {
             index: self.log.len() as u64 + 1,
             time_ms: self.now_ms,
+        };
+        let command = match Kv::needs_evaluation(&command) {
+            true => self.kv.evaluate(at, &command),
+            false => command,
         };
         let reply = self.kv.apply(at, &command);
         self.log.push((at, command));

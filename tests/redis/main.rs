@@ -2,18 +2,23 @@
 //! leaders die.
 #![cfg(feature = "cli")]
 
+mod blocking;
+mod collections;
 #[path = "../common/users.rs"]
 mod common;
+mod legacy;
 mod limits;
 mod node;
 mod observing;
 mod once;
 mod oracle;
 mod protocol;
+mod publish;
 mod redirected;
 mod resp;
 mod scans;
 mod scripts;
 mod select;
+mod state;
 mod subscriptions;
 mod users;

@@ -21,6 +21,10 @@ impl Nodes {
     }
 
     pub fn with_timing(size: usize, timing: Timing) -> Self {
+        Self::with(size, timing, || Kv::new(Limits::default()))
+    }
+
+    pub fn with(size: usize, timing: Timing, store: impl Fn() -> Kv) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let addresses = free_addresses(size).unwrap();
         let members = || (1..).zip(addresses.iter().map(SocketAddr::to_string));
@@ -29,7 +33,7 @@ impl Nodes {
             let mut config = Config::new(id, members(), data);
             config.hosts = vec![raftkv::redis::host];
             config.timing = timing;
-            Node::start(config, Kv::new(Limits::default())).unwrap()
+            Node::start(config, store()).unwrap()
         };
         let nodes = Self {
             nodes: (1..=size as u64).map(start).collect(),
@@ -37,10 +41,10 @@ impl Nodes {
         };
         let mut client = nodes.client(0);
         let deadline = std::time::Instant::now() + PATIENCE;
-        while client.ask("INCRBY ready 0") != ":0\r\n" {
+        while client.ask("LPUSHX ready x") != ":0\r\n" {
             assert!(
                 std::time::Instant::now() < deadline,
-                "level 2 is not in force"
+                "the newest cluster version is not in force"
             );
         }
         client.ask("FLUSHALL");
@@ -57,6 +61,16 @@ impl Nodes {
         (0..self.nodes.len())
             .find(leads)
             .expect("one of the nodes leads")
+    }
+
+    /// Has the leader hand over to another node.
+    pub fn change_leader(&self) {
+        let leader = self.leader();
+        let answer = self.client(leader).ask("RAFT TRANSFER");
+        assert!(!answer.starts_with('-'), "{answer}");
+        self.client(leader).wait_for("ROLE", "slave");
+        // A read is answered only by the next leader.
+        self.client(leader).wait_for("DBSIZE", ":");
     }
 
     pub fn client(&self, place: usize) -> Client {

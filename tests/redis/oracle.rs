@@ -196,25 +196,13 @@ fn command() -> impl Strategy<Value = String> {
         })
 }
 
-/// Without the commands that a transaction cannot have here.
-fn allowed(commands: Vec<String>) -> Vec<String> {
-    let mut in_transaction = false;
-    let mut is_allowed = |command: &String| {
-        match &**command {
-            "MULTI" => in_transaction = true,
-            "EXEC" | "DISCARD" => in_transaction = false,
-            _ => {}
-        }
-        !(in_transaction && (command.starts_with("KEYS") || command == "FLUSHALL"))
-    };
-    commands
-        .into_iter()
-        .filter(|command| is_allowed(command))
-        .collect()
-}
-
 /// The answers of one server to these commands, which begin with an empty store.
-fn answers(client: &mut Client, commands: &[String], pipelined: bool, version: u8) -> Vec<String> {
+pub fn answers(
+    client: &mut Client,
+    commands: &[String],
+    pipelined: bool,
+    version: u8,
+) -> Vec<String> {
     // After half a second, TTL is rounded to another number. So a slow run is repeated.
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -242,7 +230,7 @@ fn run_once(client: &mut Client, commands: &[String], pipelined: bool, version: 
 }
 
 /// Whether these two answers differ, but only by the rounding of numbers in them.
-fn is_near(found: &str, expected: &str) -> bool {
+pub fn is_near(found: &str, expected: &str) -> bool {
     // A number that is rounded has another length, too.
     let lines = |answer: &str| -> Vec<String> {
         let lines = answer.lines().filter(|line| !line.starts_with('$'));
@@ -276,7 +264,7 @@ fn has_same_moments(found: &str, expected: &str) -> bool {
 }
 
 /// Sequences that random ones seldom contain.
-const CHOSEN: &[&[&str]] = &[
+pub const CHOSEN: &[&[&str]] = &[
     &[
         "SET a 1 EX 3",
         "WATCH a",
@@ -422,17 +410,13 @@ fn the_answers_are_those_of_redis_byte_for_byte() {
         failure_persistence: None,
         ..Config::default()
     });
-    let sequences = prop::collection::vec(command(), 1..25).prop_map(allowed);
+    let sequences = prop::collection::vec(command(), 1..25);
     let input = (sequences, any::<bool>(), 2_u8..=3);
     let compared = runner.run(&input, |(commands, pipelined, version)| {
         let (theirs, ours) = &mut *clients.borrow_mut();
         let expected = answers(theirs, &commands, pipelined, version);
         let found = answers(ours, &commands, pipelined, version);
         for (command, (expected, found)) in commands.iter().zip(expected.iter().zip(&found)) {
-            // To Redis, a key that was missing, set and removed has changed. Here it is missing.
-            if command == "EXEC" && ["*-1\r\n", "_\r\n"].contains(&&**expected) {
-                return Ok(());
-            }
             // Here decimal fractions are exact, and Redis rounds them: what follows differs, too.
             let has_added = command.starts_with("INCRBYFLOAT") || command == "EXEC";
             if has_added && is_near(found, expected) {

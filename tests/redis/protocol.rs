@@ -130,7 +130,7 @@ fn nothing_is_done_of_a_transaction_with_a_command_that_cannot_be_in_one() {
         ("MULTI", "+OK\r\n"),
         ("SET a 1", "+QUEUED\r\n"),
         (
-            "FLUSHALL",
+            "SUBSCRIBE a",
             "-ERR Command not allowed inside a transaction\r\n",
         ),
         ("SET b 2", "+QUEUED\r\n"),

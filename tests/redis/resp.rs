@@ -55,6 +55,32 @@ impl Client {
         self.answer()
     }
 
+    /// Sends a command without waiting for its answer.
+    pub fn send(&mut self, line: &str) {
+        self.write(&encoded(&words(line)));
+    }
+
+    /// Runs a script. `rest` is the number of keys, the keys and the arguments.
+    pub fn eval(&mut self, script: &str, rest: &str) -> String {
+        self.write(&encoded(
+            &[vec!["EVAL".into(), script.into()], words(rest)].concat(),
+        ));
+        self.answer()
+    }
+
+    /// Repeats a command until its answer contains the text.
+    pub fn wait_for(&mut self, line: &str, text: &str) {
+        let deadline = std::time::Instant::now() + PATIENCE;
+        loop {
+            let answer = self.ask(line);
+            if answer.contains(text) {
+                return;
+            }
+            assert!(std::time::Instant::now() < deadline, "{line}: {answer}");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
     /// The bytes of the next answer, as text.
     pub fn answer(&mut self) -> String {
         self.try_answer()

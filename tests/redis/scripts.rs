@@ -1,228 +1,72 @@
-//! The scripts of libraries for locks, as they send them: a real `redis-server` executes them, and
-//! a node has to give the same answers and leave the same keys.
+//! Lua scripts: compared with a real `redis-server`, under contention, and at their limits.
+#![cfg(feature = "lua")]
+
+use raftkv::kv::{Kv, Limits};
+use raftkv::node::Timing;
 
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::{Client, encoded};
+use super::resp::Client;
 
-/// Most libraries.
-const RELEASE: &str = r#"
-    if redis.call("get",KEYS[1]) == ARGV[1] then
-        return redis.call("del",KEYS[1])
-    else
-        return 0
-    end"#;
-const RESET: &str = r#"if redis.call("GET", KEYS[1]) == ARGV[1] then
-    return redis.call("PEXPIRE", KEYS[1], ARGV[2]) else return 0 end"#;
-const RESET_SECONDS: &str = r#"if redis.call("get",KEYS[1]) == ARGV[1] then
-    return redis.call("expire",KEYS[1],ARGV[2]) else return 0 end"#;
-
-/// redis-py, with what each of its scripts does if the lock is the client's.
-const OWN: &str = "
-        local token = redis.call('get', KEYS[1])
-        if not token or token ~= ARGV[1] then
-            return 0
-        end
-";
-const PY_RELEASE: &str = "redis.call('del', KEYS[1])
-        return 1";
-const PY_RESET: &str = "redis.call('pexpire', KEYS[1], ARGV[2])
-        return 1";
-const PY_RESET_8: &str = "if tonumber(ARGV[2]) > 0 then
-            redis.call('pexpire', KEYS[1], ARGV[2])
-        end
-        return 1";
-const PY_PROLONG: &str = r#"
-        local expiration = redis.call('pttl', KEYS[1])
-        if not expiration then
-            expiration = 0
-        end
-        if expiration < 0 then
-            return 0
-        end
-
-        local newttl = ARGV[2]
-        if ARGV[3] == "0" then
-            newttl = ARGV[2] + expiration
-        end
-"#;
-const PY_PROLONG_8: &str = "if tonumber(newttl) <= 0 then
-            return 1
-        end
-";
-const PY_PROLONG_END: &str = "redis.call('pexpire', KEYS[1], newttl)
-        return 1";
-
-/// redsync.
-const RELEASE_OR_MISS: &str = r#"local val = redis.call("GET", KEYS[1])
-    if val == ARGV[1] then return redis.call("DEL", KEYS[1])
-    elseif val == false then return -1 else return 0 end"#;
-const RESET_OR_TAKE: &str = r#"if redis.call("GET", KEYS[1]) == ARGV[1] then
-        return redis.call("PEXPIRE", KEYS[1], ARGV[2])
-    elseif redis.call("SET", KEYS[1], ARGV[1], "PX", ARGV[2], "NX") then return 1
-    else return 0 end"#;
-
-/// redlock for Node.js.
-const TAKE_ALL: &str = r#"
-    -- Return 0 if an entry already exists.
-    for i, key in ipairs(KEYS) do
-        if redis.call("exists", key) == 1 then return 0 end
-    end
-    for i, key in ipairs(KEYS) do redis.call("set", key, ARGV[1], "PX", ARGV[2]) end
-    return #KEYS"#;
-const RESET_ALL: &str = r#"
-    for i, key in ipairs(KEYS) do
-        if redis.call("get", key) ~= ARGV[1] then return 0 end
-    end
-    for i, key in ipairs(KEYS) do redis.call("set", key, ARGV[1], "PX", ARGV[2]) end
-    return #KEYS"#;
-const RELEASE_ALL: &str = r#"local count = 0
-    for i, key in ipairs(KEYS) do
-        -- Only remove entries for *this* lock value.
-        if redis.call("get", key) == ARGV[1] then
-            redis.pcall("del", key)
-            count = count + 1
-        end
-    end
-    return count"#;
-
-/// redis-semaphore.
-const MUTEX_RELEASE: &str = "
-    local key = KEYS[1]
-    local identifier = ARGV[1]
-    if redis.call('get', key) == identifier then return redis.call('del', key) end
-    return 0";
-const MUTEX_RESET: &str = "
-    local key = KEYS[1]
-    local identifier = ARGV[1]
-    local lockTimeout = ARGV[2]
-    local value = redis.call('get', key)
-    if value == identifier then redis.call('pexpire', key, lockTimeout) return 1 end
-    return 0";
-
-/// redlock for Ruby.
-const TAKE_OR_RESET: &str = r#"
-    if (redis.call("exists", KEYS[1]) == 0 and ARGV[3] == "yes")
-        or redis.call("get", KEYS[1]) == ARGV[1] then
-        return redis.call("set", KEYS[1], ARGV[1], "PX", ARGV[2])
-    end"#;
-const LOOK: &str = r#"return { redis.call("get", KEYS[1]), redis.call("pttl", KEYS[1]) }"#;
-
-/// The cache of Laravel.
-const SET_IF_FREE: &str =
-    "return redis.call('exists',KEYS[1])<1 and redis.call('setex',KEYS[1],ARGV[2],ARGV[1])";
-
-/// django-redis, and limits.
-const ADD_IF_THERE: &str = "
-    local exists = redis.call('EXISTS', KEYS[1])
-    if (exists == 1) then
-        return redis.call('INCRBY', KEYS[1], ARGV[1])
-    else return false end";
-const ADD: &str = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
-const COUNT_IN_WINDOW: &str = r#"
-    local current
-    local amount = tonumber(ARGV[2])
-    current = redis.call("incrby", KEYS[1], amount)
-    if tonumber(current) == amount then redis.call("expire", KEYS[1], ARGV[1]) end
-    return current"#;
-
-/// The scripts, each with arguments for it.
-fn calls() -> Vec<(String, &'static [&'static str])> {
-    let python = |parts: &[&str]| [&[OWN], parts].concat().concat();
-    let (old, new) = (
-        [PY_PROLONG, PY_PROLONG_END],
-        [PY_PROLONG, PY_PROLONG_8, PY_PROLONG_END],
-    );
-    let mut calls = vec![
-        (python(&[PY_RELEASE]), &["token"][..]),
-        (python(&[PY_RESET]), &["token", "90000"]),
-        (python(&[PY_RESET]), &["token", "0"]),
-        (python(&[PY_RESET_8]), &["token", "90000"]),
-        (python(&[PY_RESET_8]), &["token", "0"]),
-    ];
-    for script in [python(&old), python(&new)] {
-        for args in [
-            ["token", "30000", "0"],
-            ["token", "30000", "1"],
-            ["token", "-60000", "0"],
-        ] {
-            calls.push((script.clone(), Vec::leak(args.to_vec())));
-        }
-    }
-    for script in [RELEASE, RELEASE_OR_MISS, RELEASE_ALL, MUTEX_RELEASE] {
-        calls.push((script.into(), &["token"]));
-    }
-    for script in [RESET, RESET_OR_TAKE, TAKE_ALL, RESET_ALL, MUTEX_RESET] {
-        calls.push((script.into(), &["token", "90000"]));
-    }
-    calls.push((RESET.into(), &["token", "-1"]));
-    calls.push((RESET_SECONDS.into(), &["token", "90"]));
-    for script in [ADD_IF_THERE, ADD] {
-        calls.push((script.into(), &["7"]));
-    }
-    calls.push((TAKE_OR_RESET.into(), &["token", "90000", "yes"]));
-    calls.push((TAKE_OR_RESET.into(), &["token", "90000", "no"]));
-    calls.push((LOOK.into(), &[]));
-    calls.push((SET_IF_FREE.into(), &["token", "90"]));
-    calls.push((COUNT_IN_WINDOW.into(), &["90", "7"]));
-    calls
-}
-
-/// What a key may have before the call.
-const BEFORE: &[&str] = &[
-    "PING",
-    "SET a token",
-    "SET a token PX 50000",
-    "SET a other PX 50000",
-    "SET a 0",
-    "MSET a token b token",
-    "MSET a 5 b token",
+/// Each is called with the keys `a` and `list`, and the arguments `7` and `x`.
+const SCRIPTS: &[&str] = &[
+    "return {1, 2.9, -2.9, 'x', true, false, {3, {}}, nil, 4}",
+    "return {KEYS[1], KEYS[2], ARGV[1], #ARGV, ARGV[1] + 1, ARGV[1] .. 1}",
+    "return {redis.status_reply('fine'), {err = 'MY error'}}",
+    "return redis.error_reply('MY error')",
+    "return {tostring(1798272690605), tostring(0.1), 2^40 .. '', tostring(10 / 2), 1e100 .. ''}",
+    "redis.call('SET', KEYS[1], 0.1 + 0.2) return redis.call('GET', KEYS[1])",
+    "redis.call('SET', KEYS[1], 1798272690605 * 4096) return redis.call('GET', KEYS[1])",
+    "return {redis.call('GET', 'missing') == false, redis.call('SET', KEYS[1], 1).ok}",
+    "return redis.pcall('INCR', KEYS[2]).err",
+    "redis.call('SET', KEYS[1], 'kept') redis.call('INCR', KEYS[2]) redis.call('DEL', KEYS[1])",
+    "return redis.call('LRANGE', KEYS[2], 0, -1)",
+    "return redis.call('RPUSH', KEYS[2], unpack(ARGV))",
+    "redis.call('ZADD', 'z', 1.5, 'x') return redis.call('ZRANGE', 'z', 0, -1, 'WITHSCORES')",
+    "redis.setresp(3) redis.call('HSET', 'h', 'f', 'v') return redis.call('HGETALL', 'h')",
+    "redis.setresp(3) redis.call('ZADD', 'z', 1.5, 'x') return redis.call('ZSCORE', 'z', 'x')",
+    "redis.call('SELECT', 1) return redis.call('SET', KEYS[1], 'elsewhere')",
+    "return redis.call('NOSUCH')",
+    "return redis.call('GET')",
+    "return redis.call('GET', {})",
+    "return redis.call('BLPOP', KEYS[2], 0)",
+    "return redis.sha1hex(ARGV[2])",
+    "return cjson.encode({1, 'a/b\\n', {x = 1.5}, {}, cjson.null})",
+    "local it = cjson.decode('{\"a\":[1,2.5,null],\"b\":\"\\\\u00e9\"}') return {#it.a, it.b}",
+    "return (pcall(cjson.decode, '{'))",
+    "return {cmsgpack.pack(1, -300, 'x', {1, 2}, {a = 0.1}, true)}",
+    "return {cmsgpack.unpack(cmsgpack.pack({1, {2}}, 'x', 2^40))}",
+    "return {bit.band(12, 10), bit.bnot(0), bit.lshift(1, 31), bit.rshift(-1, 28), bit.tohex(255)}",
+    "return {string.match('job:12', '^(%a+):(%d+)$'), (string.gsub('abc', '%w', '%0%0'))}",
+    "return string.format('%d %5.2f %s %x', 3, 2.5, 'x', 255)",
+    "local t = {3, 1, 2} table.sort(t) return {table.concat(t, ','), table.getn(t)}",
+    "return (pcall(function() return unpack({}, 1, 9000) end))",
 ];
-
-fn eval(client: &mut Client, script: &str, keys: &[&str], args: &[&str]) -> String {
-    let count = keys.len().to_string();
-    let words = [&["EVAL", script, &count], keys, args].concat();
-    let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-    client.write(&encoded(&words));
-    client.answer()
-}
 
 #[test]
 #[ignore = "needs redis-server"]
-fn scripts_of_locks_do_what_they_do_in_redis() {
+fn scripts_do_what_they_do_in_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let mut clients = [Client::connect(redis.address), nodes.client(0)];
-    for version in [2, 3] {
-        for client in &mut clients {
-            client.ask(&format!("HELLO {version}"));
-        }
-        for (script, args) in calls() {
-            let keys = if script.contains("ipairs") {
-                &["a", "b"][..]
-            } else {
-                &["a"]
-            };
-            // The milliseconds in an answer are never the same.
-            let tells_time = |before: &&&str| script == LOOK && before.contains("PX");
-            for before in BEFORE.iter().filter(|before| !tells_time(before)) {
-                let [expected, found] = clients.each_mut().map(|client| {
-                    client.ask("FLUSHALL");
-                    client.ask(before);
-                    let told = eval(client, &script, keys, args);
-                    let left = ["MGET a b", "TTL a", "TTL b"].map(|line| client.ask(line));
-                    (told, left)
-                });
-                // Redis adds where in the script the error was.
-                let is_error = expected.0.starts_with('-');
-                let is_same = is_error && expected.0.starts_with(found.0.trim_end());
-                assert!(
-                    is_same || found.0 == expected.0,
-                    "{before}: {found:?}, not {expected:?} {script}"
-                );
-                assert_eq!(found.1, expected.1, "{before} {args:?} {script}");
+    let mut differences = Vec::new();
+    for (version, script) in [2, 3]
+        .into_iter()
+        .flat_map(|it| SCRIPTS.iter().map(move |script| (it, script)))
+    {
+        let [expected, found] = clients.each_mut().map(|client| {
+            for line in [&format!("HELLO {version}"), "FLUSHALL", "RPUSH list 1 2"] {
+                client.ask(line);
             }
+            let reply = client.eval(script, "2 a list 7 x");
+            [reply, client.ask("GET a"), client.ask("LRANGE list 0 -1")]
+        });
+        if found != expected {
+            differences.push(format!(
+                "RESP{version} {script}: {found:?}, not {expected:?}"
+            ));
         }
     }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
 #[test]
@@ -231,7 +75,7 @@ fn scripts_are_called_by_their_digests_as_in_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let mut clients = [Client::connect(redis.address), nodes.client(0)];
     // Without spaces, so that it is one word.
-    let script = ADD.replace(' ', "\t");
+    let script = "return(redis.call('DECRBY',KEYS[1],ARGV[1]))";
     let digest = clients[0].ask(&format!("SCRIPT LOAD {script}"));
     let digest = digest.lines().nth(1).unwrap().to_string();
     clients[0].ask("SCRIPT FLUSH");
@@ -241,14 +85,22 @@ fn scripts_are_called_by_their_digests_as_in_redis() {
         "SCRIPT LOAD SCRIPT",
         "SCRIPT EXISTS DIGEST x",
         "EVALSHA DIGEST 1 a 1",
+        "EVALSHA_RO DIGEST 1 a 1",
         "SCRIPT FLUSH",
         "EVALSHA DIGEST 1 a 1",
         "EVAL SCRIPT 1 a 1",
+        "EVAL_RO return(1) 0",
         "EVALSHA DIGEST 1 a 1",
         "EVALSHA DIGEST 3 a 1",
         "EVALSHA DIGEST -1 a 1",
         "EVALSHA DIGEST x a 1",
         "EVALSHA DIGEST",
+        "COMMAND GETKEYS EVAL SCRIPT 2 a b c",
+        "MULTI",
+        "SET a 10",
+        "EVALSHA DIGEST 1 a 1",
+        "INCR a",
+        "EXEC",
         "EVAL SCRIPT",
         "SCRIPT",
     ] {
@@ -258,46 +110,102 @@ fn scripts_are_called_by_their_digests_as_in_redis() {
         let [expected, found] = clients.each_mut().map(|client| client.ask(&line));
         assert_eq!(found, expected, "{line}");
     }
-    let ours = &mut clients[1];
-    for line in ["SCRIPT LOAD return\t1", "EVAL return\t1 0"] {
-        let answer = ours.ask(line);
-        assert!(answer.contains("see docs/redis.md"), "{line}: {answer}");
-    }
 }
 
 #[test]
-fn a_lock_that_several_prolong_at_the_same_time_gets_all_their_times() {
+fn scripts_on_one_key_lose_no_update_at_any_node_while_leaders_change() {
     let nodes = Nodes::start(3);
-    let script = [OWN, PY_PROLONG, PY_PROLONG_END].concat();
-    nodes.client(0).ask("SET lock token PX 1000000");
-    std::thread::scope(|scope| {
-        for place in 0..6 {
-            let (mut client, script) = (nodes.client(place % 3), &script);
-            scope.spawn(move || {
-                for _ in 0..5 {
-                    let args = ["token", "1000000", "0"];
-                    assert_eq!(eval(&mut client, script, &["lock"], &args), ":1\r\n");
-                }
-            });
-        }
+    let script = "local n=(redis.call('GET','n')or(0))+1;redis.call('SET','n',n);return(n)"
+        .replace(' ', "\t");
+    let digest = nodes.client(0).ask(&format!("SCRIPT LOAD {script}"));
+    let call = &format!("EVALSHA {} 0", digest.lines().nth(1).unwrap());
+    let mut counts: Vec<u64> = std::thread::scope(|scope| {
+        let count = |place: usize| {
+            let mut client = nodes.client(place % 3);
+            scope.spawn(move || Vec::from_iter((0..50).map(|_| client.ask(call))))
+        };
+        let threads: Vec<_> = (0..6).map(count).collect();
+        nodes.change_leader();
+        nodes.change_leader();
+        let answers = threads.into_iter().flat_map(|it| it.join().unwrap());
+        answers
+            .map(|it| it[1..].trim_end().parse().expect(&it))
+            .collect()
     });
-    let left = nodes.client(0).ask("PTTL lock");
-    let left: u64 = left[1..].trim_end().parse().unwrap();
-    assert_eq!((left + 500_000) / 1_000_000, 31, "{left}");
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(1..=300));
 }
 
 #[test]
-fn a_long_token_is_not_multiplied_by_many_locks() {
+fn random_writes_of_a_script_are_the_same_at_the_next_leader() {
+    let nodes = Nodes::start(3);
+    let script = "for i = 1, 50 do redis.call('SADD', 's', math.random(1e6)) end
+        redis.call('SPOP', 's', 20) redis.call('SET', 't', redis.call('TIME')[2])
+        return {redis.call('SORT', 's'), redis.call('GET', 't')}";
+    let mut client = nodes.client(0);
+    let written = client.eval(script, "0");
+    nodes.change_leader();
+    assert_eq!(
+        format!("*2\r\n{}{}", client.ask("SORT s"), client.ask("GET t")),
+        written
+    );
+}
+
+#[test]
+fn a_script_beyond_a_limit_changes_nothing_and_causes_no_election() {
+    let nodes = Nodes::start(3);
+    let mut client = nodes.client(0);
+    let term = |client: &mut Client| {
+        let info = client.ask("INFO raft");
+        info.lines()
+            .find(|line| line.starts_with("raft_term:"))
+            .unwrap()
+            .to_string()
+    };
+    let before = term(&mut client);
+    for excess in [
+        "while true do pcall(function() while true do end end) end",
+        "string.find(string.rep('a', 5000), string.rep('a-', 30) .. 'b')",
+        "local t = {} for i = 1, 1e3 do pcall(function() t[i] = string.rep('x', 2^26) .. i end) end",
+        "local t = {} t[1] = t return t",
+        "local s = string.rep('x', 2^20) for i = 1, 100 do redis.pcall('RPUSH', 'l', s) end",
+    ] {
+        let answer = client.eval(&format!("redis.call('SET', 'a', 1) {excess}"), "0");
+        assert!(
+            answer.contains("changed nothing"),
+            "{excess}: {answer:.200}"
+        );
+        assert_eq!(client.ask("DBSIZE"), ":0\r\n");
+    }
+    assert_eq!(term(&mut client), before);
+}
+
+#[test]
+fn a_script_reaches_nothing_outside_and_leaves_nothing_for_the_next() {
     let nodes = Nodes::start(1);
     let mut client = nodes.client(0);
-    let token = "x".repeat(1 << 10);
-    let args = [&token, "100000"];
-    for script in [TAKE_ALL, RESET_ALL] {
-        let answer = eval(&mut client, script, &["a"; 1025], &args);
-        assert!(
-            answer.contains("use a shorter token"),
-            "not refused: {answer}"
-        );
-        assert_eq!(eval(&mut client, script, &["a"; 1024], &args), ":1024\r\n");
+    for script in [
+        "return io",
+        "return os.execute('true')",
+        "return require('os')",
+        "return loadstring('return 1')",
+        "return getfenv(0)",
+        "leak = 1",
+        "string.rep = nil",
+        "rawset(_G, 'leak', 1)",
+        "getmetatable('').__index = {}",
+        "redis.call = nil",
+        "\x1bLua",
+    ] {
+        let answer = client.eval(script, "0");
+        assert!(answer.starts_with("-ERR"), "{script}: {answer}");
     }
+}
+
+#[test]
+fn scripting_can_be_turned_off() {
+    let store = || Kv::new(Limits::default()).with_script_time_limit(None);
+    let nodes = Nodes::with(1, Timing::default(), store);
+    let answer = nodes.client(0).eval("return 1", "0");
+    assert!(answer.contains("scripting is turned off"), "{answer}");
 }

@@ -29,7 +29,7 @@ fn after_a_refused_select_key_commands_are_refused_until_one_succeeds() {
         "MEMORY USAGE a",
     ];
     for (select, remedy) in [
-        ("SELECT 1", "SELECT 0"),
+        ("SELECT 16", "SELECT 0"),
         ("select x", "RESET"),
         ("SELECT 1 2", "SELECT 0"),
     ] {
@@ -50,9 +50,9 @@ fn after_a_refused_select_key_commands_are_refused_until_one_succeeds() {
 fn a_refused_select_aborts_a_transaction() {
     let nodes = Nodes::start(1);
     for commands in [
-        ["MULTI", "SELECT 1", "SET a 1"],
-        ["SELECT 1", "MULTI", "SET a 1"],
-        ["MULTI", "SET a 1", "SELECT 1"],
+        ["MULTI", "SELECT 16", "SET a 1"],
+        ["SELECT 16", "MULTI", "SET a 1"],
+        ["MULTI", "SET a 1", "SELECT 16"],
     ] {
         let mut client = nodes.client(0);
         for command in commands {

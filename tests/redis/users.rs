@@ -52,11 +52,23 @@ fn each_client_does_what_its_user_may_at_every_node() {
         assert!(ann.ask("KEYS *").starts_with("-NOPERM"));
         let add = "EVAL return\tredis.call('incrby',KEYS[1],ARGV[1]) 1";
         assert_eq!(ann.ask(&format!("{add} a/2 0")), sum);
-        assert_eq!(ann.ask(&format!("{add} b 1")), denied);
-        let release = "if\tredis.call('get',KEYS[1])==ARGV[1]\t\
-             then\treturn\tredis.call('del',KEYS[1])\telse\treturn\t0\tend";
-        let answer = ann.ask(&format!("EVAL {release} 1 b 0"));
-        assert!(answer.starts_with("-NOPERM"), "{answer}");
+        // Keys that a script or a command computes are checked, too.
+        for command in [
+            &format!("{add} b 1"),
+            "EVAL return(redis.call('GET','b')) 0",
+            "EVAL return(redis.call('KEYS','*')) 0",
+            "SORT a/list BY nosort GET b*",
+            "LMOVE a/list b LEFT LEFT",
+            "SUNIONSTORE a/set b",
+            "BLPOP b 0",
+            "XREAD STREAMS b 0",
+            "PUBLISH b x",
+            "SWAPDB 0 1",
+        ] {
+            ann.ask("RPUSH a/list ''");
+            let answer = ann.ask(command);
+            assert!(answer.starts_with("-NOPERM"), "{command}: {answer}");
+        }
         for command in ["CLIENT KILL TYPE normal", "SLOWLOG GET", "PUBSUB CHANNELS"] {
             assert!(ann.ask(command).starts_with("-NOPERM"), "{command}");
         }

@@ -11,11 +11,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("wire", &["raft"]),
     ("users", &["input"]),
     ("machine", &["raft", "users"]),
-    ("kv", &["machine", "wire::codec", "users"]),
+    ("resp", &["users"]),
+    ("lua", &["resp"]),
+    ("kv", &["machine", "wire::codec", "users", "resp", "lua"]),
     ("storage", &["raft", "wire::codec"]),
     ("tls", &["input"]),
     ("net", &["dial", "wire", "raft", "tls", "users"]),
-    ("client", &["dial", "kv", "wire", "raft", "tls", "users"]),
+    (
+        "client",
+        &["dial", "resp", "kv", "wire", "raft", "tls", "users"],
+    ),
     (
         "node",
         &[
@@ -26,6 +31,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "redis",
         &[
+            "resp",
+            "lua",
             "client",
             "net",
             "kv",
@@ -38,6 +45,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "http",
         &[
+            "resp",
             "input",
             "client",
             "net",
@@ -59,6 +67,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "resp",
             "dial",
             "input",
             "client",
@@ -80,7 +89,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "testkit",
         &[
-            "client", "node", "redis", "net", "storage", "kv", "machine", "wire", "raft", "users",
+            "resp", "client", "node", "redis", "net", "storage", "kv", "machine", "wire", "raft",
+            "users",
         ],
     ),
     // Of the package in `verify`, which may use all that the product makes public.

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ..builds import OPTIMISATIONS
 from ..load import BASIC, COORDINATION, RESP
 from ..run import Run
-from . import capacity, faults, speed, state
+from . import capacity, collections, faults, speed, state
 
 
 class Suite(NamedTuple):
@@ -28,6 +28,7 @@ SUITES = {
     "scaling": Suite(speed.scaling, ("half", "mixed", "sizes", "clients", "nodes", "keys")),
     "degraded": Suite(faults.degraded, ("degraded",)),
     "cost": Suite(capacity.cost, ("cpu", "get", "restart"), default=False),
+    "collections": Suite(collections.collections, collections.ROWS, default=False),
     "overload": Suite(capacity.overload, capacity.SIZES, default=False),
     "migration": Suite(capacity.migration, ("import",), default=False),
     "forwarding": Suite(speed.forwarding, RESP, default=False),

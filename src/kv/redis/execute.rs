@@ -4,6 +4,7 @@
 //! so one client's excess never fails another's command.
 
 use std::cell::Cell;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -354,13 +355,18 @@ impl<'a> Executor<'a> {
 
     /// Checks all keys first, so that a command on several cannot fail halfway.
     fn check_write(&self, spec: &Spec, words: &[&[u8]]) -> Outcome<()> {
-        let longest = words.iter().map(|word| word.len()).max().unwrap_or(0);
-        let limits = self.cx.limits;
-        if spec.is(GROW) && longest > limits.max_key_bytes && spec.group != "scripting" {
-            let refusal = |why| Stop::Refused(format!("ERR {why}"));
-            limits
-                .check_value("an argument", longest)
-                .map_err(refusal)?;
+        // Shorter words may be numbers or options, even if values are limited to less.
+        let most = self.cx.limits.max_value_bytes.max(64);
+        if spec.is(GROW) && spec.group != "scripting" && words.iter().any(|word| word.len() > most)
+        {
+            let keys: HashSet<&[u8]> = spec.keys(words).copied().collect();
+            for word in words
+                .iter()
+                .filter(|word| word.len() > most && !keys.contains(*word))
+            {
+                let checked = self.cx.limits.check_value("an argument", word.len());
+                checked.map_err(|why| Stop::Refused(format!("ERR {why}")))?;
+            }
         }
         for key in spec.keys(words).filter(|_| !spec.is(DERIVE)) {
             self.cx.allow(Right::Write, Range::one(key))?;

@@ -193,6 +193,7 @@ impl Recorder<'_, '_> {
         };
         let is_read_only = command.ends_with(b"_ro") || script.is_read_only();
         let (mut database, unix_us) = (call.database, engine.unix_us);
+        let unwritten = self.writes.len();
         let mut host =
             |words: &[&[u8]]| match intercept(words, &mut database, unix_us, is_read_only) {
                 Some(reply) => Ok(reply),
@@ -205,6 +206,12 @@ impl Recorder<'_, '_> {
         let time_limit = time_limit.saturating_sub(engine.spent.saturating_sub(FULL_TIME));
         let (reply, took) = lua::run(script, (keys, arguments), time_limit, &mut host);
         engine.spent += took;
+        let reply = reply.and_then(|reply| {
+            match self.writes.len() > unwritten && lua::is_too_deep(&reply) {
+                true => Err("ERR the script's reply is nested too deeply".into()),
+                false => Ok(reply),
+            }
+        });
         reply.map_err(|why| Stop::Limit(format!("{why}; the script has changed nothing")))
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::net::ConnectionHandle;
+use crate::redis::pubsub::confirmations::Unconfirmed;
 use crate::resp::Version;
 use crate::users::{ConnectionIdentity, Principal};
 
@@ -20,6 +21,7 @@ pub struct ClientInfo {
     pub attrs: Mutex<Attributes>,
     /// The subscription count. The notifier updates it before replying.
     pub subscribed: AtomicUsize,
+    pub unconfirmed: Unconfirmed,
     /// The id of the user; 0 if the client has not logged in.
     user: AtomicU64,
     database: AtomicU8,
@@ -52,6 +54,7 @@ impl ClientInfo {
             since: now,
             attrs: Mutex::new(attrs),
             subscribed: AtomicUsize::new(0),
+            unconfirmed: Unconfirmed::default(),
             user: AtomicU64::new(0),
             database: AtomicU8::new(0),
             is_blocked: AtomicBool::new(false),

@@ -60,11 +60,11 @@ impl Responder {
     }
 
     fn write(&self, values: &[Value], out: &mut Vec<u8>) {
-        // The confirmation of a subscription is a message, which `CLIENT REPLY OFF` does not mute.
-        let sent = values
-            .iter()
-            .filter(|value| !self.is_muted || matches!(value, Value::Push(_)));
-        sent.for_each(|value| value.write(self.version, out));
+        if !self.is_muted {
+            values
+                .iter()
+                .for_each(|value| value.write(self.version, out));
+        }
     }
 
     /// The time for which a client has blocked does not make its command slow.

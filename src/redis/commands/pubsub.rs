@@ -1,14 +1,17 @@
-//! `SUBSCRIBE`, `UNSUBSCRIBE` and their variants. Each replies only once the cluster
-//! [counts](crate::redis::pubsub::counts) the change.
+//! `SUBSCRIBE`, `UNSUBSCRIBE` and their variants.
+//!
+//! They take effect at once, and do not pause their connection: some clients, such as Celery, rely
+//! on a subscription without waiting for its confirmation. That is sent only once the cluster
+//! [counts](crate::redis::pubsub::counts) the change, and messages wait behind it.
 
 use bytes::Bytes;
 
+use crate::kv::redis::request::{Job, Mode};
 use crate::kv::redis::state::subscribers::Topic;
-use crate::net::Replies;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
-use crate::redis::pubsub::notifier::Listeners;
 use crate::redis::pubsub::subscriptions::{MAX_NAMES, Name, Subscriptions, too_many_names};
+use crate::redis::router::Task;
 use crate::resp::Value;
 
 fn topic(command: &[u8]) -> Topic {
@@ -32,31 +35,34 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
     }
     client.has_subscribed = true;
     let (server, info) = (client.server.clone(), client.info.clone());
-    Plan::handoff(move |responder| {
-        server.notifier.clone().submit(move |listeners, _| {
-            let new = listeners.subscriptions.new_among(info.id, &names);
-            listeners.counts.report(
-                new,
-                move |listeners: &mut Listeners, revision, replies: &mut Replies| {
-                    // If the client has disconnected, its cleanup job may have run already.
-                    if server.is_connected(info.id) {
-                        let all = &mut listeners.subscriptions;
-                        let answers = revision.map(|after| all.subscribe(&info, names, after));
-                        info.set_subscribed(all.count(info.id));
-                        responder.send(&answers.unwrap_or_else(|error| vec![error]), replies);
-                    }
-                },
-            );
-        });
-    })
+    if !info.has_subscribed() {
+        // The node may not follow the feed yet. Then this read says where to start.
+        let notifier = server.notifier.clone();
+        let job = Job::of(Mode::Pipeline, []);
+        server.run(Task::new(info.principal(), job, move |result, _| {
+            if let Ok(result) = result {
+                notifier.submit(move |it, _| it.subscriptions.start(Some(result.revision)));
+            }
+        }));
+    }
+    // No message may be older than a reply that this node has sent.
+    let seen = server.router.last_revision();
+    Plan::Subscriptions(Box::new(move |listeners| {
+        // If the client has disconnected, its cleanup job may have run already.
+        if !server.is_connected(info.id) {
+            return Vec::new();
+        }
+        let after = listeners.is_following.then_some(seen);
+        listeners.subscriptions.subscribe(&info, names, after)
+    }))
 }
 
 /// `UNSUBSCRIBE [channel...]`, `PUNSUBSCRIBE [pattern...]`, `SUNSUBSCRIBE [channel...]`
 pub fn unsubscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
-    let (topic, texts) = (topic(&args[0]), args[1..].to_vec());
-    on_notifier(client, move |subscriptions, id| {
-        subscriptions.unsubscribe(id, topic, &texts)
-    })
+    let (id, topic, texts) = (client.info.id, topic(&args[0]), args[1..].to_vec());
+    Plan::Subscriptions(Box::new(move |listeners| {
+        listeners.subscriptions.unsubscribe(id, topic, &texts)
+    }))
 }
 
 /// Removes all of the client's subscriptions, then replies.
@@ -67,7 +73,8 @@ pub fn forget(client: &ClientState, answer: Value) -> Plan {
     })
 }
 
-/// Runs `change` with the client's id on the notifier thread, and sends its replies.
+/// Runs `change` with the client's id on the notifier thread. Sends its replies after all earlier
+/// confirmations, and reads no command until then.
 pub fn on_notifier(
     client: &ClientState,
     change: impl FnOnce(&mut Subscriptions, u64) -> Vec<Value> + Send + 'static,
@@ -79,16 +86,12 @@ pub fn on_notifier(
             let answers = change(&mut listeners.subscriptions, info.id);
             let after = listeners.subscriptions.count(info.id);
             info.set_subscribed(after);
-            if before == after {
+            if before == after && info.unconfirmed.weight() == 0 {
                 return responder.send(&answers, replies);
             }
-            // The subscription has ended here, even if the report fails.
-            listeners.counts.report(
-                Vec::new(),
-                move |_: &mut Listeners, _, replies: &mut Replies| {
-                    responder.send(&answers, replies)
-                },
-            );
+            listeners
+                .counts
+                .report(move |replies| responder.send(&answers, replies));
         });
     })
 }

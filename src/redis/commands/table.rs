@@ -186,7 +186,11 @@ impl Command {
     /// Whether the command is allowed in RESP2 subscribed mode, where a client cannot distinguish
     /// other replies from messages.
     pub fn is_allowed_when_subscribed(self) -> bool {
-        self.spec.name.ends_with("subscribe") || matches!(self.spec.name, "ping" | "quit" | "reset")
+        self.changes_subscriptions() || matches!(self.spec.name, "ping" | "quit" | "reset")
+    }
+
+    pub fn changes_subscriptions(self) -> bool {
+        self.spec.name.ends_with("subscribe")
     }
 
     /// Runs the handler.

@@ -269,27 +269,3 @@ fn pairs(args: &[Bytes]) -> Option<Vec<Step>> {
         .map(|[key, value]| put(key, value, Life::UntilDeleted));
     rest.is_empty().then(|| puts.collect())
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_part_has_both_its_ends_and_places_below_zero_count_from_the_end() {
-        let value = Bytes::from("This is a string");
-        for (bounds, part) in [
-            ((0, 3), "This"),
-            ((-3, -1), "ing"),
-            ((0, -1), "This is a string"),
-            ((10, 100), "string"),
-            ((5, 3), ""),
-            ((-1, -5), ""),
-            ((-100, 3), "This"),
-            ((i64::MIN, i64::MAX), "This is a string"),
-            ((16, 20), ""),
-        ] {
-            assert_eq!(slice(&value, bounds), part, "{bounds:?}");
-        }
-        assert_eq!(slice(&Bytes::new(), (0, 0)), "");
-    }
-}

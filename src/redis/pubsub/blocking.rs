@@ -274,7 +274,7 @@ impl Waiters {
         };
         // An element that is popped for a client that has left would be lost.
         if waiter.info.conn.has_hung_up() {
-            return self.end(id, None, replies);
+            return self.end(id, Value::NullArray, replies);
         }
         waiter.is_trying = true;
         let (job, notifier) = (
@@ -317,11 +317,10 @@ impl Waiters {
                     .for_each(|queue| queue.popped = queue.popped.max(revision));
             }
         }
-        self.end(id, Some(reply), replies);
+        self.end(id, reply, replies);
     }
 
-    /// Ends a wait. Without a reply, the connection is closed.
-    fn end(&mut self, id: u64, reply: Option<Value>, replies: &mut Replies) {
+    fn end(&mut self, id: u64, reply: Value, replies: &mut Replies) {
         let Some(mut waiter) = self.all.remove(&id) else {
             return;
         };
@@ -340,17 +339,15 @@ impl Waiters {
             self.stirred.insert(key);
         }
         waiter.info.set_blocked(false);
-        if let Some(reply) = reply {
-            waiter.responder.restart_timer();
-            waiter.responder.send(&[reply], replies);
-        }
+        waiter.responder.restart_timer();
+        waiter.responder.send(&[reply], replies);
     }
 
     /// Ends a wait with this reply, unless an attempt in flight succeeds.
     fn interrupt(&mut self, id: u64, reply: Value, replies: &mut Replies) {
         match self.all.get_mut(&id) {
             Some(waiter) if waiter.is_trying => waiter.last_reply = Some(reply),
-            _ => self.end(id, Some(reply), replies),
+            _ => self.end(id, reply, replies),
         }
     }
 
@@ -386,7 +383,7 @@ impl Waiters {
             .iter()
             .filter(|(_, it)| !it.is_trying && it.info.conn.has_hung_up());
         for id in gone.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.end(id, None, replies);
+            self.end(id, Value::NullArray, replies);
         }
     }
 }

@@ -3,8 +3,8 @@
 //! One report is in flight at a time. It has the current counts of the names that have changed.
 //! After a failure, or if the cluster has let this node's lease expire, all names are reported.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
+use std::collections::BTreeSet;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::notifier::Listeners;
 use super::subscriptions::Name;
-use crate::kv::Revision;
+
 use crate::kv::redis::request::Job;
 use crate::kv::redis::response::JobResult;
 use crate::kv::redis::state::subscribers::LEASE_MS;
@@ -26,17 +26,14 @@ const RENEWAL: Duration = Duration::from_millis(LEASE_MS / 3);
 /// The [weight](Name::weight) of the names in one report.
 const MAX_REPORT: usize = 512 << 10;
 
-/// Takes the revision of the report, or an error reply.
-type Then = Box<dyn FnOnce(&mut Listeners, Result<Revision, Value>, &mut Replies) + Send>;
+type Then = Box<dyn FnOnce(&mut Replies) + Send>;
 
 pub struct Counts {
     node: u64,
     reports: u64,
-    /// Subscriptions that are counted already, and begin once that is reported.
-    announced: BTreeMap<Name, usize>,
+
     changed: BTreeSet<Name>,
-    /// Each with the names that it has announced.
-    waiting: Vec<(Vec<Name>, Then)>,
+    waiting: Vec<Then>,
     is_reporting: bool,
     /// Whether the cluster has this node's earlier reports.
     is_known: bool,
@@ -48,7 +45,7 @@ impl Default for Counts {
         Self {
             node: random_number() >> 1,
             reports: 0,
-            announced: BTreeMap::new(),
+
             changed: BTreeSet::new(),
             waiting: Vec::new(),
             is_reporting: false,
@@ -59,18 +56,9 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// Counts a new subscriber of each name. Calls `then` once that, and all earlier changes, are
-    /// reported. `then` has to make the subscriptions.
-    pub fn report(
-        &mut self,
-        new: Vec<Name>,
-        then: impl FnOnce(&mut Listeners, Result<Revision, Value>, &mut Replies) + Send + 'static,
-    ) {
-        for name in &new {
-            *self.announced.entry(name.clone()).or_default() += 1;
-            self.changed.insert(name.clone());
-        }
-        self.waiting.push((new, Box::new(then)));
+    /// Calls `then` once all changes so far are reported, or that has failed. Calls keep their order.
+    pub fn report(&mut self, then: impl FnOnce(&mut Replies) + Send + 'static) {
+        self.waiting.push(Box::new(then));
     }
 }
 
@@ -85,18 +73,14 @@ impl Listeners {
     pub(super) fn report_counts(&mut self, server: &Arc<Server>) {
         let is_due = self.renewal().is_some_and(|at| at <= self.now);
         let (counts, subscriptions) = (&mut self.counts, &mut self.subscriptions);
-        counts.changed.extend(subscriptions.take_ended());
+        counts.changed.extend(subscriptions.take_changed());
         if counts.is_reporting || counts.changed.is_empty() && counts.waiting.is_empty() && !is_due
         {
             return;
         }
         let is_first = !counts.is_known;
         if is_first {
-            counts.changed = subscriptions
-                .names()
-                .chain(counts.announced.keys())
-                .cloned()
-                .collect();
+            counts.changed = subscriptions.names().cloned().collect();
         }
         (counts.reports, counts.is_reporting, counts.renew_at) =
             (counts.reports + 1, true, self.now + RENEWAL);
@@ -109,8 +93,7 @@ impl Listeners {
         while weight < MAX_REPORT
             && let Some(name) = counts.changed.pop_first()
         {
-            let count =
-                subscriptions.subscribers(&name) + counts.announced.get(&name).unwrap_or(&0);
+            let count = subscriptions.subscribers(&name);
             words.extend([
                 [&[name.0 as u8], &name.1[..]].concat().into(),
                 count.to_string().into(),
@@ -161,23 +144,11 @@ impl Listeners {
                 };
             }
         }
-        let later = counts.waiting.split_off(covered);
-        for (names, then) in mem::replace(&mut counts.waiting, later) {
-            let before: Vec<usize> = names
-                .iter()
-                .map(|name| self.subscriptions.subscribers(name))
-                .collect();
-            then(self, result.clone().map(|(revision, _)| revision), replies);
-            for (name, before) in names.into_iter().zip(before) {
-                let counts = &mut self.counts;
-                match counts.announced.get_mut(&name) {
-                    Some(count @ 2..) => *count -= 1,
-                    _ => drop(counts.announced.remove(&name)),
-                }
-                if counts.is_known && self.subscriptions.subscribers(&name) == before {
-                    counts.changed.insert(name);
-                }
-            }
-        }
+        self.subscriptions
+            .start(result.ok().map(|(revision, _)| revision));
+        counts
+            .waiting
+            .drain(..covered)
+            .for_each(|then| then(replies));
     }
 }

@@ -3,6 +3,7 @@
 //! commands. [`counts`] tells the cluster how many subscribers this node has.
 
 pub(crate) mod blocking;
+pub(crate) mod confirmations;
 pub(crate) mod counts;
 pub(crate) mod notifier;
 pub(crate) mod subscriptions;

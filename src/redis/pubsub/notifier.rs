@@ -28,13 +28,11 @@ use crate::net::{NodeContext, Replies};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::failover::{self, KnownLeader};
 use crate::redis::server::Server;
-use crate::resp::{Value, Version};
+use crate::resp::Value;
 use crate::users::{Range, Right, Users};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 
-/// The output buffer limit for subscribers, as in Redis.
-const MAX_UNREAD: usize = 32 << 20;
 /// Bytes of notices delivered between checks for jobs.
 const PAGE: u32 = 256 << 10;
 /// The long-poll timeout. A node notices that it lags only when it gets a new poll.
@@ -54,6 +52,8 @@ pub struct Listeners {
     pub subscriptions: Subscriptions,
     pub counts: Counts,
     pub waiters: Waiters,
+    /// Whether the thread follows the feed.
+    pub is_following: bool,
     /// The thread's clock.
     pub now: Duration,
 }
@@ -142,7 +142,7 @@ impl Notifier {
         let (mut leader, mut check_at) = (KnownLeader::default(), Duration::ZERO);
         while !self.is_stopping.load(Ordering::SeqCst) {
             let now = multiplexer.now();
-            listeners.now = now;
+            (listeners.now, listeners.is_following) = (now, progress.next.is_some());
             self.run_jobs(server, &mut listeners, &mut replies);
             if now >= check_at {
                 check_at = now + CHECK;
@@ -178,6 +178,8 @@ impl Notifier {
                 due.into_iter().flatten().min().unwrap_or(Duration::MAX),
                 &mut completions,
             )?;
+            // A subscription that came meanwhile may be older than what the poll has brought.
+            self.run_jobs(server, &mut listeners, &mut replies);
             for completion in completions.drain(..) {
                 progress.on_reply(completion, server, &mut listeners, &mut replies);
             }
@@ -336,18 +338,5 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
             |_, out| tracking.changed(&Bytes::copy_from_slice(notice.name), out),
             replies,
         );
-    }
-}
-
-impl ClientInfo {
-    /// Sends a push message, or disconnects a client whose output buffer is full.
-    fn push(&self, message: impl FnOnce(Version, &mut Vec<u8>), replies: &mut Replies) {
-        let unread = self.conn.queued();
-        if unread > MAX_UNREAD {
-            let why = format!("subscriber output buffer limit exceeded: {unread} bytes unread");
-            return self.conn.cut(&why);
-        }
-        let version = self.attrs.lock().version;
-        self.conn.queue(|out| message(version, out), replies);
     }
 }

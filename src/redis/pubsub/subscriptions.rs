@@ -35,8 +35,10 @@ pub struct Subscriptions {
     patterns: BTreeMap<Bytes, BTreeMap<Name, Pattern>>,
     /// Tracking clients by id, each with the revision after which its invalidations start.
     trackers: BTreeMap<u64, (Revision, Arc<ClientInfo>, Arc<Tracking>)>,
-    /// The names that have lost a subscriber since the last report.
-    ended: BTreeSet<Name>,
+    /// The names whose number of subscribers has changed since the last report.
+    changed: BTreeSet<Name>,
+    /// Subscriptions that wait for a revision to start after, each with its client.
+    unstarted: Vec<(Name, u64)>,
 }
 
 struct Client {
@@ -65,7 +67,11 @@ impl Subscriptions {
     pub fn after(&self) -> Option<Revision> {
         let names = self.names.values().flat_map(BTreeMap::values);
         let trackers = self.trackers.values().map(|(after, ..)| after);
-        names.chain(trackers).min().copied()
+        names
+            .chain(trackers)
+            .min()
+            .copied()
+            .filter(|after| *after < Revision::MAX)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -85,24 +91,24 @@ impl Subscriptions {
         self.names.get(name).map_or(0, BTreeMap::len)
     }
 
-    pub fn take_ended(&mut self) -> BTreeSet<Name> {
-        std::mem::take(&mut self.ended)
+    pub fn take_changed(&mut self) -> BTreeSet<Name> {
+        std::mem::take(&mut self.changed)
     }
 
-    /// The distinct names to which a client has not subscribed yet.
-    pub fn new_among(&self, id: u64, names: &[Name]) -> Vec<Name> {
-        let is_new = |name: &&Name| {
-            self.clients
-                .get(&id)
-                .is_none_or(|it| !it.names.contains(name))
-        };
-        names
-            .iter()
-            .filter(is_new)
-            .cloned()
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect()
+    /// Starts the subscriptions that were made without a revision. If there is none now, their clients
+    /// are disconnected.
+    pub fn start(&mut self, revision: Option<Revision>) {
+        for (name, id) in std::mem::take(&mut self.unstarted) {
+            let after = self.names.get_mut(&name).and_then(|it| it.get_mut(&id));
+            match (after, revision) {
+                (Some(after), Some(revision)) => *after = revision.min(*after),
+                (Some(_), None) => self.clients[&id]
+                    .info
+                    .conn
+                    .cut("it subscribed, and no leader answers"),
+                (None, _) => {}
+            }
+        }
     }
 
     /// The reply to a subscribe or an unsubscribe.
@@ -123,12 +129,13 @@ impl Subscriptions {
         ])
     }
 
-    /// Subscribes a client to what happens after revision `after`. Returns one reply per name.
+    /// Subscribes a client to what happens after revision `after`, or else after [`start`](Self::start).
+    /// Returns one reply per name.
     pub fn subscribe(
         &mut self,
         info: &Arc<ClientInfo>,
         names: Vec<Name>,
-        after: Revision,
+        after: Option<Revision>,
     ) -> Vec<Value> {
         let present = self.clients.get(&info.id).map_or(0, |client| client.weight);
         if present + names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
@@ -151,7 +158,10 @@ impl Subscriptions {
                 self.names
                     .entry(name.clone())
                     .or_default()
-                    .insert(info.id, after);
+                    .insert(info.id, after.unwrap_or(Revision::MAX));
+                self.unstarted
+                    .extend(after.is_none().then(|| (name.clone(), info.id)));
+                self.changed.insert(name.clone());
             }
             self.confirm(info.id, (name.0, "subscribe"), Value::Bulk(name.1))
         };
@@ -224,7 +234,7 @@ impl Subscriptions {
                 self.remove_pattern(&name);
             }
         }
-        self.ended.insert(name);
+        self.changed.insert(name);
     }
 
     /// Ends all subscriptions of a client.
@@ -262,7 +272,11 @@ impl Subscriptions {
     /// Ends all subscriptions, and returns the clients that had any.
     pub fn clear(&mut self) -> Vec<Arc<ClientInfo>> {
         let all = std::mem::take(self);
-        self.ended = all.ended.into_iter().chain(all.names.into_keys()).collect();
+        self.changed = all
+            .changed
+            .into_iter()
+            .chain(all.names.into_keys())
+            .collect();
         let trackers = all.trackers.into_values().map(|(_, info, _)| info);
         all.clients
             .into_values()

@@ -369,8 +369,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
          CLIENT SETNAME a\nCLIENT ID\nPSUBSCRIBE x*\nPUBSUB NUMSUB x\nRESET\n",
         "COMMAND DOCS get\nCOMMAND GETKEYS MSET a 1 b 2\nCONFIG SET save x\nACL WHOAMI\nAUTH a b\n\
          ECHO a\nLATENCY LATEST\nSENTINEL MASTERS\nPOST\n",
-        "SET a 1\nEVAL \"if redis.call('get',KEYS[1]) == ARGV[1] then return \
-         redis.call('del',KEYS[1]) else return 0 end\" 1 a 2\nEXISTS a\nEVALSHA 0 1 a 1\n",
+        "SET a 1\nEVAL \"return redis.call('INCR',KEYS[1])\" 1 a 2\nEXISTS a\nEVALSHA 0 1 a 1\n",
+        "RPUSH a x y\nLMOVE a b LEFT LEFT\nHSET c f 1\nHINCRBY c f 2\nSADD d x\nSUNIONSTORE d d d\n\
+         ZADD e 1 x 2 y\nZPOPMIN e\nXADD f 1-1 x y\nXRANGE f - +\nSORT a ALPHA\nSETBIT g 9 1\n",
         "ONCE OPEN\nONCE 11883 1 INCR a\nONCE 11883 1 INCR a\nINFO\nROLE\nCLIENT LIST\n\
          EXPIREAT a 1\n",
     ]

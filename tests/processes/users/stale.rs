@@ -195,15 +195,11 @@ fn a_removed_node_is_not_ready_grants_nothing_and_closes_subscriptions() {
         "a removed node is ready"
     );
     assert_grants_nothing(&mut raw, index);
-    for command in [
-        "SLOWLOG GET",
-        "ACL LIST",
-        "CLIENT LIST",
-        "PUBSUB CHANNELS",
-        "SUBSCRIBE a",
-    ] {
+    for command in ["SLOWLOG GET", "ACL LIST", "CLIENT LIST", "SUBSCRIBE a"] {
         assert_error(&admin.ask(command), "-CLUSTERDOWN");
     }
+    // The leader answers this one.
+    assert_error(&admin.ask("PUBSUB CHANNELS"), "-NOPERM");
     admin.ask("MULTI");
     admin.ask("SLOWLOG GET");
     assert_error(&admin.ask("EXEC"), "-CLUSTERDOWN");

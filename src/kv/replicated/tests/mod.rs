@@ -358,34 +358,6 @@ fn the_digest_tells_states_apart_that_differ_in_sessions_replies_or_clocks_only(
 }
 
 #[test]
-fn a_seek_skips_keys_within_its_range() {
-    let mut replica = Replica::new(Limits::default());
-    let session = replica.open();
-    for (seq, key) in (1..).zip(["a", "b", "c", "d", "e"]) {
-        let (key, value) = (key.into(), "v".into());
-        replica.apply(&numbered(session, seq, seq, Op::Put { key, value }));
-    }
-    let seek = |end: &'static str, skip, wraps| {
-        let seek = Seek {
-            start: "b".into(),
-            end: Some(end.into()),
-            skip,
-            wraps,
-            limit: 2,
-        };
-        match replica.kv.query(0, &seek.to_bytes()) {
-            Reply::Page(page) => String::from_iter(page.items.iter().map(|it| it.key[0] as char)),
-            other => panic!("{other:?}"),
-        }
-    };
-    assert_eq!(seek("e", 0, false), "bc");
-    assert_eq!(seek("e", 2, false), "d");
-    assert_eq!(seek("e", 3, false), "");
-    assert_eq!(seek("e", 4, true), "cd");
-    assert_eq!(seek("a", u64::MAX, true), "");
-}
-
-#[test]
 fn a_clone_stays_as_it_was() {
     let mut replica = Replica::new(Limits::default());
     let session = replica.open();

@@ -1,0 +1,127 @@
+//! Blocking commands at any node, while leaders change and clients leave.
+
+use std::collections::BTreeSet;
+
+use super::node::Nodes;
+use super::resp::Client;
+
+/// Sends a blocking command, and waits until the node has this many blocked clients.
+fn block(nodes: &Nodes, place: usize, line: &str, blocked: usize) -> Client {
+    let mut client = nodes.client(place);
+    client.send(line);
+    nodes
+        .client(place)
+        .wait_for("INFO clients", &format!("blocked_clients:{blocked}\r"));
+    client
+}
+
+#[test]
+fn a_write_at_another_node_wakes_each_kind_of_wait_after_a_leader_change() {
+    let nodes = Nodes::start(3);
+    let mut writer = nodes.client(0);
+    writer.ask("XGROUP CREATE grouped g $ MKSTREAM");
+    let cases = [
+        ("BLPOP other list 0", "RPUSH list element"),
+        ("BLMOVE from to LEFT LEFT 0", "RPUSH from element"),
+        ("BLPOP to2 0", "LMOVE to to2 LEFT LEFT"),
+        ("BZPOPMIN scores 0", "ZADD scores 1 element"),
+        ("XREAD BLOCK 0 STREAMS stream $", "XADD stream * f element"),
+        (
+            "XREADGROUP GROUP g c BLOCK 0 STREAMS grouped >",
+            "XADD grouped * f element",
+        ),
+    ];
+    let waiters: Vec<Client> = (0..)
+        .zip(cases)
+        .map(|(n, (wait, _))| block(&nodes, n % 3, wait, n / 3 + 1))
+        .collect();
+    nodes.change_leader();
+    for (mut waiter, (wait, write)) in waiters.into_iter().zip(cases) {
+        writer.ask(write);
+        let answer = waiter.answer();
+        assert!(answer.contains("element"), "{wait}: {answer}");
+    }
+}
+
+#[test]
+fn each_element_is_delivered_once_while_leaders_change() {
+    const ELEMENTS: usize = 300;
+    let nodes = Nodes::start(3);
+    let delivered: Vec<String> = std::thread::scope(|scope| {
+        let consume = |place: usize| {
+            let mut client = nodes.client(place % 3);
+            scope.spawn(move || {
+                let answers = std::iter::repeat_with(|| client.ask("BLPOP jobs 0"));
+                answers
+                    .take_while(|answer| !answer.contains("stop"))
+                    .collect::<Vec<_>>()
+            })
+        };
+        let consumers: Vec<_> = (0..6).map(consume).collect();
+        let mut producer = nodes.client(1);
+        for number in 0..ELEMENTS {
+            assert!(
+                producer
+                    .ask(&format!("RPUSH jobs job{number}"))
+                    .starts_with(':')
+            );
+            if number % 100 == 50 {
+                nodes.change_leader();
+            }
+        }
+        producer.ask(&format!("RPUSH jobs{}", " stop".repeat(6)));
+        consumers
+            .into_iter()
+            .flat_map(|it| it.join().unwrap())
+            .collect()
+    });
+    assert!(
+        delivered.iter().all(|it| it.contains("\njob")),
+        "{delivered:?}"
+    );
+    assert_eq!(
+        (delivered.len(), BTreeSet::from_iter(&delivered).len()),
+        (ELEMENTS, ELEMENTS)
+    );
+}
+
+#[test]
+fn waiters_of_a_node_are_served_in_order_and_one_that_left_takes_nothing() {
+    let nodes = Nodes::start(1);
+    let [gone, mut first, mut second] =
+        [1, 2, 3].map(|count| block(&nodes, 0, "BLPOP list 0", count));
+    drop(gone);
+    let mut client = nodes.client(0);
+    client.wait_for("INFO clients", "blocked_clients:2\r");
+    client.ask("RPUSH list one two three");
+    assert!(first.answer().contains("one"));
+    assert!(second.answer().contains("two"));
+    assert_eq!(client.ask("LLEN list"), ":1\r\n");
+}
+
+#[test]
+fn a_wait_ends_at_its_timeout_or_by_client_unblock() {
+    let nodes = Nodes::start(1);
+    let (mut waiter, mut other) = (nodes.client(0), nodes.client(0));
+    assert_eq!(waiter.ask("BLPOP list 0.02"), "*-1\r\n");
+    let id = waiter.ask("CLIENT ID")[1..].trim_end().to_string();
+    for (how, expected) in [("TIMEOUT", "*-1\r\n"), ("ERROR", "-UNBLOCKED")] {
+        waiter.send("BLPOP list 0");
+        waiter.send("PING");
+        other.wait_for(&format!("CLIENT UNBLOCK {id} {how}"), ":1");
+        assert!(waiter.answer().starts_with(expected));
+        assert_eq!(waiter.answer(), "+PONG\r\n");
+    }
+}
+
+#[test]
+fn a_wait_sees_only_its_own_database() {
+    let nodes = Nodes::start(1);
+    let mut waiter = block(&nodes, 0, "BLPOP list 0", 1);
+    let mut client = nodes.client(0);
+    client.ask("SELECT 1");
+    client.ask("RPUSH list one two");
+    assert_eq!(client.ask("LLEN list"), ":2\r\n");
+    client.ask("SWAPDB 0 1");
+    assert!(waiter.answer().contains("one"));
+}

@@ -1,0 +1,89 @@
+//! `PUBLISH` across the cluster.
+
+use super::node::Nodes;
+
+#[test]
+fn subscribers_at_all_nodes_get_messages_once_and_in_order_with_writes() {
+    let nodes = Nodes::start(3);
+    let mut subscribers = [0, 1, 2].map(|place| nodes.client(place));
+    for subscriber in &mut subscribers {
+        subscriber.ask("SUBSCRIBE news");
+        subscriber.ask("SUBSCRIBE __keyspace@0__:result");
+    }
+    let mut publisher = nodes.client(1);
+    for number in 0..30 {
+        publisher.send(&format!("SET result {number}"));
+        publisher.send(&format!("PUBLISH news m{number}"));
+        assert_eq!(
+            [publisher.answer(), publisher.answer()],
+            ["+OK\r\n", ":3\r\n"]
+        );
+        if number == 15 {
+            nodes.change_leader();
+        }
+    }
+    for subscriber in &mut subscribers {
+        for number in 0..30 {
+            assert!(subscriber.answer().ends_with("\nset\r\n"));
+            assert!(subscriber.answer().ends_with(&format!("\nm{number}\r\n")));
+        }
+    }
+}
+
+#[test]
+fn subscriber_counts_cover_the_cluster_and_forget_closed_connections() {
+    let nodes = Nodes::start(3);
+    let [mut first, mut second, mut asker] = [0, 1, 2].map(|place| nodes.client(place));
+    first.ask("SUBSCRIBE news");
+    second.ask("SUBSCRIBE news");
+    second.ask("PSUBSCRIBE n*");
+    assert!(asker.ask("PUBSUB NUMSUB news").ends_with(":2\r\n"));
+    assert_eq!(asker.ask("PUBSUB NUMPAT"), ":1\r\n");
+    assert_eq!(asker.ask("PUBLISH news x"), ":3\r\n");
+    drop(second);
+    asker.wait_for("PUBSUB NUMSUB news", ":1\r\n");
+}
+
+#[test]
+fn a_subscription_is_confirmed_although_replies_are_off() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    client.ask("HELLO 3");
+    client.send("CLIENT REPLY OFF");
+    assert!(client.ask("SUBSCRIBE news").contains("subscribe"));
+}
+
+#[test]
+fn a_script_that_is_stopped_publishes_nothing() {
+    let nodes = Nodes::start(1);
+    let (mut subscriber, mut client) = (nodes.client(0), nodes.client(0));
+    subscriber.ask("SUBSCRIBE news");
+    let script = "redis.call('PUBLISH', 'news', 'first') return #string.rep('x', 2^29)";
+    assert!(client.eval(script, "0").starts_with('-'));
+    assert_eq!(
+        client.eval("return redis.call('PUBLISH', 'news', 'second')", "0"),
+        ":1\r\n"
+    );
+    assert!(subscriber.answer().ends_with("second\r\n"));
+}
+
+/// Celery subscribes to a task's result, and sends the task on another connection at once.
+#[test]
+fn a_subscription_does_not_wait_for_the_confirmations_before_it() {
+    let nodes = Nodes::start(3);
+    let (mut subscriber, mut client) = (nodes.client(0), nodes.client(0));
+    for number in 0..100 {
+        subscriber.send(&format!("SUBSCRIBE task{number}"));
+        subscriber.send(&format!("UNSUBSCRIBE task{number}"));
+    }
+    subscriber.send("SUBSCRIBE result");
+    subscriber.send("PING");
+    for line in ["LPUSH tasks task", "BRPOP tasks 0", "PUBLISH result done"] {
+        client.ask(line);
+    }
+    for _ in 0..201 {
+        assert!(subscriber.answer().contains("subscribe"));
+    }
+    let last = subscriber.answer() + &subscriber.answer();
+    assert!(last.contains("pong") && last.contains("done"), "{last}");
+}
