@@ -109,8 +109,8 @@ pub trait StateMachine: Send + 'static {
     /// Turns a command that is not deterministic, such as a script, into the one to log.
     ///
     /// Only the leader calls this, on a [copy](Self::copy) that has applied its whole log. If the
-    /// result is logged at all, it is applied to exactly that state, at exactly `at`. Other commands
-    /// wait meanwhile, for at most 3.5 seconds.
+    /// result is logged at all, it is applied to exactly that state, at exactly `at`. Other
+    /// commands wait meanwhile, for at most 3.5 seconds.
     fn evaluate(&self, at: At, command: &Bytes) -> Bytes {
         let _ = at;
         command.clone()

@@ -104,7 +104,8 @@ impl Kv {
     /// How long a Redis script may run by default.
     pub const SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(1);
 
-    /// The longest that a Redis script can be allowed to run. Its client's node waits a little longer.
+    /// The longest that a Redis script can be allowed to run. Its client's node waits a little
+    /// longer.
     pub const MAX_SCRIPT_TIME_LIMIT: Duration = Duration::from_secs(3);
 
     /// An empty store.

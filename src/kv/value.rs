@@ -9,8 +9,8 @@
 //!   collects small additions until they are long enough for a chunk. So the cost of an append
 //!   does not grow with the length of the value.
 //!
-//! A [`Collection`] is stored like a small value if it fits into one leaf, and else like a large one.
-//! As a string it is empty.
+//! A [`Collection`] is stored like a small value if it fits into one leaf, and else like a large
+//! one. As a string it is empty.
 //!
 //! The stamp is kept here and not beside the value in the map, because its length varies.
 

@@ -7,6 +7,8 @@
 //!
 //! Without the feature `lua`, every script is refused.
 
+#[cfg(not(feature = "lua"))]
+mod absent;
 #[cfg(feature = "lua")]
 mod convert;
 #[cfg(feature = "lua")]
@@ -57,32 +59,6 @@ impl Script<'_> {
             .unwrap_or_default()
             .split([' ', '=', ',', '\r']);
         words.any(|word| word == "no-writes")
-    }
-}
-
-#[cfg(not(feature = "lua"))]
-mod absent {
-    use std::time::Duration;
-
-    use super::{Host, Input, Script, Value};
-
-    pub fn compile(script: Script<'_>) -> Result<(), Value> {
-        Err(Value::error(format!(
-            "ERR cannot run script {}: built without the feature lua",
-            script.name
-        )))
-    }
-
-    pub fn run(
-        script: Script<'_>,
-        _: Input<'_>,
-        _: Duration,
-        _: &mut Host<'_>,
-    ) -> (Result<Value, String>, Duration) {
-        (
-            Ok(compile(script).err().unwrap_or(Value::Null)),
-            Duration::ZERO,
-        )
     }
 }
 

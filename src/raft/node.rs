@@ -151,8 +151,8 @@ impl Raft {
         self.propose_at(command, None)
     }
 
-    /// As [`propose`](Self::propose). The entry gets the cluster time `time_ms`, if there is one. That
-    /// must have been this leader's time at some moment since its log last grew.
+    /// As [`propose`](Self::propose). The entry gets the cluster time `time_ms`, if there is one.
+    /// That must have been this leader's time at some moment since its log last grew.
     pub(crate) fn propose_at(
         &mut self,
         command: Bytes,

@@ -52,6 +52,8 @@ pub struct Connection {
     /// The result of the confirmation that the next command has asked for.
     confirmation: AuthResult,
     is_confirming: bool,
+    /// Whether a subscription was admitted, and the client has been subscribing ever since.
+    may_subscribe: bool,
     /// The error of a failed confirmation. The rest of the backlog gets it without waiting again.
     unconfirmed: Option<Value>,
 }
@@ -64,6 +66,7 @@ impl Connection {
             backlog: VecDeque::new(),
             confirmation: AuthResult::default(),
             is_confirming: false,
+            may_subscribe: false,
             unconfirmed: None,
         }
     }
@@ -115,7 +118,8 @@ impl Connection {
         command.as_ref().is_ok_and(fits) && self.client.reply_mode == ReplyMode::All
     }
 
-    /// Checks a command received at `at`. Returns it if it is to run, and else what happens instead.
+    /// Checks a command received at `at`. Returns it if it is to run, and else what happens
+    /// instead.
     fn admit(
         &mut self,
         command: Result<Command, Value>,
@@ -165,10 +169,16 @@ impl Connection {
         if let Some(redirect) = self.redirect(spec, args) {
             return Err(redirect.into());
         }
-        if guards::needs_confirmation(&self.client, command, args)
-            && let Some(plan) = self.unless_confirmed(spec, confirmation)
+        // A node that turns stale disconnects its subscribers, so they need only one confirmation.
+        let info = &self.client.info;
+        self.may_subscribe &= info.has_subscribed() || info.unconfirmed.weight() > 0;
+        if !(self.may_subscribe && command.changes_subscriptions())
+            && guards::needs_confirmation(&self.client, command, args)
         {
-            return Err(plan);
+            if let Some(plan) = self.unless_confirmed(spec, confirmation) {
+                return Err(plan);
+            }
+            self.may_subscribe |= command.changes_subscriptions();
         }
         self.client.server.stats.count_call(command);
         Ok(command)
@@ -268,7 +278,7 @@ impl Connection {
             };
             if unconfirmed > 0 && !may_overtake() {
                 self.backlog.push_front(args.clone());
-                return Some((pubsub::on_notifier(&self.client, |_, _| Vec::new()), args));
+                return Some((pubsub::await_confirmations(&self.client), args));
             }
             let plan = match self.admit(command, &args, now) {
                 Ok(command) if command.is_pipelined() => {
@@ -307,6 +317,16 @@ impl Connection {
         let bytes = args.iter().map(|arg| arg.len() + 64).sum();
         confirmations::submit(&self.client, bytes, change);
         self.advance_reply_mode();
+    }
+
+    fn timer(&self, since: Instant, args: Vec<Bytes>, others: usize) -> Timer {
+        Timer {
+            server: self.client.server.clone(),
+            client: self.client.info.clone(),
+            since,
+            args,
+            others,
+        }
     }
 
     fn run(&self, calls: Vec<Call<Bytes>>, responder: Responder) {
@@ -409,7 +429,11 @@ impl ConnectionHandler for Connection {
         if self.backlog.is_empty()
             && let Err(error) = self.read(input)
         {
-            return self.refuse(&error);
+            if self.client.info.unconfirmed.weight() == 0 {
+                return self.refuse(&error);
+            }
+            let timer = self.timer(Instant::now(), vec!["subscribe".into()], 0);
+            return self.begin(pubsub::await_confirmations(&self.client), timer, node);
         }
         if self.backlog.is_empty() {
             return self.await_rest(input);
@@ -424,13 +448,7 @@ impl ConnectionHandler for Connection {
         let Some(first) = args.or_else(|| Some(pipeline.calls.first()?.words.clone())) else {
             return ReadOutcome::Message;
         };
-        let timer = Timer {
-            server: self.client.server.clone(),
-            client: self.client.info.clone(),
-            since: now,
-            args: first,
-            others,
-        };
+        let timer = self.timer(now, first, others);
         let heard = match alone {
             Some(Plan::LogIn(login)) => {
                 let from = self.client.info.conn.address();

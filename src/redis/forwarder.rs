@@ -77,8 +77,8 @@ impl Forwarder {
         }))
     }
 
-    /// Begins a request. Outside the event loop and the `then` of another request, the caller has to
-    /// wake the event loop.
+    /// Begins a request. Outside the event loop and the `then` of another request, the caller has
+    /// to wake the event loop.
     pub fn request(
         &self,
         principal: Principal,

@@ -59,7 +59,8 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn new(limits: Limits) -> io::Result<Self> {
-        Self::at_cluster_version(limits, Kv::new(limits).newest_level())
+        let level = Kv::new(limits.clone()).newest_level();
+        Self::at_cluster_version(limits, level)
     }
 
     /// As [`new`](Self::new), in a cluster that is not fully upgraded.

@@ -115,6 +115,24 @@ fn a_wait_ends_at_its_timeout_or_by_client_unblock() {
 }
 
 #[test]
+fn a_consumer_is_told_when_its_stream_is_deleted() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    client.ask("XGROUP CREATE stream g $ MKSTREAM");
+    let mut waiter = block(
+        &nodes,
+        0,
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS stream >",
+        1,
+    );
+    client.ask("DEL stream");
+    assert_eq!(
+        waiter.answer(),
+        "-UNBLOCKED the stream key no longer exists\r\n"
+    );
+}
+
+#[test]
 fn a_wait_sees_only_its_own_database() {
     let nodes = Nodes::start(1);
     let mut waiter = block(&nodes, 0, "BLPOP list 0", 1);

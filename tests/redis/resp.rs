@@ -77,7 +77,6 @@ impl Client {
                 return;
             }
             assert!(std::time::Instant::now() < deadline, "{line}: {answer}");
-            std::thread::sleep(Duration::from_millis(5));
         }
     }
 

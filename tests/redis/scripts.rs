@@ -166,7 +166,7 @@ fn a_script_beyond_a_limit_changes_nothing_and_causes_no_election() {
     for excess in [
         "while true do pcall(function() while true do end end) end",
         "string.find(string.rep('a', 5000), string.rep('a-', 30) .. 'b')",
-        "local t = {} for i = 1, 1e3 do pcall(function() t[i] = string.rep('x', 2^26) .. i end) end",
+        "local t = {} for i = 1, 99 do pcall(function() t[i] = ('x'):rep(2^26) .. i end) end",
         "local t = {} t[1] = t return t",
         "local s = string.rep('x', 2^20) for i = 1, 100 do redis.pcall('RPUSH', 'l', s) end",
     ] {

@@ -80,8 +80,7 @@ fn a_replica_restored_at_any_point_ends_with_the_same_state() {
         session.ask(line);
     }
     for (applied, bytes) in saved {
-        let mut replica = Kv::new(Limits::default());
-        replica.restore(&mut &bytes[..]).unwrap();
+        let mut replica = session.0.store().restore(&mut &bytes[..]).unwrap();
         for (at, command) in &session.0.log()[applied..] {
             replica.apply(*at, command);
         }
@@ -171,7 +170,9 @@ fn an_element_is_limited_like_a_value() {
         max_value_bytes: 1000,
         ..Limits::default()
     };
-    let nodes = Nodes::with(1, raftkv::node::Timing::default(), || Kv::new(limits));
+    let nodes = Nodes::with(1, raftkv::node::Timing::default(), || {
+        Kv::new(limits.clone())
+    });
     let (mut client, long) = (nodes.client(0), "x".repeat(1001));
     assert!(
         client

@@ -52,23 +52,6 @@ fn each_client_does_what_its_user_may_at_every_node() {
         assert!(ann.ask("KEYS *").starts_with("-NOPERM"));
         let add = "EVAL return\tredis.call('incrby',KEYS[1],ARGV[1]) 1";
         assert_eq!(ann.ask(&format!("{add} a/2 0")), sum);
-        // Keys that a script or a command computes are checked, too.
-        for command in [
-            &format!("{add} b 1"),
-            "EVAL return(redis.call('GET','b')) 0",
-            "EVAL return(redis.call('KEYS','*')) 0",
-            "SORT a/list BY nosort GET b*",
-            "LMOVE a/list b LEFT LEFT",
-            "SUNIONSTORE a/set b",
-            "BLPOP b 0",
-            "XREAD STREAMS b 0",
-            "PUBLISH b x",
-            "SWAPDB 0 1",
-        ] {
-            ann.ask("RPUSH a/list ''");
-            let answer = ann.ask(command);
-            assert!(answer.starts_with("-NOPERM"), "{command}: {answer}");
-        }
         for command in ["CLIENT KILL TYPE normal", "SLOWLOG GET", "PUBSUB CHANNELS"] {
             assert!(ann.ask(command).starts_with("-NOPERM"), "{command}");
         }
@@ -200,4 +183,27 @@ fn a_client_that_does_not_log_in_holds_neither_a_slot_nor_memory() {
     assert!(idle.try_answer().is_err(), "the connection ends");
     let mut ann = logged_in(&nodes, 0, "ann");
     assert_eq!(ann.ask("PING"), "+PONG\r\n");
+}
+
+#[test]
+fn keys_that_a_script_or_a_command_computes_are_checked() {
+    let nodes = Nodes::start(1);
+    add_users(&nodes);
+    let mut ann = logged_in(&nodes, 0, "ann");
+    for command in [
+        "EVAL return(redis.call('INCR','b')) 0",
+        "EVAL return(redis.call('GET','b')) 0",
+        "EVAL return(redis.call('KEYS','*')) 0",
+        "SORT a/list BY nosort GET b*",
+        "LMOVE a/list b LEFT LEFT",
+        "SUNIONSTORE a/set b",
+        "BLPOP b 0",
+        "XREAD STREAMS b 0",
+        "PUBLISH b x",
+        "SWAPDB 0 1",
+    ] {
+        ann.ask("RPUSH a/list ''");
+        let answer = ann.ask(command);
+        assert!(answer.starts_with("-NOPERM"), "{command}: {answer}");
+    }
 }

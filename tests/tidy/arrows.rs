@@ -31,6 +31,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "redis",
         &[
+            "machine",
             "resp",
             "lua",
             "client",

@@ -496,10 +496,12 @@ mod tests {
         fn sorted_access_matches_a_map(edits in vec((text(), prop::option::of(text())), 0..300)) {
             let (mut tree, mut model) = (Packed::default(), BTreeMap::new());
             for (key, value) in edits {
-                let found = (model.range(..key.clone()).count(), model.get(&key).map(Vec::as_slice));
-                prop_assert_eq!(tree.find(&key), found);
+                let rank = model.range(..key.clone()).count();
+                prop_assert_eq!(tree.find(&key), (rank, model.get(&key).map(Vec::as_slice)));
                 match value {
-                    Some(it) => prop_assert_eq!(tree.put(&key, &it), model.insert(key, it).is_none()),
+                    Some(it) => {
+                        prop_assert_eq!(tree.put(&key, &it), model.insert(key, it).is_none());
+                    }
                     None => prop_assert_eq!(tree.remove(&key), model.remove(&key).is_some()),
                 }
             }

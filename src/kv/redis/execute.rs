@@ -4,7 +4,7 @@
 //! so one client's excess never fails another's command.
 
 use std::cell::Cell;
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -227,7 +227,8 @@ impl<'a> Executor<'a> {
             put_value(&mut self.out, &error);
             saved.into_iter().for_each(|saved| self.undo(saved));
             if is_script {
-                // Its writes are not logged. They remain on this copy, which is thus of no more use.
+                // Its writes are not logged. They remain on this copy, which is thus of no more
+                // use.
                 *step = Step::Effects(Effects::encode(&self.out[start..], b""));
                 self.is_full = true;
             }
@@ -359,7 +360,7 @@ impl<'a> Executor<'a> {
         let most = self.cx.limits.max_value_bytes.max(64);
         if spec.is(GROW) && spec.group != "scripting" && words.iter().any(|word| word.len() > most)
         {
-            let keys: HashSet<&[u8]> = spec.keys(words).copied().collect();
+            let keys: BTreeSet<&[u8]> = spec.keys(words).copied().collect();
             for word in words
                 .iter()
                 .filter(|word| word.len() > most && !keys.contains(*word))

@@ -1,7 +1,8 @@
 //! Redis requests as they travel to the leader and lie in the log.
 //!
 //! A query is [`PREFIX`] and a body. A command has a session's id, a sequence number and the lowest
-//! unanswered number between the two. Numbers and strings are those of [`binary`](crate::resp::binary).
+//! unanswered number between the two. Numbers and strings are those of
+//! [`binary`](crate::resp::binary).
 //!
 //! | part | content |
 //! | --- | --- |

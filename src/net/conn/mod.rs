@@ -218,8 +218,7 @@ impl Connection {
             match (&*self.socket).read(&mut scratch[..room]) {
                 Ok(0) if self.owes_response() => {
                     self.writer.has_hung_up.store(true, Ordering::SeqCst);
-                    self.ended = true;
-                    self.suspended = true;
+                    (self.ended, self.suspended) = (true, true);
                     return Ok(TurnOutcome::Suspended);
                 }
                 Ok(0) => return Err(self.hung_up()),

@@ -103,8 +103,8 @@ impl<S: StateMachine> Machine<S> {
     }
 
     /// Applies the entries, then answers reads. Returns the reads that exceeded the budget. Once
-    /// `is_overdue`, or at a slow command that the budget excludes, the rest of the batch is left in
-    /// `taken` instead.
+    /// `is_overdue`, or at a slow command that the budget excludes, the rest of the batch is left
+    /// in `taken` instead.
     pub(super) fn execute(
         &mut self,
         work: ApplyBatch<Waiter<S::Reply>>,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use rustix::process::{Resource, getrlimit};
 
+use super::evaluator;
 use super::membership::join;
 use super::metrics::status;
 use super::nudge::channels;
@@ -163,9 +164,7 @@ impl Node {
         let on_excluded = join::on_excluded(&handle.shared);
         let handshake = HandshakeHandler::new(given, registry, net.announced(), on_excluded);
         let service = NodeService::start(&handle.shared, &mut handle.threads, handshake, link)?;
-        handle
-            .threads
-            .start("evaluate", |shared| super::evaluator::run(shared))?;
+        handle.threads.start("evaluate", |it| evaluator::run(it))?;
         let rpc_loop = move |_: &_| net.run(service).map_err(NodeError::Net);
         handle.threads.start("rpc", rpc_loop)?;
         log_exposure(&handle.shared.config, listen);

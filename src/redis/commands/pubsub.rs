@@ -73,6 +73,11 @@ pub fn forget(client: &ClientState, answer: Value) -> Plan {
     })
 }
 
+/// Reads no command until the client's subscription commands have their replies.
+pub fn await_confirmations(client: &ClientState) -> Plan {
+    on_notifier(client, |_, _| Vec::new())
+}
+
 /// Runs `change` with the client's id on the notifier thread. Sends its replies after all earlier
 /// confirmations, and reads no command until then.
 pub fn on_notifier(

@@ -131,6 +131,12 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
         Mode::Transaction(watched.keys.into_values().collect()),
         calls,
     );
+    commit(client, job, known, selected)
+}
+
+/// Runs a transaction, and merges its replies with the `known` ones. If it is not executed, the
+/// client returns to the database that it had `selected`.
+fn commit(client: &ClientState, job: Job, known: Vec<Option<Value>>, selected: u8) -> Plan {
     let (server, info) = (client.server.clone(), client.info.clone());
     Plan::handoff(move |responder| {
         server.run(Task::new(info.principal(), job, move |result, replies| {

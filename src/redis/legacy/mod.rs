@@ -142,6 +142,10 @@ pub fn run(server: &Arc<Server>, task: Task, replies: &mut Replies) {
         transaction.then.extend_from_slice(&fragment.then);
         transaction.otherwise.extend_from_slice(&fragment.otherwise);
     }
+    send(server, task, transaction, fragments);
+}
+
+fn send(server: &Arc<Server>, task: Task, transaction: Transaction, fragments: Vec<TxnFragment>) {
     let request = match (to_request(transaction), task.once.map(numbered)) {
         (RequestKind::Write(op), Some(numbers)) => {
             let (session, seq, lowest_unanswered) =

@@ -53,6 +53,8 @@ struct Queue {
     offer: (Revision, u64),
     /// The revision of the last pop by one of them. Until the feed is there, `offer` is stale.
     popped: Revision,
+    /// Whether the last change has left no value of their type.
+    is_gone: bool,
 }
 
 /// The blocked clients of a node.
@@ -221,6 +223,7 @@ impl Waiters {
                 _ => 0,
             };
             queue.offer = (notice.revision, offered);
+            queue.is_gone = !matches!(notice.effect, Effect::Changed(now, ..) if now == *kind);
         }
         self.stirred.insert(Bytes::copy_from_slice(notice.name));
     }
@@ -305,6 +308,21 @@ impl Waiters {
             .take()
             .filter(|_| is_blocked)
             .unwrap_or_else(|| only_reply(result));
+        let is_gone = |key| {
+            self.queues
+                .get(key)
+                .and_then(|it| it.get(&(waiter.call.database, waiter.kind)))
+                .is_some_and(|it| it.is_gone)
+        };
+        let is_missed = matches!(&reply, Value::Error(why)
+            if why.starts_with("NOGROUP") || why.starts_with("WRONGTYPE"));
+        if is_missed && waiter.kind == Kind::Stream && waiter.keys.iter().any(is_gone) {
+            return self.end(
+                id,
+                Value::error("UNBLOCKED the stream key no longer exists"),
+                replies,
+            );
+        }
         // Only a pop is certain to bring a notice, and with it the feed to this revision.
         if !is_blocked && waiter.kind != Kind::Stream && !matches!(reply, Value::Error(_)) {
             for key in &waiter.keys {

@@ -56,7 +56,8 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// Calls `then` once all changes so far are reported, or that has failed. Calls keep their order.
+    /// Calls `then` once all changes so far are reported, or that has failed. Calls keep their
+    /// order.
     pub fn report(&mut self, then: impl FnOnce(&mut Replies) + Send + 'static) {
         self.waiting.push(Box::new(then));
     }

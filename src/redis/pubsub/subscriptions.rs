@@ -95,8 +95,8 @@ impl Subscriptions {
         std::mem::take(&mut self.changed)
     }
 
-    /// Starts the subscriptions that were made without a revision. If there is none now, their clients
-    /// are disconnected.
+    /// Starts the subscriptions that were made without a revision. If there is none now, their
+    /// clients are disconnected.
     pub fn start(&mut self, revision: Option<Revision>) {
         for (name, id) in std::mem::take(&mut self.unstarted) {
             let after = self.names.get_mut(&name).and_then(|it| it.get_mut(&id));
@@ -129,8 +129,8 @@ impl Subscriptions {
         ])
     }
 
-    /// Subscribes a client to what happens after revision `after`, or else after [`start`](Self::start).
-    /// Returns one reply per name.
+    /// Subscribes a client to what happens after revision `after`, or else after
+    /// [`start`](Self::start). Returns one reply per name.
     pub fn subscribe(
         &mut self,
         info: &Arc<ClientInfo>,

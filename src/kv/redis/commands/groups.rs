@@ -299,6 +299,9 @@ fn group_options(words: Words, is_new: bool) -> Outcome<(bool, Option<u64>)> {
     Ok((creates, read))
 }
 
+const NO_STREAM: &str = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE \
+    you may want to use the MKSTREAM option to create an empty stream automatically.";
+
 fn xgroup(cx: &mut Context, words: Words) -> Outcome {
     let event = match (&*text(words[1]).to_ascii_lowercase(), words.len()) {
         ("create", 5..) => "xgroup-create",
@@ -318,12 +321,7 @@ fn xgroup(cx: &mut Context, words: Words) -> Outcome {
     let now_ms = cx.unix_ms as u64;
     cx.update(key, Kind::Stream, event, |stream| {
         if !stream.exists() && !creates {
-            return Err(
-                "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you \
-                        may want to use the MKSTREAM option to create an empty stream \
-                        automatically."
-                    .into(),
-            );
+            return Err(NO_STREAM.into());
         }
         let (exists, counters) = (stream.group(name).is_some(), stream.counters());
         let reply = match event {

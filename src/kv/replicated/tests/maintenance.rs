@@ -195,7 +195,9 @@ fn a_watch_from_before_a_fork_ends_and_a_later_one_sees_changes() {
         Some(Reply::Changes(_))
     ));
     assert_eq!(answer(fork + 1, Some(new.at.index)), None);
-    assert!(events.since(looked, &mut |key| assert_eq!(key, b"k")));
+    let mut names = Vec::new();
+    assert!(events.since(looked, &mut |name| names.push(name.to_vec())));
+    assert_eq!(names, [&b"k"[..], b""], "the key, and the feed");
 }
 
 #[test]
