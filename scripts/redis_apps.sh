@@ -22,7 +22,7 @@ ALL=(job_queue sidekiq celery rq bullmq huey dramatiq locks django limits socket
     redlock)
 # Major versions are pinned, so that an incompatible release cannot fail an unrelated change.
 declare -A PIP=(
-    [celery]='celery==5.*' [rq]='rq==3.*' [huey]='huey==3.*' [dramatiq]='dramatiq==2.*'
+    [celery]='celery[redis]==5.*' [rq]='rq==3.*' [huey]='huey==3.*' [dramatiq]='dramatiq==2.*'
     [django]='django==5.*' [limits]='limits==5.*' [locks]='python-redis-lock==4.*'
 )
 declare -A NPM=(
