@@ -344,7 +344,11 @@ impl Kv {
 
     /// The bytes that count against the quota.
     fn usage(&self) -> u64 {
-        self.store.usage() + self.redis.as_ref().map_or(0, RedisState::usage)
+        self.store.usage() + self.usage_outside_database_0()
+    }
+
+    pub(crate) fn usage_outside_database_0(&self) -> u64 {
+        self.redis.as_ref().map_or(0, RedisState::usage)
     }
 
     fn empty_transaction(&self) -> Reply {

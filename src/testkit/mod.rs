@@ -6,6 +6,7 @@
 //! - [`HookedDisk`]: counts or delays file accesses.
 //! - [`Model`]: a reference implementation of the store.
 //! - [`RedisNode`]: serves Redis clients on the test's thread.
+//! - [`RedisRequest`]: sends a Redis command to the store without a Redis connection.
 //!
 //! ```
 //! use raftkv::testkit::Cluster;
@@ -30,6 +31,7 @@ mod processes;
 mod proxy;
 mod recorder;
 mod redis;
+mod redis_request;
 mod transport;
 
 pub use cluster::Cluster;
@@ -40,4 +42,5 @@ pub use processes::{End, Process, ProcessCluster, free_addresses, program, signa
 pub use proxy::{Cable, Counts, Flow, Proxy, Quality, RETRANSMISSION, Way};
 pub use recorder::{Executed, Journal, Recorder};
 pub use redis::RedisNode;
+pub use redis_request::{RedisRequest, usage_outside_database_0};
 pub use transport::{ClientLink, Unreliable, address};

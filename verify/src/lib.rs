@@ -7,5 +7,6 @@
 //! | [`soak`] | real processes under real faults |
 
 pub mod course;
+mod redis;
 pub mod sim;
 pub mod soak;

@@ -229,6 +229,8 @@ struct Total {
     operations: u64,
     replies: u64,
     transactions: u64,
+    redis: u64,
+    scripts: u64,
     watched: u64,
     elections: u64,
     crashes: u64,
@@ -257,6 +259,8 @@ impl Total {
         self.operations += stats.operations;
         self.replies += stats.replies;
         self.transactions += stats.transactions;
+        self.redis += stats.redis;
+        self.scripts += stats.scripts;
         self.watched += stats.watched;
         self.elections += stats.elections;
         self.crashes += stats.crashes;
@@ -344,12 +348,15 @@ fn details(total: &Total) -> String {
         return counts.collect::<Vec<_>>().join("; ");
     }
     format!(
-        "{} transactions; {} answers to watches; {} elections; \
+        "{} transactions; {} Redis commands, {} of them scripts; \
+         {} answers to watches; {} elections; \
          {} crashes; {} failed disks, {} that hung; \
          {} snapshots, {} sent and installed; {} logs cut; {} folders lost, \
          {} set aside, {} greetings refused; {} changes of members of {} that were asked for; \
          after the faults a leader within {} ms",
         total.transactions,
+        total.redis,
+        total.scripts,
         total.watched,
         total.elections,
         total.crashes,

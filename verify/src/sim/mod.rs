@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+pub use crate::redis::Op as RedisOp;
 pub use check::seen;
 pub use client::history::{Action, End, Record};
 pub use world::Stats;
@@ -88,7 +89,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn new(check: &'static str, sentence: impl fmt::Display) -> Self {
+    pub(crate) fn new(check: &'static str, sentence: impl fmt::Display) -> Self {
         Self {
             check,
             sentence: world::trace::shortened(&sentence.to_string()).into_owned(),

@@ -14,6 +14,7 @@ mod judge;
 mod level;
 mod nemesis;
 mod plan;
+mod redis;
 mod report;
 mod testbed;
 mod transactions;
@@ -120,6 +121,7 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<Ended, String>
         history,
         keys: Keys::new(),
         notes: Mutex::default(),
+        redis: Mutex::default(),
         cli: Mutex::new(0),
         older_cli: Mutex::new(0),
         small_disk: disk.is_some().then_some(small),
@@ -140,6 +142,8 @@ pub fn check(folder: &Path) -> Result<usize, String> {
     let lines = history::read(&folder.join(HISTORY)).map_err(|error| error.to_string())?;
     let notes = transactions::read(folder).map_err(|error| error.to_string())?;
     notes.map_or(Ok(()), |notes| transactions::judge(&notes))?;
+    let events = redis::read(folder).map_err(|error| error.to_string())?;
+    events.map_or(Ok(()), |events| redis::judge(&events))?;
     judge::judge(&lines).map(|()| lines.len())
 }
 
@@ -151,6 +155,8 @@ struct Run<'a> {
     keys: Keys,
     /// What the clients of transactions have learned.
     notes: Mutex<Vec<Note>>,
+    /// What the Redis clients have seen. They take no part in an upgrade.
+    redis: Mutex<Vec<crate::redis::Event>>,
     cli: Mutex<u32>,
     older_cli: Mutex<u32>,
     small_disk: Option<u64>,
@@ -175,11 +181,9 @@ impl Run<'_> {
         let (history, keys, plan) = (&self.history, &self.keys, &self.plan);
         let seed = self.options.seed;
         let has_transactions = self.has_transactions;
-        let mut servers = [self.testbed.nodes.addresses(), self.testbed.proxied()];
-        if self.options.older.is_some() {
-            // An upgrade runs without proxies.
-            servers[1] = servers[0].clone();
-        }
+        let (servers, sockets) = (self.testbed.routes(), self.testbed.sockets());
+        let redis = redis::Team::new(sockets, seed, history, &self.redis);
+        let redis = self.options.older.is_none().then_some(&redis);
         let mut nemesis = Nemesis {
             testbed: &mut self.testbed,
             history,
@@ -199,6 +203,9 @@ impl Run<'_> {
         let held = thread::scope(|scope| {
             team.iter()
                 .for_each(|team| drop(scope.spawn(|| team.work())));
+            if let Some(team) = redis {
+                scope.spawn(|| team.work());
+            }
             for (client, mut caller) in callers.into_iter().enumerate() {
                 let seed = seed.wrapping_mul(1000).wrapping_add(client as u64);
                 scope.spawn(move || clients::run(client, &mut *caller, keys, history, seed));
@@ -211,6 +218,7 @@ impl Run<'_> {
         });
         self.stood_still_us = nemesis.stood_still_us;
         held?;
+        redis.map_or(Ok(()), redis::Team::read_all)?;
         let clerk = self.last_clerk()?;
         clients::read_all(last_reader, clerk, &self.keys, &self.history)?;
         self.level = Some(self.become_level()?);
@@ -300,6 +308,10 @@ impl Run<'_> {
             let written = transactions::write(&self.options.folder, &notes);
             written.map_err(|error| error.to_string())?;
         }
+        let redis = Some(self.redis.into_inner()).filter(|_| self.options.older.is_none());
+        if let Some(events) = &redis {
+            redis::write(&self.options.folder, events).map_err(|error| error.to_string())?;
+        }
         let verdict = held
             .and_then(|()| panicked.map_or(Ok(()), |line| Err(line.to_string())))
             .and_then(|()| each_client_was_served(&lines))
@@ -307,12 +319,14 @@ impl Run<'_> {
                 true => transactions::judge(&notes),
                 false => Ok(()),
             })
+            .and_then(|()| redis.as_deref().map_or(Ok(()), redis::judge))
             .and_then(|()| judge::judge(&lines));
         let report = Report {
             options: self.options,
             plan: &self.plan,
             lines: &lines,
             notes: &notes,
+            redis: redis.as_deref(),
             events: &self.events,
             stood_still_us: self.stood_still_us,
             logs: &logs,

@@ -15,6 +15,7 @@ pub struct Report<'a> {
     pub plan: &'a Plan,
     pub lines: &'a [Line],
     pub notes: &'a [Note],
+    pub redis: Option<&'a [crate::redis::Event]>,
     pub events: &'a [Event],
     pub stood_still_us: u64,
     pub logs: &'a [String],
@@ -109,6 +110,9 @@ impl Report<'_> {
         write!(f, ", p99 {:.1} ms, p99.9 {:.1} ms", at(990), at(999))?;
         writeln!(f, ", longest {:.1} ms |", at(1000))?;
         writeln!(f, "| besides | {} |", transactions::summary(self.notes))?;
+        if let Some(events) = self.redis {
+            writeln!(f, "| Redis | {} |", super::redis::summary(events))?;
+        }
         writeln!(f, "| terms with a leader | {} |", self.leaders().len())?;
         let count = |with: &str| self.log_lines().filter(|line| line.contains(with)).count();
         let received = count(" received: ");

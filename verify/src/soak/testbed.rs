@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::Programs;
@@ -91,6 +92,19 @@ impl Testbed {
     pub fn proxied(&self) -> Vec<String> {
         let links = self.client_links.iter();
         links.map(|proxy| proxy.address().to_string()).collect()
+    }
+
+    /// The nodes' direct and proxied addresses. Without proxies, the direct ones twice.
+    pub fn routes(&self) -> [Vec<String>; 2] {
+        let proxied = Some(self.proxied()).filter(|all| !all.is_empty());
+        let direct = self.nodes.addresses();
+        [direct.clone(), proxied.unwrap_or(direct)]
+    }
+
+    /// The nodes' direct addresses. The proxies corrupt bytes, which RESP cannot detect.
+    pub fn sockets(&self) -> Vec<SocketAddr> {
+        let ids = self.nodes.ids().into_iter();
+        ids.map(|id| self.nodes.address(id)).collect()
     }
 
     /// What a node has written to standard error so far, over all its lives.

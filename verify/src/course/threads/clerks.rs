@@ -206,6 +206,7 @@ fn carry_out(clerk: &Clerk, action: Action) -> Result<Reply, Error> {
         Action::Get(key) => clerk.get(key).map(Reply::Value),
         Action::Scan(scan) => clerk.scan(scan).map(Reply::Page),
         Action::Read(transaction) => clerk.transact(transaction).map(Reply::Transacted),
+        Action::Redis(_) => unreachable!("the course has no Redis commands"),
     }
 }
 

@@ -12,6 +12,7 @@ mod members;
 mod model;
 mod promised;
 pub(crate) mod quota;
+mod redis;
 mod replay;
 
 pub(super) use cluster::Checks;
@@ -35,6 +36,7 @@ pub(super) fn history(world: &World, machine: &Kv, now_ms: u64) -> Result<(), Fa
     let replay = replay::Replay::of(checks, records, limits)?;
     expiry::check(checks, records, &replay, world.plan.fastest_clock())?;
     replay.answers(records)?;
+    redis::check(checks, records, &replay, machine)?;
     model::sums(records)?;
     let keeps_all = limits.history_bytes == Limits::default().history_bytes;
     model::watches(&replay.model, &world.watchers, keeps_all)?;

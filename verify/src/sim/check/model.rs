@@ -15,7 +15,7 @@ use raftkv::kv::{
 };
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
-use raftkv::testkit::Model;
+use raftkv::testkit::{Model, RedisRequest};
 use raftkv::wire::codec;
 
 /// What is over must be gone when so much more cluster time has passed. To remove it takes the
@@ -27,7 +27,8 @@ pub struct Twin<'a> {
     model: Model,
     last: At,
     quota: LoggedQuota,
-    /// What the operations answered that were executed; `None` if the quota refused them.
+    /// What the operations answered that were executed; `None` if the quota refused them, and for
+    /// Redis requests.
     executed: BTreeMap<(SessionId, u64), Option<Reply>>,
     /// What clients have read, by the revision that they were told.
     reads: BTreeMap<Revision, Vec<Read<'a>>>,
@@ -73,13 +74,27 @@ impl<'a> Twin<'a> {
     }
 
     /// Executes the next command, to which the store has given this reply. Which commands a session
-    /// refuses is for the store to say.
-    pub fn execute(&mut self, at: At, command: &[u8], reply: &Reply) -> Result<(), Failure> {
+    /// refuses is for the store to say. Other databases take `elsewhere` bytes of the quota.
+    pub fn execute(
+        &mut self,
+        at: At,
+        command: &[u8],
+        reply: &Reply,
+        elsewhere: u64,
+    ) -> Result<(), Failure> {
         self.reads_before(at.index)?;
         self.last = at;
         if self.quota.follow(command) {
             return Ok(());
         }
+        if let Some(number) = RedisRequest::number_of(command) {
+            // It works on another database, but first removes the overdue keys of all.
+            if super::replay::was_executed(reply) && self.executed.insert(number, None).is_none() {
+                self.model.expire(at);
+            }
+            return Ok(());
+        }
+        let quota = self.quota.bytes().map(|it| it.saturating_sub(elsewhere));
         let command: Command = codec::decode(command).expect("the store has executed it");
         match command {
             Command::Raise { .. } => self.model.raise(at),
@@ -88,7 +103,7 @@ impl<'a> Twin<'a> {
                 session, seq, op, ..
             } if super::replay::was_executed(reply) || quota::is_refusal(reply) => {
                 let executed = self.executed.entry((session, seq));
-                let right = executed.or_insert_with(|| match self.quota.bytes() {
+                let right = executed.or_insert_with(|| match quota {
                     Some(quota) => self.model.execute_within(quota, at, &op),
                     None => Some(self.model.execute(at, &op)),
                 });

@@ -10,7 +10,7 @@ use crate::sim::{Failure, Time};
 use raftkv::kv::{Kv, Limits, Op, Reply, SessionId};
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::{Index, Payload};
-use raftkv::testkit::Model;
+use raftkv::testkit::{Model, usage_outside_database_0};
 
 /// What became of one numbered operation in the log.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ impl Replay {
                     time_ms: committed.entry.time_ms,
                 };
                 let reply = machine.apply(at, command);
-                twin.execute(at, command, &reply)?;
+                twin.execute(at, command, &reply, usage_outside_database_0(&machine))?;
                 if let Some(number) = number_of(command).filter(|_| was_executed(&reply)) {
                     let at = committed.at;
                     let index = committed.entry.id.index;
@@ -82,9 +82,10 @@ impl Replay {
     /// whichever keys they are about.
     pub fn answers(&self, records: &[Record]) -> Result<(), Failure> {
         for record in records {
-            let Action::Execute(op) = &record.action else {
+            let op = &record.action;
+            if op.query().is_some() {
                 continue;
-            };
+            }
             let execution = self.execution(record);
             if let (Some(execution), Some((ended, End::Reply(_)))) = (execution, &record.end)
                 && !(record.called..=*ended).contains(&execution.at)
@@ -105,7 +106,7 @@ impl Replay {
                 (None, None) => continue,
                 (None, Some(_)) if !record.was_refused() => continue,
                 // A get changes nothing, so nobody tells whether it was executed in vain.
-                (None, Some(_)) if matches!(op, Op::Get { .. }) => continue,
+                (None, Some(_)) if matches!(op, Action::Execute(Op::Get { .. })) => continue,
                 (Some(told), said) => format!("was told {told:?}, and the log says {said:?}"),
                 (None, _) => format!("was told {:?}, and the log executes it", record.end),
             };

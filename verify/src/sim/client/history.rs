@@ -5,8 +5,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::workload::redis::request;
+use crate::redis;
 use crate::sim::Time;
 use raftkv::kv::{CommandOf, Op, Query, Reply, Scan, SessionId, Transaction};
+use raftkv::testkit::RedisRequest;
 
 /// What a client asked for.
 #[derive(Clone, Debug)]
@@ -19,6 +22,8 @@ pub enum Action {
     Scan(Scan),
     /// Several keys at one moment, by a confirmed read.
     Read(Transaction),
+    /// A Redis command, through the log unless it only reads.
+    Redis(redis::Op),
 }
 
 /// How it ended.
@@ -81,6 +86,7 @@ impl Action {
             Action::Get(key) => Some(Query::Get { key: key.clone() }.to_bytes()),
             Action::Scan(scan) => Some(Query::Scan(scan.clone()).to_bytes()),
             Action::Read(transaction) => Some(Query::Transact(transaction.clone()).to_bytes()),
+            Action::Redis(op) => request(op).query(),
         }
     }
 }
@@ -89,6 +95,6 @@ impl Action {
 pub(crate) fn number_of(command: &[u8]) -> Option<(SessionId, u64)> {
     match CommandOf::decode(command) {
         Ok(CommandOf::Execute { session, seq, .. }) => Some((session, seq)),
-        _ => None,
+        _ => RedisRequest::number_of(command),
     }
 }

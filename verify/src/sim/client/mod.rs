@@ -12,6 +12,7 @@ use std::time::Duration;
 
 pub(super) use seen::Seen;
 
+use super::RedisOp;
 use super::membership::place_of;
 use super::network::Kind;
 use super::node::{Packet, Waiter, address};
@@ -151,14 +152,15 @@ impl World {
             end: None,
         });
         self.stats.operations += 1;
-        let intent = match action {
-            Action::Execute(op) => RequestKind::Write(op),
-            Action::Get(key) => RequestKind::Read(Query::Get { key }),
-            Action::Scan(scan) => RequestKind::Read(Query::Scan(scan)),
-            Action::Read(transaction) => RequestKind::Read(Query::Transact(transaction)),
-        };
-        let now = self.time();
-        self.clients[c].dispatcher.begin(now, intent, record);
+        let (now, dispatcher) = (self.time(), &mut self.clients[c].dispatcher);
+        let mut begin = |intent| dispatcher.begin(now, intent, record);
+        match action {
+            Action::Execute(op) => begin(RequestKind::Write(op)),
+            Action::Get(key) => begin(RequestKind::Read(Query::Get { key })),
+            Action::Scan(scan) => begin(RequestKind::Read(Query::Scan(scan))),
+            Action::Read(transaction) => begin(RequestKind::Read(Query::Transact(transaction))),
+            Action::Redis(op) => workload::redis::request(&op).begin(dispatcher, now, record),
+        }
         self.carry_out(c);
         record
     }
@@ -297,6 +299,10 @@ impl World {
         if let End::Reply(reply) = &end {
             self.stats.replies += 1;
             self.stats.transactions += u64::from(matches!(reply, Reply::Transacted(_)));
+            if let Action::Redis(op) = &record.action {
+                self.stats.redis += 1;
+                self.stats.scripts += u64::from(matches!(op, RedisOp::Count { .. }));
+            }
             client.done += u64::from(record.called >= self.healed_at);
             client.seen.note(&record.action, reply);
         }

@@ -58,7 +58,7 @@ impl World {
             Step::Run(Task::TakeSnapshot) => running.snapshotter.is_busy(),
             Step::Run(Task::Apply) => running.shared.installing().is_some(),
             Step::Run(Task::Scrub) | Step::Register => true,
-            Step::Run(Task::Tick | Task::Watch) | Step::Rpc => false,
+            Step::Run(Task::Tick | Task::Watch) | Step::Rpc | Step::Evaluate => false,
         };
         match &mut running.held_by_disk {
             Some(held) if uses_disk => {

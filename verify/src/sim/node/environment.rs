@@ -219,6 +219,23 @@ impl StateMachine for Watched {
         reply
     }
 
+    fn is_slow(command: &[u8]) -> bool {
+        Kv::is_slow(command)
+    }
+
+    fn needs_evaluation(command: &[u8]) -> bool {
+        Kv::needs_evaluation(command)
+    }
+
+    fn evaluate(&self, at: At, command: &Bytes) -> Bytes {
+        self.kv.evaluate(at, command)
+    }
+
+    /// The copy applies uncommitted entries, so its states are kept apart and never compared.
+    fn copy(&self) -> Option<Self> {
+        Some(Self::new(self.kv.copy()?, self.every, self.newest_level))
+    }
+
     fn due(&self) -> Option<(u64, Bytes)> {
         self.kv.due()
     }

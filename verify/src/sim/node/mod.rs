@@ -5,6 +5,7 @@
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod environment;
+mod evaluator;
 pub(crate) mod snapshots;
 pub(crate) mod verifier;
 
@@ -14,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv::kv::Kv;
 use raftkv::node::steps::{
-    Intake, IoWorker, LogWriter, Parts, Scrubber, Shared, Snapshotter, Task, Ticker, Verifier,
-    Watcher,
+    Evaluated, Intake, IoWorker, LogWriter, Parts, Scrubber, Shared, Snapshotter, Task, Ticker,
+    Verifier, Watcher,
 };
 use raftkv::node::{NodeError, steps};
 use raftkv::raft::{
@@ -71,6 +72,8 @@ pub(super) enum Step {
     Run(Task),
     /// What is known of other nodes is persisted.
     Register,
+    /// A round of scripts ends.
+    Evaluate,
 }
 
 /// A node, running or not.
@@ -149,6 +152,8 @@ pub(super) struct Running {
     awake: Vec<Task>,
     /// Whether the apply thread has taken work and not executed it yet.
     pub applying: bool,
+    /// The round of scripts that is under way.
+    evaluated: Option<Evaluated>,
     /// What would have happened during a pause.
     pub paused: Option<Vec<Step>>,
     /// What has to wait since its disk hangs.
@@ -202,6 +207,7 @@ impl Running {
             rpc_woken: false,
             awake: Vec::new(),
             applying: false,
+            evaluated: None,
             paused: None,
             held_by_disk: None,
             had_bad_disk: false,
@@ -266,6 +272,11 @@ impl World {
         let result = match step {
             Step::Rpc => {
                 self.rpc(n);
+                self.begin_evaluation(n);
+                Ok(())
+            }
+            Step::Evaluate => {
+                self.finish_evaluation(n);
                 Ok(())
             }
             Step::Run(Task::Tick) => {

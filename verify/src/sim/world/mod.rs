@@ -88,6 +88,10 @@ pub struct Stats {
     pub attempts: u64,
     /// Replies to transactions, those that only read included.
     pub transactions: u64,
+    /// Replies to Redis commands.
+    pub redis: u64,
+    /// Those of them that were to scripts.
+    pub scripts: u64,
     /// Answers to those that watch.
     pub watched: u64,
     /// Requests that were repeated though nobody waited any more.

@@ -124,7 +124,7 @@ pub(crate) struct Plan {
     pub append_keys: u64,
     pub mixed_keys: u64,
     /// The newest cluster version of the store that nodes can execute; from 2 on, clients send
-    /// transactions.
+    /// transactions, and from 5 on Redis commands.
     pub newest_level: u32,
     /// How often replicas compare their state, from cluster version 3 on.
     pub verify_interval: Option<Time>,
@@ -279,7 +279,7 @@ impl Plan {
             append_keys: 1,
             mixed_keys: 1,
             // To raise the cluster version takes an entry, which the course's limits do not know.
-            newest_level: if clients > 0 { 4 } else { 1 },
+            newest_level: if clients > 0 { 5 } else { 1 },
             verify_interval: None,
             watchers: 0,
             value_bytes: 20,
@@ -362,7 +362,7 @@ impl Plan {
             self.watchers = random.below(4) as usize;
             let all = Limits::default().history_bytes;
             self.limits.history_bytes = *random.pick(&[all, all, all, 4000]);
-            self.newest_level = *random.pick(&[2, 3, 4, 4]);
+            self.newest_level = *random.pick(&[2, 3, 4, 5]);
             self.verify_interval = *random.pick(&[None, Some(SECOND), Some(3 * SECOND)]);
         }
         if self.newest_level >= 4 && random.chance(0.5) {

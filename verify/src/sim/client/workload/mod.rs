@@ -1,6 +1,7 @@
 //! Draws the clients' operations: all that the store offers, on few keys. Every written value is
 //! unique, so that a read tells which operation wrote the value.
 
+pub(crate) mod redis;
 mod transactions;
 
 use bytes::Bytes;
@@ -30,6 +31,10 @@ impl World {
         // Every third client hardly ever writes, so that nothing makes it leave a leader that is
         // cut off from the others.
         let reads_mostly = c % 3 == 2 && self.random.chance(0.95);
+        if self.checks.latest().level() >= redis::LEVEL && self.random.chance(0.4) {
+            let op = redis::draw(&mut self.random, reads_mostly, number.to_string());
+            return Action::Redis(op);
+        }
         if self.has_transactions() && self.random.chance(0.3) {
             let (random, seen) = (&mut self.random, &self.clients[c].seen);
             return match reads_mostly || random.chance(0.3) {

@@ -1,0 +1,82 @@
+//! Redis commands in the form in which a node's Redis front end sends them to the leader.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::client::Dispatcher;
+use crate::kv::redis::request::{self, Call, Envelope, Job, Mode, Request};
+use crate::kv::redis::response::{self, End};
+use crate::kv::redis::table::{BLOCK, WRITE};
+use crate::kv::{Kv, Reply, SessionId};
+use crate::users::Principal;
+
+/// One Redis command for the store, which needs cluster version 5. A blocking command makes one
+/// attempt, and does not wait.
+///
+/// Its wall clock and random seed are zero, so that a simulation is repeatable.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RedisRequest {
+    body: Bytes,
+    is_write: bool,
+}
+
+impl RedisRequest {
+    /// `None` unless the store executes a command with this name and number of arguments.
+    pub fn new(database: u8, words: &[impl AsRef<[u8]>]) -> Option<Self> {
+        let words = words.iter().map(|it| Bytes::copy_from_slice(it.as_ref()));
+        let words = words.collect();
+        let call = Call { database, words };
+        let flags = call.flags()?;
+        let mode = match flags & BLOCK {
+            0 => Mode::Pipeline,
+            _ => Mode::Blocking,
+        };
+        let request = Request {
+            unix_us: 0,
+            seed: 0,
+            jobs: vec![Job::of(mode, [call])],
+        };
+        Some(Self {
+            body: request.encode().into(),
+            is_write: flags & WRITE != 0,
+        })
+    }
+
+    /// The query for the state machine; `None` if the command goes through the log.
+    pub fn query(&self) -> Option<Bytes> {
+        (!self.is_write).then(|| request::query(&self.body))
+    }
+
+    /// Begins the request. The dispatcher numbers a write in one of its sessions.
+    pub fn begin<T>(self, dispatcher: &mut Dispatcher<T>, now: Duration, context: T) {
+        match self.query() {
+            Some(query) => dispatcher.begin_query(Principal::Nobody, now, query, context),
+            None => dispatcher.begin_redis(Principal::Nobody, now, self.body, context),
+        }
+    }
+
+    /// The session and sequence number of a command; `None` unless it is a Redis request.
+    pub fn number_of(command: &[u8]) -> Option<(SessionId, u64)> {
+        Envelope::open(command).map(|it| (it.numbers.session, it.numbers.seq))
+    }
+
+    /// The command's reply in RESP2; `None` if the store has not executed it. A blocking command
+    /// that found nothing has the reply of a timeout.
+    pub fn reply(reply: &Reply) -> Option<Vec<u8>> {
+        let result = response::decode(reply)?.pop()?;
+        if matches!(result.end, End::Blocked(_)) {
+            return Some(b"*-1\r\n".to_vec());
+        }
+        let mut out = Vec::new();
+        result.replies.first()?.write(Default::default(), &mut out);
+        Some(out)
+    }
+}
+
+/// The bytes that the databases 1 to 15 count against the quota. A [`Model`](super::Model) knows
+/// only database 0, and has that much less room.
+pub fn usage_outside_database_0(store: &Kv) -> u64 {
+    store.usage_outside_database_0()
+}

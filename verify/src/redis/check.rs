@@ -1,0 +1,173 @@
+//! Checks a history of the Redis workload from what the clients saw, without the log.
+
+use std::collections::BTreeMap;
+
+use super::{Event, Op, Outcome, QUEUE, TAKEN};
+use crate::sim::Failure;
+
+const APPENDS: &str = "a list holds each push once";
+const ORDER: &str = "a list is linearizable";
+const SCRIPTS: &str = "a script loses no update";
+const POPS: &str = "an element is delivered once";
+const LOSS: &str = "no element is lost";
+const FIFO: &str = "a queue keeps its order";
+
+/// The end of an operation with an unknown outcome, and the pop of an element that is still queued.
+const NEVER: u64 = u64::MAX;
+
+/// Checks a history. It must end with a read of each list, after all other operations.
+pub fn check(events: &[Event]) -> Result<(), Failure> {
+    let mut by_key: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
+    for event in events {
+        if matches!(event.outcome, Outcome::Wrong(_)) {
+            return fail("a Redis reply fits its command", format!("{event:?}"));
+        }
+        by_key.entry(event.op.key()).or_default().push(event);
+    }
+    let mut take = |key| by_key.remove(key).unwrap_or_default();
+    let (of_queue, of_taken) = (take(QUEUE), take(TAKEN));
+    by_key.iter().try_for_each(|(key, all)| list(key, all))?;
+    let (queued, taken) = (last_read(QUEUE, &of_queue)?, last_read(TAKEN, &of_taken)?);
+    queue(&of_queue, queued, taken)
+}
+
+fn fail<T>(check: &'static str, sentence: String) -> Result<T, Failure> {
+    Err(Failure::new(check, sentence))
+}
+
+fn last_read<'a>(key: &str, events: &[&'a Event]) -> Result<&'a [String], Failure> {
+    let last = events.iter().max_by_key(|event| event.called_us);
+    match last.map(|event| &event.outcome) {
+        Some(Outcome::Elements(all)) => Ok(all),
+        _ => fail(APPENDS, format!("{key} was not read in the end")),
+    }
+}
+
+/// The pushes that may have been executed, by element.
+fn pushes<'a>(events: &[&'a Event]) -> BTreeMap<&'a str, &'a Event> {
+    let possible = (events.iter()).filter(|it| !matches!(it.outcome, Outcome::Refused(_)));
+    let pushes = possible.filter_map(|event| Some((event.op.element()?, *event)));
+    pushes.collect()
+}
+
+fn end(event: &Event) -> u64 {
+    match event.outcome {
+        Outcome::Unknown(_) => NEVER,
+        _ => event.returned_us,
+    }
+}
+
+/// Checks a list that only grows. Its last read fixes the order of all operations, so no search is
+/// needed: the push of element `n` has rank `2n - 1`, and a read of `n` elements has rank `2n`.
+fn list(key: &str, events: &[&Event]) -> Result<(), Failure> {
+    let (all, mut pushes) = (last_read(key, events)?, pushes(events));
+    let mut ranked = Vec::new();
+    for (position, element) in (1..).zip(all) {
+        let Some(push) = pushes.remove(&**element) else {
+            let sentence = format!("{key} has {element} twice, or though it was not pushed");
+            return fail(APPENDS, sentence);
+        };
+        let sentence = || format!("{push:?} is element {position}");
+        match push.outcome {
+            Outcome::Pushed(length) if length != position => return fail(ORDER, sentence()),
+            Outcome::Counted(count, _) if count != position => return fail(SCRIPTS, sentence()),
+            _ => ranked.push((2 * position - 1, push)),
+        }
+    }
+    if let Some(lost) = pushes.values().find(|push| end(push) != NEVER) {
+        return fail(APPENDS, format!("{lost:?} is not in the list"));
+    }
+    for event in events {
+        if let Outcome::Elements(read) = &event.outcome {
+            if !all.starts_with(read) {
+                return fail(ORDER, format!("{event:?} is no prefix of {all:?}"));
+            }
+            ranked.push((2 * read.len() as i64, event));
+        }
+    }
+    // Reads of one rank may come in any order, so they are put in that of their calls.
+    ranked.sort_by_key(|(rank, event)| (*rank, event.called_us));
+    let mut latest: Option<&Event> = None;
+    for (_, event) in ranked {
+        if let Some(before) = latest.filter(|before| end(event) < before.called_us) {
+            let sentence = format!("{event:?} took effect after the later {before:?}");
+            return fail(ORDER, sentence);
+        }
+        latest = latest.filter(|it| it.called_us > event.called_us);
+        latest.get_or_insert(event);
+    }
+    Ok(())
+}
+
+/// Checks that each pushed element is in one place: with a client, in `taken`, or still `queued`.
+fn queue(events: &[&Event], queued: &[String], taken: &[String]) -> Result<(), Failure> {
+    let mut pushes = pushes(events);
+    let mut claim = |element: &str| match pushes.remove(element) {
+        Some(push) => Ok(push),
+        None => fail(
+            POPS,
+            format!("{element} is in two places, or was not pushed"),
+        ),
+    };
+    let mut moved = BTreeMap::new();
+    for element in taken {
+        moved.insert(element, claim(element)?);
+    }
+    // Each push with the call and the return of its pop.
+    let mut stays = Vec::new();
+    for element in queued {
+        stays.push((claim(element)?, NEVER, NEVER));
+    }
+    for pop in events {
+        let Outcome::Popped(Some(element)) = &pop.outcome else {
+            continue;
+        };
+        let push = match (&pop.op, moved.remove(element)) {
+            (Op::Move, Some(push)) => push,
+            (Op::Move, None) => return fail(POPS, format!("{pop:?} is not once in {TAKEN}")),
+            _ => claim(element)?,
+        };
+        if pop.returned_us < push.called_us {
+            return fail(FIFO, format!("{pop:?} came before {push:?}"));
+        }
+        stays.push((push, pop.called_us, pop.returned_us));
+    }
+    // An operation with an unknown outcome has taken at most one element.
+    let unknown = |op| (events.iter().filter(|it| it.op == op && end(it) == NEVER)).count();
+    pushes.retain(|_, push| end(push) != NEVER);
+    for (op, missing) in [
+        (Op::Pop, pushes.into_values().collect::<Vec<_>>()),
+        (Op::Move, moved.into_values().collect()),
+    ] {
+        let unknown = unknown(op.clone());
+        if missing.len() > unknown {
+            let missing: Vec<_> = missing.iter().filter_map(|it| it.op.element()).collect();
+            let sentence = format!("{unknown} of {op:?} are in doubt; nobody got {missing:?}");
+            return fail(LOSS, sentence);
+        }
+    }
+    first_in_first_out(stays)
+}
+
+/// If one push ended before another began, the second's pop must not end before the first's begins.
+fn first_in_first_out(mut stays: Vec<(&Event, u64, u64)>) -> Result<(), Failure> {
+    stays.sort_by_key(|(push, ..)| end(push));
+    // For each prefix, the element whose pop began last.
+    let slowest = stays.iter().scan(None, |slowest, stay| {
+        *slowest = slowest.filter(|it: &&(_, u64, _)| it.1 > stay.1);
+        Some(*slowest.get_or_insert(stay))
+    });
+    let slowest: Vec<_> = slowest.collect();
+    for (push, _, popped_us) in &stays {
+        let earlier = stays.partition_point(|(other, ..)| end(other) < push.called_us);
+        if let Some((other, called_us, _)) = slowest[..earlier].last()
+            && popped_us < called_us
+        {
+            return fail(FIFO, format!("{push:?} was popped before {other:?}"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

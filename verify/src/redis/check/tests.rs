@@ -1,0 +1,102 @@
+use super::*;
+
+type Step = (Op, Outcome);
+
+fn push(key: &str, element: &str, outcome: Outcome) -> Step {
+    let (key, element) = (key.into(), element.into());
+    (Op::Push { key, element }, outcome)
+}
+
+/// Each character is an element.
+fn read(key: &str, elements: &str) -> Step {
+    let elements = elements.chars().map(String::from).collect();
+    (Op::Read(key.into()), Outcome::Elements(elements))
+}
+
+fn got(op: Op, element: &str) -> Step {
+    (op, Outcome::Popped(Some(element.into())))
+}
+
+fn unknown() -> Outcome {
+    Outcome::Unknown(String::new())
+}
+
+/// The check that fails if the steps follow one another, and the queue ends like this.
+fn broken(steps: &[Step], queued: &str, taken: &str) -> Option<&'static str> {
+    let last = [read(QUEUE, queued), read(TAKEN, taken)];
+    let steps = (0..).zip(steps.iter().chain(&last).cloned());
+    let events = steps.map(|(number, (op, outcome))| Event {
+        client: 0,
+        called_us: 2 * number,
+        returned_us: 2 * number + 1,
+        op,
+        outcome,
+    });
+    let result = check(&events.collect::<Vec<_>>());
+    result.err().map(|failure| failure.check)
+}
+
+#[test]
+fn lost_repeated_refused_and_reordered_pushes_are_detected() {
+    let broken = |reads: &[&str]| {
+        let mut steps = vec![
+            push("l", "a", Outcome::Pushed(1)),
+            push("l", "b", unknown()),
+            push("l", "c", unknown()),
+            push("l", "d", Outcome::Refused(String::new())),
+        ];
+        steps.extend(reads.iter().map(|elements| read("l", elements)));
+        broken(&steps, "", "")
+    };
+    assert_eq!(broken(&["a"]), None);
+    assert_eq!(broken(&["a", "a", "ac", "acb"]), None);
+    for last in ["", "aa", "abb", "ad", "az"] {
+        assert_eq!(broken(&[last]), Some(APPENDS), "{last}");
+    }
+    for reads in [&["ba"][..], &["ac", "abc"], &["", "a"], &["ab", "a", "ab"]] {
+        assert_eq!(broken(reads), Some(ORDER), "{reads:?}");
+    }
+}
+
+#[test]
+fn a_lost_update_of_a_script_is_detected() {
+    let count = |element: &str, count| {
+        let (key, element) = ("j".into(), element.into());
+        (Op::Count { key, element }, Outcome::Counted(count, (0, 0)))
+    };
+    let broken = |second| {
+        broken(
+            &[count("a", 1), count("b", second), read("j", "ab")],
+            "",
+            "",
+        )
+    };
+    assert_eq!(broken(2), None);
+    assert_eq!(broken(1), Some(SCRIPTS));
+}
+
+#[test]
+fn repeated_lost_and_reordered_deliveries_are_detected() {
+    let broken = |pops: &[Step], queued, taken| {
+        let pushes = [("a", 1), ("b", 2)].map(|(it, n)| push(QUEUE, it, Outcome::Pushed(n)));
+        broken(&[&pushes, pops].concat(), queued, taken)
+    };
+    let (pop, moved) = (|it| got(Op::Pop, it), |it| got(Op::Move, it));
+    assert_eq!(broken(&[pop("a"), moved("b")], "", "b"), None);
+    assert_eq!(broken(&[(Op::Pop, unknown())], "b", ""), None);
+    assert_eq!(broken(&[(Op::Move, unknown())], "b", "a"), None);
+
+    assert_eq!(broken(&[pop("a"), pop("a")], "b", ""), Some(POPS));
+    assert_eq!(broken(&[pop("a")], "ab", ""), Some(POPS));
+    assert_eq!(broken(&[pop("a")], "b", "a"), Some(POPS));
+    assert_eq!(broken(&[moved("a"), moved("a")], "b", "a"), Some(POPS));
+    assert_eq!(broken(&[moved("a")], "b", ""), Some(POPS));
+
+    assert_eq!(broken(&[pop("b")], "", ""), Some(LOSS));
+    assert_eq!(broken(&[(Op::Pop, unknown())], "", ""), Some(LOSS));
+    assert_eq!(broken(&[(Op::Move, unknown())], "b", ""), Some(LOSS));
+    assert_eq!(broken(&[moved("b")], "", "ab"), Some(LOSS));
+
+    assert_eq!(broken(&[pop("b"), pop("a")], "", ""), Some(FIFO));
+    assert_eq!(broken(&[pop("b")], "a", ""), Some(FIFO));
+}

@@ -1,0 +1,155 @@
+//! The Redis workload that the simulator and the soak test share: appends to lists, a queue, and a
+//! script that increments a counter. Every element is unique, so a reply tells who wrote it.
+
+mod check;
+mod resp;
+
+use serde::{Deserialize, Serialize};
+
+pub use check::check;
+pub use resp::Resp;
+
+/// The list that is pushed to and popped from.
+pub const QUEUE: &str = "queue";
+/// The list to which [`Op::Move`] moves elements.
+pub const TAKEN: &str = "taken";
+/// The TTL that the script gives its counter. No run lasts so long.
+pub const COUNTER_TTL_MS: i64 = 1_000_000_000;
+
+/// Increments a counter by reading and writing it, and appends to a list. After a lost update the
+/// count differs from the element's position. The rest of the reply shows the cluster time and the
+/// state that the script has seen.
+const SCRIPT: &str = "\
+local count, left = (redis.call('GET', KEYS[2]) or 0) + 1, redis.call('PTTL', KEYS[2])
+redis.call('SET', KEYS[2], count, 'PX', ARGV[2])
+redis.call('RPUSH', KEYS[1], ARGV[1])
+return {count, left, redis.call('LLEN', KEYS[3])}";
+
+/// What a client asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Op {
+    /// `RPUSH` to a list that is never popped, or to the [`QUEUE`].
+    Push {
+        /// The list.
+        key: String,
+        /// Unique in the run.
+        element: String,
+    },
+    /// `EVAL` of the script.
+    Count {
+        /// A list that only the script writes.
+        key: String,
+        /// Unique in the run.
+        element: String,
+    },
+    /// `LRANGE` of a whole list.
+    Read(String),
+    /// `BLPOP` from the [`QUEUE`].
+    Pop,
+    /// `BLMOVE` from the [`QUEUE`] to [`TAKEN`].
+    Move,
+}
+
+/// How an operation ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// The length of the list after a push.
+    Pushed(i64),
+    /// The new count, and the TTL and the length of the queue that the script found.
+    Counted(i64, (i64, i64)),
+    /// The whole list.
+    Elements(Vec<String>),
+    /// `None` if the queue was empty.
+    Popped(Option<String>),
+    /// It has not been executed, and never will be.
+    Refused(String),
+    /// It may take effect at any time after its call, or never.
+    Unknown(String),
+    /// A reply that no client may get.
+    Wrong(String),
+}
+
+/// One operation of one client.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Event {
+    pub client: usize,
+    pub called_us: u64,
+    pub returned_us: u64,
+    pub op: Op,
+    pub outcome: Outcome,
+}
+
+impl Op {
+    /// The command.
+    pub fn words(&self) -> Vec<String> {
+        const WAIT_SECONDS: &str = "0.5";
+        let own = |words: &[&str]| words.iter().map(|word| word.to_string()).collect();
+        match self {
+            Self::Push { key, element } => own(&["RPUSH", key, element]),
+            Self::Count { key, element } => {
+                let (counter, ttl) = (format!("{key}:count"), COUNTER_TTL_MS.to_string());
+                own(&["EVAL", SCRIPT, "3", key, &counter, QUEUE, element, &ttl])
+            }
+            Self::Read(key) => own(&["LRANGE", key, "0", "-1"]),
+            Self::Pop => own(&["BLPOP", QUEUE, WAIT_SECONDS]),
+            Self::Move => own(&["BLMOVE", QUEUE, TAKEN, "LEFT", "RIGHT", WAIT_SECONDS]),
+        }
+    }
+
+    /// The list that it reads, pushes to or pops from.
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Push { key, .. } | Self::Count { key, .. } | Self::Read(key) => key,
+            Self::Pop | Self::Move => QUEUE,
+        }
+    }
+
+    /// The element that it pushes.
+    pub fn element(&self) -> Option<&str> {
+        match self {
+            Self::Push { element, .. } | Self::Count { element, .. } => Some(element),
+            Self::Read(_) | Self::Pop | Self::Move => None,
+        }
+    }
+
+    /// What a reply to it means.
+    pub fn outcome(&self, reply: &Resp) -> Outcome {
+        let wrong = || Outcome::Wrong(format!("{reply:?}"));
+        match (self, reply) {
+            (_, Resp::Error(text)) => match text.split(' ').next() {
+                Some("TRYAGAIN" | "CLUSTERDOWN" | "OOM") => Outcome::Refused(text.clone()),
+                Some("UNKNOWN") => Outcome::Unknown(text.clone()),
+                _ => wrong(),
+            },
+            (Self::Push { .. }, Resp::Int(length)) => Outcome::Pushed(*length),
+            (Self::Count { .. }, Resp::Array(all)) => match all[..] {
+                [Resp::Int(count), Resp::Int(left_ms), Resp::Int(queued)] => {
+                    Outcome::Counted(count, (left_ms, queued))
+                }
+                _ => wrong(),
+            },
+            (Self::Read(_), Resp::Array(all)) => {
+                let elements: Option<_> = all.iter().map(Resp::text).collect();
+                elements.map_or_else(wrong, Outcome::Elements)
+            }
+            (Self::Pop | Self::Move, Resp::Null) => Outcome::Popped(None),
+            (Self::Pop, Resp::Array(pair)) => match &pair[..] {
+                [Resp::Text(key), Resp::Text(element)] if key == QUEUE => {
+                    Outcome::Popped(Some(element.clone()))
+                }
+                _ => wrong(),
+            },
+            (Self::Move, Resp::Text(element)) => Outcome::Popped(Some(element.clone())),
+            _ => wrong(),
+        }
+    }
+}
+
+/// The lists whose last reads [`check`] needs, except [`QUEUE`] and [`TAKEN`].
+pub fn lists(events: &[Event]) -> std::collections::BTreeSet<String> {
+    let keys = events.iter().map(|event| event.op.key());
+    let keys = keys.filter(|key| ![QUEUE, TAKEN].contains(key));
+    keys.map(String::from).collect()
+}

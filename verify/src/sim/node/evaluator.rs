@@ -1,0 +1,38 @@
+//! The `evaluate` thread. Time passes between the two halves of a round, so that requests, timers,
+//! elections and changes of members meet a reserved log.
+
+use super::Step;
+use crate::sim::Time;
+use crate::sim::world::World;
+use crate::sim::world::trace::trace;
+
+/// Longer than a round keeps its reservation.
+const STALL: Time = 4_000_000;
+
+impl World {
+    /// Begins a round if scripts wait, unless one is under way.
+    pub(super) fn begin_evaluation(&mut self, n: usize) {
+        let running = self.running(n);
+        if running.evaluated.is_some() {
+            return;
+        }
+        running.evaluated = running.shared.begin_evaluation();
+        if running.evaluated.is_none() {
+            return;
+        }
+        let took = match self.random.below(500) {
+            0 if self.faults_go_on => STALL,
+            1..50 if self.faults_go_on => self.random.exponential(100_000),
+            _ => 5 + self.random.exponential(2000),
+        };
+        trace!(self, "node {} evaluates scripts for {took} us", n + 1);
+        self.later(n, took, Step::Evaluate);
+    }
+
+    pub(super) fn finish_evaluation(&mut self, n: usize) {
+        let running = self.running(n);
+        let evaluated = running.evaluated.take().expect("a round is under way");
+        running.shared.finish_evaluation(evaluated);
+        self.begin_evaluation(n);
+    }
+}

@@ -1,0 +1,252 @@
+//! Clients that run the [Redis workload](crate::redis) over the Redis protocol, at any node.
+
+use std::io::{self, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use parking_lot::Mutex;
+
+use super::clients::History;
+use super::nemesis::PATIENCE;
+use crate::redis::{self, Event, Op, Outcome, QUEUE, Resp, TAKEN};
+use crate::sim::Random;
+
+/// The name of the file with the events, in the directory of a run.
+const EVENTS: &str = "redis.jsonl";
+
+const PRODUCERS: u64 = 3;
+/// More than the producers keep busy, so that most pops have to wait.
+const CONSUMERS: u64 = 3;
+/// After this many operations the clients go on to new lists, because each read is kept whole.
+const PER_LIST: u64 = 500;
+/// Between two operations of a client: the others of the run need the CPU, too.
+const PAUSE: Duration = Duration::from_millis(15);
+/// Shorter than a node's own timeout, so that a stopped node does not prolong the run.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// All of these clients.
+pub struct Team<'a> {
+    servers: Vec<SocketAddr>,
+    seed: u64,
+    history: &'a History,
+    events: &'a Mutex<Vec<Event>>,
+    /// Numbers the producers' operations.
+    begun: AtomicU64,
+}
+
+struct Client<'a> {
+    team: &'a Team<'a>,
+    number: u64,
+    random: Random,
+    connection: Option<BufReader<TcpStream>>,
+}
+
+impl<'a> Team<'a> {
+    pub fn new(
+        servers: Vec<SocketAddr>,
+        seed: u64,
+        history: &'a History,
+        events: &'a Mutex<Vec<Event>>,
+    ) -> Self {
+        Self {
+            servers,
+            seed,
+            history,
+            events,
+            begun: AtomicU64::new(0),
+        }
+    }
+
+    /// Works until the history ends.
+    pub fn work(&self) {
+        thread::scope(|scope| {
+            for number in 0..PRODUCERS + CONSUMERS {
+                let mut client = self.client(number);
+                scope.spawn(move || {
+                    while !self.history.is_over() {
+                        let op = client.draw();
+                        client.execute(op);
+                        thread::sleep(PAUSE);
+                    }
+                });
+            }
+        });
+    }
+
+    /// Reads every list, once the faults and the other clients have ended.
+    pub fn read_all(&self) -> Result<(), String> {
+        let mut client = self.client(PRODUCERS + CONSUMERS);
+        let lists = redis::lists(&self.events.lock());
+        for key in lists {
+            client.read(&key)?;
+        }
+        // A move with an unknown outcome may still take effect between two reads.
+        let mut taken = client.read(TAKEN)?;
+        loop {
+            client.read(QUEUE)?;
+            if std::mem::replace(&mut taken, client.read(TAKEN)?) == taken {
+                return Ok(());
+            }
+        }
+    }
+
+    fn client(&self, number: u64) -> Client<'_> {
+        Client {
+            team: self,
+            number,
+            random: Random::new(self.seed.wrapping_mul(1000).wrapping_add(500 + number)),
+            connection: None,
+        }
+    }
+}
+
+impl Client<'_> {
+    fn draw(&mut self) -> Op {
+        if self.number >= PRODUCERS {
+            return self.random.pick(&[Op::Pop, Op::Move]).clone();
+        }
+        let number = self.team.begun.fetch_add(1, Ordering::Relaxed);
+        let key = |name| format!("{name}:{}", number / PER_LIST);
+        let element = number.to_string();
+        match self.random.below(10) {
+            0 => Op::Read(key("list")),
+            1 => Op::Read(key("journal")),
+            2..4 => Op::Push {
+                key: key("list"),
+                element,
+            },
+            4..7 => Op::Push {
+                key: QUEUE.into(),
+                element,
+            },
+            _ => Op::Count {
+                key: key("journal"),
+                element,
+            },
+        }
+    }
+
+    fn read(&mut self, key: &str) -> Result<Vec<String>, String> {
+        let began = Instant::now();
+        loop {
+            match self.execute(Op::Read(key.into())) {
+                Outcome::Elements(all) => return Ok(all),
+                Outcome::Refused(_) | Outcome::Unknown(_) if began.elapsed() < PATIENCE => {
+                    thread::sleep(PAUSE);
+                }
+                outcome => return Err(format!("the last read of {key}: {outcome:?}")),
+            }
+        }
+    }
+
+    fn execute(&mut self, op: Op) -> Outcome {
+        // Nothing was sent, so there is nothing to record.
+        let mut connection = match self.connection.take().map_or_else(|| self.connect(), Ok) {
+            Ok(connection) => connection,
+            Err(error) => return Outcome::Refused(error.to_string()),
+        };
+        let called_us = self.team.history.now_us();
+        let outcome = match call(&mut connection, &op.words()) {
+            Ok(reply) => {
+                // Now and then a client moves, so that every node has some.
+                self.connection = Some(connection).filter(|_| self.random.chance(0.98));
+                op.outcome(&reply)
+            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Outcome::Wrong(error.to_string())
+            }
+            Err(error) => Outcome::Unknown(error.to_string()),
+        };
+        self.team.events.lock().push(Event {
+            client: self.number as usize,
+            called_us,
+            returned_us: self.team.history.now_us(),
+            op,
+            outcome: outcome.clone(),
+        });
+        outcome
+    }
+
+    /// Returns once a node has answered. Each pop in doubt excuses a lost element, so none is sent
+    /// to a node that is known to be unresponsive.
+    fn connect(&mut self) -> io::Result<BufReader<TcpStream>> {
+        let stream = TcpStream::connect_timeout(self.random.pick(&self.team.servers), TIMEOUT)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(TIMEOUT / 10))?;
+        let mut connection = BufReader::new(stream);
+        match call(&mut connection, &["LLEN", QUEUE])? {
+            Resp::Int(_) => connection.get_ref().set_read_timeout(Some(TIMEOUT))?,
+            reply => return Err(io::Error::other(format!("{reply:?}"))),
+        }
+        Ok(connection)
+    }
+}
+
+fn call(connection: &mut BufReader<TcpStream>, words: &[impl AsRef<str>]) -> io::Result<Resp> {
+    (connection.get_mut()).write_all(Resp::command(words).as_bytes())?;
+    Resp::read(connection)
+}
+
+/// How often each kind of operation succeeded.
+fn successes(events: &[Event]) -> [(&'static str, usize); 5] {
+    let count = |fits: fn(&Event) -> bool| events.iter().filter(|event| fits(event)).count();
+    let popped = |op| {
+        let of_kind = events.iter().filter(|event| event.op == op);
+        (of_kind.filter(|event| matches!(event.outcome, Outcome::Popped(Some(_))))).count()
+    };
+    [
+        (
+            "RPUSH",
+            count(|it| matches!(it.outcome, Outcome::Pushed(_))),
+        ),
+        (
+            "LRANGE",
+            count(|it| matches!(it.outcome, Outcome::Elements(_))),
+        ),
+        ("BLPOP", popped(Op::Pop)),
+        ("BLMOVE", popped(Op::Move)),
+        (
+            "EVAL",
+            count(|it| matches!(it.outcome, Outcome::Counted(..))),
+        ),
+    ]
+}
+
+/// Judges the events. The error is a sentence.
+pub fn judge(events: &[Event]) -> Result<(), String> {
+    redis::check(events).map_err(|failure| failure.to_string())?;
+    match successes(events).iter().find(|(_, count)| *count == 0) {
+        None => Ok(()),
+        Some((command, _)) => Err(format!("no {command} succeeded in the whole run")),
+    }
+}
+
+/// For the report.
+pub fn summary(events: &[Event]) -> String {
+    let counts = successes(events).map(|(command, count)| format!("{count} {command}"));
+    let unknown = (events.iter()).filter(|it| matches!(it.outcome, Outcome::Unknown(_)));
+    format!("{}; {} unknown", counts.join(", "), unknown.count())
+}
+
+/// Writes the events into the directory of a run.
+pub fn write(folder: &Path, events: &[Event]) -> io::Result<()> {
+    let mut lines = Vec::new();
+    for event in events {
+        serde_json::to_writer(&mut lines, event)?;
+        lines.push(b'\n');
+    }
+    fs::write(folder.join(EVENTS), lines)
+}
+
+/// Reads the events of a run back. An upgrade has none.
+pub fn read(folder: &Path) -> io::Result<Option<Vec<Event>>> {
+    let text = match fs::read_to_string(folder.join(EVENTS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text?,
+    };
+    let events = text.lines().map(serde_json::from_str);
+    Ok(Some(events.collect::<Result<_, _>>()?))
+}
