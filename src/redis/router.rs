@@ -357,3 +357,6 @@ pub fn only_reply(result: Result<JobResult, Value>) -> Value {
         result.and_then(|mut result| result.replies.pop().ok_or(unexpected_reply("no reply")));
     reply.unwrap_or_else(|error| error)
 }
+
+#[cfg(test)]
+mod tests;

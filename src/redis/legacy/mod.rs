@@ -261,3 +261,6 @@ fn transacted(reply: Reply) -> Option<Transacted> {
         outcomes: vec![outcome],
     })
 }
+
+#[cfg(test)]
+mod tests;
