@@ -22,7 +22,7 @@ impl World {
         }
         let took = match self.random.below(500) {
             0 if self.faults_go_on => STALL,
-            1..50 if self.faults_go_on => self.random.exponential(100_000),
+            1..200 if self.faults_go_on => self.random.exponential(200_000),
             _ => 5 + self.random.exponential(2000),
         };
         trace!(self, "node {} evaluates scripts for {took} us", n + 1);

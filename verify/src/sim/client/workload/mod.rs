@@ -31,7 +31,7 @@ impl World {
         // Every third client hardly ever writes, so that nothing makes it leave a leader that is
         // cut off from the others.
         let reads_mostly = c % 3 == 2 && self.random.chance(0.95);
-        if self.checks.latest().level() >= redis::LEVEL && self.random.chance(0.4) {
+        if self.checks.latest().level() >= redis::LEVEL && self.random.chance(0.5) {
             let op = redis::draw(&mut self.random, reads_mostly, number.to_string());
             return Action::Redis(op);
         }

@@ -15,7 +15,7 @@ const JOURNAL: &str = "journal";
 
 pub(super) fn draw(random: &mut Random, reads_mostly: bool, element: String) -> Op {
     let key = random.pick(&LISTS).to_string();
-    match random.below(if reads_mostly { 4 } else { 20 }) {
+    match random.below(if reads_mostly { 4 } else { 25 }) {
         0..3 => Op::Read(key),
         3 => Op::Read(JOURNAL.into()),
         4..7 => Op::Push { key, element },
