@@ -60,6 +60,8 @@ impl Testbed {
                 id,
                 &["--snapshot-log-bytes", &snapshot_log_bytes.to_string()],
             );
+            // An empty directory would otherwise replace the one that the nemesis gives back.
+            nodes.give(id, &["--no-rejoin"]);
             let cable = Cable::default();
             let link = nodes.proxy(id, &cable)?;
             // A client behind a proxy that is told who leads stays behind one.
