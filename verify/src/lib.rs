@@ -7,6 +7,5 @@
 //! | [`soak`] | real processes under real faults |
 
 pub mod course;
-mod redis;
 pub mod sim;
 pub mod soak;

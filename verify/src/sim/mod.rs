@@ -19,15 +19,16 @@ pub mod moments;
 mod network;
 mod node;
 mod overload;
+pub(crate) mod redis;
 mod world;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-pub use crate::redis::Op as RedisOp;
 pub use check::seen;
 pub use client::history::{Action, End, Record};
+pub use redis::Op as RedisOp;
 pub use world::Stats;
 pub use world::trace::Trace;
 
@@ -89,7 +90,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub(crate) fn new(check: &'static str, sentence: impl fmt::Display) -> Self {
+    fn new(check: &'static str, sentence: impl fmt::Display) -> Self {
         Self {
             check,
             sentence: world::trace::shortened(&sentence.to_string()).into_owned(),

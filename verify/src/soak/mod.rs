@@ -156,7 +156,7 @@ struct Run<'a> {
     /// What the clients of transactions have learned.
     notes: Mutex<Vec<Note>>,
     /// What the Redis clients have seen. They take no part in an upgrade.
-    redis: Mutex<Vec<crate::redis::Event>>,
+    redis: Mutex<Vec<crate::sim::redis::Event>>,
     cli: Mutex<u32>,
     older_cli: Mutex<u32>,
     small_disk: Option<u64>,

@@ -1,4 +1,4 @@
-//! Clients that run the [Redis workload](crate::redis) over the Redis protocol, at any node.
+//! Clients that run the [Redis workload](crate::sim::redis) over the Redis protocol, at any node.
 
 use std::io::{self, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use super::clients::History;
 use super::nemesis::PATIENCE;
-use crate::redis::{self, Event, Op, Outcome, QUEUE, Resp, TAKEN};
 use crate::sim::Random;
+use crate::sim::redis::{self, Event, Op, Outcome, QUEUE, Resp, TAKEN};
 
 /// The name of the file with the events, in the directory of a run.
 const EVENTS: &str = "redis.jsonl";

@@ -15,7 +15,7 @@ pub struct Report<'a> {
     pub plan: &'a Plan,
     pub lines: &'a [Line],
     pub notes: &'a [Note],
-    pub redis: Option<&'a [crate::redis::Event]>,
+    pub redis: Option<&'a [crate::sim::redis::Event]>,
     pub events: &'a [Event],
     pub stood_still_us: u64,
     pub logs: &'a [String],
@@ -72,6 +72,14 @@ impl Report<'_> {
         )
     }
 
+    fn other_workloads(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "| besides | {} |", transactions::summary(self.notes))?;
+        if let Some(events) = self.redis {
+            writeln!(f, "| Redis | {} |", super::redis::summary(events))?;
+        }
+        Ok(())
+    }
+
     fn figures(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let answered: Vec<_> = self
             .lines
@@ -109,10 +117,7 @@ impl Report<'_> {
         )?;
         write!(f, ", p99 {:.1} ms, p99.9 {:.1} ms", at(990), at(999))?;
         writeln!(f, ", longest {:.1} ms |", at(1000))?;
-        writeln!(f, "| besides | {} |", transactions::summary(self.notes))?;
-        if let Some(events) = self.redis {
-            writeln!(f, "| Redis | {} |", super::redis::summary(events))?;
-        }
+        self.other_workloads(f)?;
         writeln!(f, "| terms with a leader | {} |", self.leaders().len())?;
         let count = |with: &str| self.log_lines().filter(|line| line.contains(with)).count();
         let received = count(" received: ");

@@ -1,13 +1,13 @@
-//! Checks the [Redis workload](crate::redis). The log resolves every unknown outcome, so no element
-//! may be missing. It also gives the order of pops, and what each script must have seen.
+//! Checks the [Redis workload](crate::sim::redis). The log resolves every unknown outcome, so no
+//! element may be missing. It also gives the order of pops, and what each script must have seen.
 
 use std::collections::VecDeque;
 
 use super::Checks;
 use super::replay::Replay;
-use crate::redis::{self, COUNTER_TTL_MS, Event, Op, Outcome, QUEUE, Resp, TAKEN};
 use crate::sim::client::history::{Action, Record};
 use crate::sim::client::workload::redis::request;
+use crate::sim::redis::{self, COUNTER_TTL_MS, Event, Op, Outcome, QUEUE, Resp, TAKEN};
 use crate::sim::{Failure, Time};
 use raftkv::kv::{Kv, Reply};
 use raftkv::machine::StateMachine;

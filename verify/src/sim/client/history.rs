@@ -6,8 +6,8 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::workload::redis::request;
-use crate::redis;
 use crate::sim::Time;
+use crate::sim::redis;
 use raftkv::kv::{CommandOf, Op, Query, Reply, Scan, SessionId, Transaction};
 use raftkv::testkit::RedisRequest;
 

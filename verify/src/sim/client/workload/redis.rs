@@ -1,7 +1,7 @@
-//! Draws [Redis operations](crate::redis). They use a database of their own, so that scans, watches
-//! and the model of database 0 do not see them.
+//! Draws [Redis operations](crate::sim::redis). They use a database of their own, so that scans,
+//! watches and the model of database 0 do not see them.
 
-use crate::redis::{Op, QUEUE};
+use crate::sim::redis::{Op, QUEUE};
 use crate::sim::world::random::Random;
 use raftkv::testkit::RedisRequest;
 
