@@ -63,6 +63,7 @@ main() {
     step "upgrade from the last release" "$ROOT/scripts/upgrade.sh" "$LAST_RELEASE" \
         $((minutes * 4))
     step "clients of Redis" "$ROOT/scripts/redis_clients.sh"
+    step "Redis applications" "$ROOT/scripts/redis_apps.sh"
     step "schedules" schedules $((minutes * SCHEDULES_A_MINUTE / 6))
     if ((${#FAILED[@]})); then
         printf 'FAILED: %s\n' "${FAILED[@]}" >&2

@@ -52,6 +52,8 @@ pub struct Connection {
     /// The result of the confirmation that the next command has asked for.
     confirmation: AuthResult,
     is_confirming: bool,
+    /// Set if the read that goes with the confirmation of a subscription has failed.
+    failed_read: AuthResult,
     /// Whether a subscription was admitted, and the client has been subscribing ever since.
     may_subscribe: bool,
     /// The error of a failed confirmation. The rest of the backlog gets it without waiting again.
@@ -66,6 +68,7 @@ impl Connection {
             backlog: VecDeque::new(),
             confirmation: AuthResult::default(),
             is_confirming: false,
+            failed_read: AuthResult::default(),
             may_subscribe: false,
             unconfirmed: None,
         }
@@ -134,7 +137,12 @@ impl Connection {
         // Taken first, so that it cannot count for a later command if this one is refused.
         let was_confirming = std::mem::take(&mut self.is_confirming);
         let confirmation = was_confirming
-            .then(|| self.confirmation.lock().take())
+            .then(|| {
+                self.failed_read
+                    .lock()
+                    .take()
+                    .or(self.confirmation.lock().take())
+            })
             .flatten();
         // Whatever refuses this SELECT, even a missing login, the client means another database.
         let selected = guards::selected(args);
@@ -169,19 +177,28 @@ impl Connection {
         if let Some(redirect) = self.redirect(spec, args) {
             return Err(redirect.into());
         }
+        self.check_confirmed(command, args, confirmation)?;
+        self.client.server.stats.count_call(command);
+        Ok(command)
+    }
+
+    /// Fails with what happens instead, if the command needs a confirmation that it lacks.
+    fn check_confirmed(
+        &mut self,
+        command: Command,
+        args: &[Bytes],
+        confirmation: Option<Result<ConnectionIdentity, LoginError>>,
+    ) -> Result<(), Plan> {
         // A node that turns stale disconnects its subscribers, so they need only one confirmation.
         let info = &self.client.info;
         self.may_subscribe &= info.has_subscribed() || info.unconfirmed.weight() > 0;
-        if !(self.may_subscribe && command.changes_subscriptions())
-            && guards::needs_confirmation(&self.client, command, args)
-        {
-            if let Some(plan) = self.unless_confirmed(spec, confirmation) {
-                return Err(plan);
-            }
+        let is_covered = self.may_subscribe && command.changes_subscriptions();
+        if !is_covered && guards::needs_confirmation(&self.client, command, args) {
+            self.unless_confirmed(command.spec, confirmation)
+                .map_or(Ok(()), Err)?;
             self.may_subscribe |= command.changes_subscriptions();
         }
-        self.client.server.stats.count_call(command);
-        Ok(command)
+        Ok(())
     }
 
     /// Refuses a command, and with it the transaction that it belongs to.
@@ -383,6 +400,18 @@ impl Connection {
         })
     }
 
+    /// Brings the router's last revision up to date, so that even a lagging node sends a new
+    /// subscriber only later messages.
+    fn read_revision(&self) {
+        let (server, tell) = (&self.client.server, self.await_result(&self.failed_read));
+        let job = Job::of(Mode::Pipeline, []);
+        server.run(Task::new(server.own_principal(), job, move |result, _| {
+            if result.is_err() {
+                tell(Err(LoginError::NotNow("no leader answers".into())));
+            }
+        }));
+    }
+
     /// Handles input that holds no complete command.
     fn await_rest(&self, input: &mut ReadBuffer) -> ReadOutcome {
         let expected = self.parser.expected_len();
@@ -456,6 +485,9 @@ impl ConnectionHandler for Connection {
                 return ReadOutcome::Message;
             }
             Some(Plan::Confirm) => {
+                if Command::find(&timer.args).is_ok_and(Command::changes_subscriptions) {
+                    self.read_revision();
+                }
                 self.is_confirming = true;
                 let who = self.client.info.who();
                 let patience = ConfirmTimeout::AcrossElections(REQUEST_TIMEOUT);

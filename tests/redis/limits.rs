@@ -70,7 +70,13 @@ fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
             .map(|key| (key + &"x".repeat(*len)).into_bytes())
             .collect();
         let plain = encoded(&distinct);
-        for form in names.iter().chain(FORMS) {
+        // The number of arguments is checked in one place, so a few commands cover that.
+        let is_accepted = |name: &&&str| {
+            let info = nodes.client(leader).ask(&format!("COMMAND INFO {name}"));
+            let arity: i64 = info.lines().nth(4).unwrap()[1..].parse().unwrap();
+            *count <= 100_000 && (arity < 0 || arity == *count as i64 + 1)
+        };
+        for form in names.iter().filter(is_accepted).chain(FORMS) {
             let (start, rest) = match form.split_once(" | ") {
                 None => (words(form), plain.clone()),
                 Some((start, "PREFIX")) => {

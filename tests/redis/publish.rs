@@ -87,3 +87,18 @@ fn a_subscription_does_not_wait_for_the_confirmations_before_it() {
     let last = subscriber.answer() + &subscriber.answer();
     assert!(last.contains("pong") && last.contains("done"), "{last}");
 }
+
+#[test]
+fn a_new_subscriber_gets_no_earlier_message() {
+    let nodes = Nodes::start(3);
+    let leader = nodes.leader();
+    let (mut publisher, follower) = (nodes.client(leader), (leader + 1) % 3);
+    for _ in 0..20 {
+        let mut subscriber = nodes.client(follower);
+        subscriber.ask("PING");
+        publisher.ask("PUBLISH news early");
+        subscriber.ask("SUBSCRIBE news");
+        publisher.ask("PUBLISH news late");
+        assert!(subscriber.answer().ends_with("late\r\n"));
+    }
+}

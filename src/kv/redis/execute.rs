@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::context::{Caller, Context, MAX_REPLY, MAX_WORK, Outcome, Room, Stop, mix};
-use super::request::{Call, Effects, Job, Mode, Request, Step, Watched};
+use super::request::{Body, Call, Effects, Job, Mode, Request, Step, Watched};
 use super::response::End;
 use super::scripts;
 use super::state::RedisState;
@@ -18,6 +18,7 @@ use super::table::{COMMANDS, DERIVE, GROW, SCRIPT, SLOW, Spec, WRITE};
 use crate::kv::limits::Limits;
 use crate::kv::quota;
 use crate::kv::store::{EXPIRED_AT_ONCE, Store};
+use crate::kv::tree::PREFETCHED;
 use crate::machine::At;
 use crate::resp::Value;
 use crate::resp::binary::{put_number, put_value};
@@ -33,6 +34,9 @@ const QUICK_WORK: u64 = 4096;
 pub(in crate::kv) const MAX_RESPONSE: usize = crate::kv::MAX_MESSAGE - 1024;
 /// An upper bound on what a word of a command adds to the usage, besides three times its bytes.
 const WORD_GROWTH: u64 = 160;
+
+/// The initial capacity of a response.
+const BUFFER: usize = 512;
 
 /// Everything that a request depends on besides the keys.
 #[derive(Clone, Copy)]
@@ -99,7 +103,7 @@ impl<'a> Executor<'a> {
             cx,
             quota,
             seed: 0,
-            out: Vec::new(),
+            out: Vec::with_capacity(BUFFER),
             notices: Vec::new(),
             work: 0,
             allowance: (MAX_REPLY, MAX_WORK),
@@ -110,24 +114,25 @@ impl<'a> Executor<'a> {
     }
 
     /// Executes a logged request. Returns the response and the encoded notices.
-    pub fn write(mut self, mut request: Request<&[u8]>) -> (Bytes, Vec<u8>) {
+    pub fn write(mut self, body: &Body) -> (Bytes, Vec<u8>) {
+        self.notices.reserve(self.cx.source.len().min(BUFFER * 16));
         self.expire();
         let heard = self.cx.store.history_bytes();
-        self.run(&mut request);
+        self.run(body);
         self.cx.store.settle(self.cx.at, heard, self.cx.limits);
         // Sessions keep the response.
         (self.out.into_boxed_slice().into(), self.notices)
     }
 
     /// Executes a query on a copy of the state. `None` if it needs more than `room` bytes.
-    pub fn read(mut self, mut request: Request<&[u8]>, room: usize) -> Option<Bytes> {
+    pub fn read(mut self, body: &Body, room: usize) -> Option<Bytes> {
         let first = self.cx.state.first_deadline(self.cx.store);
         self.cx.may_meet_overdue = first.is_some_and(|first| first <= self.cx.at.time_ms);
         let is_quick = room < MAX_REPLY;
         if is_quick {
             self.allowance = (room, QUICK_WORK);
         }
-        self.run(&mut request);
+        self.run(body);
         (!is_quick || !self.has_met_limit).then(|| self.out.into())
     }
 
@@ -137,7 +142,10 @@ impl<'a> Executor<'a> {
         let room = MAX_RESPONSE.saturating_sub(self.cx.source.len() + 1024);
         self.engine = Some(scripts::Engine::new(time_limit, room, request.unix_us));
         self.expire();
-        self.run(request);
+        self.begin(request.unix_us);
+        for (number, job) in (0..).zip(&mut request.jobs) {
+            self.run_job(job, request.seed, number);
+        }
     }
 
     /// Removes overdue keys first, so that no write sees one. A batch has fewer commands than this
@@ -150,31 +158,64 @@ impl<'a> Executor<'a> {
         self.take_notices();
     }
 
-    fn run(&mut self, request: &mut Request<&[u8]>) {
-        self.cx.unix_ms = (request.unix_us / 1000) as i64;
+    fn begin(&mut self, unix_us: u64) {
+        self.cx.unix_ms = (unix_us / 1000) as i64;
         put_number(&mut self.out, self.cx.at.index);
-        for (number, job) in (0_u64..).zip(&mut request.jobs) {
-            self.seed = mix(request.seed ^ mix(number));
-            let end = match &job.mode {
-                Mode::Aborted(reply) => {
-                    self.out.extend_from_slice(reply);
-                    End::Aborted
+    }
+
+    /// Runs a body that is known to be well-formed.
+    fn run(&mut self, body: &Body) {
+        self.prefetch(body);
+        self.begin(body.unix_us);
+        let (source, mut number) = (self.cx.source, 0);
+        body.for_each(&|part| source.slice_ref(part), |job| {
+            self.run_job(job, body.seed, number);
+            number += 1;
+            Some(())
+        });
+    }
+
+    /// Loads the first argument of each command in database 0 into the CPU's cache, as it is mostly
+    /// a key.
+    fn prefetch(&self, body: &Body) {
+        let (mut keys, mut count) = ([&[][..]; PREFETCHED], 0);
+        body.for_each(&|_| Bytes::new(), |job| {
+            for call in job
+                .calls()
+                .filter(|call| call.database == 0 && call.words.len() > 1)
+            {
+                keys[count] = call.words[1];
+                count = (count + 1) % PREFETCHED;
+                if count == 0 {
+                    self.cx.store.prefetch_keys(&keys);
                 }
-                _ if self.is_full => {
-                    *job = Job {
-                        mode: Mode::Pipeline,
-                        steps: Vec::new(),
-                    };
-                    End::Stopped
-                }
-                Mode::Transaction(watched) if watched.iter().any(|it| self.has_changed(it)) => {
-                    self.abort(job, &Value::NullArray)
-                }
-                Mode::Transaction(_) => self.transaction(job),
-                Mode::Pipeline | Mode::Blocking => self.pipeline(job),
-            };
-            end.encode(self.cx.lookups.take(), &mut self.out);
-        }
+            }
+            Some(())
+        });
+        self.cx.store.prefetch_keys(&keys[..count]);
+    }
+
+    fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
+        self.seed = mix(seed ^ mix(number));
+        let end = match &job.mode {
+            Mode::Aborted(reply) => {
+                self.out.extend_from_slice(reply);
+                End::Aborted
+            }
+            _ if self.is_full => {
+                *job = Job {
+                    mode: Mode::Pipeline,
+                    steps: Vec::new(),
+                };
+                End::Stopped
+            }
+            Mode::Transaction(watched) if watched.iter().any(|it| self.has_changed(it)) => {
+                self.abort(job, &Value::NullArray)
+            }
+            Mode::Transaction(_) => self.transaction(job),
+            Mode::Pipeline | Mode::Blocking => self.pipeline(job),
+        };
+        end.encode(self.cx.lookups.take(), &mut self.out);
     }
 
     fn has_changed(&self, watched: &Watched<&[u8]>) -> bool {

@@ -243,31 +243,46 @@ impl<B: AsRef<[u8]>> Job<B> {
     }
 }
 
+/// Sums up the [`Traits`] of jobs.
+#[derive(Default)]
+struct Tally {
+    flags: Flags,
+    words: usize,
+}
+
+impl Tally {
+    /// `None` if a command is unknown or has the wrong number of arguments.
+    fn add<B: AsRef<[u8]>>(&mut self, job: &Job<B>) -> Option<()> {
+        if let Mode::Transaction(watched) = &job.mode {
+            self.words += watched.len();
+        }
+        job.steps.iter().try_for_each(|step| match step {
+            Step::Call(call) => self.add_call(call),
+            Step::Effects(effects) => {
+                self.flags |= WRITE;
+                let calls = Effects::decode(effects)?.calls;
+                calls.iter().try_for_each(|(_, call)| self.add_call(call))
+            }
+        })
+    }
+
+    fn add_call<B: AsRef<[u8]>>(&mut self, call: &Call<B>) -> Option<()> {
+        self.flags |= call.flags()?;
+        self.words += call.words.len();
+        Some(())
+    }
+
+    fn traits(&self) -> Traits {
+        Traits::of(self.flags | if self.words > MANY_WORDS { SLOW } else { 0 })
+    }
+}
+
 impl<B: AsRef<[u8]>> Request<B> {
     /// `None` if a command is unknown or has the wrong number of arguments.
     pub fn traits(&self) -> Option<Traits> {
-        let (mut flags, mut words) = (0, 0);
-        for job in &self.jobs {
-            if let Mode::Transaction(watched) = &job.mode {
-                words += watched.len();
-            }
-            for step in &job.steps {
-                match step {
-                    Step::Call(call) => {
-                        (flags, words) = (flags | call.flags()?, words + call.words.len())
-                    }
-                    Step::Effects(effects) => {
-                        flags |= WRITE;
-                        for (_, call) in Effects::decode(effects)?.calls {
-                            (flags, words) = (flags | call.flags()?, words + call.words.len());
-                        }
-                    }
-                }
-            }
-        }
-        Some(Traits::of(
-            flags | if words > MANY_WORDS { SLOW } else { 0 },
-        ))
+        let mut tally = Tally::default();
+        self.jobs.iter().try_for_each(|job| tally.add(job))?;
+        Some(tally.traits())
     }
 
     /// Encodes the body.
@@ -301,20 +316,18 @@ impl<'a> Decoder<'a> {
         self.input.byte().filter(|number| *number < DATABASES)
     }
 
-    fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+    fn count(&mut self) -> Option<usize> {
         let count = self.input.count()?;
         self.parts = self.parts.checked_sub(count.max(1))?;
-        let mut items = Vec::with_capacity(count);
-        for _ in 0..count {
-            items.push(item(self)?);
-        }
-        Some(items)
+        Some(count)
     }
 
-    fn call(&mut self) -> Option<Call<&'a [u8]>> {
+    /// `words` is a buffer to reuse.
+    fn call(&mut self, mut words: Vec<&'a [u8]>) -> Option<Call<&'a [u8]>> {
         let (database, count) = (self.database()?, self.input.count().filter(|it| *it > 0)?);
         self.words = self.words.checked_sub(count)?;
-        let mut words = Vec::with_capacity(count);
+        words.clear();
+        words.reserve(count);
         for _ in 0..count {
             words.push(self.input.string()?);
         }
@@ -330,37 +343,92 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    fn job(&mut self, source: &dyn Fn(&[u8]) -> Bytes) -> Option<Job<&'a [u8]>> {
-        let mode = match self.input.byte()? {
+    /// Overwrites `job`, and reuses its buffers.
+    fn job(&mut self, job: &mut Job<&'a [u8]>, own: Own) -> Option<()> {
+        job.mode = match self.input.byte()? {
             0 => Mode::Pipeline,
             1 => Mode::Blocking,
-            2 => Mode::Transaction(self.list(Self::watched)?),
-            3 => Mode::Aborted(source(self.input.string()?)),
+            2 => Mode::Transaction(
+                (0..self.count()?)
+                    .map(|_| self.watched())
+                    .collect::<Option<_>>()?,
+            ),
+            3 => Mode::Aborted(own(self.input.string()?)),
             _ => return None,
         };
-        let steps = self.list(|this| match this.input.0 {
-            [EFFECTS, rest @ ..] => {
-                this.input.0 = rest;
-                Some(Step::Effects(source(this.input.string()?)))
-            }
-            _ => this.call().map(Step::Call),
-        })?;
-        Some(Job { mode, steps })
+        job.steps
+            .resize_with(self.count()?, || Step::Effects(Bytes::new()));
+        for step in &mut job.steps {
+            *step = match (self.input.0, &mut *step) {
+                ([EFFECTS, rest @ ..], _) => {
+                    self.input.0 = rest;
+                    Step::Effects(own(self.input.string()?))
+                }
+                (_, Step::Call(old)) => Step::Call(self.call(std::mem::take(&mut old.words))?),
+                (_, Step::Effects(_)) => Step::Call(self.call(Vec::new())?),
+            };
+        }
+        Some(())
+    }
+}
+
+/// Returns a part of a body as `Bytes`.
+type Own<'a> = &'a dyn Fn(&[u8]) -> Bytes;
+
+/// A request whose jobs are decoded one at a time, which saves two allocations for each.
+pub struct Body<'a> {
+    pub unix_us: u64,
+    pub seed: u64,
+    jobs: &'a [u8],
+}
+
+impl<'a> Body<'a> {
+    pub fn open(body: &'a [u8]) -> Option<Self> {
+        let mut input = Reader(body.get(1..)?);
+        Some(Self {
+            unix_us: input.number()?,
+            seed: input.number()?,
+            jobs: input.0,
+        })
+    }
+
+    /// `None` at the first job that is malformed, or for which `visit` returns `None`.
+    pub fn for_each(
+        &self,
+        own: Own,
+        mut visit: impl FnMut(&mut Job<&'a [u8]>) -> Option<()>,
+    ) -> Option<()> {
+        let mut decoder = Decoder::new(self.jobs);
+        let mut job = Job {
+            mode: Mode::Pipeline,
+            steps: Vec::new(),
+        };
+        while !decoder.input.0.is_empty() {
+            decoder.job(&mut job, own)?;
+            visit(&mut job)?;
+        }
+        Some(())
+    }
+
+    /// `None` if the body is malformed, or a command is unknown or has the wrong number of
+    /// arguments.
+    pub fn traits(&self) -> Option<Traits> {
+        let mut tally = Tally::default();
+        self.for_each(&Bytes::copy_from_slice, |job| tally.add(job))?;
+        Some(tally.traits())
     }
 }
 
 impl<'a> Request<&'a [u8]> {
-    /// Decodes a body. `own` returns a part of it as `Bytes`.
-    pub fn decode(body: &'a [u8], own: &dyn Fn(&[u8]) -> Bytes) -> Option<Self> {
-        let mut decoder = Decoder::new(body.get(1..)?);
-        let (unix_us, seed) = (decoder.input.number()?, decoder.input.number()?);
-        let mut jobs = Vec::new();
-        while !decoder.input.0.is_empty() {
-            jobs.push(decoder.job(own)?);
-        }
+    pub fn decode(body: &'a [u8], own: Own) -> Option<Self> {
+        let (body, mut jobs) = (Body::open(body)?, Vec::new());
+        body.for_each(own, |job| {
+            jobs.push(job.clone());
+            Some(())
+        })?;
         Some(Self {
-            unix_us,
-            seed,
+            unix_us: body.unix_us,
+            seed: body.seed,
             jobs,
         })
     }
@@ -384,7 +452,7 @@ impl<'a> Effects<'a> {
         let mut decoder = Decoder::new(bytes);
         let (reply, mut calls) = (decoder.input.string()?, Vec::new());
         while !decoder.input.0.is_empty() {
-            calls.push((decoder.input.number()?, decoder.call()?));
+            calls.push((decoder.input.number()?, decoder.call(Vec::new())?));
         }
         Some(Self { reply, calls })
     }

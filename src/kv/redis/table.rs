@@ -105,10 +105,11 @@ pub struct Table<H> {
 
 /// A name in lowercase as a number, which compares faster than text.
 fn packed(name: &[u8]) -> Option<u128> {
-    let mut bytes = [0; 16];
-    bytes.get_mut(..name.len())?.copy_from_slice(name);
-    bytes.make_ascii_lowercase();
-    (name.last() != Some(&0)).then(|| u128::from_be_bytes(bytes))
+    if name.len() > 16 || name.last().is_none_or(|last| *last == 0) {
+        return None;
+    }
+    let shift_in = |all: u128, byte: &u8| all << 8 | u128::from(byte.to_ascii_lowercase());
+    Some(name.iter().fold(0, shift_in) << (8 * (16 - name.len())))
 }
 
 impl<H: Copy> Table<H> {

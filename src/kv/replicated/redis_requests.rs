@@ -6,7 +6,7 @@ use super::Kv;
 use crate::kv::command::Reply;
 use crate::kv::limits::check_seq;
 use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Setting};
-use crate::kv::redis::request::{Envelope, Request};
+use crate::kv::redis::request::{Body, Envelope, Request};
 use crate::kv::redis::table::{SCRIPT, WRITE};
 use crate::kv::session::Admission;
 use crate::machine::At;
@@ -27,15 +27,10 @@ const DATABASE_GAUGES: [[&str; 2]; 15] = database_gauges!(1 2 3 4 5 6 7 8 9 10 1
 /// is one, so the gate lets scripts pass and the store answers them with an error.
 pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
     check_seq(envelope.numbers.seq, envelope.numbers.lowest_unanswered)?;
-    let request = Request::decode(envelope.body, &Bytes::copy_from_slice);
-    let traits = request.and_then(|request| request.traits());
+    let traits = Body::open(envelope.body).and_then(|body| body.traits());
     (traits == Some(envelope.traits))
         .then_some(())
         .ok_or_else(|| MALFORMED.into())
-}
-
-fn decode<'a>(source: &'a Bytes, body: &'a [u8]) -> Option<Request<&'a [u8]>> {
-    Request::decode(body, &|part| source.slice_ref(part))
 }
 
 fn response(bytes: Bytes) -> Reply {
@@ -48,7 +43,7 @@ fn response(bytes: Bytes) -> Reply {
 
 impl Kv {
     pub(super) fn apply_redis(&mut self, at: At, source: &Bytes, envelope: &Envelope) -> Reply {
-        let request = decode(source, envelope.body).expect("the gate has decoded the request");
+        let body = Body::open(envelope.body).expect("the gate has decoded the request");
         let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));
         let Some(state) = &mut self.redis else {
             return Reply::NotYet;
@@ -66,7 +61,7 @@ impl Kv {
                 at,
                 quota,
             };
-            let (bytes, notices) = Executor::new(&mut self.store, state, setting).write(request);
+            let (bytes, notices) = Executor::new(&mut self.store, state, setting).write(&body);
             self.feed.push(at.index, &notices, limits.history_bytes);
             response(bytes)
         };
@@ -88,8 +83,8 @@ impl Kv {
         body: &[u8],
         room: usize,
     ) -> Option<Reply> {
-        let is_query = |request: &Request<_>| request.traits().is_some_and(|it| !it.are(WRITE));
-        let Some(request) = decode(source, body).filter(is_query) else {
+        let is_query = |body: &Body| body.traits().is_some_and(|it| !it.are(WRITE));
+        let Some(body) = Body::open(body).filter(is_query) else {
             return Some(Reply::Refused(MALFORMED.into()));
         };
         let Some(state) = &self.redis else {
@@ -111,7 +106,7 @@ impl Kv {
             quota: None,
         };
         Executor::new(&mut self.store.clone(), &mut state.clone(), setting)
-            .read(request, room)
+            .read(&body, room)
             .map(response)
     }
 
@@ -137,7 +132,7 @@ impl Kv {
     /// Implements [`StateMachine::evaluate`](crate::machine::StateMachine::evaluate).
     pub(super) fn evaluate_redis(&self, at: At, source: &Bytes) -> Option<Bytes> {
         let envelope = Envelope::open(source).filter(|envelope| envelope.traits.are(SCRIPT))?;
-        let mut request = decode(source, envelope.body)?;
+        let mut request = Request::decode(envelope.body, &|part| source.slice_ref(part))?;
         let (mut copy, principal, numbers) = (self.clone(), envelope.principal, envelope.numbers);
         let at = copy.advance(at);
         let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));

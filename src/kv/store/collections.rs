@@ -112,7 +112,7 @@ impl Store {
     pub fn refuse_key(&self, key: &[u8]) -> Option<Reply> {
         let kind = (self.collections > 0).then(|| self.value(key)?.kind())??;
         Some(Reply::Refused(format!(
-            "{WRONG_TYPE}: \"{}\" holds a Redis {}, not a string; use a Redis client, or kvcli show",
+            "{WRONG_TYPE}: \"{}\" holds a Redis {}, not a string; use a Redis client or kvcli show",
             crate::resp::shown(key).escape_ascii(),
             kind.name()
         )))

@@ -132,9 +132,14 @@ impl Store {
                 count += 1;
             }
         }
+        self.prefetch_keys(&keys[..count]);
+    }
+
+    /// Loads up to [`PREFETCHED`] keys into the CPU's cache.
+    pub fn prefetch_keys(&self, keys: &[&[u8]]) {
         // With fewer, there is too little to overlap.
-        if count >= 4 {
-            (self.map).prefetch(&keys[..count], |key| key.len(), Value::sample);
+        if keys.len() >= 4 {
+            self.map.prefetch(keys, |key| key.len(), Value::sample);
         }
     }
 

@@ -6,12 +6,11 @@
 
 use bytes::Bytes;
 
-use crate::kv::redis::request::{Job, Mode};
 use crate::kv::redis::state::subscribers::Topic;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
 use crate::redis::pubsub::subscriptions::{MAX_NAMES, Name, Subscriptions, too_many_names};
-use crate::redis::router::Task;
+
 use crate::resp::Value;
 
 fn topic(command: &[u8]) -> Topic {
@@ -35,24 +34,15 @@ pub fn subscribe(client: &mut ClientState, args: &[Bytes]) -> Plan {
     }
     client.has_subscribed = true;
     let (server, info) = (client.server.clone(), client.info.clone());
-    if !info.has_subscribed() {
-        // The node may not follow the feed yet. Then this read says where to start.
-        let notifier = server.notifier.clone();
-        let job = Job::of(Mode::Pipeline, []);
-        server.run(Task::new(info.principal(), job, move |result, _| {
-            if let Ok(result) = result {
-                notifier.submit(move |it, _| it.subscriptions.start(Some(result.revision)));
-            }
-        }));
-    }
-    // No message may be older than a reply that this node has sent.
-    let seen = server.router.last_revision();
+    // No message may be older than a reply that this node has sent. Before a client's first
+    // subscription, its connection has made a read.
+    let after = server.router.last_revision();
     Plan::Subscriptions(Box::new(move |listeners| {
         // If the client has disconnected, its cleanup job may have run already.
         if !server.is_connected(info.id) {
             return Vec::new();
         }
-        let after = listeners.is_following.then_some(seen);
+
         listeners.subscriptions.subscribe(&info, names, after)
     }))
 }

@@ -127,14 +127,14 @@ impl Listeners {
     ) {
         let result = result.and_then(|mut result| match result.replies.pop() {
             Some(error @ Value::Error(_)) => Err(error),
-            reply => Ok((result.revision, reply == Some(Value::Int(1)))),
+            reply => Ok(reply == Some(Value::Int(1))),
         });
         let counts = &mut self.counts;
-        (counts.is_reporting, counts.is_known) = (false, matches!(result, Ok((_, true))));
+        (counts.is_reporting, counts.is_known) = (false, matches!(result, Ok(true)));
         match result {
-            Ok((_, true)) => {}
+            Ok(true) => {}
             // The lease has expired: start afresh at once.
-            Ok((_, false)) if !is_first => (covered, counts.renew_at) = (0, Duration::ZERO),
+            Ok(false) if !is_first => (covered, counts.renew_at) = (0, Duration::ZERO),
             // There is no leader, or the cluster keeps no counts yet. Try at the next renewal.
             _ => {
                 counts.changed.clear();
@@ -145,8 +145,7 @@ impl Listeners {
                 };
             }
         }
-        self.subscriptions
-            .start(result.ok().map(|(revision, _)| revision));
+
         counts
             .waiting
             .drain(..covered)

@@ -52,8 +52,7 @@ pub struct Listeners {
     pub subscriptions: Subscriptions,
     pub counts: Counts,
     pub waiters: Waiters,
-    /// Whether the thread follows the feed.
-    pub is_following: bool,
+
     /// The thread's clock.
     pub now: Duration,
 }
@@ -142,7 +141,7 @@ impl Notifier {
         let (mut leader, mut check_at) = (KnownLeader::default(), Duration::ZERO);
         while !self.is_stopping.load(Ordering::SeqCst) {
             let now = multiplexer.now();
-            (listeners.now, listeners.is_following) = (now, progress.next.is_some());
+            listeners.now = now;
             self.run_jobs(server, &mut listeners, &mut replies);
             if now >= check_at {
                 check_at = now + CHECK;

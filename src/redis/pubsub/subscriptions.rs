@@ -37,8 +37,6 @@ pub struct Subscriptions {
     trackers: BTreeMap<u64, (Revision, Arc<ClientInfo>, Arc<Tracking>)>,
     /// The names whose number of subscribers has changed since the last report.
     changed: BTreeSet<Name>,
-    /// Subscriptions that wait for a revision to start after, each with its client.
-    unstarted: Vec<(Name, u64)>,
 }
 
 struct Client {
@@ -67,11 +65,7 @@ impl Subscriptions {
     pub fn after(&self) -> Option<Revision> {
         let names = self.names.values().flat_map(BTreeMap::values);
         let trackers = self.trackers.values().map(|(after, ..)| after);
-        names
-            .chain(trackers)
-            .min()
-            .copied()
-            .filter(|after| *after < Revision::MAX)
+        names.chain(trackers).min().copied()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -95,22 +89,6 @@ impl Subscriptions {
         std::mem::take(&mut self.changed)
     }
 
-    /// Starts the subscriptions that were made without a revision. If there is none now, their
-    /// clients are disconnected.
-    pub fn start(&mut self, revision: Option<Revision>) {
-        for (name, id) in std::mem::take(&mut self.unstarted) {
-            let after = self.names.get_mut(&name).and_then(|it| it.get_mut(&id));
-            match (after, revision) {
-                (Some(after), Some(revision)) => *after = revision.min(*after),
-                (Some(_), None) => self.clients[&id]
-                    .info
-                    .conn
-                    .cut("it subscribed, and no leader answers"),
-                (None, _) => {}
-            }
-        }
-    }
-
     /// The reply to a subscribe or an unsubscribe.
     fn confirm(&self, id: u64, (topic, verb): (Topic, &str), text: Value) -> Value {
         let (all, shards) = self
@@ -129,13 +107,12 @@ impl Subscriptions {
         ])
     }
 
-    /// Subscribes a client to what happens after revision `after`, or else after
-    /// [`start`](Self::start). Returns one reply per name.
+    /// Subscribes a client to what happens after revision `after`. Returns one reply per name.
     pub fn subscribe(
         &mut self,
         info: &Arc<ClientInfo>,
         names: Vec<Name>,
-        after: Option<Revision>,
+        after: Revision,
     ) -> Vec<Value> {
         let present = self.clients.get(&info.id).map_or(0, |client| client.weight);
         if present + names.iter().map(Name::weight).sum::<usize>() > MAX_NAMES {
@@ -158,9 +135,7 @@ impl Subscriptions {
                 self.names
                     .entry(name.clone())
                     .or_default()
-                    .insert(info.id, after.unwrap_or(Revision::MAX));
-                self.unstarted
-                    .extend(after.is_none().then(|| (name.clone(), info.id)));
+                    .insert(info.id, after);
                 self.changed.insert(name.clone());
             }
             self.confirm(info.id, (name.0, "subscribe"), Value::Bulk(name.1))
