@@ -35,6 +35,9 @@ pub(in crate::kv) const MAX_RESPONSE: usize = crate::kv::MAX_MESSAGE - 1024;
 /// An upper bound on what a word of a command adds to the usage, besides three times its bytes.
 const WORD_GROWTH: u64 = 160;
 
+/// A job with this many commands prefetches their keys itself.
+const LONG_PIPELINE: usize = 8;
+
 /// The initial capacity of a response.
 const BUFFER: usize = 512;
 
@@ -47,6 +50,34 @@ pub(in crate::kv) struct Setting<'a> {
     pub source: &'a Bytes,
     pub at: At,
     pub quota: Option<u64>,
+}
+
+/// Keys that are loaded into the CPU's cache together.
+#[derive(Default)]
+struct KeyGroup<'a> {
+    keys: [&'a [u8]; PREFETCHED],
+    count: usize,
+}
+
+impl<'a> KeyGroup<'a> {
+    /// Adds the first argument of each command in database 0, which is mostly a key.
+    fn add(&mut self, steps: &[Step<&'a [u8]>], store: &Store) {
+        for step in steps {
+            if let Step::Call(Call { database: 0, words }) = step
+                && let Some(key) = words.get(1)
+            {
+                self.keys[self.count] = key;
+                self.count += 1;
+                if self.count == PREFETCHED {
+                    self.load(store);
+                }
+            }
+        }
+    }
+
+    fn load(&mut self, store: &Store) {
+        store.prefetch_keys(&self.keys[..std::mem::take(&mut self.count)]);
+    }
 }
 
 /// The state before a unit that may have to be undone.
@@ -175,24 +206,13 @@ impl<'a> Executor<'a> {
         });
     }
 
-    /// Loads the first argument of each command in database 0 into the CPU's cache, as it is mostly
-    /// a key.
+    /// Loads the keys of short jobs into the CPU's cache. A long pipeline loads its own as it goes.
     fn prefetch(&self, body: &Body) {
-        let (mut keys, mut count) = ([&[][..]; PREFETCHED], 0);
+        let mut keys = KeyGroup::default();
         body.for_each(&|_| Bytes::new(), |job| {
-            for call in job
-                .calls()
-                .filter(|call| call.database == 0 && call.words.len() > 1)
-            {
-                keys[count] = call.words[1];
-                count = (count + 1) % PREFETCHED;
-                if count == 0 {
-                    self.cx.store.prefetch_keys(&keys);
-                }
-            }
-            Some(())
+            (job.steps.len() < LONG_PIPELINE).then(|| keys.add(&job.steps, self.cx.store))
         });
-        self.cx.store.prefetch_keys(&keys[..count]);
+        keys.load(self.cx.store);
     }
 
     fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
@@ -239,6 +259,12 @@ impl<'a> Executor<'a> {
             if self.is_full {
                 job.steps.truncate(place);
                 break;
+            }
+            if job.steps.len() >= LONG_PIPELINE && place.is_multiple_of(PREFETCHED) {
+                let (mut keys, end) =
+                    (KeyGroup::default(), job.steps.len().min(place + PREFETCHED));
+                keys.add(&job.steps[place..end], self.cx.store);
+                keys.load(self.cx.store);
             }
             let (step, start) = (&mut job.steps[place], self.out.len());
             let is_script = self.is_script(step);
