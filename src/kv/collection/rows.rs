@@ -61,6 +61,7 @@ impl RowType {
         found.map(|(row_type, ..)| *row_type)
     }
 
+    #[cfg(feature = "cli")]
     pub fn name(self) -> &'static str {
         TYPES[self as usize].1
     }
