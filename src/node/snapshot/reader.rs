@@ -1,6 +1,6 @@
 //! Reads snapshot chunks for followers.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -9,8 +9,9 @@ use crate::storage::{Snapshots, StorageError};
 
 #[derive(Default)]
 pub(crate) struct ChunkReader {
-    /// The snapshots that were verified and not sent completely since; at most two.
-    verified: BTreeSet<EntryId>,
+    /// The snapshots that were verified and not sent completely since; at most two. Each has its
+    /// creation time, because a new file can replace a damaged one with the same last entry.
+    verified: BTreeMap<EntryId, u64>,
 }
 
 /// A chunk cannot be read, so the core must send another snapshot.
@@ -77,19 +78,17 @@ impl ChunkReader {
     }
 
     fn verify(&mut self, files: &Snapshots, last: EntryId) -> Result<(), StorageError> {
-        let verified = if self.verified.contains(&last) {
+        let kept = files.list();
+        let created_ms =
+            |of: &EntryId| Some(kept.iter().find(|info| info.meta.last == *of)?.created_ms);
+        self.verified.retain(|of, ms| created_ms(of) == Some(*ms));
+        let verified = if self.verified.contains_key(&last) {
             files.open(last).map(drop)
         } else {
             files.verify(last).map(drop)
         };
         match &verified {
-            Ok(()) => {
-                // Forget removed files, to bound the set.
-                let kept = files.list();
-                let is_kept = |of: &EntryId| kept.iter().any(|info| info.meta.last == *of);
-                self.verified.retain(is_kept);
-                self.verified.insert(last);
-            }
+            Ok(()) => self.verified.extend(created_ms(&last).map(|ms| (last, ms))),
             Err(StorageError::Damaged { .. }) => {
                 self.verified.remove(&last);
                 files.set_aside(last)?;

@@ -181,6 +181,22 @@ fn a_file_that_went_bad_after_it_was_verified_is_noticed_once_it_was_sent_and_re
     assert!(files.newest().is_none(), "it is set aside");
 }
 
+#[test]
+fn a_file_that_replaced_a_verified_one_is_verified_too() {
+    let disk = SimDisk::new(1);
+    let files = files_on(Arc::new(disk.clone()));
+    let (old, mut reader) = (write(&files, 7), ChunkReader::default());
+    reader.fetch(&files, request(&old, 0, 10)).unwrap();
+    files.pass_over(old.meta.last);
+    let new = write(&files, 7);
+    disk.flip_bit(&snapshots_on(&disk)[0], new.bytes as usize / 2, 3);
+    let gone = reader.fetch(&files, request(&new, 0, 10)).unwrap_err();
+    assert!(
+        matches!(gone.error, StorageError::Damaged { .. }),
+        "{gone:?}"
+    );
+}
+
 /// The missing parts would be empty, so no follower would ever have the whole file and refuse it.
 #[test]
 fn a_file_that_became_shorter_after_it_was_verified_is_set_aside_at_the_next_part() {
