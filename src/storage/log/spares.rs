@@ -127,6 +127,11 @@ impl Spares {
     pub fn try_again(&self) {
         if !self.files.log_waits.load(Ordering::SeqCst) {
             self.files.paused.store(false, Ordering::SeqCst);
+            // After an I/O error the file is not filled again, so nothing else would end the
+            // shortage.
+            if !self.are_wanted() {
+                self.files.shortage.lock().take();
+            }
         }
     }
 

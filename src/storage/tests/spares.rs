@@ -158,6 +158,23 @@ fn a_full_disk_shows_ahead_of_the_log_and_until_a_whole_segment_is_ready() {
     assert_eq!(segments(&disk).len(), 2);
 }
 
+#[test]
+fn a_shortage_ends_although_the_next_segment_could_not_be_written() {
+    let disk = SimDisk::new(7);
+    let (mut storage, _) = try_open_large(&disk).expect("this disk does not fail");
+    let spares = storage.spares();
+    storage.write(&write(1, 1, 1, 100 << 10)).unwrap();
+    disk.set_capacity(Some(used(&disk) + (20 << 10)));
+    spares.make().expect_err("there is no room for 64 KiB");
+    disk.set_capacity(None);
+    spares.try_again();
+    disk.fail_at(disk.operations());
+    let error = spares.make().expect_err("the disk fails once");
+    assert!(matches!(error, StorageError::Io { .. }), "{error}");
+    spares.try_again();
+    assert_eq!(spares.shortage(), None, "writes would be refused forever");
+}
+
 /// The spare has its name, and no byte of it is filled, because the disk was full just then.
 #[test]
 fn a_segment_of_whose_file_nothing_was_filled_keeps_its_header() {
