@@ -99,8 +99,11 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
-    /// Whether a remote client's valid command must be [evaluated](Self::evaluate) before it is
-    /// logged. A machine that says so must provide [`copy`](Self::copy).
+    /// Whether the leader must pass this command to [`evaluate`](Self::evaluate) and log the result
+    /// instead. Return true for a command that is not deterministic, or replicas would diverge.
+    ///
+    /// The node asks only about commands of remote clients that the gate has accepted. Evaluation
+    /// runs on a copy of the state, so the machine must also implement [`copy`](Self::copy).
     fn needs_evaluation(command: &[u8]) -> bool {
         let _ = command;
         false

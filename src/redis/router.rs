@@ -1,7 +1,9 @@
 //! Puts the jobs of many clients into few requests, and gives each its result.
 //!
-//! Jobs from one iteration of the event loop share a log entry or a read if they have the same
-//! user and the same needs. What the store leaves undone is sent again.
+//! A job is one client's pipeline or transaction. The router batches the jobs of one event loop
+//! iteration, so that many clients share a log entry or a read. A batch has one user, because the
+//! store authorizes a request for one principal, and one kind of job (see `Task::needs`). The store
+//! limits the work per request; the router resends the commands that the store did not execute.
 
 use std::mem;
 use std::sync::Arc;
@@ -38,7 +40,7 @@ enum Sink {
     Callback(Callback, Vec<Value>),
 }
 
-/// A job on its way.
+/// A job in flight, with the receiver of its replies.
 pub struct Task {
     pub principal: Principal,
     pub job: Job,
@@ -102,8 +104,8 @@ impl Task {
         Self::with_sink(principal, job, Sink::Callback(Box::new(then), Vec::new()))
     }
 
-    /// What keeps jobs apart: reads need no log, a full disk refuses only growth, and only scripts
-    /// wait for their evaluation.
+    /// The flags that all jobs of a batch must share. Otherwise a read would wait for the log, a
+    /// full disk would refuse a delete with a growing write, or a write would wait for a script.
     fn needs(&self) -> Flags {
         let flags = self
             .job

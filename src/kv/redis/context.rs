@@ -127,9 +127,11 @@ pub(super) struct Context<'a> {
     pub room: Room,
     pub work_left: Cell<u64>,
     pub random: u64,
-    /// How many keys the reads of this job have found, and how many they have not.
+    /// The current job's keyspace hits and misses. The response carries the counts, because the
+    /// client's node reports them in `INFO` and does not execute the commands.
     pub lookups: Cell<(u64, u64)>,
-    /// During a read, the address of the last key that was counted. A command may look twice.
+    /// The address of the last key that a read command added to `lookups`. Without it, a command
+    /// that looks up one key twice would count two hits.
     pub counted: Cell<Option<usize>>,
 }
 

@@ -182,7 +182,9 @@ pub(super) fn random_count(words: Words, with: &str) -> Outcome<(i64, bool)> {
     }
 }
 
-/// Random ranks below `len`: `count` distinct ones, or `-count` that may repeat.
+/// Picks random positions in a collection of `len` elements. As in `SRANDMEMBER`, a positive
+/// `count` picks distinct positions, and a negative one allows repeats. The request seeds the
+/// generator, so all replicas pick the same positions.
 pub(super) fn random_ranks(cx: &mut Context, len: usize, count: i64) -> Outcome<Vec<usize>> {
     let wanted = count.unsigned_abs() as usize;
     if len == 0 || count >= 0 && wanted >= len {

@@ -20,7 +20,9 @@ const PREVIEW_ROW: usize = 201;
 /// A preview gets no further row once it has this many bytes.
 const PREVIEW_BYTES: usize = 256 << 10;
 
-/// A bad row is a refusal, which aborts the transaction that has deleted the key's old value.
+/// Adds imported rows to a collection. An import deletes the key and loads the rows in one
+/// transaction. An invalid row returns `Stop::Refused`, which rolls that transaction back; an
+/// ordinary error would commit the deletion and lose the old value.
 fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     let refusal = |why: String| Stop::Refused(format!("ERR {why}"));
     let row_type = RowType::named(words[2]).ok_or_else(|| Stop::Refused(SYNTAX.into()))?;

@@ -1,12 +1,13 @@
-//! The `evaluate` thread. Time passes between the two halves of a round, so that requests, timers,
-//! elections and changes of members meet a reserved log.
+//! Simulates the leader's `evaluate` thread. Simulated time passes between running a batch of
+//! scripts and logging their effects. Without that delay, no write, election or membership change
+//! could occur in between, and effects computed from a stale state would go untested.
 
 use super::Step;
 use crate::sim::Time;
 use crate::sim::world::World;
 use crate::sim::world::trace::trace;
 
-/// Longer than a round keeps its reservation.
+/// A delay beyond the time for which the leader holds back other writes during an evaluation.
 const STALL: Time = 4_000_000;
 
 impl World {
