@@ -190,6 +190,8 @@ pid_of() { # ID
     read -r pid <"$DATA/node-$1.pid" 2>/dev/null || return 1
     [[ $pid =~ ^[0-9]+$ ]] || return 1
     mapfile -d '' -t argv 2>/dev/null <"/proc/$pid/cmdline" || return 1
+    # A process that has exited but is not reaped yet has no arguments.
+    ((${#argv[@]})) || return 1
     argv[0]=${argv[0]##*/}
     [[ ${argv[0]} == kvnode || ${argv[0]} == kvnode_unsynced ]] || return 1
     for argument in "${argv[@]}"; do
