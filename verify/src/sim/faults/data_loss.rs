@@ -83,23 +83,21 @@ impl World {
 
     /// Whether the directory of a node may be lost, besides those that are lost or at risk.
     pub(crate) fn may_lose_a_folder(&self, n: usize) -> bool {
-        let founders = 0..self.plan.nodes;
-        let is_at_risk = |other: &usize| *other != n && self.nodes[*other].at_risk;
-        let at_risk = founders.clone().filter(is_at_risk).count();
+        let others = (0..self.plan.nodes).filter(|other| *other != n);
+        let is_at_risk = |other: &usize| self.nodes[*other].at_risk;
         let most = self.plan.nodes - self.plan.quorum();
-        let is_founder = usize::from(n < self.plan.nodes);
-        let among_founders = match self.checks.members.newest() {
-            None => self.lost_folders + at_risk + is_founder,
+        let others_lost = match self.checks.members.newest() {
+            None => self.lost_folders + others.filter(is_at_risk).count(),
             Some(_) => {
-                // Those with a directory that is new and stands nowhere yet.
+                // Its directory is damaged, or new and in no configuration yet.
                 let is_blank = |other: &usize| {
                     let node = &self.nodes[*other];
-                    let is_new = !node.has_first_folder && !self.has_stood(*other);
-                    *other != n && (is_new || node.damaged)
+                    !node.has_first_folder && !self.has_stood(*other) || node.damaged
                 };
-                founders.filter(is_blank).count() + at_risk + is_founder
+                others.filter(|it| is_blank(it) || is_at_risk(it)).count()
             }
         };
+        let among_founders = others_lost + usize::from(n < self.plan.nodes);
         let is_settling = self.is_about_to_settle() && !self.nodes[n].at_risk;
         let mut possible = self.possible_configurations().into_iter();
         among_founders <= most && !is_settling && possible.all(|it| self.survives(&it, Some(n)))
