@@ -10,15 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::authorize::Authorizer;
 use super::cluster_version;
-use super::command::{Command, CommandOf, OpOf, Query, Reply};
+use super::command::{Command, CommandOf, Query, Reply};
 use super::describe;
 use super::digest::Digest;
 use super::events::Events;
 use super::feed::Feed;
 use super::limits::Limits;
-use super::maintenance::{Maintenance, MaintenanceState, fork_revision};
+use super::maintenance::{Maintenance, MaintenanceState};
 use super::quota::QuotaState;
 use super::redis::request::{self, Envelope};
 use super::redis::state::RedisState;
@@ -27,12 +26,16 @@ use super::redis::table::{GROW, SCRIPT, SLOW};
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use super::stamp::Revision;
-use super::store::{EXPIRED_AT_ONCE, Store};
-use super::transaction::{Transacted, Transaction};
+use super::store::Store;
+use super::transaction::Transaction;
 use crate::machine::{At, Gate, Resources, StateMachine};
 use crate::users::{Principal, Users};
 use crate::wire::codec;
 
+use native_requests::logged_users;
+
+mod maintenance_commands;
+mod native_requests;
 pub(super) mod redis_requests;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
@@ -196,142 +199,6 @@ impl Kv {
         self.last.index
     }
 
-    fn raise_to(&mut self, level: u32) -> Reply {
-        if level >= cluster_version::DETAILED {
-            self.store.raise(self.last);
-        }
-        if level >= cluster_version::MAINTENANCE {
-            let state = self.maintenance.get_or_insert(MaintenanceState {
-                checkpoint_ms: self.last.time_ms,
-                ..MaintenanceState::default()
-            });
-            if level >= cluster_version::QUOTA {
-                state.quota.get_or_insert_default();
-            }
-        }
-        if level >= cluster_version::REDIS {
-            self.redis.get_or_insert_default();
-        }
-        Reply::Done
-    }
-
-    fn maintain(&mut self, principal: Principal, command: Maintenance) -> Reply {
-        let Some(state) = &mut self.maintenance else {
-            return Reply::NotYet;
-        };
-        match command {
-            Maintenance::Fork { .. } if principal != Principal::Node => {
-                Reply::Denied("only a node can start a new history".into())
-            }
-            Maintenance::Fork { unix_ms } => {
-                let revision = fork_revision(self.last.index, unix_ms);
-                state.offset += revision - self.last.index;
-                self.last.index = revision;
-                self.store.fork(self.last);
-                if let Some(redis) = &mut self.redis {
-                    redis.fork(self.last);
-                }
-                self.feed = Feed::after(revision);
-                // A session may have executed more in the discarded history than it remembers.
-                self.sessions = Sessions::with_duplicates(self.sessions.duplicates());
-                Reply::Done
-            }
-            Maintenance::Checkpoint => {
-                if let Err(why) = self.users.allow_all(principal) {
-                    return Reply::Denied(why);
-                }
-                state.checkpoint_ms = self.last.time_ms;
-                self.checkpoint = Some(Box::new((self.last().index, self.snapshot())));
-                self.empty_transaction()
-            }
-            Maintenance::Quota(setting) => {
-                let Some(quota) = &mut state.quota else {
-                    return Reply::NotYet;
-                };
-                if let Err(why) = self.users.allow_all(principal) {
-                    return Reply::Denied(why);
-                }
-                quota.setting = setting;
-                self.empty_transaction()
-            }
-            Maintenance::MemoryLimit { .. } if principal != Principal::Node => {
-                Reply::Denied("only a node can report a memory limit".into())
-            }
-            Maintenance::MemoryLimit { bytes } => {
-                let Some(quota) = &mut state.quota else {
-                    return Reply::NotYet;
-                };
-                quota.memory = bytes;
-                Reply::Done
-            }
-        }
-    }
-
-    fn expire(&mut self, at: At) -> Reply {
-        match (self.quota(), &mut self.redis) {
-            (_, Some(redis)) => redis.expire(&mut self.store, at, EXPIRED_AT_ONCE, &self.limits),
-            (Some(_), None) => (self.store).expire_earliest(at, EXPIRED_AT_ONCE, &self.limits),
-            (None, None) => self.store.expire_keys_first(at, &self.limits),
-        }
-        Reply::Done
-    }
-
-    fn apply_native(&mut self, at: At, command: &Bytes) -> Reply {
-        let (limits, quota) = (&self.limits, self.quota());
-        // The gate has admitted this command with the same function and the same limits on every
-        // node, before the entry was appended. Otherwise the log or this program is faulty, and
-        // to skip the command might make this replica differ from the others.
-        let decoded = limits.admit(command).unwrap_or_else(|reason| {
-            panic!(
-                "the log holds a command at index {} that its gate refuses: {reason}",
-                at.index
-            )
-        });
-        let (principal, command_of) = decoded;
-        match command_of {
-            // This command has no sequence number, so a repeated copy opens another session. The
-            // client uses the session whose id it receives; the other sessions expire.
-            CommandOf::OpenSession => self.sessions.open(at, principal, limits),
-            // KeepAlive and CloseSession need no sequence number either: a repeated copy changes
-            // nothing.
-            CommandOf::KeepAlive {
-                session,
-                lowest_unanswered,
-            } => (self.sessions).keep_alive(at, (principal, session), lowest_unanswered, limits),
-            CommandOf::CloseSession { session } => {
-                self.sessions.close(at, (principal, session), limits)
-            }
-            CommandOf::Execute {
-                session,
-                seq,
-                lowest_unanswered,
-                op,
-            } => {
-                // The session decides whether `execute` is called: at most once for each sequence
-                // number.
-                let (store, users) = (&mut self.store, &mut self.users);
-                let bounds = (
-                    limits,
-                    quota,
-                    self.redis.as_ref().map_or(0, RedisState::usage),
-                );
-                let execute = || execute(store, users, (at, principal), (command, op), bounds);
-                let (session, number) = ((principal, session), (seq, lowest_unanswered));
-                let reply = self.sessions.once(at, session, number, limits, execute);
-                self.limit_replies();
-                reply
-            }
-            CommandOf::Raise { level } => self.raise_to(level),
-            CommandOf::Expire => self.expire(at),
-            CommandOf::Begin { name, password } => {
-                match self.users.begin(at.index, &name, &password) {
-                    Ok(()) => Reply::Done,
-                    Err(why) => Reply::Refused(why),
-                }
-            }
-        }
-    }
-
     /// Applies the quota's limit on the replies that sessions keep.
     fn limit_replies(&mut self) {
         if let Some(bytes) = self
@@ -351,29 +218,9 @@ impl Kv {
         self.redis.as_ref().map_or(0, RedisState::usage)
     }
 
-    fn empty_transaction(&self) -> Reply {
-        Reply::Transacted(Transacted {
-            revision: self.last.index,
-            held: true,
-            outcomes: Vec::new(),
-        })
-    }
-
     /// `None` below cluster version 4.
     fn quota(&self) -> Option<QuotaState> {
         self.maintenance?.quota
-    }
-
-    /// The cluster time at which the next periodic checkpoint is due.
-    fn checkpoint_due(&self) -> Option<u64> {
-        let interval = u64::try_from(self.verify_interval?.as_millis()).ok()?;
-        self.maintenance?.checkpoint_ms.checked_add(interval)
-    }
-
-    /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
-    fn read(&self, now_ms: u64, transaction: &Transaction, room: usize) -> Option<Reply> {
-        let room = (room, &self.limits);
-        self.store.read(self.last.index, now_ms, transaction, room)
     }
 
     /// Called before each command is applied: records its revision and cluster time, and removes a
@@ -563,60 +410,7 @@ impl StateMachine for Kv {
         if let Ok((principal, [request::PREFIX, body @ ..])) = Principal::read(query) {
             return self.query_redis(now_ms, (principal, query), body, room);
         }
-        // A query does not pass the gate, so it may be malformed. That is the client's fault:
-        // answer with a refusal, and do not panic.
-        let (principal, query) = match decode_query(query) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                let reason = format!("this is not a query of the store: {error}");
-                return Some(Reply::Refused(reason));
-            }
-        };
-        if let Query::Transact(transaction) = &query
-            && let Err(reason) = self.limits.check_reading(transaction)
-        {
-            return Some(Reply::Refused(reason));
-        }
-        let (users, store) = (&self.users, &self.store);
-        if let Err(why) = (Authorizer {
-            users,
-            principal,
-            store,
-        })
-        .query(&query)
-        {
-            return Some(Reply::Denied(why));
-        }
-        if query.needs_level_2() && self.store.details().is_none() {
-            return Some(Reply::NotYet);
-        }
-        match query {
-            Query::Get { key } => match self.limits.check_key(&key) {
-                Ok(()) => self
-                    .store
-                    .refuse_key(&key)
-                    .or_else(|| self.store.get_within(&key, room).map(Reply::Value)),
-                Err(reason) => Some(Reply::Refused(reason)),
-            },
-            Query::Scan(scan) => self
-                .store
-                .scan_within(&scan, &self.limits, room)
-                .map(Reply::Page),
-            Query::Transact(transaction) => self.read(now_ms, &transaction, room),
-            Query::Leases { from, limit } => {
-                Some(Reply::Leases(self.store.leases(now_ms, from, limit)))
-            }
-            Query::Size => Some(Reply::Size {
-                keys: self.store.len() as u64,
-                bytes: self.store.bytes(),
-            }),
-            Query::Users => Some(Reply::Users(self.users.told(principal))),
-            Query::LeaseKeys { lease, start } => {
-                let room = room.min(self.limits.max_scan_bytes);
-                let page = self.store.lease_keys(lease, &start, room);
-                Some(page.map_or_else(|error| Reply::Refused(error.to_string()), Reply::Page))
-            }
-        }
+        self.query_native(now_ms, query, room)
     }
 
     fn weight(reply: &Reply) -> usize {
@@ -769,77 +563,6 @@ impl StateMachine for Kv {
         self.add_redis_gauges(&mut gauges);
         gauges
     }
-}
-
-fn decode_query(query: &[u8]) -> Result<(Principal, Query), String> {
-    let (principal, query) = Principal::read(query)?;
-    Ok((
-        principal,
-        Query::decode(query).map_err(|error| error.to_string())?,
-    ))
-}
-
-/// Authorizes and executes an operation. `elsewhere` is the usage of the other databases.
-fn execute(
-    store: &mut Store,
-    users: &mut Users,
-    (at, principal): (At, Principal),
-    (command, op): (&Bytes, OpOf<&[u8]>),
-    (limits, quota, elsewhere): (&Limits, Option<QuotaState>, u64),
-) -> Reply {
-    let authorizer = Authorizer {
-        users,
-        principal,
-        store,
-    };
-    match (authorizer.op(&op), op) {
-        (Err(why), _) => Reply::Denied(why),
-        (Ok(()), OpOf::ChangeUsers(change)) => match users.change(at.index, principal, &change) {
-            Ok(()) => Reply::Done,
-            Err(why) => Reply::Refused(why),
-        },
-        (Ok(()), op) => {
-            if quota.is_some() {
-                store.keep_pace(at, &op, limits);
-            }
-            let reply = match quota.and_then(|quota| quota.bytes(limits)) {
-                Some(bytes) => store.execute_within((bytes, elsewhere), at, (command, op), limits),
-                None => store.execute(at, command, op, limits),
-            };
-            if let Some(user) = principal.user() {
-                // A lease has the index of the command that made it.
-                store.set_lease_owner(at.index, user);
-            }
-            reply
-        }
-    }
-}
-
-/// Computes the users that unapplied commands lead to, without executing the other commands.
-/// Sessions are ignored, so a change counts even if its session had expired.
-fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
-    let (mut users, mut offset) = (kv.users.clone(), kv.index_offset());
-    for (index, command) in commands {
-        // A user's id is the revision that added the user. Later principal headers carry it.
-        let revision = index + offset;
-        if let Some((Principal::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command)
-        {
-            offset = fork_revision(revision, unix_ms) - index;
-        }
-        // A refused change leaves the users as they are.
-        let _ = match kv.limits.admit(command) {
-            Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),
-            Ok((
-                principal,
-                CommandOf::Execute {
-                    op: OpOf::ChangeUsers(change),
-                    ..
-                },
-            )) => users.change(revision, principal, &change),
-            _ => Ok(()),
-        };
-    }
-    users
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
 //! Forks and checkpoints.
 
 use super::*;
-use crate::kv::{Comparison, Condition, Failure, Life, Outcome, Step, Test, Versioned, Watch};
+
+use crate::kv::{
+    Comparison, Condition, Failure, Life, Outcome, Step, Test, Transacted, Versioned, Watch,
+};
 use crate::machine::Events as _;
 
 const NOW_MS: u64 = 1_800_000_000_000;

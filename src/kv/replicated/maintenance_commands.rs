@@ -1,0 +1,98 @@
+//! How the state machine raises its cluster version and applies [`Maintenance`] commands.
+
+use super::Kv;
+use crate::kv::cluster_version;
+use crate::kv::command::Reply;
+use crate::kv::feed::Feed;
+use crate::kv::maintenance::{Maintenance, MaintenanceState, fork_revision};
+use crate::kv::sessions::Sessions;
+use crate::kv::transaction::Transacted;
+use crate::machine::StateMachine;
+use crate::users::Principal;
+
+impl Kv {
+    pub(super) fn raise_to(&mut self, level: u32) -> Reply {
+        if level >= cluster_version::DETAILED {
+            self.store.raise(self.last);
+        }
+        if level >= cluster_version::MAINTENANCE {
+            let state = self.maintenance.get_or_insert(MaintenanceState {
+                checkpoint_ms: self.last.time_ms,
+                ..MaintenanceState::default()
+            });
+            if level >= cluster_version::QUOTA {
+                state.quota.get_or_insert_default();
+            }
+        }
+        if level >= cluster_version::REDIS {
+            self.redis.get_or_insert_default();
+        }
+        Reply::Done
+    }
+
+    pub(super) fn maintain(&mut self, principal: Principal, command: Maintenance) -> Reply {
+        let Some(state) = &mut self.maintenance else {
+            return Reply::NotYet;
+        };
+        match command {
+            Maintenance::Fork { .. } if principal != Principal::Node => {
+                Reply::Denied("only a node can start a new history".into())
+            }
+            Maintenance::Fork { unix_ms } => {
+                let revision = fork_revision(self.last.index, unix_ms);
+                state.offset += revision - self.last.index;
+                self.last.index = revision;
+                self.store.fork(self.last);
+                if let Some(redis) = &mut self.redis {
+                    redis.fork(self.last);
+                }
+                self.feed = Feed::after(revision);
+                // A session may have executed more in the discarded history than it remembers.
+                self.sessions = Sessions::with_duplicates(self.sessions.duplicates());
+                Reply::Done
+            }
+            Maintenance::Checkpoint => {
+                if let Err(why) = self.users.allow_all(principal) {
+                    return Reply::Denied(why);
+                }
+                state.checkpoint_ms = self.last.time_ms;
+                self.checkpoint = Some(Box::new((self.last().index, self.snapshot())));
+                self.empty_transaction()
+            }
+            Maintenance::Quota(setting) => {
+                let Some(quota) = &mut state.quota else {
+                    return Reply::NotYet;
+                };
+                if let Err(why) = self.users.allow_all(principal) {
+                    return Reply::Denied(why);
+                }
+                quota.setting = setting;
+                self.empty_transaction()
+            }
+            Maintenance::MemoryLimit { .. } if principal != Principal::Node => {
+                Reply::Denied("only a node can report a memory limit".into())
+            }
+            Maintenance::MemoryLimit { bytes } => {
+                let Some(quota) = &mut state.quota else {
+                    return Reply::NotYet;
+                };
+                quota.memory = bytes;
+                Reply::Done
+            }
+        }
+    }
+
+    /// The cluster time at which the next periodic checkpoint is due.
+    pub(super) fn checkpoint_due(&self) -> Option<u64> {
+        let interval = u64::try_from(self.verify_interval?.as_millis()).ok()?;
+        self.maintenance?.checkpoint_ms.checked_add(interval)
+    }
+
+    fn empty_transaction(&self) -> Reply {
+        Reply::Transacted(Transacted {
+            revision: self.last.index,
+            held: true,
+            outcomes: Vec::new(),
+        })
+    }
+}

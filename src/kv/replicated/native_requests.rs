@@ -1,0 +1,217 @@
+//! How the state machine applies a [`Command`](crate::kv::Command) and answers a [`Query`].
+
+use bytes::Bytes;
+
+use super::Kv;
+use crate::kv::authorize::Authorizer;
+use crate::kv::command::{CommandOf, OpOf, Query, Reply};
+use crate::kv::limits::Limits;
+use crate::kv::maintenance::{Maintenance, fork_revision};
+use crate::kv::quota::QuotaState;
+use crate::kv::redis::state::RedisState;
+use crate::kv::store::{EXPIRED_AT_ONCE, Store};
+use crate::kv::transaction::Transaction;
+use crate::machine::{At, StateMachine};
+use crate::users::{Principal, Users};
+
+impl Kv {
+    pub(super) fn apply_native(&mut self, at: At, command: &Bytes) -> Reply {
+        let (limits, quota) = (&self.limits, self.quota());
+        // The gate has admitted this command with the same function and the same limits on every
+        // node, before the entry was appended. Otherwise the log or this program is faulty, and
+        // to skip the command might make this replica differ from the others.
+        let decoded = limits.admit(command).unwrap_or_else(|reason| {
+            panic!(
+                "the log holds a command at index {} that its gate refuses: {reason}",
+                at.index
+            )
+        });
+        let (principal, command_of) = decoded;
+        match command_of {
+            // This command has no sequence number, so a repeated copy opens another session. The
+            // client uses the session whose id it receives; the other sessions expire.
+            CommandOf::OpenSession => self.sessions.open(at, principal, limits),
+            // KeepAlive and CloseSession need no sequence number either: a repeated copy changes
+            // nothing.
+            CommandOf::KeepAlive {
+                session,
+                lowest_unanswered,
+            } => (self.sessions).keep_alive(at, (principal, session), lowest_unanswered, limits),
+            CommandOf::CloseSession { session } => {
+                self.sessions.close(at, (principal, session), limits)
+            }
+            CommandOf::Execute {
+                session,
+                seq,
+                lowest_unanswered,
+                op,
+            } => {
+                // The session decides whether `execute` is called: at most once for each sequence
+                // number.
+                let (store, users) = (&mut self.store, &mut self.users);
+                let bounds = (
+                    limits,
+                    quota,
+                    self.redis.as_ref().map_or(0, RedisState::usage),
+                );
+                let execute = || execute(store, users, (at, principal), (command, op), bounds);
+                let (session, number) = ((principal, session), (seq, lowest_unanswered));
+                let reply = self.sessions.once(at, session, number, limits, execute);
+                self.limit_replies();
+                reply
+            }
+            CommandOf::Raise { level } => self.raise_to(level),
+            CommandOf::Expire => self.expire(at),
+            CommandOf::Begin { name, password } => {
+                match self.users.begin(at.index, &name, &password) {
+                    Ok(()) => Reply::Done,
+                    Err(why) => Reply::Refused(why),
+                }
+            }
+        }
+    }
+
+    fn expire(&mut self, at: At) -> Reply {
+        match (self.quota(), &mut self.redis) {
+            (_, Some(redis)) => redis.expire(&mut self.store, at, EXPIRED_AT_ONCE, &self.limits),
+            (Some(_), None) => (self.store).expire_earliest(at, EXPIRED_AT_ONCE, &self.limits),
+            (None, None) => self.store.expire_keys_first(at, &self.limits),
+        }
+        Reply::Done
+    }
+
+    /// `None` if the answer would weigh more than `room`.
+    pub(super) fn query_native(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
+        // A query does not pass the gate, so it may be malformed. That is the client's fault:
+        // answer with a refusal, and do not panic.
+        let (principal, query) = match decode_query(query) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                let reason = format!("this is not a query of the store: {error}");
+                return Some(Reply::Refused(reason));
+            }
+        };
+        if let Query::Transact(transaction) = &query
+            && let Err(reason) = self.limits.check_reading(transaction)
+        {
+            return Some(Reply::Refused(reason));
+        }
+        let (users, store) = (&self.users, &self.store);
+        if let Err(why) = (Authorizer {
+            users,
+            principal,
+            store,
+        })
+        .query(&query)
+        {
+            return Some(Reply::Denied(why));
+        }
+        if query.needs_level_2() && self.store.details().is_none() {
+            return Some(Reply::NotYet);
+        }
+        match query {
+            Query::Get { key } => match self.limits.check_key(&key) {
+                Ok(()) => self
+                    .store
+                    .refuse_key(&key)
+                    .or_else(|| self.store.get_within(&key, room).map(Reply::Value)),
+                Err(reason) => Some(Reply::Refused(reason)),
+            },
+            Query::Scan(scan) => self
+                .store
+                .scan_within(&scan, &self.limits, room)
+                .map(Reply::Page),
+            Query::Transact(transaction) => self.read(now_ms, &transaction, room),
+            Query::Leases { from, limit } => {
+                Some(Reply::Leases(self.store.leases(now_ms, from, limit)))
+            }
+            Query::Size => Some(Reply::Size {
+                keys: self.store.len() as u64,
+                bytes: self.store.bytes(),
+            }),
+            Query::Users => Some(Reply::Users(self.users.told(principal))),
+            Query::LeaseKeys { lease, start } => {
+                let room = room.min(self.limits.max_scan_bytes);
+                let page = self.store.lease_keys(lease, &start, room);
+                Some(page.map_or_else(|error| Reply::Refused(error.to_string()), Reply::Page))
+            }
+        }
+    }
+
+    /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
+    fn read(&self, now_ms: u64, transaction: &Transaction, room: usize) -> Option<Reply> {
+        let room = (room, &self.limits);
+        self.store.read(self.last.index, now_ms, transaction, room)
+    }
+}
+
+fn decode_query(query: &[u8]) -> Result<(Principal, Query), String> {
+    let (principal, query) = Principal::read(query)?;
+    Ok((
+        principal,
+        Query::decode(query).map_err(|error| error.to_string())?,
+    ))
+}
+
+/// Authorizes and executes an operation. `elsewhere` is the usage of the other databases.
+fn execute(
+    store: &mut Store,
+    users: &mut Users,
+    (at, principal): (At, Principal),
+    (command, op): (&Bytes, OpOf<&[u8]>),
+    (limits, quota, elsewhere): (&Limits, Option<QuotaState>, u64),
+) -> Reply {
+    let authorizer = Authorizer {
+        users,
+        principal,
+        store,
+    };
+    match (authorizer.op(&op), op) {
+        (Err(why), _) => Reply::Denied(why),
+        (Ok(()), OpOf::ChangeUsers(change)) => match users.change(at.index, principal, &change) {
+            Ok(()) => Reply::Done,
+            Err(why) => Reply::Refused(why),
+        },
+        (Ok(()), op) => {
+            if quota.is_some() {
+                store.keep_pace(at, &op, limits);
+            }
+            let reply = match quota.and_then(|quota| quota.bytes(limits)) {
+                Some(bytes) => store.execute_within((bytes, elsewhere), at, (command, op), limits),
+                None => store.execute(at, command, op, limits),
+            };
+            if let Some(user) = principal.user() {
+                // A lease has the index of the command that made it.
+                store.set_lease_owner(at.index, user);
+            }
+            reply
+        }
+    }
+}
+
+/// Computes the users that unapplied commands lead to, without executing the other commands.
+/// Sessions are ignored, so a change counts even if its session had expired.
+pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
+    let (mut users, mut offset) = (kv.users.clone(), kv.index_offset());
+    for (index, command) in commands {
+        // A user's id is the revision that added the user. Later principal headers carry it.
+        let revision = index + offset;
+        if let Some((Principal::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command)
+        {
+            offset = fork_revision(revision, unix_ms) - index;
+        }
+        // A refused change leaves the users as they are.
+        let _ = match kv.limits.admit(command) {
+            Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),
+            Ok((
+                principal,
+                CommandOf::Execute {
+                    op: OpOf::ChangeUsers(change),
+                    ..
+                },
+            )) => users.change(revision, principal, &change),
+            _ => Ok(()),
+        };
+    }
+    users
+}
