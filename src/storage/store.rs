@@ -293,10 +293,12 @@ impl Storage {
             self.vote.state().term
         );
         if let Some(base) = write.restart {
-            let newest = self.newest_snapshot();
+            // The snapshot may have been found damaged since it was received. The node then repairs
+            // it, as it would after this write.
             assert!(
-                base.index <= newest.index,
-                "the log would start after entry {base}, and the newest snapshot is of {newest}"
+                self.snapshots.has_covered(base.index),
+                "the log would start after entry {base}, and the newest snapshot is of {}",
+                self.newest_snapshot()
             );
         }
         self.log.append(write.restart, &write.entries, written)

@@ -96,6 +96,8 @@ struct SnapshotFolder {
     writing: SnapshotOptions,
     /// The valid snapshots, oldest first. No thread keeps this lock while it waits for the disk.
     kept: Mutex<Vec<SnapshotInfo>>,
+    /// The highest last index of the snapshots that were taken out of use since the start.
+    lost: AtomicU64,
     /// The snapshot from which the state machine is being restored, if there is one. Its file is
     /// kept even if there are two newer snapshots.
     pinned: Mutex<Option<EntryId>>,
@@ -136,6 +138,7 @@ impl Snapshots {
                 owner,
                 writing,
                 kept: Mutex::new(kept),
+                lost: AtomicU64::new(0),
                 pinned: Mutex::new(None),
                 lent: Mutex::new(None),
                 placing: Mutex::new(()),
@@ -263,7 +266,7 @@ impl Snapshots {
     pub fn set_aside(&self, last: EntryId) -> Result<(), StorageError> {
         // The lock is released before the disk is used, because other threads ask for the newest
         // snapshot and must not wait for the disk.
-        (self.shared.kept.lock()).retain(|info| info.meta.last != last);
+        self.pass_over(last);
         set_aside(&self.shared.folder, last)?;
         self.shared.folder.sync()
     }
@@ -272,7 +275,17 @@ impl Snapshots {
     /// file stays as it is: it may be intact, and the disk may read it again later. From now on a
     /// new snapshot of the same entry can take its place.
     pub fn pass_over(&self, last: EntryId) {
-        (self.shared.kept.lock()).retain(|info| info.meta.last != last);
+        let mut kept = self.shared.kept.lock();
+        if let Some(place) = kept.iter().position(|info| info.meta.last == last) {
+            kept.remove(place);
+            self.shared.lost.fetch_max(last.index, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether a snapshot reaches this index, or did until it was taken out of use.
+    pub(super) fn has_covered(&self, index: Index) -> bool {
+        let newest = self.newest().map_or(0, |info| info.meta.last.index);
+        index <= newest.max(self.shared.lost.load(Ordering::SeqCst))
     }
 
     /// Reads up to `max` bytes of a snapshot's file from `offset` on. Returns no bytes at the end

@@ -482,3 +482,19 @@ fn a_restart_without_a_snapshot_is_a_broken_invariant() {
     let (_, mut storage, _) = node(1);
     let _ = storage.write(&restart(id(1, 50), write(1, 51, 0, 0)));
 }
+
+#[test]
+fn the_log_restarts_after_a_snapshot_that_was_found_damaged_in_the_meantime() {
+    let (disk, mut storage, _) = node(1);
+    let (snapshots, base) = (storage.snapshots(), id(1, 50));
+    take(&snapshots, base, 10).unwrap();
+    snapshots.set_aside(base).unwrap();
+    storage.write(&restart(base, write(1, 51, 0, 0))).unwrap();
+    let unrepaired = Storage::open(Arc::new(disk.fork()), &identity(), small()).err();
+    assert!(
+        matches!(unrepaired, Some(StorageError::Damaged { .. })),
+        "{unrepaired:?}"
+    );
+    take(&snapshots, base, 10).unwrap();
+    assert_eq!(open(&disk.fork()).1.base, base);
+}
