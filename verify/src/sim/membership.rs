@@ -251,7 +251,12 @@ impl World {
             Joining::Back => (MemberRole::Joining, true),
             Joining::Not | Joining::Waits => return,
         };
-        let to = self.random.below(self.nodes.len() as u64) as usize;
+        let any = self.random.below(self.nodes.len() as u64) as usize;
+        // A real node follows redirects, so once the faults end, finding the leader is no luck.
+        let to = self
+            .a_leader()
+            .filter(|_| !self.faults_go_on)
+            .unwrap_or(any);
         if self.random.chance(ASKS) && to != n {
             let request = JoinRequest {
                 id: n as NodeId + 1,
