@@ -36,7 +36,7 @@ pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Sen
 enum Sink {
     /// Gets the replies of a pipeline as they come.
     Client(Responder),
-    /// Gets all replies at the end. Has those so far.
+    /// Gets all replies at the end; the vector collects them.
     Callback(Callback, Vec<Value>),
 }
 
@@ -47,7 +47,7 @@ pub struct Task {
     /// The session and sequence number of a `ONCE` write.
     pub once: Option<(SessionId, u64)>,
     sink: Sink,
-    /// Steps that wait, because the store has refused the job as a whole.
+    /// The steps not yet sent, after the store refused the whole job and it was split.
     later: Vec<request::Step<bytes::Bytes>>,
     /// Whether a read has to go through the log, which removes overdue keys.
     is_logged: bool,
@@ -135,7 +135,7 @@ impl Server {
             let error = format!("ERR the request has {bytes} bytes; the limit is {MAX_JOB}");
             return task.fail(Value::error(error), &mut Replies::new());
         }
-        // A logged read is alone, so that the revision in its result has no later change.
+        // A logged read gets its own entry, so that no later change shares its revision.
         let is_alone = task.is_logged || task.once.is_some();
         let steps = if is_alone { MAX_BATCH.0 } else { steps };
         let mut groups = self.router.groups.lock();
@@ -272,7 +272,7 @@ impl Server {
         if !is_definite || !is_pipeline {
             return task.fail(cluster_error(error), replies);
         }
-        // One command may be at fault. A full disk, for one, still takes deletes.
+        // One command may be at fault. For example, a full disk still accepts deletes.
         if task.job.steps.len() > 1 {
             let half = task.job.steps.split_off(task.job.steps.len() / 2);
             task.later.splice(..0, half);
@@ -285,7 +285,7 @@ impl Server {
         );
     }
 
-    /// Passes on a result, and sends what the store has left undone.
+    /// Passes on a result, and resends the commands that the store did not execute.
     pub fn deliver(&self, mut task: Task, mut result: JobResult, replies: &mut Replies) {
         self.stats.count_lookups(result.lookups);
         self.router
@@ -298,7 +298,7 @@ impl Server {
                 let more = task.later.len().min(2 * done);
                 task.job.steps.extend(task.later.drain(..more));
             }
-            // A transaction without commands is still undone unless it has committed.
+            // Even an empty transaction is resent: its watched keys were not checked.
             if !task.job.steps.is_empty() || matches!(task.job.mode, Mode::Transaction(_)) {
                 task.is_logged = result.end == End::Overdue;
                 return self.resume(task, result.replies);

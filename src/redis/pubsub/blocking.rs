@@ -28,7 +28,7 @@ use crate::resp::Value;
 
 /// A larger request would keep its admission to the node's buffers for as long as it waits.
 const MAX_COMMAND: usize = 60 << 10;
-/// The size of the table of recent changes.
+/// The length of `Waiters::recent`.
 const SLOTS: usize = 4096;
 
 struct Waiter {
@@ -40,9 +40,9 @@ struct Waiter {
     deadline: Option<Duration>,
     /// Its last attempt has seen all changes before this revision.
     from: Revision,
-    is_trying: bool,
-    /// Its reply if the attempt in flight finds nothing. An attempt cannot be taken back.
-    last_reply: Option<Value>,
+    is_in_flight: bool,
+    /// Set if the wait was ended during an attempt, which cannot be cancelled and may yet pop.
+    reply_if_blocked: Option<Value>,
 }
 
 /// The clients that wait for one key to have one type.
@@ -50,26 +50,26 @@ struct Waiter {
 struct Queue {
     waiters: BTreeSet<u64>,
     /// The revision of the key's last change, and how many waiters it could satisfy.
-    offer: (Revision, u64),
-    /// The revision of the last pop by one of them. Until the feed is there, `offer` is stale.
+    available: (Revision, u64),
+    /// The revision of the last pop by a waiter. `available` is stale until the feed reaches it.
     popped: Revision,
-    /// Whether the last change has left no value of their type.
+    /// Whether the last change deleted the key or gave it another type.
     is_gone: bool,
 }
 
 /// The blocked clients of a node.
 pub struct Waiters {
-    /// By a number that grows.
+    /// By id. Ids increase in the order of arrival.
     all: BTreeMap<u64, Waiter>,
-    arrived: u64,
+    last_id: u64,
     queues: BTreeMap<Bytes, BTreeMap<(u8, Kind), Queue>>,
     deadlines: BTreeSet<(Duration, u64)>,
-    /// The keys whose queues have to be looked at.
-    stirred: BTreeSet<Bytes>,
-    /// By a hash of the key, the last change. It covers the time between an attempt's result and
-    /// its arrival here.
+    /// The keys whose waiters the next [`wake`](Self::wake) checks.
+    to_check: BTreeSet<Bytes>,
+    /// The revision of the last change, by key hash. A key may change after an attempt has failed
+    /// and before its client is queued here.
     recent: Vec<Revision>,
-    /// Those that have come since the last [`wake`](Self::wake).
+    /// The waiters that were queued since the last [`wake`](Self::wake).
     new: Vec<u64>,
 }
 
@@ -77,10 +77,10 @@ impl Default for Waiters {
     fn default() -> Self {
         Self {
             all: BTreeMap::new(),
-            arrived: 0,
+            last_id: 0,
             queues: BTreeMap::new(),
             deadlines: BTreeSet::new(),
-            stirred: BTreeSet::new(),
+            to_check: BTreeSet::new(),
             recent: vec![0; SLOTS],
             new: Vec::new(),
         }
@@ -93,7 +93,7 @@ fn slot(key: &[u8]) -> usize {
 
 /// The first revision whose changes an attempt may have missed. A write shares its revision with
 /// the commands after it in the same log entry.
-fn unseen(call: &Call<Bytes>, revision: Revision) -> Revision {
+fn first_unseen(call: &Call<Bytes>, revision: Revision) -> Revision {
     revision + u64::from(call.flags().is_some_and(|flags| flags & WRITE == 0))
 }
 
@@ -157,16 +157,14 @@ impl Waiters {
         (wait, revision): (Wait, Revision),
         now: Duration,
     ) {
-        self.arrived += 1;
-        let (
-            id,
-            Wait {
-                kind,
-                keys,
-                timeout_ms,
-                words,
-            },
-        ) = (self.arrived, wait);
+        self.last_id += 1;
+        let id = self.last_id;
+        let Wait {
+            kind,
+            keys,
+            timeout_ms,
+            words,
+        } = wait;
         call.words = if words.is_empty() {
             detached(&call.words)
         } else {
@@ -185,7 +183,7 @@ impl Waiters {
                 .insert(id);
         }
         info.set_blocked(true);
-        let from = unseen(&call, revision);
+        let from = first_unseen(&call, revision);
         self.all.insert(
             id,
             Waiter {
@@ -196,14 +194,14 @@ impl Waiters {
                 keys,
                 deadline,
                 from,
-                is_trying: false,
-                last_reply: None,
+                is_in_flight: false,
+                reply_if_blocked: None,
             },
         );
         self.new.push(id);
     }
 
-    /// Takes in a change from the feed.
+    /// Records a change from the feed.
     pub fn notice(&mut self, notice: &Notice) {
         if matches!(
             notice.effect,
@@ -216,27 +214,27 @@ impl Waiters {
             return;
         };
         for ((_, kind), queue) in queues.iter_mut().filter(|(of, _)| of.0 == notice.database) {
-            let offered = match notice.effect {
+            let elements = match notice.effect {
                 // Readers do not use up entries, and a group may have been destroyed.
                 _ if *kind == Kind::Stream => u64::MAX,
                 Effect::Changed(now, len, _) if now == *kind => len,
                 _ => 0,
             };
-            queue.offer = (notice.revision, offered);
+            queue.available = (notice.revision, elements);
             queue.is_gone = !matches!(notice.effect, Effect::Changed(now, ..) if now == *kind);
         }
-        self.stirred.insert(Bytes::copy_from_slice(notice.name));
+        self.to_check.insert(Bytes::copy_from_slice(notice.name));
     }
 
-    /// Sends the commands that may succeed now. The feed has shown all changes in `shown`.
+    /// Sends the commands that may succeed now. The feed has delivered all changes in `delivered`.
     pub fn wake(
         &mut self,
         server: &Arc<Server>,
-        shown: std::ops::Range<Revision>,
+        delivered: std::ops::Range<Revision>,
         replies: &mut Replies,
     ) {
         let may_have_missed = |waiter: &Waiter| {
-            waiter.from < shown.start
+            waiter.from < delivered.start
                 || waiter
                     .keys
                     .iter()
@@ -244,13 +242,13 @@ impl Waiters {
         };
         let mut woken = std::mem::take(&mut self.new);
         woken.retain(|id| self.all.get(id).is_some_and(may_have_missed));
-        self.stirred.retain(|key| {
+        self.to_check.retain(|key| {
             let mut is_stale = false;
             for queue in self.queues.get(key).into_iter().flat_map(BTreeMap::values) {
-                let (revision, offered) = queue.offer;
-                is_stale |= queue.popped >= shown.end;
-                let first = queue.waiters.iter().take(if queue.popped < shown.end {
-                    offered as usize
+                let (revision, elements) = queue.available;
+                is_stale |= queue.popped >= delivered.end;
+                let first = queue.waiters.iter().take(if queue.popped < delivered.end {
+                    elements as usize
                 } else {
                     0
                 });
@@ -272,39 +270,40 @@ impl Waiters {
     }
 
     fn retry(&mut self, server: &Arc<Server>, id: u64, replies: &mut Replies) {
-        let Some(waiter) = self.all.get_mut(&id).filter(|waiter| !waiter.is_trying) else {
+        let Some(waiter) = self.all.get_mut(&id).filter(|waiter| !waiter.is_in_flight) else {
             return;
         };
         // An element that is popped for a client that has left would be lost.
         if waiter.info.conn.has_hung_up() {
             return self.end(id, Value::NullArray, replies);
         }
-        waiter.is_trying = true;
+        waiter.is_in_flight = true;
         let (job, notifier) = (
             Job::of(Mode::Blocking, [waiter.call.clone()]),
             server.notifier.clone(),
         );
         server.run_and_wake(Task::new(waiter.info.principal(), job, move |result, _| {
-            notifier.submit(move |listeners, replies| listeners.waiters.tried(id, result, replies));
+            notifier
+                .submit(move |listeners, replies| listeners.waiters.on_result(id, result, replies));
         }));
     }
 
-    fn tried(&mut self, id: u64, result: Result<JobResult, Value>, replies: &mut Replies) {
+    fn on_result(&mut self, id: u64, result: Result<JobResult, Value>, replies: &mut Replies) {
         let Some(waiter) = self.all.get_mut(&id) else {
             return;
         };
-        waiter.is_trying = false;
+        waiter.is_in_flight = false;
         let (revision, is_blocked) = result.as_ref().map_or((0, false), |it| {
             (it.revision, matches!(it.end, End::Blocked(_)))
         });
-        if is_blocked && waiter.last_reply.is_none() {
-            waiter.from = unseen(&waiter.call, revision);
+        if is_blocked && waiter.reply_if_blocked.is_none() {
+            waiter.from = first_unseen(&waiter.call, revision);
             // Changes that came during the attempt may be for others of its queues, too.
-            self.stirred.extend(waiter.keys.iter().cloned());
+            self.to_check.extend(waiter.keys.iter().cloned());
             return self.new.push(id);
         }
         let reply = waiter
-            .last_reply
+            .reply_if_blocked
             .take()
             .filter(|_| is_blocked)
             .unwrap_or_else(|| only_reply(result));
@@ -323,7 +322,7 @@ impl Waiters {
                 replies,
             );
         }
-        // Only a pop is certain to bring a notice, and with it the feed to this revision.
+        // Only for a pop: it causes a notice, so the feed is certain to reach its revision.
         if !is_blocked && waiter.kind != Kind::Stream && !matches!(reply, Value::Error(_)) {
             for key in &waiter.keys {
                 let queue = self
@@ -353,8 +352,8 @@ impl Waiters {
             if queues.is_empty() {
                 self.queues.remove(&key);
             }
-            // What it was woken for may be left for the next one.
-            self.stirred.insert(key);
+            // If it did not pop, the element is there for the next waiter.
+            self.to_check.insert(key);
         }
         waiter.info.set_blocked(false);
         waiter.responder.restart_timer();
@@ -364,7 +363,7 @@ impl Waiters {
     /// Ends a wait with this reply, unless an attempt in flight succeeds.
     fn interrupt(&mut self, id: u64, reply: Value, replies: &mut Replies) {
         match self.all.get_mut(&id) {
-            Some(waiter) if waiter.is_trying => waiter.last_reply = Some(reply),
+            Some(waiter) if waiter.is_in_flight => waiter.reply_if_blocked = Some(reply),
             _ => self.end(id, reply, replies),
         }
     }
@@ -379,19 +378,19 @@ impl Waiters {
         }
     }
 
-    /// Ends the waits of the clients that `is_meant` chooses. Returns how many there are.
+    /// Ends the waits of the matching clients. Returns how many there are.
     pub fn unblock(
         &mut self,
-        is_meant: impl Fn(&ClientInfo) -> bool,
+        matches: impl Fn(&ClientInfo) -> bool,
         reply: &Value,
         replies: &mut Replies,
     ) -> usize {
-        let meant = self.all.iter().filter(|(_, waiter)| is_meant(&waiter.info));
-        let meant: Vec<u64> = meant.map(|(id, _)| *id).collect();
-        meant
+        let matching = self.all.iter().filter(|(_, waiter)| matches(&waiter.info));
+        let matching: Vec<u64> = matching.map(|(id, _)| *id).collect();
+        matching
             .iter()
             .for_each(|id| self.interrupt(*id, reply.clone(), replies));
-        meant.len()
+        matching.len()
     }
 
     /// Removes the clients that have hung up.
@@ -399,7 +398,7 @@ impl Waiters {
         let gone = self
             .all
             .iter()
-            .filter(|(_, it)| !it.is_trying && it.info.conn.has_hung_up());
+            .filter(|(_, it)| !it.is_in_flight && it.info.conn.has_hung_up());
         for id in gone.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.end(id, Value::NullArray, replies);
         }

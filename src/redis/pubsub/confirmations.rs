@@ -36,7 +36,7 @@ struct HeldOutput {
 }
 
 impl Unconfirmed {
-    /// About the bytes of the commands. While this is not 0, other commands have to wait.
+    /// The approximate size of the commands. While this is not 0, other commands have to wait.
     pub fn weight(&self) -> usize {
         self.weight.load(Ordering::SeqCst)
     }

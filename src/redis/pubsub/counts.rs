@@ -4,7 +4,6 @@
 //! After a failure, or if the cluster has let this node's lease expire, all names are reported.
 
 use std::collections::BTreeSet;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +11,6 @@ use bytes::Bytes;
 
 use super::notifier::Listeners;
 use super::subscriptions::Name;
-
 use crate::kv::redis::request::Job;
 use crate::kv::redis::response::JobResult;
 use crate::kv::redis::state::subscribers::LEASE_MS;
@@ -23,17 +21,16 @@ use crate::redis::time::random_number;
 use crate::resp::Value;
 
 const RENEWAL: Duration = Duration::from_millis(LEASE_MS / 3);
-/// The [weight](Name::weight) of the names in one report.
+/// The limit on the [weight](Name::weight) of the names in one report.
 const MAX_REPORT: usize = 512 << 10;
 
-type Then = Box<dyn FnOnce(&mut Replies) + Send>;
+type Callback = Box<dyn FnOnce(&mut Replies) + Send>;
 
 pub struct Counts {
     node: u64,
     reports: u64,
-
     changed: BTreeSet<Name>,
-    waiting: Vec<Then>,
+    callbacks: Vec<Callback>,
     is_reporting: bool,
     /// Whether the cluster has this node's earlier reports.
     is_known: bool,
@@ -45,9 +42,8 @@ impl Default for Counts {
         Self {
             node: random_number() >> 1,
             reports: 0,
-
             changed: BTreeSet::new(),
-            waiting: Vec::new(),
+            callbacks: Vec::new(),
             is_reporting: false,
             is_known: false,
             renew_at: Duration::ZERO,
@@ -59,7 +55,7 @@ impl Counts {
     /// Calls `then` once all changes so far are reported, or that has failed. Calls keep their
     /// order.
     pub fn report(&mut self, then: impl FnOnce(&mut Replies) + Send + 'static) {
-        self.waiting.push(Box::new(then));
+        self.callbacks.push(Box::new(then));
     }
 }
 
@@ -75,7 +71,8 @@ impl Listeners {
         let is_due = self.renewal().is_some_and(|at| at <= self.now);
         let (counts, subscriptions) = (&mut self.counts, &mut self.subscriptions);
         counts.changed.extend(subscriptions.take_changed());
-        if counts.is_reporting || counts.changed.is_empty() && counts.waiting.is_empty() && !is_due
+        if counts.is_reporting
+            || counts.changed.is_empty() && counts.callbacks.is_empty() && !is_due
         {
             return;
         }
@@ -83,14 +80,13 @@ impl Listeners {
         if is_first {
             counts.changed = subscriptions.names().cloned().collect();
         }
-        (counts.reports, counts.is_reporting, counts.renew_at) =
-            (counts.reports + 1, true, self.now + RENEWAL);
-        let numbers =
-            [counts.node, counts.reports, is_first.into()].map(|it| Bytes::from(it.to_string()));
-        let (mut words, mut weight) = (
-            Vec::from_iter(["subscribers".into()].into_iter().chain(numbers)),
-            0,
-        );
+        counts.reports += 1;
+        counts.is_reporting = true;
+        counts.renew_at = self.now + RENEWAL;
+        let mut words = vec![Bytes::from("subscribers")];
+        let numbers = [counts.node, counts.reports, is_first.into()];
+        words.extend(numbers.map(|number| Bytes::from(number.to_string())));
+        let mut weight = 0;
         while weight < MAX_REPORT
             && let Some(name) = counts.changed.pop_first()
         {
@@ -102,7 +98,7 @@ impl Listeners {
             weight += name.weight();
         }
         let covered = if counts.changed.is_empty() {
-            counts.waiting.len()
+            counts.callbacks.len()
         } else {
             0
         };
@@ -118,7 +114,7 @@ impl Listeners {
         ));
     }
 
-    /// `covered` is how many of those who wait need no further report.
+    /// Handles the reply to a report. The first `covered` callbacks need no further one.
     fn reported(
         &mut self,
         result: Result<JobResult, Value>,
@@ -133,13 +129,13 @@ impl Listeners {
         (counts.is_reporting, counts.is_known) = (false, matches!(result, Ok(true)));
         match result {
             Ok(true) => {}
-            // The lease has expired: start afresh at once.
+            // The lease has expired: report all names at once.
             Ok(false) if !is_first => (covered, counts.renew_at) = (0, Duration::ZERO),
             // There is no leader, or the cluster keeps no counts yet. Try at the next renewal.
             _ => {
                 counts.changed.clear();
                 covered = if result.is_err() || covered == 0 {
-                    counts.waiting.len()
+                    counts.callbacks.len()
                 } else {
                     covered
                 };
@@ -147,7 +143,7 @@ impl Listeners {
         }
 
         counts
-            .waiting
+            .callbacks
             .drain(..covered)
             .for_each(|then| then(replies));
     }

@@ -5,8 +5,8 @@
 //! clients see what happens in apply order, unaffected by leader changes. Subscription commands run
 //! on it as jobs between changes: they need no lock, and no message overtakes their reply.
 //!
-//! A connected subscriber has missed nothing. It is disconnected if it does not read, if the feed
-//! has moved on without it, or if the node stops following the log.
+//! A connected subscriber has missed nothing. It is disconnected if it does not read, if its
+//! undelivered changes were compacted, or if the node stops following the log.
 
 use std::io;
 use std::sync::Arc;
@@ -37,22 +37,21 @@ use crate::wire::codec;
 const PAGE: u32 = 256 << 10;
 /// The long-poll timeout. A node notices that it lags only when it gets a new poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long polls may fail before clients are sent away. Longer than an election.
+/// How long polls may fail before clients are disconnected. Longer than an election.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
 /// The delay after a failed poll, for example without a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often the leader is checked for Sentinel clients, and blocked clients for a hang-up.
 const CHECK: Duration = Duration::from_millis(100);
-/// How long the feed is followed after the last listener. A worker blocks again at once.
+/// How long the feed is followed after the last listener, as a queue worker soon blocks again.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// Everybody who waits for the feed.
+/// The subscribers and blocked clients of a node.
 #[derive(Default)]
 pub struct Listeners {
     pub subscriptions: Subscriptions,
     pub counts: Counts,
     pub waiters: Waiters,
-
     /// The thread's clock.
     pub now: Duration,
 }
@@ -155,8 +154,8 @@ impl Notifier {
             }
             listeners.waiters.time_out(now, &mut replies);
             progress.sync_with(&listeners);
-            let shown = progress.first..progress.next.map_or(0, |next| next.revision);
-            listeners.waiters.wake(server, shown, &mut replies);
+            let delivered = progress.first..progress.next.map_or(0, |next| next.revision);
+            listeners.waiters.wake(server, delivered, &mut replies);
             replies.flush();
             if let Some(watch) = progress.next_poll(now) {
                 // `u64::MAX` suppresses member lists in replies, as only this node is polled.

@@ -48,7 +48,7 @@ struct Client {
 }
 
 impl Name {
-    /// Its length, and about what its bookkeeping takes.
+    /// Its length plus the approximate overhead of a subscription, in bytes.
     pub fn weight(&self) -> usize {
         self.1.len() + 128
     }
