@@ -1,9 +1,13 @@
 //! Blocking commands at any node, while leaders change and clients leave.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
+
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::node::Nodes;
-use super::resp::Client;
+use super::resp::{Client, PATIENCE};
 
 /// Sends a blocking command, and waits until the node has this many blocked clients.
 fn block(nodes: &Nodes, place: usize, line: &str, blocked: usize) -> Client {
@@ -83,6 +87,74 @@ fn each_element_is_delivered_once_while_leaders_change() {
         (delivered.len(), BTreeSet::from_iter(&delivered).len()),
         (ELEMENTS, ELEMENTS)
     );
+}
+
+/// Commands with the keys that they wait for. A and B stand for two different lists.
+const WAITS: [(&str, &str); 4] = [
+    ("BLPOP A 0", "A"),
+    ("BRPOP A B 0", "A B"),
+    ("BLMOVE A B LEFT RIGHT 0", "A"),
+    ("BLMPOP 0 2 A B LEFT COUNT 2", "A B"),
+];
+const WRITES: [&str; 7] = [
+    "RPUSH A x",
+    "LPUSH A x y z",
+    "LPOP A",
+    "DEL A",
+    "RENAME A B",
+    "COPY A B REPLACE",
+    "LMOVE A B LEFT LEFT",
+];
+
+/// Starts waits and writes at the same time, at random nodes.
+fn race_waits_and_writes(nodes: &Nodes, seed: u64) {
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let mut below = |limit: usize| random.next_u32() as usize % limit;
+    let list = |number: usize| format!("{seed}:{}", number % 3);
+    let fill = |line: &str, first: usize| {
+        let words = line.split(' ').map(|word| match word {
+            "A" => list(first),
+            "B" => list(first + 1),
+            word => word.to_string(),
+        });
+        words.collect::<Vec<_>>().join(" ")
+    };
+    let (mut writer, mut waiters) = (nodes.client(below(3)), Vec::new());
+    for _ in 0..8 {
+        let ((wait, keys), first) = (WAITS[below(WAITS.len())], below(3));
+        let mut client = nodes.client(below(3));
+        client.send(&fill(wait, first));
+        let thread = std::thread::spawn(move || client.answer());
+        waiters.push((fill(keys, first), thread));
+        writer.ask(&fill(WRITES[below(WRITES.len())], below(3)));
+    }
+    // One more element at a time, because a later write would make up for a missed one.
+    while let Some((keys, _)) = waiters.first() {
+        let (key, deadline) = (
+            keys.split(' ').next().unwrap().to_string(),
+            Instant::now() + PATIENCE,
+        );
+        while waiters.iter().any(|(keys, thread)| {
+            !thread.is_finished() && writer.ask(&format!("EXISTS {keys}")) != ":0\r\n"
+        }) {
+            assert!(Instant::now() < deadline, "seed {seed}: a wake-up is lost");
+        }
+        for (keys, thread) in waiters.extract_if(.., |(_, thread)| thread.is_finished()) {
+            let answer = thread.join().unwrap();
+            assert!(
+                answer.starts_with(['*', '$']) && !answer.contains("-1"),
+                "{keys}: {answer}"
+            );
+        }
+        writer.ask(&format!("RPUSH {key} x"));
+    }
+}
+
+#[test]
+fn no_client_stays_blocked_while_one_of_its_lists_has_an_element() {
+    let nodes = Nodes::start(3);
+    let cases = std::env::var("RAFTKV_REDIS_CASES").map_or(40, |cases| cases.parse().unwrap());
+    (0..cases).for_each(|seed| race_waits_and_writes(&nodes, seed));
 }
 
 #[test]
