@@ -7,8 +7,8 @@ use crate::resp::binary::MAX_DEPTH;
 use crate::resp::number::format_float;
 use crate::resp::{Value, Version};
 
-/// The size at which a reply, or an encoded value, is given up. A few tables that contain each
-/// other many times would otherwise expand without bound.
+/// The maximum size of a reply or an encoded value. A few tables that contain each other many times
+/// would otherwise expand without bound.
 pub const MAX_OUTPUT: usize = 16 << 20;
 
 /// Bytes that become a Lua string.

@@ -13,9 +13,10 @@ use super::formats::{self, JsonSettings};
 use super::{Host, Input, MAX_SCRIPT, Script};
 use crate::resp::{Value, Version, sha1_hex};
 
-/// The memory of one script's data and of all compiled scripts.
+/// The memory limit of an engine: the running script's data plus all compiled scripts.
 const MAX_MEMORY: usize = 128 << 20;
-/// An engine that holds more between two scripts is replaced. That also bounds its cache.
+/// An engine that uses more than this after a script is replaced. That also bounds its cache of
+/// compiled scripts.
 const IDLE_MEMORY: usize = 32 << 20;
 
 thread_local! {
@@ -69,11 +70,11 @@ impl Run {
 struct Engine {
     lua: Lua,
     run: Rc<Run>,
-    /// What `sandbox.luau` takes from Rust.
+    /// The Rust functions that `sandbox.luau` calls.
     native: Table,
     /// The globals of scripts.
     environment: Table,
-    /// Calls a script, and returns its result, or its error and the line of that.
+    /// Calls a script, and returns its result, or its error and the line number.
     protected: Function,
     compiled: HashMap<String, Function>,
 }

@@ -18,7 +18,7 @@ const MAX_DEPTH: usize = 120;
 /// Deeper tables are packed as nil, as in Redis.
 const PACKED_DEPTH: usize = 16;
 
-/// What a script can set. Each script starts with the defaults.
+/// The `cjson` options. Each script starts with the defaults.
 #[derive(Clone, Copy)]
 pub struct JsonSettings {
     encode_depth: usize,

@@ -25,7 +25,7 @@ pub use engine::{compile, run};
 
 use crate::resp::Value;
 
-/// The most bytes of a script's text.
+/// The maximum size of a script's text, in bytes.
 pub const MAX_SCRIPT: usize = 1 << 20;
 
 /// Executes a script's command. An error stops the script, and says which limit it has exceeded.
@@ -42,7 +42,7 @@ pub struct Script<'a> {
 }
 
 impl Script<'_> {
-    /// The first line without its `#!`, if it has that.
+    /// The rest of the first line, if the script begins with `#!`.
     fn shebang(&self) -> Option<&str> {
         let line = self
             .body

@@ -67,7 +67,7 @@ function globals.table.sort(list: any, order: any)
     sort(list, order or less)
 end
 
--- Libraries find this limit by trying, and split their commands accordingly.
+-- The limit of Lua 5.1. Client libraries probe for it, and split their commands accordingly.
 function globals.unpack(list: any, first: any, last: any): ...any
     first, last = first or 1, last or rawlen(list)
     if last - first >= 7999 then

@@ -1,7 +1,7 @@
 //! Hashes and sets. A set is a hash whose values are empty.
 //!
-//! The index is ordered by a hash of the name, which is the cursor of `HSCAN`. A rank could not
-//! be one, because deletions shift it.
+//! The index is ordered by a hash of the name, and that hash is the cursor of `HSCAN`. A rank would
+//! not work as a cursor, because deletions shift ranks.
 
 use std::collections::BTreeSet;
 

@@ -92,7 +92,7 @@ impl Collection {
         }
     }
 
-    /// Whether a key may hold it. Only a stream exists without elements.
+    /// Whether the collection's key exists. Only a stream can exist without elements.
     pub fn exists(&self) -> bool {
         !self.items.is_empty() || !self.index.is_empty()
     }

@@ -12,11 +12,11 @@ use std::{fmt, mem};
 
 use crate::resp::binary::{Reader, put_number};
 
-/// The most bytes of a leaf with several entries. Each change copies its leaf.
+/// The maximum size of a leaf with several entries. Each change copies its leaf.
 const LEAF_BYTES: usize = if cfg!(test) { 48 } else { 1024 };
-/// The most entries of a leaf. A search reads them one by one.
+/// The maximum number of entries in a leaf, which is searched linearly.
 const LEAF_LEN: usize = if cfg!(test) { 6 } else { 128 };
-/// The most children of a branch.
+/// The maximum number of children of a branch.
 const WIDTH: usize = if cfg!(test) { 4 } else { 32 };
 
 /// A key and a value. Only the key is searched.
@@ -28,7 +28,7 @@ pub struct Packed {
     len: usize,
     /// The size of all entries as [`encode`] writes them.
     bytes: usize,
-    /// The [`head`] of the first key, which spares most comparisons a descent.
+    /// The [`head`] of the first key, so that most comparisons need not descend to a leaf.
     head: u64,
     node: Option<Node>,
 }
@@ -72,7 +72,8 @@ fn after(leaf: &[u8], count: usize) -> &[u8] {
     entries.0.0
 }
 
-/// The first 8 bytes of a key, padded with zeros. Heads that differ have the order of their keys.
+/// The first 8 bytes of a key, padded with zeros. If two heads differ, they compare as their keys
+/// do.
 #[inline]
 fn head(key: &[u8]) -> u64 {
     u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(|| {
@@ -303,7 +304,7 @@ impl Packed {
         leaves
     }
 
-    /// The tree over nodes of equal height.
+    /// Builds a tree whose subtrees are these nodes, which have equal height.
     fn above(mut level: Vec<Self>) -> Self {
         while level.len() > 1 {
             let mut rest = level.into_iter();

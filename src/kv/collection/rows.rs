@@ -76,7 +76,7 @@ impl RowType {
         }
     }
 
-    /// Checks all that does not depend on other rows.
+    /// Parses a row. Checks that depend on other rows are left to `Collection::add_row`.
     pub fn parse<'a>(self, row: &'a [&'a [u8]]) -> Result<Parsed<'a>, String> {
         Ok(match (self, row) {
             (Self::List, [element]) => Parsed::Element(element),

@@ -1,5 +1,5 @@
-//! Sorted sets. The key of an item is the member after its score, encoded so that bytes sort as
-//! scores do.
+//! Sorted sets. An item's key is the score followed by the member. The score is encoded so that
+//! byte order equals numeric order.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

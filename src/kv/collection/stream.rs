@@ -75,7 +75,7 @@ impl fmt::Display for Id {
     }
 }
 
-/// What a stream remembers of entries that may be gone.
+/// Stream metadata that outlives deleted and trimmed entries.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Counters {
     pub last: Id,

@@ -18,8 +18,8 @@ use crate::machine::At;
 use crate::resp::{TOO_LONG, Value, WRONG_TYPE};
 use crate::users::{Principal, Range, Right, Users};
 
-/// Why a command has no ordinary reply. Unless a transaction or a script is undone, a command
-/// must stop before its first change.
+/// Why a command ended without a normal reply. A command must return this before its first change,
+/// because only transactions and scripts are rolled back.
 #[derive(Debug)]
 pub(super) enum Stop {
     /// An error that concerns only this command.
@@ -29,7 +29,7 @@ pub(super) enum Stop {
     /// Also aborts a transaction or a script.
     Limit(String),
     Blocked(Wait),
-    /// A read has met a key whose TTL has passed.
+    /// A read found a key that has expired but is not deleted yet.
     Overdue,
 }
 
@@ -56,13 +56,13 @@ impl From<Value> for Stop {
     }
 }
 
-/// The most bytes of replies to one command or transaction. One message must hold them.
+/// The maximum reply size of one command or transaction, so that it fits into one message.
 pub(in crate::kv) const MAX_REPLY: usize = 16 << 20;
 /// How many elements one command, transaction or script may process. Every replica repeats that
 /// work, also when it restarts. 64 bytes count as an element.
 pub(super) const MAX_WORK: u64 = 20_000_000;
 
-/// How many bytes the reply may still have.
+/// The remaining size budget of a reply, in bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Room(pub usize);
 
@@ -100,7 +100,7 @@ impl Room {
 /// Where a command comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// A client that can wait.
+    /// A client that may block until a key changes.
     Blocking,
     Client,
     Script,
@@ -118,7 +118,7 @@ pub(super) struct Context<'a> {
     pub source: &'a Bytes,
     /// The revision and the cluster time.
     pub at: At,
-    /// The wall clock of the client's node. It stands still during a request.
+    /// The wall clock of the client's node. It is constant during a request.
     pub unix_ms: i64,
     /// Whether this is a query, and some key's TTL has passed.
     pub may_meet_overdue: bool,
@@ -156,7 +156,7 @@ impl Context<'_> {
             .map_err(|why| Stop::Refused(format!("ERR {why}")))
     }
 
-    /// Pays for processing this many elements.
+    /// Deducts this many elements from the work budget. Fails if the budget is too small.
     pub fn charge(&self, elements: usize) -> Outcome<()> {
         let error = || format!("ERR the work exceeds {MAX_WORK} elements; process fewer at once");
         let left = self.work_left.get().checked_sub(elements as u64);
@@ -165,7 +165,7 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// Pays for one pass over a collection.
+    /// Deducts one pass over a collection from the work budget.
     pub fn charge_for(&self, collection: &Collection) -> Outcome<()> {
         self.charge(collection.len() + collection.size() / 64)
     }
@@ -176,17 +176,17 @@ impl Context<'_> {
         ((u128::from(mix(self.random)) * bound as u128) >> 64) as usize
     }
 
-    /// The selected database, unless nothing was ever written to it. Not authorized.
+    /// The selected database; `None` if it was never written to. Does not check permissions.
     pub fn keys(&self) -> Option<&Store> {
         self.state.database(self.store, self.database)
     }
 
-    /// The selected database. Not authorized.
+    /// The selected database. Does not check permissions.
     pub fn keys_mut(&mut self) -> &mut Store {
         self.state.database_mut(self.store, self.database)
     }
 
-    /// The selected database, to change this key.
+    /// Checks write permission on the key, and returns the selected database.
     pub fn writing(&mut self, key: &[u8]) -> Outcome<&mut Store> {
         self.allow(Right::Write, Range::one(key))?;
         Ok(self.keys_mut())
@@ -220,7 +220,8 @@ impl Context<'_> {
         value.map(|value| self.unless_overdue(value)).transpose()
     }
 
-    /// A read must not hide an overdue key, because a new leader's clock may be slightly behind.
+    /// Fails if the value has expired but is not deleted yet. A read must not report such a key as
+    /// missing: a new leader with a slower clock could show it again.
     pub fn unless_overdue<'v>(&self, value: &'v value::Value) -> Outcome<&'v value::Value> {
         let stamp = self.may_meet_overdue.then(|| value.stamp()).flatten();
         match stamp.map(|stamp| stamp.until) {
@@ -247,7 +248,7 @@ impl Context<'_> {
         }
     }
 
-    /// A string in one piece; empty if the key is missing.
+    /// A string as contiguous bytes; empty if the key is missing.
     pub fn bytes(&self, key: &[u8]) -> Outcome<Bytes> {
         let value = self.string(key)?;
         self.charge(value.map_or(0, value::Value::len) / 64)?;

@@ -1,7 +1,7 @@
 //! Runs the jobs of a request.
 //!
-//! The *unit* of limits, of the quota and of undo is one command, one script or one transaction,
-//! so one client's excess never fails another's command.
+//! Limits, the quota and rollback apply per *unit*: one command, one script or one transaction. A
+//! client that exceeds a limit therefore never fails another client's command.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -26,13 +26,13 @@ use crate::users::{Principal, Range, Right, Users};
 
 /// Once the replies have this many bytes, the remaining commands are left for another request.
 const FULL_REPLY: usize = 512 << 10;
-/// The same for their work.
+/// Likewise, once the commands have processed this many elements.
 const FULL_WORK: u64 = 200_000;
-/// The work of a query that must be quick.
+/// The work budget of a quick query, which is one with a reply budget below [`MAX_REPLY`].
 const QUICK_WORK: u64 = 4096;
 /// An upper bound on the size of a response.
 pub(in crate::kv) const MAX_RESPONSE: usize = crate::kv::MAX_MESSAGE - 1024;
-/// An upper bound on what a word of a command adds to the usage, besides three times its bytes.
+/// An upper bound on the quota usage that an argument adds, besides three times its length.
 const WORD_GROWTH: u64 = 160;
 
 /// A job with this many commands prefetches their keys itself.
@@ -92,7 +92,7 @@ pub(in crate::kv) struct Executor<'a> {
     /// The encoded notices of the commands so far.
     notices: Vec<u8>,
     work: u64,
-    /// The reply and the work that a unit may have.
+    /// The budgets of one unit: reply bytes and processed elements.
     allowance: (usize, u64),
     /// Whether the remaining commands are left for another request.
     is_full: bool,
@@ -294,8 +294,8 @@ impl<'a> Executor<'a> {
             put_value(&mut self.out, &error);
             saved.into_iter().for_each(|saved| self.undo(saved));
             if is_script {
-                // Its writes are not logged. They remain on this copy, which is thus of no more
-                // use.
+                // The failed script's writes are not logged, but remain on this copy of the state,
+                // so no further command may run on it.
                 *step = Step::Effects(Effects::encode(&self.out[start..], b""));
                 self.is_full = true;
             }
@@ -397,7 +397,7 @@ impl<'a> Executor<'a> {
                 let effects = Effects::decode(effects).ok_or("ERR malformed script effects")?;
                 self.cx.caller = Caller::Script;
                 for (number, call) in &effects.calls {
-                    // The script has seen these results, errors included.
+                    // The script already received these results, including errors, on the leader.
                     let _ = self.call(call, seed.wrapping_add(mix(*number)));
                 }
                 self.out.extend_from_slice(effects.reply);

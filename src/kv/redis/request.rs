@@ -1,4 +1,4 @@
-//! Redis requests as they travel to the leader and lie in the log.
+//! The encoding of Redis requests, on the way to the leader and in the log.
 //!
 //! A query is [`PREFIX`] and a body. A command has a session's id, a sequence number and the lowest
 //! unanswered number between the two. Numbers and strings are those of
@@ -21,9 +21,10 @@ use crate::users::Principal;
 /// The first byte. No variant of `Command` or `Query` has this number.
 pub const PREFIX: u8 = 248;
 pub const DATABASES: u8 = 16;
-/// The most words of a request or of a script's effects. Each takes 16 bytes once decoded.
+/// The maximum number of words (command names and arguments) in a request or in a script's effects.
+/// Each takes 16 bytes once decoded.
 pub const MAX_WORDS: usize = 1 << 20;
-/// The most jobs, steps and watched keys of a request.
+/// The maximum total number of jobs, steps and watched keys in a request.
 const MAX_PARTS: usize = 100_000;
 /// A request with more words is slow, whatever its commands.
 const MANY_WORDS: usize = 8192;
@@ -43,7 +44,7 @@ pub enum Step<B> {
     Effects(Bytes),
 }
 
-/// What a script has done.
+/// The reply and the writes of a script, which are logged instead of the script.
 pub struct Effects<'a> {
     /// The encoded reply. Only the node that asked decodes it.
     pub reply: &'a [u8],
@@ -57,8 +58,8 @@ pub struct Watched<B> {
     pub database: u8,
     pub key: B,
     pub revision: Revision,
-    /// Its TTL then, if it existed; [`u64::MAX`] without one. The store learns only whether it
-    /// existed, which matters for a `WATCH` from before cluster version 5.
+    /// The key's TTL at that revision: `None` if it was missing, [`u64::MAX`] if it had no TTL.
+    /// Only its existence is encoded, which matters for a `WATCH` from before cluster version 5.
     pub left_ms: Option<u64>,
 }
 
@@ -80,7 +81,7 @@ pub struct Job<B = Bytes> {
     pub steps: Vec<Step<B>>,
 }
 
-/// The jobs of clients of one user.
+/// A batch of jobs from clients that are logged in as the same user.
 #[derive(Clone, Debug)]
 pub struct Request<B = Bytes> {
     pub unix_us: u64,
@@ -102,7 +103,7 @@ impl Traits {
     }
 }
 
-/// The place of a command in its session.
+/// The session and the sequence numbers by which retries of a command are detected.
 #[derive(Clone, Copy, Debug)]
 pub struct Numbers {
     pub session: SessionId,

@@ -1,8 +1,8 @@
 //! The store's answer to a Redis [request](super::request). It travels and is kept as the value of
 //! a [`Reply::Value`], because released clients could not decode a new variant.
 //!
-//! It is the revision, then for each job its replies, a zero byte, how the job ended, and how many
-//! keys its reads have found and missed.
+//! The encoding is the revision, then for each job: its replies, a zero byte, how the job ended,
+//! and its keyspace hits and misses.
 
 use bytes::Bytes;
 
@@ -27,7 +27,8 @@ pub struct Wait {
 pub enum End {
     /// If replies are missing, their commands did not run: send them again.
     Stopped,
-    /// The next command did not run, because it met an overdue key. Only a write can remove that.
+    /// The next command did not run, because it found an expired key that is not deleted yet. Only
+    /// a write can delete that key.
     Overdue,
     /// The command found nothing, and did nothing.
     Blocked(Wait),
@@ -42,7 +43,7 @@ pub struct JobResult {
     pub revision: Revision,
     pub replies: Vec<Value>,
     pub end: End,
-    /// How many keys its reads have found, and how many they have not.
+    /// The job's keyspace hits and misses.
     pub lookups: (u64, u64),
 }
 

@@ -17,14 +17,14 @@ pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 pub const SCRIPTS_OFF: &str = "ERR scripting is turned off (--script-time-limit)";
 /// Once the scripts of a request have taken this long, the rest are left for another request.
 const FULL_TIME: Duration = Duration::from_millis(20);
-/// The same for the bytes of their effects.
+/// Likewise, once their effects have this many bytes.
 const FULL_EFFECTS: usize = 1 << 20;
 
 /// The limits that the scripts of one request share.
 pub(super) struct Engine {
     time_limit: Option<Duration>,
     spent: Duration,
-    /// How many bytes of effects and replies the log entry has room for, and how many it has.
+    /// The log entry's capacity for effects and replies in bytes, and how much of it is used.
     room: usize,
     logged: usize,
     unix_us: u64,

@@ -1,4 +1,4 @@
-//! The command table: what each command is called, takes and may do.
+//! The command table: the name, arguments and flags of each command.
 
 use std::sync::LazyLock;
 
@@ -35,7 +35,7 @@ pub const ADMIN: Flags = 1 << 10;
 pub enum Keys {
     /// The first, the last (negative: from the end) and the step.
     Range(usize, isize, usize),
-    /// The word at this place says how many keys follow it.
+    /// The word at this index is the number of keys that follow it.
     Counted(usize),
     /// A destination, then as `Counted(2)`.
     StoreCounted,
@@ -85,7 +85,7 @@ pub(super) const fn row(
 /// What `COMMAND` reports of a command.
 #[derive(Debug)]
 pub struct Spec {
-    /// Its place in its table.
+    /// The command's index in its table.
     pub place: usize,
     pub name: &'static str,
     /// The number of words, including the name. A negative value is a minimum.
@@ -176,7 +176,7 @@ pub fn public_specs() -> impl Iterator<Item = &'static Spec> {
     COMMANDS.specs().filter(|spec| !spec.is(INTERNAL))
 }
 
-/// Counts the words outside brackets.
+/// The arity as in `COMMAND INFO`: the number of required words, negated if more may follow.
 fn arity(syntax: &str) -> i64 {
     let (mut depth, mut count) = (0, 1);
     for word in syntax.split_whitespace() {

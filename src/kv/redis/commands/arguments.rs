@@ -197,7 +197,7 @@ pub(super) fn random_ranks(cx: &mut Context, len: usize, count: i64) -> Outcome<
     if count < 0 {
         return Ok((0..wanted).map(|_| cx.random_below(len)).collect());
     }
-    // The first steps of a Fisher-Yates shuffle, on an array of which only changes are stored.
+    // A partial Fisher-Yates shuffle. Only the swapped positions are stored, not the whole array.
     let mut moved = BTreeMap::new();
     let draw = |drawn: usize| {
         let place = drawn + cx.random_below(len - drawn);

@@ -74,7 +74,7 @@ fn bit_range(bounds: (i64, i64), unit: Option<&&[u8]>, len: usize) -> Outcome<Ra
     }
 }
 
-/// The bytes that hold a range of bits, each with its place and a mask of its bits in the range.
+/// The bytes that cover a range of bits, each as (index, byte, mask of its bits in the range).
 fn masked(bytes: &[u8], bits: Range<usize>) -> impl Iterator<Item = (usize, u8, u8)> {
     (bits.start / 8..bits.end.div_ceil(8)).map(move |place| {
         let (before, after) = (

@@ -220,7 +220,7 @@ fn xclaim(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
-    /// It examines at most this many pending entries for each that it may claim.
+    /// As in Redis, at most this many times `COUNT` pending entries are examined.
     const ATTEMPTS: usize = 10;
     let min_idle = integer(words[4]).ok_or("ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let (start, mut options, mut count, mut just_id) =

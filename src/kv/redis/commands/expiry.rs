@@ -77,7 +77,7 @@ fn invalid(command: &str) -> Value {
     Value::error(format!("ERR invalid expire time in '{command}' command"))
 }
 
-/// The expiry after a TTL; `None` if the TTL is not positive.
+/// Converts a TTL to a deadline; `None` if the TTL is not positive.
 pub(super) fn until_in(cx: &Context, left_ms: i64) -> Option<Until> {
     (left_ms > 0).then(|| Until::Time(cx.at.time_ms.saturating_add(left_ms as u64)))
 }

@@ -20,7 +20,7 @@ pub const ROWS: Rows = &[
         "Delivers entries to a consumer, or waits for one"),
 ];
 
-/// Each pending entry repeats the names of its group and its consumer.
+/// The maximum length of a group or consumer name, because each pending entry stores both.
 const MAX_NAME: usize = 1024;
 
 pub(super) fn check_name(name: &[u8]) -> Outcome<()> {
@@ -167,7 +167,7 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
     })
 }
 
-/// What one stream gives to a consumer.
+/// The entries that one stream delivers to a consumer.
 struct Delivery {
     ids: Vec<Id>,
     /// Whether these are the consumer's pending entries, and not new ones.
@@ -221,7 +221,7 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         .ok_or("ERR Missing GROUP option for XREADGROUP")?;
     check_name(consumer)?;
     let (mut found, mut deliveries, mut room) = (Vec::new(), Vec::new(), cx.room);
-    // A key that is named again continues after what it has given.
+    // If a key is listed twice, the second read continues after the entries of the first.
     let mut reached = std::collections::BTreeMap::new();
     for (key, word) in read.keys.iter().zip(read.ids) {
         cx.writing(key)?;

@@ -48,7 +48,7 @@ fn type_of(cx: &mut Context, words: Words) -> Outcome {
     ))
 }
 
-/// A key's value and expiry, which are to go to the key `to` of a database.
+/// The value and expiry of `from`, after checking that they may be moved or copied to `database`.
 fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(value::Value, Until)>> {
     let until = cx.until(from)?;
     if let Some(Until::Lease(lease)) = until {
@@ -120,7 +120,7 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
     let Some((value, until)) = found.filter(|_| is_free) else {
         return Ok(Value::Int(0));
     };
-    // The copy shares its memory, but not in a snapshot or after a restart.
+    // Copying is O(1), but a snapshot stores the copy in full, so its size counts as work.
     cx.charge(value.size() / 64)?;
     if let (Until::Lease(lease), Some(details)) = (until, cx.store.details()) {
         details

@@ -40,14 +40,15 @@ const BITS: u32 = 53;
 /// How many of these bits are the key's hash. The others are its rank, divided by [`BUCKET`].
 const HASH_BITS: u32 = 43;
 const BUCKET: usize = 1024;
-/// A cursor holds the rank modulo this. Trying each multiple is cheap, and spares bits of the hash.
+/// A cursor stores the rank modulo this, which leaves more bits for the hash. Trying every rank
+/// with that remainder is cheap.
 const PERIOD: usize = BUCKET << (BITS - HASH_BITS);
 /// How far on either side of the cursor's bucket each pass looks for the key.
 const MARGINS: [usize; 2] = [512, 32 << 10];
 
 type Map = Tree<Key, value::Value>;
 
-/// The selected database's keys, and the ranks of those that begin like the pattern.
+/// The selected database's keys, and the ranks of those with the pattern's literal prefix.
 fn candidates(cx: &Context, pattern: &Pattern) -> Outcome<(Map, Range<usize>)> {
     let (start, end) = pattern.range();
     cx.allow(Right::Read, users::Range::new(&start, end.as_deref()))?;
@@ -197,7 +198,7 @@ fn drain(cx: &mut Context, database: u8, count: usize) -> Vec<(Key, value::Value
     removed
 }
 
-/// Refuses to touch so many keys atomically that all other clients would be held up.
+/// Limits the keys that one atomic operation changes, because all other clients wait for it.
 fn check_atomic(cx: &Context, keys: usize, advice: &str) -> Outcome<()> {
     const MOST: usize = 10 * MAX_DELETED;
     if keys > MOST {

@@ -165,7 +165,7 @@ fn transfer(
         .room
         .strings(list.elements(end_ranks(list.len(), 1, from)))?
         .pop();
-    // A copy that is still alive would make the changes below copy tree nodes.
+    // While this clone exists, the changes below would have to copy shared tree nodes.
     drop(list);
     let Some(Value::Bulk(element)) = element else {
         return timeout.map_or(Ok(Value::Null), |it| {
@@ -245,7 +245,8 @@ fn ltrim(cx: &mut Context, words: Words) -> Outcome {
     })
 }
 
-/// The ranks of elements equal to `wanted`, among the first or last `within`. Pays as it goes.
+/// The ranks of elements equal to `wanted`, among the first or last `within` elements. Each
+/// comparison is deducted from the work budget.
 fn positions<'a>(
     cx: &'a Context,
     list: &'a Collection,

@@ -21,7 +21,7 @@ pub const ROWS: Rows = &[
 
 const KEYS: Keys = Keys::Counted(2);
 
-/// Reached only if a program submits a request past the leader's evaluation.
+/// Reached only if a request enters the log without being evaluated by the leader.
 fn unevaluated(_: &mut Context, _: Words) -> Outcome {
     Err("ERR the script was not evaluated by a leader".into())
 }

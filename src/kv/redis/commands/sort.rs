@@ -82,7 +82,8 @@ impl<'a> Sort<'a> {
     }
 }
 
-/// The string, or the hash field after `->`, that a pattern names once its `*` is the element.
+/// Replaces the pattern's `*` with the element, and returns that key's string, or its hash field if
+/// the pattern has `->field`.
 fn look_up(cx: &Context, pattern: &[u8], element: &Bytes) -> Outcome<Option<Bytes>> {
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
         return Ok((pattern == b"#").then(|| element.clone()));
@@ -129,7 +130,7 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
         .map(|value| value.collection().ok_or(WRONG_TYPE));
     let source = source.transpose()?.unwrap_or(Collection::new(Kind::List));
     let mut elements = elements(cx, &source)?;
-    // A set has no order of its own to keep or to show to a script.
+    // As in Redis, a set is sorted anyway for `STORE` and for scripts: its order is unspecified.
     let is_kept = sort.destination.is_some() || cx.caller == Caller::Script;
     if sort.is_unsorted && source.kind == Kind::Set && is_kept {
         (sort.is_unsorted, sort.is_alphabetic, sort.by) = (false, true, None);

@@ -21,7 +21,7 @@ pub(super) fn has_gap_from(stream: &Collection, id: Id) -> bool {
     stream.len() > 0 && deleted != Id::MIN && deleted >= id.max(first_id(stream))
 }
 
-/// How many entries were ever added up to `id`, if that can be told without counting.
+/// The number of entries ever added up to `id`, if the stream's counters determine it.
 pub(super) fn count_up_to(stream: &Collection, id: Id) -> Option<u64> {
     let (counters, first) = (stream.counters(), first_id(stream));
     if counters.added == 0 || id == counters.last || id < counters.last && stream.len() == 0 {

@@ -80,7 +80,7 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// Sets a value with a TTL. One that has passed deletes the key.
+/// Sets a value with a TTL. A TTL that is not positive deletes the key.
 fn set_for(cx: &mut Context, key: &[u8], value: &[u8], left_ms: i64) -> Outcome<()> {
     match until_in(cx, left_ms) {
         Some(until) => cx.set_string(key, value, Some(until)),
@@ -157,7 +157,7 @@ fn append(cx: &mut Context, words: Words) -> Outcome {
     Ok(Value::count(len.map_err(|why| format!("ERR {why}"))?))
 }
 
-/// As [`ranks`], except that an end before the value counts as its first unit.
+/// As [`ranks`], except that a negative end before the start of the value is clamped to 0.
 pub(super) fn span((start, end): (i64, i64), len: usize) -> std::ops::Range<usize> {
     ranks(
         (start, if end < 0 { end.max(-(len as i64)) } else { end }),

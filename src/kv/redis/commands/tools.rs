@@ -1,4 +1,4 @@
-//! What kvcli and the web page need: a preview of any key, and loading [rows](RowType).
+//! Internal commands for kvcli and the web UI: previewing a key, and loading [rows](RowType).
 
 use super::keys::type_name;
 use super::prelude::*;
@@ -14,7 +14,7 @@ pub const ROWS: Rows = &[
         "Returns the type, length, TTL, lease, revision and first rows of a key"),
 ];
 
-/// A preview has at most this many bytes of a word, and words of a row.
+/// A preview truncates each word to this many bytes, and each row to [`PREVIEW_ROW`] words.
 const PREVIEW_WORD: usize = 1024;
 const PREVIEW_ROW: usize = 201;
 /// A preview gets no further row once it has this many bytes.
@@ -41,8 +41,8 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     })
 }
 
-/// Like a native read, it shows an overdue key. It therefore never needs a write, which a backup
-/// could not serve.
+/// Like a native read, this shows a key that has expired but is not deleted yet. It therefore never
+/// needs a write, and also works on a backup file.
 fn preview(cx: &mut Context, words: Words) -> Outcome {
     let count = usize::try_from(integer_arg(words[2])?).map_err(|_| SYNTAX)?;
     cx.allow(Right::Read, Range::one(words[1]))?;

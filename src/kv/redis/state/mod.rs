@@ -61,7 +61,7 @@ impl RedisState {
         (self.removals.size() + self.scripts.size() + self.subscribers.size()) as u64
     }
 
-    /// The earliest time at which something has expired.
+    /// The earliest expiry time in any database.
     pub fn first_deadline(&self, first: &Store) -> Option<u64> {
         self.all(first)
             .filter_map(|store| store.details()?.deadlines.first())
@@ -97,7 +97,7 @@ impl RedisState {
         }
     }
 
-    /// Encodes all but the databases.
+    /// Encodes everything except the databases.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.removals.encode(&mut out);

@@ -1,7 +1,7 @@
 //! Recent deletions and TTL changes, which `WATCH` must notice although no revision shows them.
 //!
-//! The table has a fixed number of slots. It never misses a change. It reports one in error only
-//! if two other keys of the same slot have changed since the `WATCH`.
+//! The table has a fixed number of slots. It never misses a change. A false positive needs two
+//! other keys of the same slot to have changed since the `WATCH`.
 
 use crate::kv::Revision;
 use crate::kv::tree::Tree;
@@ -11,10 +11,10 @@ const SLOTS: u32 = 1 << 14;
 
 #[derive(Clone, Copy, Default)]
 struct Slot {
-    /// The hash of the last key, and its revision.
+    /// The hash of the key that changed last in this slot, and the revision of that change.
     hash: u32,
     revision: Revision,
-    /// The last revision of the keys before it.
+    /// The latest revision at which any other key of this slot changed.
     earlier: Revision,
 }
 

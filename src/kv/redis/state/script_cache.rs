@@ -10,7 +10,7 @@ use crate::resp::sha1_hex;
 
 /// Beyond this size the oldest scripts are evicted. Clients resend them after `NOSCRIPT`.
 const MAX_BYTES: usize = 16 << 20;
-/// What a script counts for besides its text.
+/// The bytes charged per script in addition to its text.
 const OVERHEAD: usize = 256;
 
 #[derive(Clone, Default)]

@@ -10,16 +10,18 @@ use crate::kv::tree::Tree;
 use crate::resp::binary::{Reader, put_number, put_string};
 use crate::resp::glob::Pattern;
 
-/// How long a report counts, in milliseconds of cluster time.
+/// How long a node's report stays valid, in milliseconds of cluster time.
 pub(crate) const LEASE_MS: u64 = 6000;
-/// The size of one node's names. Further ones get messages, but are not counted.
+/// The maximum total size of one node's channel names and patterns. Subscriptions beyond it get
+/// messages, but are not counted.
 const MAX_BYTES: usize = 16 << 20;
-/// What a name counts for besides its bytes. A compiled pattern is larger than its text.
+/// The bytes charged per name in addition to its length. The length of a pattern is multiplied by
+/// [`PATTERN_FACTOR`], because a compiled pattern is larger than its text.
 const OVERHEAD: usize = 128;
 const PATTERN_FACTOR: usize = 32;
 const MAX_NODES: usize = 256;
 
-/// What a subscription names. The numbers are logged.
+/// The kind of a subscription. The numbers are stored in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Topic {
     Channel = 0,
@@ -32,12 +34,12 @@ struct Node {
     /// The number of its last report. A delayed earlier one is ignored.
     report: u64,
     ends_ms: u64,
-    /// By the topic's number and the name.
+    /// Subscriber counts, keyed by the topic's number followed by the name.
     counts: Tree<Key, (u64, Option<Arc<Pattern>>)>,
     bytes: usize,
 }
 
-/// By a random id, which a node chooses when it starts.
+/// The reports of all nodes, keyed by a random id that a node chooses when it starts.
 #[derive(Clone, Default)]
 pub(in crate::kv) struct Subscribers(Tree<u64, Node>);
 
