@@ -3,6 +3,7 @@
 use mlua::{IntoLua, Lua, MultiValue, Table};
 
 use super::Host;
+use super::engine::Run;
 use crate::resp::binary::MAX_DEPTH;
 use crate::resp::number::format_float;
 use crate::resp::{Value, Version};
@@ -116,16 +117,16 @@ pub fn to_lua(lua: &Lua, reply: Value, version: Version) -> mlua::Result<mlua::V
 }
 
 /// Converts what a script returns. It ignores metatables, so no Lua code runs.
-pub struct Replier {
-    version: Version,
+pub struct Replier<'a> {
+    run: &'a Run,
     room: usize,
     depth: usize,
 }
 
-impl Replier {
-    pub fn new(version: Version) -> Self {
+impl<'a> Replier<'a> {
+    pub fn new(run: &'a Run) -> Self {
         Self {
-            version,
+            run,
             room: MAX_OUTPUT,
             depth: 0,
         }
@@ -134,12 +135,15 @@ impl Replier {
     pub fn reply(&mut self, value: &mlua::Value) -> Result<Value, String> {
         let reply = match value {
             mlua::Value::String(text) => Value::copied(&text.as_bytes()),
-            mlua::Value::Boolean(flag) if self.version == Version::Three => Value::Bool(*flag),
+            mlua::Value::Boolean(flag) if self.run.version.get() == Version::Three => {
+                Value::Bool(*flag)
+            }
             mlua::Value::Boolean(true) => Value::Int(1),
             mlua::Value::Table(_) if self.depth == MAX_DEPTH - 2 => Value::error(super::TOO_DEEP),
             mlua::Value::Table(table) => match Self::scalar(table) {
                 Some(reply) => reply,
                 None => {
+                    self.run.check().map_err(|error| error.to_string())?;
                     self.pay(8)?;
                     self.depth += 1;
                     let reply = self.aggregate(table);

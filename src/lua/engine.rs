@@ -30,7 +30,7 @@ pub(super) struct Run {
     /// The limit that it has exceeded. From then on every call and every loop raises an error.
     exceeded: RefCell<Option<String>>,
     /// Set by `redis.setresp`.
-    version: Cell<Version>,
+    pub version: Cell<Version>,
     pub json: Cell<JsonSettings>,
 }
 
@@ -39,7 +39,9 @@ impl Run {
         Error::runtime(self.exceeded.borrow_mut().get_or_insert(why).clone())
     }
 
-    fn check(&self) -> mlua::Result<VmState> {
+    /// Fails once a limit is exceeded. Luau calls this in loops and calls. Native functions must
+    /// call it for each table that they traverse.
+    pub fn check(&self) -> mlua::Result<VmState> {
         let is_late = self.deadline.get().is_some_and(|end| Instant::now() > end);
         if is_late || self.exceeded.borrow().is_some() {
             return Err(
@@ -112,7 +114,7 @@ fn natives(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     };
     native.set("log", lua.create_function(log)?)?;
     native.set("cjson", formats::cjson(lua, run)?)?;
-    native.set("cmsgpack", formats::cmsgpack(lua)?)?;
+    native.set("cmsgpack", formats::cmsgpack(lua, run)?)?;
     Ok(native)
 }
 
@@ -206,7 +208,7 @@ impl Engine {
             self.protected.call(function)
         })?;
         let Some(line) = line else {
-            let reply = Replier::new(self.run.version.get()).reply(&result);
+            let reply = Replier::new(&self.run).reply(&result);
             return reply.map_err(|why| self.run.stop(why));
         };
         let text = String::from_utf8_lossy(&result.as_string().map_or(Vec::new(), |it| {

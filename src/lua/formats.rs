@@ -129,7 +129,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
 }
 
 /// The number of a table's keys, and the highest of them if all are positive integers.
-fn shape(table: &Table) -> mlua::Result<(usize, Option<usize>)> {
+fn shape(run: &Run, table: &Table) -> mlua::Result<(usize, Option<usize>)> {
+    run.check()?;
     let (mut count, mut highest) = (0, Some(0));
     table.for_each(|key: Value, _: Value| {
         let index = number(&key).filter(|index| *index >= 1.0 && index.fract() == 0.0);
@@ -166,7 +167,7 @@ fn json_string(bytes: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-fn json(value: &Value, settings: JsonSettings, out: &mut Vec<u8>) -> mlua::Result<()> {
+fn json(run: &Run, value: &Value, settings: JsonSettings, out: &mut Vec<u8>) -> mlua::Result<()> {
     match (value, number(value)) {
         (_, Some(number)) if number.is_finite() || settings.allows_invalid_numbers => {
             out.extend(format_float(number, settings.digits).bytes());
@@ -179,7 +180,7 @@ fn json(value: &Value, settings: JsonSettings, out: &mut Vec<u8>) -> mlua::Resul
         (Value::String(text), _) => json_string(&text.as_bytes(), out),
         (Value::Boolean(flag), _) => out.extend(flag.to_string().bytes()),
         (Value::Nil | Value::LightUserData(_), _) => out.extend(b"null"),
-        (Value::Table(table), _) => json_table(table, settings, out)?,
+        (Value::Table(table), _) => json_table(run, table, settings, out)?,
         (other, _) => {
             return Err(Error::runtime(format!(
                 "Cannot serialise {}: type not supported",
@@ -190,10 +191,15 @@ fn json(value: &Value, settings: JsonSettings, out: &mut Vec<u8>) -> mlua::Resul
     check_size(out)
 }
 
-fn json_table(table: &Table, mut settings: JsonSettings, out: &mut Vec<u8>) -> mlua::Result<()> {
+fn json_table(
+    run: &Run,
+    table: &Table,
+    mut settings: JsonSettings,
+    out: &mut Vec<u8>,
+) -> mlua::Result<()> {
     let depth = settings.encode_depth.checked_sub(1);
     settings.encode_depth = depth.ok_or(Error::runtime("Cannot serialise, excessive nesting"))?;
-    let (count, highest) = shape(table)?;
+    let (count, highest) = shape(run, table)?;
     let is_sparse = highest.is_some_and(|highest| highest > (2 * count).max(10));
     if is_sparse && !settings.converts_sparse {
         return Err(Error::runtime(
@@ -203,7 +209,7 @@ fn json_table(table: &Table, mut settings: JsonSettings, out: &mut Vec<u8>) -> m
     if let Some(len @ 1..) = highest.filter(|_| !is_sparse) {
         for index in 1..=len {
             out.push(if index == 1 { b'[' } else { b',' });
-            json(&table.raw_get(index)?, settings, out)?;
+            json(run, &table.raw_get(index)?, settings, out)?;
         }
         out.push(b']');
         return Ok(());
@@ -220,7 +226,7 @@ fn json_table(table: &Table, mut settings: JsonSettings, out: &mut Vec<u8>) -> m
             }
         }
         out.push(b':');
-        json(&value, settings, out).map(|()| out.push(b','))
+        json(run, &value, settings, out).map(|()| out.push(b','))
     })?;
     out.pop_if(|byte| *byte == b',');
     out.push(b'}');
@@ -232,7 +238,7 @@ pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     library.set("null", Value::NULL)?;
     let encode = move |lua: &Lua, value: Value| {
         let mut out = Vec::new();
-        json(&value, shared.json.get(), &mut out)?;
+        json(&shared, &value, shared.json.get(), &mut out)?;
         lua.create_string(out)
     };
     library.set("encode", lua.create_function(encode)?)?;
@@ -260,7 +266,7 @@ pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
             all.decode_depth = it.min(MAX_DEPTH)
         }),
         ("encode_number_precision", |all, it| {
-            all.digits = it.clamp(14, 17)
+            all.digits = it.clamp(1, 17)
         }),
         ("encode_invalid_numbers", |all, it| {
             all.allows_invalid_numbers = it > 0
@@ -287,7 +293,7 @@ pub fn cjson(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn pack(value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Result<()> {
+fn pack(run: &Run, value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Result<()> {
     use rmp::encode;
     match (value, number(value)) {
         (_, Some(it)) if it.fract() == 0.0 && it.abs() < i64::MAX as f64 => {
@@ -301,17 +307,18 @@ fn pack(value: &Value, depth: usize, out: &mut Vec<u8>) -> mlua::Result<()> {
             drop(encode::write_str_len(out, bytes.len() as u32));
             out.extend_from_slice(&bytes);
         }
-        (Value::Table(table), _) if depth < PACKED_DEPTH => match shape(table)? {
+        (Value::Table(table), _) if depth < PACKED_DEPTH => match shape(run, table)? {
             (len, Some(highest)) if len == highest => {
                 drop(encode::write_array_len(out, len as u32));
-                (1..=len).try_for_each(|index| pack(&table.raw_get(index)?, depth + 1, out))?;
+                (1..=len)
+                    .try_for_each(|index| pack(run, &table.raw_get(index)?, depth + 1, out))?;
             }
             (len, _) => {
                 drop(encode::write_map_len(out, len as u32));
                 table.for_each(|key, value| {
                     [key, value]
                         .iter()
-                        .try_for_each(|it| pack(it, depth + 1, out))
+                        .try_for_each(|it| pack(run, it, depth + 1, out))
                 })?;
             }
         },
@@ -357,16 +364,16 @@ fn unpack(
     ))
 }
 
-pub fn cmsgpack(lua: &Lua) -> mlua::Result<Table> {
-    let library = lua.create_table()?;
-    let pack_all = |lua: &Lua, values: MultiValue| {
+pub fn cmsgpack(lua: &Lua, run: &Rc<Run>) -> mlua::Result<Table> {
+    let (library, run) = (lua.create_table()?, run.clone());
+    let pack_all = move |lua: &Lua, values: MultiValue| {
         if values.is_empty() {
             return Err(Error::runtime("MessagePack pack needs input."));
         }
         let mut out = Vec::new();
         values
             .iter()
-            .try_for_each(|value| pack(value, 0, &mut out))?;
+            .try_for_each(|value| pack(&run, value, 0, &mut out))?;
         lua.create_string(out)
     };
     library.set("pack", lua.create_function(pack_all)?)?;

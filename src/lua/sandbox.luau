@@ -56,6 +56,7 @@ function string.find(text: any, pattern: any, ...: any): ...any
     return find(text, pattern, ...)
 end
 string.split = nil
+string.gfind = string.gmatch
 
 local function less(a: any, b: any): boolean
     return a < b

@@ -45,6 +45,23 @@ fn endless_scripts_are_stopped_even_under_pcall() {
 }
 
 #[test]
+fn encoding_is_stopped_at_the_time_limit() {
+    // Each traversal passes many empty slots and yields nothing.
+    let tables = "local t = {} for i = 1, 2^18 do t[i] = 1 end for i = 1, 2^18 do t[i] = nil end \
+                  local all, it = {}, {map = t} for i = 1, 500000 do all[i] = it end";
+    for result in ["#cjson.encode(all)", "#cmsgpack.pack(all)", "all"] {
+        let error = within(Duration::from_secs(2), &format!("{tables} return {result}"));
+        assert!(error.unwrap_err().contains("time limit"), "{result}");
+    }
+}
+
+#[test]
+fn json_numbers_have_the_precision_that_was_set() {
+    let reply = eval("cjson.encode_number_precision(3) return cjson.encode({1.23456, 12345})");
+    assert_eq!(reply, Ok(Value::text("[1.23,1.23e+04]")));
+}
+
+#[test]
 fn limits_on_memory_and_nesting_cannot_be_caught() {
     for (body, limit) in [
         ("pcall(string.rep, 'x', 500e6) return 1", "memory limit"),

@@ -46,7 +46,7 @@ pub fn format_float(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         return number.to_string().to_ascii_lowercase();
     }
-    if number.fract() == 0.0 && number != 0.0 && number.abs() < 1e14 {
+    if number.fract() == 0.0 && number != 0.0 && number.abs() < 1e14 && digits >= 14 {
         return (number as i64).to_string();
     }
     let trimmed = |text: &str| match text.contains('.') {
