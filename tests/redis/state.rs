@@ -2,12 +2,12 @@
 //! and what native clients see.
 
 use raftkv::client::Clerk;
-use raftkv::kv::{Kv, Limits};
-use raftkv::machine::StateMachine;
+use raftkv::kv::{Kv, Limits, Query, Quota, Reply};
+use raftkv::machine::{At, StateMachine};
 use raftkv::testkit::RedisNode;
 
 use super::node::Nodes;
-use super::resp::{encoded, words};
+use super::resp::{Client, encoded, words};
 
 /// Each type, as `{n}` elements.
 const FILL: &[&str] = &[
@@ -125,6 +125,73 @@ fn collections_expire_in_every_database() {
     }
 }
 
+/// The counts are part of the response, which sessions keep and the digest covers.
+#[test]
+fn only_the_keys_that_a_command_names_count_as_hits_and_misses() {
+    let mut session = Session::new();
+    session.fill(30);
+    session.ask("SORT_RO list BY weight:* GET hash*->field GET a-much-longer-name:*");
+    session.ask("MGET list list missing");
+    let stats = session.ask("INFO stats");
+    assert!(
+        stats.contains("keyspace_hits:3\r\nkeyspace_misses:1\r\n"),
+        "{stats}"
+    );
+}
+
+#[test]
+fn writes_see_no_expired_key_while_many_others_wait_for_their_removal() {
+    let mut session = Session::new();
+    let many = "for i = 1, 20000 do redis.call('SET', i, 'v', 'PX', 100) end";
+    session
+        .0
+        .send(0, &encoded(&["EVAL", many, "0"].map(Vec::from)));
+    for key in ["lock", "counter", "source", "watched"] {
+        session.ask(&format!("SET {key} 41 PX 120"));
+    }
+    session.ask_as(1, "WATCH watched");
+    let earlier = session.0.log().len();
+    for line in ["SET lock new NX", "INCR counter", "COPY source copy"] {
+        session.ask(line);
+    }
+    for line in ["MULTI", "SET guarded 1", "EXEC"] {
+        session.ask_as(1, line);
+    }
+    // The same log, with the last commands after all deadlines.
+    let mut replica = Kv::new(Limits::default());
+    for (place, (at, command)) in session.0.log().iter().enumerate() {
+        let time_ms = if place < earlier { 0 } else { 200 };
+        replica.apply(At { time_ms, ..*at }, command);
+    }
+    let get = |key: &'static str| replica.query(200, &Query::Get { key: key.into() }.to_bytes());
+    assert_eq!(get("lock"), Reply::Value(Some("new".into())));
+    assert_eq!(get("counter"), Reply::Value(Some("1".into())));
+    assert_eq!(get("copy"), Reply::Value(None));
+    assert_eq!(get("guarded"), Reply::Value(None));
+}
+
+#[test]
+fn a_command_that_exceeds_a_limit_ends_its_log_entry() {
+    let mut session = Session::new();
+    for _ in 0..3 {
+        session.ask(&format!("RPUSH list {}", "x".repeat(6 << 20)));
+    }
+    let before = session.0.log().len();
+    session.0.send(0, &b"LPOP list 3\r\n".repeat(5));
+    let replies = session.ask("LLEN list");
+    assert_eq!(replies.matches("reply exceeds").count(), 5, "{replies}");
+    assert!(session.0.log().len() >= before + 5);
+}
+
+/// If the pattern were searched for each element, this would take hours.
+#[test]
+fn sort_reads_a_pattern_once() {
+    let mut session = Session::new();
+    session.ask(&format!("RPUSH list{}", " 1".repeat(90_000)));
+    let line = format!("SORT list GET {} STORE sorted", "x".repeat(8 << 20));
+    assert_eq!(session.ask(&line), ":90000\r\n");
+}
+
 #[test]
 fn watch_notices_every_change() {
     for changes in [
@@ -153,8 +220,7 @@ fn the_quota_refuses_growth_of_every_type_but_not_pops() {
     let mut client = nodes.client(0);
     client.ask("SELECT 3");
     client.ask(&format!("RPUSH list {} last", "x".repeat(3 << 20)));
-    let clerk = Clerk::connect([nodes.address(0).to_string()]).unwrap();
-    clerk.set_quota(raftkv::kv::Quota::Bytes(2 << 20)).unwrap();
+    with_quota(&nodes, 2 << 20);
     for line in FILL {
         let answer = client.ask(&line.replace("{n}", "1"));
         assert!(answer.starts_with("-OOM"), "{line}: {answer}");
@@ -162,6 +228,57 @@ fn the_quota_refuses_growth_of_every_type_but_not_pops() {
     assert_eq!(client.ask("DBSIZE"), ":1\r\n");
     assert!(client.ask("LPOP list").len() > 3 << 20);
     assert_eq!(client.ask("RPUSH list x"), ":2\r\n");
+}
+
+fn with_quota(nodes: &Nodes, bytes: u64) -> Client {
+    let client = nodes.client(0);
+    let clerk = Clerk::connect([nodes.address(0).to_string()]).unwrap();
+    clerk.set_quota(Quota::Bytes(bytes)).unwrap();
+    client
+}
+
+#[test]
+fn consumers_can_drain_a_full_store_but_not_grow_it_without_bound() {
+    let nodes = Nodes::start(1);
+    let (mut client, name) = (with_quota(&nodes, 2 << 20), "c".repeat(1000));
+    for _ in 0..10 {
+        client.eval(
+            "for i = 1, 200 do redis.call('XADD', 's', '*', 'f', 'v') end",
+            "0",
+        );
+    }
+    client.ask("XGROUP CREATE s g 0");
+    let padding = format!("APPEND padding {}", "x".repeat(20_000));
+    while !client.ask(&padding).starts_with("-OOM") {}
+    let all = client.ask("XREADGROUP GROUP g c STREAMS s >");
+    assert_eq!(all.matches("\nv\r").count(), 2000);
+    let claim = client.ask(&format!("XAUTOCLAIM s g {name} 0 0 COUNT 2000"));
+    assert!(claim.starts_with("-OOM"), "{}", &claim[..20]);
+    client.ask("DEL padding");
+    client.ask("XGROUP CREATE s h 0");
+    let read = client.ask(&format!("XREADGROUP GROUP h {name} STREAMS s >"));
+    assert!(read.starts_with("-OOM"), "{}", &read[..20]);
+    assert!(client.ask("XPENDING s h").starts_with("*4\r\n:0\r\n"));
+}
+
+#[test]
+fn a_transaction_or_script_is_stopped_before_it_allocates_many_times_the_quota() {
+    let nodes = Nodes::start(1);
+    let mut client = with_quota(&nodes, 2 << 20);
+    for line in ["MULTI", "SETBIT a 40000000 1", "DEL a"] {
+        client.ask(line);
+    }
+    let replies = [
+        client.ask("EXEC"),
+        client.eval(
+            "redis.call('SETBIT', 'a', 40000000, 1) redis.call('DEL', 'a')",
+            "0",
+        ),
+    ];
+    assert!(
+        replies.iter().all(|it| it.starts_with("-OOM")),
+        "{replies:?}"
+    );
 }
 
 #[test]

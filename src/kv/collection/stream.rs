@@ -143,7 +143,8 @@ impl Collection {
         let old = self.counters();
         self.set_counters(Counters {
             last: id,
-            added: old.added.saturating_add(1),
+            // Redis clients and imports take it as a signed number.
+            added: old.added.saturating_add(1).min(i64::MAX as u64),
             ..old
         });
     }

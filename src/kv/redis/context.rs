@@ -13,7 +13,7 @@ use crate::kv::history::Now;
 use crate::kv::limits::Limits;
 use crate::kv::stamp::{Stamp, Until};
 use crate::kv::store::Store;
-use crate::kv::value;
+use crate::kv::{quota, value};
 use crate::machine::At;
 use crate::resp::{TOO_LONG, Value, WRONG_TYPE};
 use crate::users::{Principal, Range, Right, Users};
@@ -31,6 +31,18 @@ pub(super) enum Stop {
     Blocked(Wait),
     /// A read found a key that has expired but is not deleted yet.
     Overdue,
+}
+
+impl Stop {
+    pub fn over_quota(usage: u64, quota: u64) -> Self {
+        Self::Refused(format!("OOM {}", quota::refusal(usage, quota)))
+    }
+}
+
+/// How far the usage may exceed the quota: for the pending entries of consumers that drain a full
+/// store, and halfway through a transaction or a script that frees memory afterwards.
+pub(super) fn margin(quota: u64) -> u64 {
+    quota / 8
 }
 
 pub(super) type Outcome<T = Value> = Result<T, Stop>;
@@ -106,6 +118,18 @@ pub(super) enum Caller {
     Script,
 }
 
+/// What happens when a command meets a key that has expired but is not deleted yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Overdue {
+    /// There is no such key.
+    Impossible,
+    /// A query stops. If it reported the key as missing, a new leader with a slower clock could
+    /// show it again.
+    Stops,
+    /// For a logged request the key is missing, because the log's time never goes back.
+    IsMissing,
+}
+
 pub(super) struct Context<'a> {
     /// Database 0.
     pub store: &'a mut Store,
@@ -120,8 +144,8 @@ pub(super) struct Context<'a> {
     pub at: At,
     /// The wall clock of the client's node. It is constant during a request.
     pub unix_ms: i64,
-    /// Whether this is a query, and some key's TTL has passed.
-    pub may_meet_overdue: bool,
+    pub quota: Option<u64>,
+    pub overdue: Overdue,
     pub database: u8,
     pub caller: Caller,
     pub room: Room,
@@ -130,9 +154,8 @@ pub(super) struct Context<'a> {
     /// The current job's keyspace hits and misses. The response carries the counts, because the
     /// client's node reports them in `INFO` and does not execute the commands.
     pub lookups: Cell<(u64, u64)>,
-    /// The address of the last key that a read command added to `lookups`. Without it, a command
-    /// that looks up one key twice would count two hits.
-    pub counted: Cell<Option<usize>>,
+    /// How many more lookups of the current command count: one for each key that it names.
+    pub uncounted: Cell<usize>,
 }
 
 impl Context<'_> {
@@ -202,31 +225,55 @@ impl Context<'_> {
 
     pub fn value(&self, key: &[u8]) -> Outcome<Option<&value::Value>> {
         self.allow(Right::Read, Range::one(key))?;
-        let value = self.keys().and_then(|keys| keys.value(key));
-        if self
-            .counted
-            .get()
-            .is_some_and(|last| last != key.as_ptr().addr())
-            && self.caller != Caller::Script
-        {
-            let (hits, misses) = self.lookups.get();
-            self.lookups.set((
-                hits + u64::from(value.is_some()),
-                misses + u64::from(value.is_none()),
-            ));
+        let value = match self.keys().and_then(|keys| keys.value(key)) {
+            Some(value) if self.is_live(value)? => Some(value),
+            _ => None,
+        };
+        if let Some(left) = self.uncounted.get().checked_sub(1) {
+            self.uncounted.set(left);
+            let is_hit = u64::from(value.is_some());
+            self.lookups
+                .update(|(hits, misses)| (hits + is_hit, misses + 1 - is_hit));
         }
-        self.counted
-            .update(|last| last.map(|_| key.as_ptr().addr()));
-        value.map(|value| self.unless_overdue(value)).transpose()
+        Ok(value)
     }
 
-    /// Fails if the value has expired but is not deleted yet. A read must not report such a key as
-    /// missing: a new leader with a slower clock could show it again.
-    pub fn unless_overdue<'v>(&self, value: &'v value::Value) -> Outcome<&'v value::Value> {
-        let stamp = self.may_meet_overdue.then(|| value.stamp()).flatten();
-        match stamp.map(|stamp| stamp.until) {
-            Some(Until::Time(end)) if end < self.at.time_ms => Err(Stop::Overdue),
-            _ => Ok(value),
+    /// Whether a value has not expired. See [`Overdue`].
+    pub fn is_live(&self, value: &value::Value) -> Outcome<bool> {
+        let stamp = (self.overdue != Overdue::Impossible).then(|| value.stamp());
+        match stamp.flatten().map(|stamp| stamp.until) {
+            Some(Until::Time(end)) if end < self.at.time_ms => match self.overdue {
+                Overdue::Stops => Err(Stop::Overdue),
+                _ => Ok(false),
+            },
+            _ => Ok(true),
+        }
+    }
+
+    /// Deletes a key that has expired, so that a write does not build on its value or its TTL.
+    pub fn expire(&mut self, key: &[u8]) -> Outcome<()> {
+        if let Some(value) = self.keys().and_then(|keys| keys.value(key))
+            && !self.is_live(value)?
+        {
+            let at = self.at;
+            self.keys_mut().remove(at, key, Now::Expired);
+        }
+        Ok(())
+    }
+
+    /// The bytes that count against the quota.
+    pub fn usage(&self) -> u64 {
+        self.store.usage() + self.state.usage()
+    }
+
+    /// Refuses to add this many bytes if that would exceed the quota by more than its [`margin`].
+    pub fn check_growth(&self, bytes: usize) -> Outcome<()> {
+        let usage = self.usage().saturating_add(bytes as u64);
+        match self.quota {
+            Some(quota) if bytes > 0 && usage.saturating_sub(quota) > margin(quota) => {
+                Err(Stop::over_quota(usage, quota))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::context::{Caller, Context, MAX_REPLY, MAX_WORK, Outcome, Room, Stop, mix};
+use super::context::{
+    Caller, Context, MAX_REPLY, MAX_WORK, Outcome, Overdue, Room, Stop, margin, mix,
+};
 use super::request::{Body, Call, Effects, Job, Mode, Request, Step, Watched};
 use super::response::End;
 use super::scripts;
 use super::state::RedisState;
 use super::table::{COMMANDS, DERIVE, GROW, SCRIPT, SLOW, Spec, WRITE};
 use crate::kv::limits::Limits;
-use crate::kv::quota;
+
 use crate::kv::store::{EXPIRED_AT_ONCE, Store};
 use crate::kv::tree::PREFETCHED;
 use crate::machine::At;
@@ -85,7 +87,8 @@ struct Saved(Store, RedisState, usize);
 
 pub(in crate::kv) struct Executor<'a> {
     pub(super) cx: Context<'a>,
-    quota: Option<u64>,
+    /// The store's contents before the current unit, in bytes; `u64::MAX` if it is not checked.
+    contents_before: u64,
     seed: u64,
     /// The response so far.
     out: Vec<u8>,
@@ -121,18 +124,19 @@ impl<'a> Executor<'a> {
             at,
             has_full_access: users.allow_all(principal).is_ok(),
             unix_ms: 0,
-            may_meet_overdue: false,
+            quota,
+            overdue: Overdue::Impossible,
             database: 0,
             caller: Caller::Client,
             room: Room(MAX_REPLY),
             work_left: Cell::new(MAX_WORK),
             random: 0,
             lookups: Cell::default(),
-            counted: Cell::new(None),
+            uncounted: Cell::new(0),
         };
         Self {
             cx,
-            quota,
+            contents_before: u64::MAX,
             seed: 0,
             out: Vec::with_capacity(BUFFER),
             notices: Vec::new(),
@@ -157,8 +161,7 @@ impl<'a> Executor<'a> {
 
     /// Executes a query on a copy of the state. `None` if it needs more than `room` bytes.
     pub fn read(mut self, body: &Body, room: usize) -> Option<Bytes> {
-        let first = self.cx.state.first_deadline(self.cx.store);
-        self.cx.may_meet_overdue = first.is_some_and(|first| first <= self.cx.at.time_ms);
+        self.on_overdue(Overdue::Stops);
         let is_quick = room < MAX_REPLY;
         if is_quick {
             self.allowance = (room, QUICK_WORK);
@@ -179,14 +182,22 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Removes overdue keys first, so that no write sees one. A batch has fewer commands than this
-    /// removes, so expiry keeps pace with it.
+    /// Removes overdue keys first. A batch has fewer commands than this removes, so expiry keeps
+    /// pace with it, but many keys may share one deadline.
     fn expire(&mut self) {
         let count = 2 * EXPIRED_AT_ONCE;
         self.cx
             .state
             .expire(self.cx.store, self.cx.at, count, self.cx.limits);
         self.take_notices();
+        self.on_overdue(Overdue::IsMissing);
+    }
+
+    fn on_overdue(&mut self, overdue: Overdue) {
+        let first = self.cx.state.first_deadline(self.cx.store);
+        if first.is_some_and(|first| first <= self.cx.at.time_ms) {
+            self.cx.overdue = overdue;
+        }
     }
 
     fn begin(&mut self, unix_us: u64) {
@@ -240,7 +251,9 @@ impl<'a> Executor<'a> {
 
     fn has_changed(&self, watched: &Watched<&[u8]>) -> bool {
         let keys = self.cx.state.database(self.cx.store, watched.database);
-        let found = keys.and_then(|keys| Some(keys.details()?.stamp(keys.value(watched.key)?)));
+        let value = keys.and_then(|keys| keys.value(watched.key));
+        let value = value.filter(|value| !matches!(self.cx.is_live(value), Ok(false)));
+        let found = keys.and_then(|keys| Some(keys.details()?.stamp(value?)));
         // The answer would tell when a key was changed.
         self.cx.allow(Right::Read, Range::one(watched.key)).is_err()
             || found.map_or(watched.left_ms.is_some(), |stamp| {
@@ -269,7 +282,7 @@ impl<'a> Executor<'a> {
             let (step, start) = (&mut job.steps[place], self.out.len());
             let is_script = self.is_script(step);
             let saved = (!is_script && self.may_exceed_quota(step)).then(|| self.save());
-            let contents = if is_script || saved.is_some() {
+            self.contents_before = if is_script || saved.is_some() {
                 self.contents()
             } else {
                 u64::MAX
@@ -280,9 +293,7 @@ impl<'a> Executor<'a> {
             } else {
                 Caller::Client
             };
-            let result = self
-                .step(step, place)
-                .and_then(|()| self.check_quota(contents));
+            let result = self.step(step, place).and_then(|()| self.check_quota(0));
             self.end_unit();
             let error = match result {
                 Ok(()) => continue,
@@ -304,11 +315,12 @@ impl<'a> Executor<'a> {
     }
 
     fn transaction(&mut self, job: &mut Job<&[u8]>) -> End {
-        let (saved, contents, start) = (self.save(), self.contents(), self.out.len());
+        let (saved, start) = (self.save(), self.out.len());
         let may_grow = job
             .calls()
             .any(|call| call.flags().is_some_and(|it| it & GROW == GROW))
             || job.calls().count() < job.steps.len();
+        self.contents_before = if may_grow { self.contents() } else { u64::MAX };
         self.begin_unit();
         let mut steps = job.steps.iter_mut().enumerate();
         let result = steps.try_for_each(|(place, step)| {
@@ -318,10 +330,10 @@ impl<'a> Executor<'a> {
                 Err(Stop::Error(text)) => put_value(&mut self.out, &Value::Error(text)),
                 result => result?,
             }
+            self.check_margin()?;
             self.cx.room.take(self.out.len() - before)
         });
-        let result =
-            result.and_then(|()| self.check_quota(if may_grow { contents } else { u64::MAX }));
+        let result = result.and_then(|()| self.check_quota(0));
         self.end_unit();
         let Err(stop) = result else {
             return End::Committed;
@@ -347,7 +359,8 @@ impl<'a> Executor<'a> {
 
     fn error_of(&mut self, stop: Stop) -> Value {
         self.has_met_limit |= matches!(stop, Stop::Limit(_));
-        self.is_full |= self.has_met_limit && self.allowance.0 < MAX_REPLY;
+        // It has used a whole budget, although its reply is short.
+        self.is_full |= self.has_met_limit;
         match stop {
             Stop::Error(text) => Value::Error(text),
             Stop::Refused(text) | Stop::Limit(text) => Value::error(text),
@@ -411,11 +424,17 @@ impl<'a> Executor<'a> {
         let (spec, handler) = COMMANDS.get(call.words[0]).ok_or("ERR unknown command")?;
         (self.cx.database, self.cx.random) = (call.database, seed);
         self.cx.charge(call.words.len())?;
-        self.cx.counted.set((!spec.is(WRITE)).then_some(0));
+        let is_counted = !spec.is(WRITE) && self.cx.caller != Caller::Script;
+        let counted = is_counted.then(|| spec.keys(&call.words).count());
+        self.cx.uncounted.set(counted.unwrap_or(0));
         if !spec.is(WRITE) {
             return handler(&mut self.cx, &call.words);
         }
         self.check_write(spec, &call.words)?;
+        if self.cx.overdue == Overdue::IsMissing {
+            spec.keys(&call.words)
+                .try_for_each(|key| self.cx.expire(key))?;
+        }
         let result = handler(&mut self.cx, &call.words);
         self.take_notices();
         result
@@ -463,10 +482,6 @@ impl<'a> Executor<'a> {
         self.notices.truncate(notices);
     }
 
-    fn usage(&self) -> u64 {
-        self.cx.store.usage() + self.cx.state.usage()
-    }
-
     fn contents(&self) -> u64 {
         self.cx.state.all(self.cx.store).map(Store::contents).sum()
     }
@@ -489,20 +504,26 @@ impl<'a> Executor<'a> {
                     .fold(0, u64::saturating_add)
             }
         };
-        self.quota.is_some_and(|quota| {
+        self.cx.quota.is_some_and(|quota| {
             let most = most();
-            most > 0 && self.usage().saturating_add(most) > quota
+            most > 0 && self.cx.usage().saturating_add(most) > quota
         })
     }
 
-    /// Refuses a unit that has grown the contents and leaves the store above its quota. Only the
-    /// net effect counts, so that a script can drain a queue in a full store.
-    fn check_quota(&self, contents_before: u64) -> Outcome<()> {
-        match self.quota.filter(|_| contents_before < u64::MAX) {
-            Some(quota) if self.usage() > quota && self.contents() > contents_before => Err(
-                Stop::Refused(format!("OOM {}", quota::refusal(self.usage(), quota))),
-            ),
+    /// Refuses a unit that has grown the contents by more than `allowed` and leaves the store above
+    /// its quota. Only the net effect counts, so that a script can drain a queue in a full store.
+    fn check_quota(&self, allowed: u64) -> Outcome<()> {
+        let most = self.contents_before.saturating_add(allowed);
+        match self.cx.quota.filter(|_| most < u64::MAX) {
+            Some(quota) if self.cx.usage() > quota && self.contents() > most => {
+                Err(Stop::over_quota(self.cx.usage(), quota))
+            }
             _ => Ok(()),
         }
+    }
+
+    /// Stops a transaction or a script halfway, before it allocates many times the quota.
+    pub(super) fn check_margin(&self) -> Outcome<()> {
+        self.check_quota(self.cx.quota.map_or(0, margin))
     }
 }

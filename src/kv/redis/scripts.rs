@@ -129,7 +129,11 @@ impl Recorder<'_, '_> {
         }
         self.executor.cx.caller = Caller::Script;
         let seed = self.seed.wrapping_add(super::context::mix(self.calls));
-        match self.executor.call(call, seed) {
+        let result = self.executor.call(call, seed);
+        if let Err(Stop::Refused(text)) = self.executor.check_margin() {
+            return Err(text);
+        }
+        match result {
             Ok(reply) => Ok(reply),
             Err(Stop::Error(text)) => Ok(Value::Error(text)),
             Err(Stop::Refused(text)) => Ok(Value::error(text)),

@@ -1,6 +1,6 @@
 //! The pending entries of a consumer group.
 
-use super::groups::{check_name, no_group};
+use super::groups::{check_name, no_group, pending_size};
 use super::prelude::*;
 use super::streams::{entry, id, ids, interval, start_id};
 use crate::kv::collection::stream::{Group, Id, Pending};
@@ -110,6 +110,7 @@ fn idle_ms(pending: &Pending, now_ms: i64) -> i64 {
 /// Claims entries on a copy of a stream, so that a reply that proves too large changes nothing.
 struct Claim<'a> {
     stream: Collection,
+    size_before: usize,
     group: &'a [u8],
     consumer: &'a [u8],
     now_ms: i64,
@@ -127,6 +128,7 @@ impl<'a> Claim<'a> {
     fn new(cx: &Context, words: Words<'a>, stream: Collection, min_idle: i64) -> Outcome<Self> {
         check_name(words[3])?;
         Ok(Self {
+            size_before: stream.size(),
             stream,
             group: words[2],
             consumer: words[3],
@@ -142,7 +144,8 @@ impl<'a> Claim<'a> {
         })
     }
 
-    fn take(&mut self, id: Id) -> Outcome<()> {
+    fn take(&mut self, cx: &Context, id: Id) -> Outcome<()> {
+        cx.charge(10 + pending_size(self.group, self.consumer) / 64)?;
         let Some(fields) = self.stream.entry(id) else {
             if self.stream.acknowledge(self.group, id) {
                 self.room.take(Value::from(id).size())?;
@@ -172,7 +175,7 @@ impl<'a> Claim<'a> {
         self.stream
             .touch_consumer(self.group, self.consumer, self.now_ms as u64);
         self.stream.set_pending(self.group, id, &pending);
-        Ok(())
+        cx.check_growth(self.stream.size().saturating_sub(self.size_before))
     }
 
     /// Stores the copy. Returns the claimed entries and the ids of deleted ones.
@@ -213,9 +216,9 @@ fn xclaim(cx: &mut Context, words: Words) -> Outcome {
     if !(0..=cx.unix_ms).contains(&claim.delivered_ms) {
         claim.delivered_ms = cx.unix_ms;
     }
-    cx.charge(10 * ids.len())?;
+
     claim.stream.set_group(claim.group, group);
-    ids.into_iter().try_for_each(|id| claim.take(id))?;
+    ids.into_iter().try_for_each(|id| claim.take(cx, id))?;
     claim.finish(cx, words[1]).map(|[claimed, _]| claimed)
 }
 
@@ -249,8 +252,7 @@ fn xautoclaim(cx: &mut Context, words: Words) -> Outcome {
             next = id;
             break;
         }
-        cx.charge(10)?;
-        claim.take(id)?;
+        claim.take(cx, id)?;
     }
     let [claimed, deleted] = claim.finish(cx, words[1])?;
     Ok(Value::Array(vec![next.into(), claimed, deleted]))

@@ -32,6 +32,11 @@ pub(super) fn check_name(name: &[u8]) -> Outcome<()> {
     }
 }
 
+/// An upper bound on what a pending entry counts against the quota.
+pub(super) fn pending_size(group: &[u8], consumer: &[u8]) -> usize {
+    3 * (group.len() + consumer.len()) + 96
+}
+
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> String {
     format!(
         "NOGROUP No such key '{}' or consumer group '{}'",
@@ -194,7 +199,7 @@ impl Delivery {
             } else {
                 let counted = group.read.filter(|_| !has_gap_from(stream, id));
                 let read = counted
-                    .map(|read| read + 1)
+                    .map(|read| (read + 1).min(i64::MAX as u64))
                     .or_else(|| count_up_to(stream, id));
                 group = Group {
                     last_delivered: id,
@@ -223,6 +228,7 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
     let (mut found, mut deliveries, mut room) = (Vec::new(), Vec::new(), cx.room);
     // If a key is listed twice, the second read continues after the entries of the first.
     let mut reached = std::collections::BTreeMap::new();
+    let (mut growth, pending_size) = (0, pending_size(name, consumer));
     for (key, word) in read.keys.iter().zip(read.ids) {
         cx.writing(key)?;
         let stream = cx.read(key, Kind::Stream)?;
@@ -245,8 +251,16 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
                     .collect()
             }
         };
-        cx.charge(10 * ids.len())?;
+        cx.charge((10 + pending_size / 64) * ids.len())?;
         let is_repeated = *word != b">";
+        let is_new = !stream.has_consumer(name, consumer) && (is_repeated || !ids.is_empty());
+        let added = if is_repeated || read.no_ack {
+            0
+        } else {
+            ids.len()
+        };
+        growth += pending_size * (added + usize::from(is_new));
+        cx.check_growth(growth)?;
         *last = ids
             .last()
             .copied()

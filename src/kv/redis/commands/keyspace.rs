@@ -62,8 +62,10 @@ fn matching(cx: &Context, map: &Map, ranks: Range<usize>, scan: &Scan) -> Outcom
     let (mut found, mut room) = (Vec::new(), cx.room);
     for (key, value) in map.iter_from(ranks.start).take(ranks.len()) {
         cx.charge(1 + key.len() / 64)?;
-        let value = cx.unless_overdue(value)?;
-        if scan.pattern.matches(key) && scan.kind.is_none_or(|kind| is(kind, type_name(value))) {
+        if cx.is_live(value)?
+            && scan.pattern.matches(key)
+            && scan.kind.is_none_or(|kind| is(kind, type_name(value)))
+        {
             room.take(key.len() + 5)?;
             found.push(Value::copied(key));
         }
@@ -162,10 +164,14 @@ fn dbsize(cx: &mut Context, _: Words) -> Outcome {
 fn randomkey(cx: &mut Context, _: Words) -> Outcome {
     cx.allow(Right::Read, users::Range::ALL)?;
     let rank = cx.random_below(size(cx, cx.database));
-    let Some((key, value)) = cx.keys().and_then(|keys| keys.map().nth(rank)) else {
-        return Ok(Value::Null);
-    };
-    cx.unless_overdue(value).map(|_| Value::copied(key))
+    let map = cx.keys().map(|keys| keys.map().clone()).unwrap_or_default();
+    for (key, value) in map.iter_from(rank).chain(map.iter_from(0).take(rank)) {
+        cx.charge(1)?;
+        if cx.is_live(value)? {
+            return Ok(Value::copied(key));
+        }
+    }
+    Ok(Value::Null)
 }
 
 /// The databases that `FLUSHDB` or `FLUSHALL` empties.

@@ -17,10 +17,10 @@ pub const ROWS: Rows = &[
 
 #[derive(Default)]
 struct Sort<'a> {
-    by: Option<&'a [u8]>,
+    by: Option<Lookup<'a>>,
     is_unsorted: bool,
     limit: Option<(i64, i64)>,
-    gets: Vec<&'a [u8]>,
+    gets: Vec<Lookup<'a>>,
     is_descending: bool,
     is_alphabetic: bool,
     destination: Option<&'a [u8]>,
@@ -39,10 +39,10 @@ impl<'a> Sort<'a> {
             } else if let Some([offset, count]) = options.take("limit") {
                 sort.limit = Some(two_integers(offset, count)?);
             } else if let Some(pattern) = options.value("by") {
-                sort.by = Some(pattern);
+                sort.by = Some(Lookup::parse(pattern));
                 sort.is_unsorted |= !pattern.contains(&b'*');
             } else if let Some(pattern) = options.value("get") {
-                sort.gets.push(pattern);
+                sort.gets.push(Lookup::parse(pattern));
             } else {
                 let key = options.value("store").filter(|_| is(words[0], "sort"));
                 sort.destination = Some(key.ok_or(SYNTAX)?);
@@ -56,7 +56,7 @@ impl<'a> Sort<'a> {
         for element in elements {
             let by = self
                 .by
-                .map_or(Ok(Some(element.clone())), |by| look_up(cx, by, &element))?;
+                .map_or(Ok(Some(element.clone())), |by| by.find(cx, &element))?;
             weighted.push(match by {
                 by if self.is_alphabetic => (0.0, by, element),
                 by => {
@@ -82,33 +82,62 @@ impl<'a> Sort<'a> {
     }
 }
 
-/// Replaces the pattern's `*` with the element, and returns that key's string, or its hash field if
-/// the pattern has `->field`.
-fn look_up(cx: &Context, pattern: &[u8], element: &Bytes) -> Outcome<Option<Bytes>> {
-    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
-        return Ok((pattern == b"#").then(|| element.clone()));
-    };
-    cx.charge(2 + (pattern.len() + element.len()) / 64)?;
-    let rest = &pattern[star + 1..];
-    let arrow = rest
-        .windows(2)
-        .position(|pair| pair == b"->")
-        .filter(|at| at + 2 < rest.len());
-    let key = [
-        &pattern[..star],
-        element,
-        &rest[..arrow.unwrap_or(rest.len())],
-    ]
-    .concat();
-    let found = cx.value(&key)?.and_then(|value| match arrow {
-        Some(arrow) => {
-            let hash = value.collection().filter(|it| it.kind == Kind::Hash)?;
-            hash.field(&rest[arrow + 2..]).map(Bytes::copy_from_slice)
+/// A pattern of `BY` or `GET`.
+#[derive(Clone, Copy)]
+enum Lookup<'a> {
+    /// `#`
+    Element,
+    /// Any other pattern without `*`.
+    Nothing,
+    /// `before*after`, or `before*after->field` for a hash.
+    Key {
+        before: &'a [u8],
+        after: &'a [u8],
+        field: Option<&'a [u8]>,
+    },
+}
+
+impl<'a> Lookup<'a> {
+    fn parse(pattern: &'a [u8]) -> Self {
+        let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
+            return if pattern == b"#" {
+                Self::Element
+            } else {
+                Self::Nothing
+            };
+        };
+        let rest = &pattern[star + 1..];
+        let arrow = rest.windows(2).position(|pair| pair == b"->");
+        let arrow = arrow.filter(|at| at + 2 < rest.len());
+        Self::Key {
+            before: &pattern[..star],
+            after: &rest[..arrow.unwrap_or(rest.len())],
+            field: arrow.map(|at| &rest[at + 2..]),
         }
-        None => value.kind().is_none().then(|| value.to_bytes()),
-    });
-    cx.charge(found.as_ref().map_or(0, Bytes::len) / 16)?;
-    Ok(found)
+    }
+
+    fn find(self, cx: &Context, element: &Bytes) -> Outcome<Option<Bytes>> {
+        let (before, after, field) = match self {
+            Self::Element => return Ok(Some(element.clone())),
+            Self::Nothing => return Ok(None),
+            Self::Key {
+                before,
+                after,
+                field,
+            } => (before, after, field),
+        };
+        let key = [before, element, after].concat();
+        cx.charge(2 + (key.len() + field.map_or(0, <[u8]>::len)) / 64)?;
+        let found = cx.value(&key)?.and_then(|value| match field {
+            Some(field) => {
+                let hash = value.collection().filter(|it| it.kind == Kind::Hash)?;
+                hash.field(field).map(Bytes::copy_from_slice)
+            }
+            None => value.kind().is_none().then(|| value.to_bytes()),
+        });
+        cx.charge(found.as_ref().map_or(0, Bytes::len) / 16)?;
+        Ok(found)
+    }
 }
 
 fn elements(cx: &Context, source: &Collection) -> Outcome<Vec<Bytes>> {
@@ -146,15 +175,15 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
         .skip(offset.max(0) as usize)
         .take(count as usize);
     let patterns = if sort.gets.is_empty() {
-        vec![&b"#"[..]]
+        vec![Lookup::Element]
     } else {
         sort.gets
     };
-    cx.charge(page.len().saturating_mul(patterns.len()))?;
+    cx.charge(page.len().saturating_mul(4 * patterns.len()))?;
     let mut found = Vec::new();
     for element in page {
         for pattern in &patterns {
-            found.push(look_up(cx, pattern, element)?);
+            found.push(pattern.find(cx, element)?);
         }
     }
     let Some(destination) = sort.destination else {
@@ -163,7 +192,15 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
             .map(|it| it.map_or(Value::Null, Value::Bulk));
         return cx.room.collect(values).map(Value::Array);
     };
-    cx.charge(found.iter().flatten().map(Bytes::len).sum::<usize>() / 64)?;
+    let bytes = found.iter().flatten().map(Bytes::len).sum::<usize>();
+    cx.charge(bytes / 64)?;
+    // The elements share their memory until they are stored.
+    let replaced = cx
+        .value(destination)
+        .ok()
+        .flatten()
+        .map_or(0, |value| value.size());
+    cx.check_growth(bytes.saturating_sub(replaced))?;
     let items = found
         .iter()
         .map(|it| (it.as_deref().unwrap_or_default(), &b""[..]));
