@@ -209,7 +209,9 @@ impl Durable {
         }
         // A node may have set aside each snapshot up to which its log was cut, or behind which it
         // was reset, and may have gone down before the next one was in its place.
-        match self.cut.max(self.base.index) <= newest.map_or(0, |newest| newest.index) {
+        let restart = self.unfinished.as_ref().and_then(|write| write.restart);
+        let base = restart.map_or(0, |base| base.index).max(self.base.index);
+        match self.cut.max(base) <= newest.map_or(0, |newest| newest.index) {
             true => Damage::Harmless,
             false => Damage::Unclear,
         }
