@@ -74,6 +74,11 @@ fn watch(request: &Request) -> Result<(KeyOp, RequestKind), String> {
 /// Translates a request, or returns its 400 response.
 pub fn translate(request: &Request) -> Result<(KeyOp, RequestKind), Response> {
     let bad = |why: String| Response::text(Status::BadRequest, format!("{why}\n"));
+    if text_parameter(request, "db").is_some_and(|number| number != "0") {
+        return Err(bad(
+            "db needs preview: this request serves only database 0".into()
+        ));
+    }
     if is_watch(&request.path) {
         return watch(request).map_err(bad);
     }
