@@ -285,6 +285,7 @@ fn rows(row_type: RowType, value: Value) -> Result<Vec<Vec<Bytes>>, String> {
 fn bytes(field: &str, value: Value) -> Result<Bytes, String> {
     match value {
         Value::String(text) => Ok(text.into()),
+        Value::Number(number) => Err(format!("{field} must be a string: write \"{number}\"")),
         other => match other.get("base64").and_then(Value::as_str) {
             Some(text) => decode(field, text),
             None => Err(format!("{field} must be a string or {{\"base64\": ...}}")),
