@@ -26,7 +26,7 @@ use super::router::Task;
 use super::server::Server;
 use super::slow_log::Timer;
 use crate::kv::redis::request::{Call, Job, Mode};
-use crate::kv::redis::table::{READ, Spec};
+use crate::kv::redis::table::{READ, SCRIPT, Spec};
 use crate::net::{
     ConfirmTimeout, ConnectionHandler, LoginCallback, LoginError, ReadBuffer, ReadOutcome, ReplyTo,
     Service,
@@ -266,7 +266,7 @@ impl Connection {
         attrs.last = (spec.name, at);
         attrs.queued = self.client.queue.as_ref().map(Queue::len);
         if let Some(tracking) = &self.client.tracking
-            && spec.is(READ)
+            && (spec.is(READ) || spec.is(SCRIPT))
         {
             spec.keys(args).for_each(|key| tracking.record(key));
         }

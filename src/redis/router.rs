@@ -130,7 +130,12 @@ impl Server {
     /// Queues a task for the next [`flush`](Self::flush). Call it on the event loop.
     pub fn run(&self, task: Task) {
         let (principal, needs) = (task.principal, task.needs());
-        let (steps, bytes) = (task.job.steps.len().max(1), task.job.size());
+        // Watched keys count against a request's limit as steps do.
+        let watched = match &task.job.mode {
+            Mode::Transaction(watched) => watched.len(),
+            _ => 0,
+        };
+        let (steps, bytes) = (task.job.steps.len().max(1) + watched, task.job.size());
         if bytes > MAX_JOB {
             let error = format!("ERR the request has {bytes} bytes; the limit is {MAX_JOB}");
             return task.fail(Value::error(error), &mut Replies::new());

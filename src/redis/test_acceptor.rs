@@ -58,7 +58,9 @@ impl ProtocolServer for TestAcceptor {
         let server = &self.acceptor.server;
         let has_asked = server.flush() | server.forwarder.flush(node);
         let (listeners, replies) = (&mut *self.listeners.lock(), &mut Replies::new());
-        let has_jobs = server.notifier.run_jobs(server, listeners, replies);
+        let has_jobs = server
+            .notifier
+            .run_jobs(server, listeners, replies, Default::default);
         listeners
             .waiters
             .unblock(|_| true, &Value::NullArray, replies);

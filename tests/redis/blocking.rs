@@ -1,7 +1,7 @@
 //! Blocking commands at any node, while leaders change and clients leave.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -183,6 +183,47 @@ fn a_wait_ends_at_its_timeout_or_by_client_unblock() {
         other.wait_for(&format!("CLIENT UNBLOCK {id} {how}"), ":1");
         assert!(waiter.answer().starts_with(expected));
         assert_eq!(waiter.answer(), "+PONG\r\n");
+    }
+}
+
+#[test]
+fn a_wait_at_a_node_that_was_idle_lasts_its_whole_timeout() {
+    let nodes = Nodes::start(3);
+    for (place, line) in [
+        "BLPOP list 0.4",
+        "XREAD BLOCK 400 STREAMS stream $",
+        "BZPOPMIN set 0.4",
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let (mut client, began) = (nodes.client(place), Instant::now());
+        assert_eq!(client.ask(line), "*-1\r\n");
+        assert!(
+            began.elapsed() >= Duration::from_millis(400),
+            "{line} ends early"
+        );
+    }
+}
+
+#[test]
+fn a_wait_goes_on_when_one_of_its_keys_gets_another_type() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    for (wait, write) in [
+        ("BLPOP a b 0", "RPUSH b element"),
+        ("BLMPOP 0 2 a b LEFT", "RPUSH b element"),
+        ("BZPOPMIN a b 0", "ZADD b 1 element"),
+        ("BZMPOP 0 2 a b MIN", "ZADD b 1 element"),
+        ("XREAD BLOCK 0 STREAMS a b $ $", "XADD b * f element"),
+    ] {
+        client.ask("FLUSHALL");
+        let mut waiter = block(&nodes, 0, wait, 1);
+        client.ask("SET a string");
+        client.ask(write);
+        let answer = waiter.answer();
+        assert!(answer.contains("element"), "{wait}: {answer}");
+        assert!(waiter.ask(wait).starts_with("-WRONGTYPE"), "{wait}");
     }
 }
 

@@ -256,9 +256,46 @@ fn consumers_can_drain_a_full_store_but_not_grow_it_without_bound() {
     assert!(claim.starts_with("-OOM"), "{}", &claim[..20]);
     client.ask("DEL padding");
     client.ask("XGROUP CREATE s h 0");
-    let read = client.ask(&format!("XREADGROUP GROUP h {name} STREAMS s >"));
-    assert!(read.starts_with("-OOM"), "{}", &read[..20]);
-    assert!(client.ask("XPENDING s h").starts_with("*4\r\n:0\r\n"));
+    let read = format!("XREADGROUP GROUP h {name} STREAMS s >");
+    let replies: Vec<String> = (0..50).map(|_| client.ask(&read)).collect();
+    assert!(replies[0].starts_with("*1\r\n"), "what fits is delivered");
+    assert!(replies[49].starts_with("-OOM"), "{}", replies[49]);
+}
+
+#[test]
+fn small_commands_cannot_grow_the_store_far_beyond_the_quota() {
+    let nodes = Nodes::start(1);
+    let (mut client, long) = (with_quota(&nodes, 2 << 20), "x".repeat(13_000));
+    for number in 0..128 {
+        client.ask(&format!("SET {number} v"));
+    }
+    for number in 0..128 {
+        client.ask(&format!("ZADD set 1 {number}{long}"));
+    }
+    client.ask("ZADD set 1 small");
+    for number in 0..128 {
+        client.ask(&format!("RENAME {number} {number}{long}"));
+    }
+    let memory = client.ask("INFO memory");
+    let used = memory
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:"));
+    assert!(used.unwrap().parse::<u64>().unwrap() <= 2 << 20, "{memory}");
+}
+
+#[test]
+fn the_delivery_count_of_a_pending_entry_does_not_overflow() {
+    let mut session = Session::new();
+    session.ask("XADD s 1-0 f v");
+    session.ask("XGROUP CREATE s g 0");
+    session.ask(&format!("XCLAIM s g c 0 1-0 FORCE RETRYCOUNT {}", i64::MAX));
+    session.ask("XCLAIM s g c 0 1-0");
+    session.ask("XREADGROUP GROUP g c STREAMS s 0");
+    let pending = session.ask("XPENDING s g - + 1");
+    assert!(
+        pending.ends_with(&format!(":{}\r\n", i64::MAX)),
+        "{pending}"
+    );
 }
 
 #[test]

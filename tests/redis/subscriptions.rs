@@ -226,3 +226,50 @@ fn a_second_tracking_on_keeps_what_was_tracked() {
         assert!(switched.starts_with("-ERR You can't switch"), "{switched}");
     }
 }
+
+fn tracking_client(nodes: &Nodes) -> Client {
+    let mut client = nodes.client(0);
+    client.ask("HELLO 3");
+    client.ask("CLIENT TRACKING ON");
+    client
+}
+
+#[test]
+#[cfg(feature = "lua")]
+fn the_keys_of_a_script_are_tracked_and_a_blocked_client_gets_invalidations() {
+    let nodes = Nodes::start(1);
+    let (mut client, mut writer) = (tracking_client(&nodes), nodes.client(0));
+    client.eval("return redis.call('GET', KEYS[1])", "1 cached");
+    client.send("BLPOP queue 0");
+    writer.wait_for("INFO clients", "blocked_clients:1\r");
+    writer.ask("SET cached 1");
+    let push = client.answer();
+    assert!(
+        push.contains("invalidate") && push.contains("cached"),
+        "{push}"
+    );
+}
+
+#[test]
+fn a_client_that_returns_to_resp2_gets_no_invalidation() {
+    let nodes = Nodes::start(1);
+    let (mut client, mut other) = (tracking_client(&nodes), tracking_client(&nodes));
+    client.ask("GET key");
+    other.ask("GET key");
+    client.ask("HELLO 2");
+    nodes.client(0).ask("SET key 1");
+    // Clients are notified in the order of their ids.
+    assert!(other.answer().contains("invalidate"));
+    assert_eq!(client.ask("PING"), "+PONG\r\n");
+}
+
+#[test]
+fn tracking_that_a_transaction_refuses_stays_off() {
+    let nodes = Nodes::start(1);
+    let mut client = nodes.client(0);
+    for line in ["HELLO 3", "MULTI", "CLIENT TRACKING ON"] {
+        client.ask(line);
+    }
+    assert!(client.ask("EXEC").contains("not allowed"));
+    assert!(client.ask("CLIENT TRACKINGINFO").contains("off"));
+}

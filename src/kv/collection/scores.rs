@@ -10,6 +10,8 @@ use super::{Collection, MAX_UNINDEXED};
 
 const SIGN: u64 = 1 << 63;
 const SCORE: usize = 8;
+/// The index repeats every member. Building it later would let a small write add much to the usage.
+const MAX_UNINDEXED_BYTES: usize = 16 << 10;
 
 fn sortable(score: f64) -> u64 {
     // Adding 0 turns -0 into 0, which must not sort apart.
@@ -56,7 +58,7 @@ impl Collection {
         self.items.put(&key, b"");
         if !self.index.is_empty() {
             self.index.put(&index_key(member), &key[..SCORE]);
-        } else if self.items.len() > MAX_UNINDEXED {
+        } else if self.items.len() > MAX_UNINDEXED || self.items.bytes() > MAX_UNINDEXED_BYTES {
             let scores = self
                 .items
                 .iter()

@@ -111,6 +111,11 @@ impl<'a> Iterator for Fields<'a> {
     }
 }
 
+/// Adds one to a counter, which replies and exports show as a signed number.
+pub fn incremented(counter: u64) -> u64 {
+    counter.saturating_add(1).min(i64::MAX as u64)
+}
+
 fn prefix(letter: u8, names: &[&[u8]]) -> Vec<u8> {
     let mut key = vec![letter];
     names.iter().for_each(|name| put_string(&mut key, name));
@@ -143,8 +148,7 @@ impl Collection {
         let old = self.counters();
         self.set_counters(Counters {
             last: id,
-            // Redis clients and imports take it as a signed number.
-            added: old.added.saturating_add(1).min(i64::MAX as u64),
+            added: incremented(old.added),
             ..old
         });
     }

@@ -114,6 +114,8 @@ impl Room {
 pub(super) enum Caller {
     /// A client that may block until a key changes.
     Blocking,
+    /// A client that has blocked, and tries again.
+    Woken,
     Client,
     Script,
 }
@@ -266,12 +268,19 @@ impl Context<'_> {
         self.store.usage() + self.state.usage()
     }
 
-    /// Refuses to add this many bytes if that would exceed the quota by more than its [`margin`].
+    /// How many bytes can be added before the quota is exceeded by more than its [`margin`].
+    pub fn growth_left(&self) -> usize {
+        let most = self
+            .quota
+            .map_or(u64::MAX, |it| it.saturating_add(margin(it)));
+        usize::try_from(most.saturating_sub(self.usage())).unwrap_or(usize::MAX)
+    }
+
+    /// Refuses to add more than [`growth_left`](Self::growth_left).
     pub fn check_growth(&self, bytes: usize) -> Outcome<()> {
-        let usage = self.usage().saturating_add(bytes as u64);
         match self.quota {
-            Some(quota) if bytes > 0 && usage.saturating_sub(quota) > margin(quota) => {
-                Err(Stop::over_quota(usage, quota))
+            Some(quota) if bytes > self.growth_left() => {
+                Err(Stop::over_quota(self.usage() + bytes as u64, quota))
             }
             _ => Ok(()),
         }
@@ -393,9 +402,15 @@ impl Context<'_> {
         Ok(Value::count(len))
     }
 
+    /// Whether a woken client keeps waiting for a key because it now has another type, as in Redis.
+    pub fn skips(&self, key: &[u8], kind: Kind) -> Outcome<bool> {
+        Ok(self.caller == Caller::Woken
+            && self.value(key)?.is_some_and(|it| it.kind() != Some(kind)))
+    }
+
     /// Ends a blocking command that found nothing. A caller that cannot wait gets `nothing`.
     pub fn block(&self, kind: Kind, keys: &[&[u8]], timeout_ms: u64, nothing: Value) -> Outcome {
-        if self.caller != Caller::Blocking {
+        if !matches!(self.caller, Caller::Blocking | Caller::Woken) {
             return Ok(nothing);
         }
         // The response repeats the keys, and may repeat the command.

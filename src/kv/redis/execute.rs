@@ -244,7 +244,7 @@ impl<'a> Executor<'a> {
                 self.abort(job, &Value::NullArray)
             }
             Mode::Transaction(_) => self.transaction(job),
-            Mode::Pipeline | Mode::Blocking => self.pipeline(job),
+            Mode::Pipeline | Mode::Blocking | Mode::Woken => self.pipeline(job),
         };
         end.encode(self.cx.lookups.take(), &mut self.out);
     }
@@ -267,7 +267,11 @@ impl<'a> Executor<'a> {
     }
 
     fn pipeline(&mut self, job: &mut Job<&[u8]>) -> End {
-        let is_blocking = matches!(job.mode, Mode::Blocking);
+        let caller = match job.mode {
+            Mode::Blocking => Caller::Blocking,
+            Mode::Woken => Caller::Woken,
+            _ => Caller::Client,
+        };
         for place in 0..job.steps.len() {
             if self.is_full {
                 job.steps.truncate(place);
@@ -288,11 +292,7 @@ impl<'a> Executor<'a> {
                 u64::MAX
             };
             self.begin_unit();
-            self.cx.caller = if is_blocking {
-                Caller::Blocking
-            } else {
-                Caller::Client
-            };
+            self.cx.caller = caller;
             let result = self.step(step, place).and_then(|()| self.check_quota(0));
             self.end_unit();
             let error = match result {

@@ -7,7 +7,7 @@
 //! | part | content |
 //! | --- | --- |
 //! | body | the [`Traits`], the sender's wall clock in microseconds, a random seed, jobs |
-//! | job | its [`Mode`]: 0 pipeline, 1 blocking, 2 transaction and its watched keys, 3 aborted and its reply; the number of steps; the steps |
+//! | job | its [`Mode`]: 0 pipeline, 1 blocking, 2 transaction and its watched keys, 3 aborted and its reply, 4 woken; the number of steps; the steps |
 //! | step | a call, or 255 and a script's [`Effects`] as a string |
 //! | call | the database, the number of words, the words |
 
@@ -69,6 +69,8 @@ pub enum Mode<B> {
     Pipeline,
     /// One command, whose client can wait.
     Blocking,
+    /// A later attempt of such a command. It skips keys that have got another type meanwhile.
+    Woken,
     Transaction(Vec<Watched<B>>),
     /// A transaction that the leader has aborted, with its encoded reply.
     Aborted(Bytes),
@@ -217,6 +219,7 @@ impl<B: AsRef<[u8]>> Job<B> {
         match &self.mode {
             Mode::Pipeline => out.push(0),
             Mode::Blocking => out.push(1),
+            Mode::Woken => out.push(4),
             Mode::Transaction(all) => {
                 out.push(2);
                 put_number(out, all.len() as u64);
@@ -355,6 +358,7 @@ impl<'a> Decoder<'a> {
                     .collect::<Option<_>>()?,
             ),
             3 => Mode::Aborted(own(self.input.string()?)),
+            4 => Mode::Woken,
             _ => return None,
         };
         job.steps

@@ -32,11 +32,8 @@ impl Responder {
         tracking: Option<Arc<Tracking>>,
         timer: Timer,
     ) -> Self {
-        if let Some(tracking) = &tracking {
-            tracking.wait();
-        }
         let conn = &timer.client.conn;
-        Self {
+        let responder = Self {
             _hold: conn.hold(),
             conn: conn.clone(),
             version,
@@ -44,7 +41,9 @@ impl Responder {
             is_answered: false,
             tracking,
             timer,
-        }
+        };
+        responder.defer_invalidations();
+        responder
     }
 
     /// Sends the replies that are ready. Returns whether the output buffer has room for more.
@@ -65,6 +64,18 @@ impl Responder {
                 .iter()
                 .for_each(|value| value.write(self.version, out));
         }
+    }
+
+    /// Lets invalidations through while a blocked client has no read in flight.
+    pub fn resume_invalidations(&self, replies: &mut Replies) {
+        if let Some(tracking) = &self.tracking {
+            self.conn.queue(|out| tracking.answered(out), replies);
+        }
+    }
+
+    /// Holds invalidations back again, until the reply.
+    pub fn defer_invalidations(&self) {
+        self.tracking.iter().for_each(|tracking| tracking.wait());
     }
 
     /// The time for which a client has blocked does not make its command slow.

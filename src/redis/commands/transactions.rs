@@ -100,6 +100,7 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
     // `None` stands for the reply to the next of `calls`.
     let (mut known, mut calls, mut bytes) = (Vec::with_capacity(queue.len()), Vec::new(), 0);
     for (command, args) in queue.commands {
+        let tracking = client.tracking.clone();
         let plan = match Command::of_store(&args[0]) {
             Some(_) => Plan::Call(client.call(args)),
             None => command.plan(client, &args),
@@ -111,7 +112,11 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
             }
             // Do not close before the other commands have replied.
             Plan::Reply(value) | Plan::Close(value) => Some(value),
-            _ => Some(Value::error("ERR Command not allowed inside a transaction")),
+            _ => {
+                // `CLIENT TRACKING` has begun what only its plan would finish.
+                client.tracking = tracking;
+                Some(Value::error("ERR Command not allowed inside a transaction"))
+            }
         });
         // The store limits its own replies, but not those of `COMMAND` or `CLIENT LIST`.
         bytes += known
@@ -186,10 +191,19 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
         client.server.clone(),
         client.info.principal(),
     );
-    let remember = move |result: JobResult| {
+    let remember = move |result: Result<JobResult, Value>| {
         let mut watched = watched.0.lock();
+        // A client that pipelines may not see the error, and its EXEC would be unguarded.
+        let result = match result {
+            Ok(result) => result,
+            Err(error) => {
+                watched.is_broken = true;
+                return error;
+            }
+        };
         for (key, reply) in keys.into_iter().zip(result.replies) {
             let Value::Int(left) = reply else {
+                watched.is_broken = true;
                 return reply;
             };
             let (revision, left_ms) = (result.revision, (left != -2).then_some(left as u64));
@@ -208,7 +222,7 @@ pub fn watch(client: &mut ClientState, args: &[Bytes]) -> Plan {
     };
     Plan::handoff(move |responder| {
         server.run(Task::new(principal, job, |result, replies| {
-            responder.send(&[result.map_or_else(|error| error, remember)], replies);
+            responder.send(&[remember(result)], replies);
         }))
     })
 }

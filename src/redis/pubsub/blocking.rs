@@ -125,7 +125,8 @@ pub fn plan(client: &ClientState, args: &[Bytes]) -> Plan {
                     end: End::Blocked(wait),
                     revision,
                     ..
-                }) => notifier.submit(move |listeners, _| {
+                }) => notifier.submit(move |listeners, replies| {
+                    responder.resume_invalidations(replies);
                     listeners
                         .waiters
                         .add((info, responder), call, (wait, revision), listeners.now);
@@ -278,8 +279,9 @@ impl Waiters {
             return self.end(id, Value::NullArray, replies);
         }
         waiter.is_in_flight = true;
+        waiter.responder.defer_invalidations();
         let (job, notifier) = (
-            Job::of(Mode::Blocking, [waiter.call.clone()]),
+            Job::of(Mode::Woken, [waiter.call.clone()]),
             server.notifier.clone(),
         );
         server.run_and_wake(Task::new(waiter.info.principal(), job, move |result, _| {
@@ -298,6 +300,7 @@ impl Waiters {
         });
         if is_blocked && waiter.reply_if_blocked.is_none() {
             waiter.from = first_unseen(&waiter.call, revision);
+            waiter.responder.resume_invalidations(replies);
             // Changes that came during the attempt may be for others of its queues, too.
             self.to_check.extend(waiter.keys.iter().cloned());
             return self.new.push(id);

@@ -28,7 +28,7 @@ use crate::net::{NodeContext, Replies};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::failover::{self, KnownLeader};
 use crate::redis::server::Server;
-use crate::resp::Value;
+use crate::resp::{Value, Version};
 use crate::users::{Range, Right, Users};
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -111,8 +111,11 @@ impl Notifier {
         server: &Arc<Server>,
         listeners: &mut Listeners,
         replies: &mut Replies,
+        clock: impl FnOnce() -> Duration,
     ) -> bool {
         let jobs = std::mem::take(&mut *self.jobs.lock());
+        // Read after the jobs have arrived, so that no timeout starts before its command.
+        listeners.now = clock();
         let has_jobs = !jobs.is_empty();
         jobs.into_iter().for_each(|job| job(listeners, replies));
         listeners.report_counts(server);
@@ -139,9 +142,8 @@ impl Notifier {
         let (mut listeners, mut progress) = (Listeners::default(), Progress::default());
         let (mut leader, mut check_at) = (KnownLeader::default(), Duration::ZERO);
         while !self.is_stopping.load(Ordering::SeqCst) {
-            let now = multiplexer.now();
-            listeners.now = now;
-            self.run_jobs(server, &mut listeners, &mut replies);
+            self.run_jobs(server, &mut listeners, &mut replies, || multiplexer.now());
+            let now = listeners.now;
             if now >= check_at {
                 check_at = now + CHECK;
                 announce(
@@ -177,7 +179,7 @@ impl Notifier {
                 &mut completions,
             )?;
             // A subscription that came meanwhile may be older than what the poll has brought.
-            self.run_jobs(server, &mut listeners, &mut replies);
+            self.run_jobs(server, &mut listeners, &mut replies, || multiplexer.now());
             for completion in completions.drain(..) {
                 progress.on_reply(completion, server, &mut listeners, &mut replies);
             }
@@ -333,7 +335,12 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
         .filter(|(_, it)| it.may_have(notice.name));
     for (client, tracking) in trackers.filter(|(client, _)| may_read(client)) {
         client.push(
-            |_, out| tracking.changed(&Bytes::copy_from_slice(notice.name), out),
+            |version, out| {
+                // The client may have gone back to RESP2, which has no push messages.
+                if version == Version::Three {
+                    tracking.changed(&Bytes::copy_from_slice(notice.name), out);
+                }
+            },
             replies,
         );
     }

@@ -3,7 +3,7 @@
 use super::groups::{check_name, no_group, pending_size};
 use super::prelude::*;
 use super::streams::{entry, id, ids, interval, start_id};
-use crate::kv::collection::stream::{Group, Id, Pending};
+use crate::kv::collection::stream::{Group, Id, Pending, incremented};
 use crate::resp::number::integer;
 
 #[rustfmt::skip]
@@ -168,9 +168,11 @@ impl<'a> Claim<'a> {
         let pending = Pending {
             consumer: self.consumer.into(),
             delivered_ms: self.delivered_ms as u64,
-            deliveries: self
-                .deliveries
-                .unwrap_or(before.saturating_add((!self.just_id).into())),
+            deliveries: self.deliveries.unwrap_or(if self.just_id {
+                before
+            } else {
+                incremented(before)
+            }),
         };
         self.stream
             .touch_consumer(self.group, self.consumer, self.now_ms as u64);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::prelude::*;
 use super::stream_info::{count_up_to, has_gap_from};
 use super::streams::{entry, id, id_or_end};
-use crate::kv::collection::stream::{Group, Id, Pending};
+use crate::kv::collection::stream::{Group, Id, Pending, incremented};
 use crate::kv::redis::context::Caller;
 use crate::resp::number::integer;
 
@@ -132,7 +132,10 @@ fn xread(cx: &mut Context, words: Words) -> Outcome {
     let read = Read::parse(cx, words, false)?;
     let mut positions = Vec::new();
     for (key, word) in read.keys.iter().zip(read.ids) {
-        let stream = cx.read(key, Kind::Stream)?;
+        let stream = match cx.skips(key, Kind::Stream)? {
+            true => Collection::new(Kind::Stream),
+            false => cx.read(key, Kind::Stream)?,
+        };
         let position = match *word {
             b"$" => stream.counters().last,
             b">" => {
@@ -195,12 +198,10 @@ impl Delivery {
                 let Some(old) = stream.entry(id).and(stream.pending(name, id)) else {
                     continue;
                 };
-                deliveries = old.deliveries.saturating_add(1);
+                deliveries = incremented(old.deliveries);
             } else {
                 let counted = group.read.filter(|_| !has_gap_from(stream, id));
-                let read = counted
-                    .map(|read| (read + 1).min(i64::MAX as u64))
-                    .or_else(|| count_up_to(stream, id));
+                let read = counted.map(incremented).or_else(|| count_up_to(stream, id));
                 group = Group {
                     last_delivered: id,
                     read,
@@ -217,6 +218,30 @@ impl Delivery {
         }
         stream.set_group(name, group);
     }
+}
+
+/// Up to `most` ids: for `>` those after `last`, else the consumer's pending ones after `word`.
+fn to_deliver(
+    stream: &Collection,
+    [group, consumer]: [&[u8]; 2],
+    word: &[u8],
+    last: Id,
+    most: usize,
+) -> Outcome<Vec<Id>> {
+    Ok(match word {
+        b">" => stream
+            .entries(after(stream, last, most))
+            .map(|(id, _)| id)
+            .collect(),
+        b"$" => return Err(DOLLAR_IN_GROUP.into()),
+        _ => {
+            let start = id(word)?.next().unwrap_or(Id::MAX);
+            stream
+                .pending_ids(group, Some(consumer), start..=Id::MAX)
+                .take(most)
+                .collect()
+        }
+    })
 }
 
 fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
@@ -236,30 +261,18 @@ fn xreadgroup(cx: &mut Context, words: Words) -> Outcome {
         let last = reached
             .entry(key)
             .or_insert(stream.group(name).ok_or_else(missing)?.last_delivered);
-        let most = read.count.min(room.0 / 16 + 1);
-        let ids: Vec<Id> = match *word {
-            b">" => stream
-                .entries(after(&stream, *last, most))
-                .map(|(id, _)| id)
-                .collect(),
-            b"$" => return Err(DOLLAR_IN_GROUP.into()),
-            _ => {
-                let start = id(word)?.next().unwrap_or(Id::MAX);
-                stream
-                    .pending_ids(name, Some(consumer), start..=Id::MAX)
-                    .take(most)
-                    .collect()
-            }
-        };
-        cx.charge((10 + pending_size / 64) * ids.len())?;
         let is_repeated = *word != b">";
+        let adds_pending = !is_repeated && !read.no_ack;
+        let mut most = read.count.min(room.0 / 16 + 1);
+        if adds_pending {
+            // Near the quota, deliver what fits. One slot is for a new consumer.
+            let slots = cx.growth_left().saturating_sub(growth) / pending_size;
+            most = most.min(slots.saturating_sub(1).max(1));
+        }
+        let ids = to_deliver(&stream, [name, consumer], word, *last, most)?;
+        cx.charge((10 + pending_size / 64) * ids.len())?;
         let is_new = !stream.has_consumer(name, consumer) && (is_repeated || !ids.is_empty());
-        let added = if is_repeated || read.no_ack {
-            0
-        } else {
-            ids.len()
-        };
-        growth += pending_size * (added + usize::from(is_new));
+        growth += pending_size * (usize::from(adds_pending) * ids.len() + usize::from(is_new));
         cx.check_growth(growth)?;
         *last = ids
             .last()

@@ -116,7 +116,9 @@ fn blocking_pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
         timeout(cx, words[words.len() - 1])?,
     );
     for key in keys {
-        if let Some(element) = take_one(cx, key, is_right)? {
+        if !cx.skips(key, Kind::List)?
+            && let Some(element) = take_one(cx, key, is_right)?
+        {
             return Ok(Value::Array(vec![Value::copied(key), element]));
         }
     }
@@ -125,7 +127,9 @@ fn blocking_pop(cx: &mut Context, words: Words, is_right: bool) -> Outcome {
 
 fn pop_first(cx: &mut Context, pop: &MultiPop) -> Outcome<Option<Value>> {
     for key in pop.keys {
-        if let Some(taken) = take(cx, key, pop.count, pop.is_back)? {
+        if !cx.skips(key, Kind::List)?
+            && let Some(taken) = take(cx, key, pop.count, pop.is_back)?
+        {
             return Ok(Some(Value::Array(vec![
                 Value::copied(key),
                 Value::Array(taken),
@@ -160,7 +164,10 @@ fn transfer(
 ) -> Outcome {
     let timeout = wait.map(|word| timeout(cx, word)).transpose()?;
     let (source, destination) = (words[1], words[2]);
-    let list = cx.read(source, Kind::List)?;
+    let list = match cx.skips(source, Kind::List)? {
+        true => Collection::new(Kind::List),
+        false => cx.read(source, Kind::List)?,
+    };
     let element = cx
         .room
         .strings(list.elements(end_ranks(list.len(), 1, from)))?

@@ -181,7 +181,9 @@ fn blocking_pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
         timeout(cx, words[words.len() - 1])?,
     );
     for key in keys {
-        if let Some((member, score)) = take(cx, key, 1, is_max)?.pop() {
+        if !cx.skips(key, SORTED)?
+            && let Some((member, score)) = take(cx, key, 1, is_max)?.pop()
+        {
             return Ok(Value::Array(vec![Value::copied(key), member, score]));
         }
     }
@@ -190,6 +192,9 @@ fn blocking_pop(cx: &mut Context, words: Words, is_max: bool) -> Outcome {
 
 fn pop_first(cx: &mut Context, pop: &MultiPop) -> Outcome<Option<Value>> {
     for key in pop.keys {
+        if cx.skips(key, SORTED)? {
+            continue;
+        }
         let taken = take(cx, key, pop.count, pop.is_back)?.into_iter();
         if taken.len() > 0 {
             let pairs = taken.map(|(member, score)| Value::Array(vec![member, score]));
