@@ -172,6 +172,19 @@ fn waiters_of_a_node_are_served_in_order_and_one_that_left_takes_nothing() {
 }
 
 #[test]
+fn an_element_that_the_first_waiter_leaves_goes_to_the_next() {
+    let nodes = Nodes::start(1);
+    let mut first = block(&nodes, 0, "BLPOP a b 0", 1);
+    let mut second = block(&nodes, 0, "BLPOP b 0", 2);
+    let mut client = nodes.client(0);
+    for line in ["MULTI", "RPUSH a one", "RPUSH b two", "EXEC"] {
+        client.ask(line);
+    }
+    assert!(first.answer().contains("one"));
+    assert!(second.answer().contains("two"));
+}
+
+#[test]
 fn a_wait_ends_at_its_timeout_or_by_client_unblock() {
     let nodes = Nodes::start(1);
     let (mut waiter, mut other) = (nodes.client(0), nodes.client(0));
