@@ -246,18 +246,19 @@ pub fn is_near(found: &str, expected: &str) -> bool {
         && found_lines.iter().zip(&expected_lines).all(is_near)
 }
 
-/// Whether these two answers differ only in a moment that one server has rounded to the next
-/// second: a key gets its time to live at the two servers some milliseconds apart.
-fn has_same_moments(found: &str, expected: &str) -> bool {
+/// Whether these two answers differ only in seconds that depend on when each server got its
+/// commands, which was at most `apart`: the EXPIRETIME of a relative TTL, or the TTL of an absolute
+/// one.
+fn has_same_moments(found: &str, expected: &str, apart: Duration) -> bool {
     let moment = |line: &str| {
-        let number = line.strip_prefix(':')?.parse::<i64>().ok()?;
-        (1_700_000_000..4_000_000_000)
+        let number = line.strip_prefix(':')?.parse::<u64>().ok()?;
+        (1_700_000_000..99_999_999_999)
             .contains(&number)
             .then_some(number)
     };
     let is_same = |(found, expected): (&str, &str)| {
         let moments = moment(found).zip(moment(expected));
-        found == expected || moments.is_some_and(|(a, b)| a.abs_diff(b) == 1)
+        found == expected || moments.is_some_and(|(a, b)| a.abs_diff(b) <= apart.as_secs() + 1)
     };
     found.lines().count() == expected.lines().count()
         && found.lines().zip(expected.lines()).all(is_same)
@@ -414,6 +415,7 @@ fn the_answers_are_those_of_redis_byte_for_byte() {
     let input = (sequences, any::<bool>(), 2_u8..=3);
     let compared = runner.run(&input, |(commands, pipelined, version)| {
         let (theirs, ours) = &mut *clients.borrow_mut();
+        let began = Instant::now();
         let expected = answers(theirs, &commands, pipelined, version);
         let found = answers(ours, &commands, pipelined, version);
         for (command, (expected, found)) in commands.iter().zip(expected.iter().zip(&found)) {
@@ -422,7 +424,7 @@ fn the_answers_are_those_of_redis_byte_for_byte() {
             if has_added && is_near(found, expected) {
                 return Ok(());
             }
-            if has_same_moments(found, expected) {
+            if has_same_moments(found, expected, began.elapsed()) {
                 continue;
             }
             prop_assert_eq!(found, expected, "the answer to {}", command);
