@@ -207,3 +207,17 @@ fn keys_that_a_script_or_a_command_computes_are_checked() {
         assert!(answer.starts_with("-NOPERM"), "{command}: {answer}");
     }
 }
+
+#[test]
+fn a_transaction_does_not_run_unguarded_after_a_refused_watch() {
+    let nodes = Nodes::start(1);
+    add_users(&nodes);
+    let mut ann = logged_in(&nodes, 0, "ann");
+    assert!(ann.ask("WATCH b").starts_with("-NOPERM"));
+    for expected in ["-EXECABORT", "*1\r\n:1\r\n"] {
+        ann.ask("MULTI");
+        ann.ask("INCR a/counter");
+        let answer = ann.ask("EXEC");
+        assert!(answer.starts_with(expected), "{answer}");
+    }
+}
