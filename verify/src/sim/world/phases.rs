@@ -74,7 +74,10 @@ impl World {
     /// Whether a node leads in the highest term that any of those at work is in. How long its first
     /// commit takes depends on how far the others lag, so that has the time for progress.
     fn is_led(&self) -> bool {
-        let running = self.at_work.iter().chain(&self.hanging);
+        // A node whose disk hangs counts only while it leads: as a candidate, it cannot store its
+        // new term, so the others never learn of it.
+        let hanging = self.hanging.iter().filter(|n| self.leads(**n));
+        let running = self.at_work.iter().chain(hanging);
         let running = running.filter_map(|n| self.nodes[*n].running.as_ref());
         let state = |raft: &Raft| (raft.term(), raft.role() == RoleName::Leader);
         let states = running.map(|running| running.shared.with_raft(state));
