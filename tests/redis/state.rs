@@ -142,10 +142,12 @@ fn only_the_keys_that_a_command_names_count_as_hits_and_misses() {
 #[test]
 fn writes_see_no_expired_key_while_many_others_wait_for_their_removal() {
     let mut session = Session::new();
-    let many = "for i = 1, 20000 do redis.call('SET', i, 'v', 'PX', 100) end";
-    session
-        .0
-        .send(0, &encoded(&["EVAL", many, "0"].map(Vec::from)));
+    for thousand in 0..20 {
+        let lines = (0..1000).map(|number| format!("SET {thousand}:{number} v PX 100\r\n"));
+        session.0.send(0, lines.collect::<String>().as_bytes());
+        session.ask("PING");
+    }
+    assert_eq!(session.ask("DBSIZE"), ":20000\r\n");
     for key in ["lock", "counter", "source", "watched"] {
         session.ask(&format!("SET {key} 41 PX 120"));
     }
@@ -249,7 +251,7 @@ fn consumers_can_drain_a_full_store_but_not_grow_it_without_bound() {
     }
     client.ask("XGROUP CREATE s g 0");
     let padding = format!("APPEND padding {}", "x".repeat(20_000));
-    while !client.ask(&padding).starts_with("-OOM") {}
+    assert!((0..200).any(|_| client.ask(&padding).starts_with("-OOM")));
     let all = client.ask("XREADGROUP GROUP g c STREAMS s >");
     assert_eq!(all.matches("\nv\r").count(), 2000);
     let claim = client.ask(&format!("XAUTOCLAIM s g {name} 0 0 COUNT 2000"));
