@@ -10,7 +10,8 @@ use super::{Collection, MAX_UNINDEXED};
 
 const SIGN: u64 = 1 << 63;
 const SCORE: usize = 8;
-/// The index repeats every member. Building it later would let a small write add much to the usage.
+/// A sorted set also gets its index at this size. The index copies every member, so building it for
+/// a larger set would let one small `ZADD` exceed the quota by the size of the set.
 const MAX_UNINDEXED_BYTES: usize = 16 << 10;
 
 fn sortable(score: f64) -> u64 {

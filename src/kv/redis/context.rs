@@ -123,12 +123,14 @@ pub(super) enum Caller {
 /// What happens when a command meets a key that has expired but is not deleted yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Overdue {
-    /// There is no such key.
+    /// No deadline has passed, so lookups skip the expiry check.
     Impossible,
-    /// A query stops. If it reported the key as missing, a new leader with a slower clock could
-    /// show it again.
+    /// The query fails with [`Stop::Overdue`], and the front end resends it through the log. A
+    /// query must not report the key as missing by the leader's clock alone: a new leader with a
+    /// slower clock would return the key again.
     Stops,
-    /// For a logged request the key is missing, because the log's time never goes back.
+    /// A logged request treats the key as missing. Log entries carry a time that never goes back,
+    /// so every replica and every later leader agrees.
     IsMissing,
 }
 

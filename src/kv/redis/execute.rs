@@ -359,7 +359,8 @@ impl<'a> Executor<'a> {
 
     fn error_of(&mut self, stop: Stop) -> Value {
         self.has_met_limit |= matches!(stop, Stop::Limit(_));
-        // It has used a whole budget, although its reply is short.
+        // A command that fails at a limit has done much work for a short reply. Ending the request
+        // keeps a pipeline of such commands from stalling every replica within one log entry.
         self.is_full |= self.has_met_limit;
         match stop {
             Stop::Error(text) => Value::Error(text),

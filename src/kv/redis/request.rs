@@ -69,7 +69,8 @@ pub enum Mode<B> {
     Pipeline,
     /// One command, whose client can wait.
     Blocking,
-    /// A later attempt of such a command. It skips keys that have got another type meanwhile.
+    /// The retry of a blocking command after one of its keys has changed. A key of the wrong type
+    /// counts as empty, so that the client keeps waiting for its other keys.
     Woken,
     Transaction(Vec<Watched<B>>),
     /// A transaction that the leader has aborted, with its encoded reply.
@@ -397,7 +398,9 @@ impl<'a> Body<'a> {
         })
     }
 
-    /// `None` at the first job that is malformed, or for which `visit` returns `None`.
+    /// Decodes the jobs in order and calls `visit` with each. The jobs share one buffer, so `visit`
+    /// must clone a job to keep it. Stops and returns `None` if a job is malformed or `visit`
+    /// returns `None`.
     pub fn for_each(
         &self,
         own: Own,

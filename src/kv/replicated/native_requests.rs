@@ -189,12 +189,15 @@ fn execute(
     }
 }
 
-/// Computes the users that unapplied commands lead to, without executing the other commands.
-/// Sessions are ignored, so a change counts even if its session had expired.
+/// Returns the user table as it would be after the log's unapplied commands. A node that restarts
+/// without a quorum applies nothing, and needs this table to let its users log in for diagnostics.
+/// Only changes to users are replayed, without their sessions, so a change counts even if its
+/// session had expired.
 pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &Bytes)>) -> Users {
     let (mut users, mut offset) = (kv.users.clone(), kv.index_offset());
     for (index, command) in commands {
-        // A user's id is the revision that added the user. Later principal headers carry it.
+        // A new user gets the command's revision as its id, and later commands name their sender by
+        // that id. So the replay must compute revisions as `apply` does, also across a fork.
         let revision = index + offset;
         if let Some((Principal::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command)
         {

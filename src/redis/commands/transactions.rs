@@ -113,7 +113,8 @@ pub fn execute(client: &mut ClientState, _: &[Bytes]) -> Plan {
             // Do not close before the other commands have replied.
             Plan::Reply(value) | Plan::Close(value) => Some(value),
             _ => {
-                // `CLIENT TRACKING` has begun what only its plan would finish.
+                // `CLIENT TRACKING ON` sets this field before its refused plan would register the
+                // client. The client would appear to be tracked, and get no invalidations.
                 client.tracking = tracking;
                 Some(Value::error("ERR Command not allowed inside a transaction"))
             }

@@ -325,7 +325,8 @@ impl Waiters {
                 replies,
             );
         }
-        // Only for a pop: it causes a notice, so the feed is certain to reach its revision.
+        // Only a pop sets `popped`, because only a pop causes a notice. The queue would otherwise
+        // wait for a revision that the feed may never deliver.
         if !is_blocked && waiter.kind != Kind::Stream && !matches!(reply, Value::Error(_)) {
             for key in &waiter.keys {
                 let queue = self
@@ -355,7 +356,7 @@ impl Waiters {
             if queues.is_empty() {
                 self.queues.remove(&key);
             }
-            // If it did not pop, the element is there for the next waiter.
+            // This waiter may have left the key's element, for which the next waiter must be woken.
             self.to_check.insert(key);
         }
         waiter.info.set_blocked(false);

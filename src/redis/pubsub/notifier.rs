@@ -43,7 +43,9 @@ const MAX_SILENCE: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How often the leader is checked for Sentinel clients, and blocked clients for a hang-up.
 const CHECK: Duration = Duration::from_millis(100);
-/// How long the feed is followed after the last listener, as a queue worker soon blocks again.
+/// How long the thread keeps polling the store for changes after the last subscriber or blocked
+/// client has gone. A queue worker blocks again right after each job, and would otherwise make the
+/// thread stop and restart its watch every time.
 const LINGER: Duration = Duration::from_millis(200);
 
 /// The subscribers and blocked clients of a node.
@@ -114,7 +116,8 @@ impl Notifier {
         clock: impl FnOnce() -> Duration,
     ) -> bool {
         let jobs = std::mem::take(&mut *self.jobs.lock());
-        // Read after the jobs have arrived, so that no timeout starts before its command.
+        // A blocking command's timeout counts from `now`. A time from before the thread's wait
+        // would end that timeout early.
         listeners.now = clock();
         let has_jobs = !jobs.is_empty();
         jobs.into_iter().for_each(|job| job(listeners, replies));

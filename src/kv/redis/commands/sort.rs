@@ -194,7 +194,7 @@ fn sort(cx: &mut Context, words: Words) -> Outcome {
     };
     let bytes = found.iter().flatten().map(Bytes::len).sum::<usize>();
     cx.charge(bytes / 64)?;
-    // The elements share their memory until they are stored.
+    // Storing copies the elements, so the quota is checked before that memory is allocated.
     let replaced = cx
         .value(destination)
         .ok()

@@ -41,8 +41,9 @@ fn load_rows(cx: &mut Context, words: Words) -> Outcome {
     })
 }
 
-/// Like a native read, this shows a key that has expired but is not deleted yet. It therefore never
-/// needs a write, and also works on a backup file.
+/// Returns a key's type, length and first elements. The lookup skips the expiry check of other
+/// Redis reads: that check needs a log entry for an expired key, and `kvcli` also previews backup
+/// files, which have no log. So a key that has expired but is not deleted yet is still shown.
 fn preview(cx: &mut Context, words: Words) -> Outcome {
     let count = usize::try_from(integer_arg(words[2])?).map_err(|_| SYNTAX)?;
     cx.allow(Right::Read, Range::one(words[1]))?;
