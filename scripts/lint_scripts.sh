@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Lints shell (shellcheck), Python (ruff, mypy), JavaScript (eslint, tsc) and Ruby (rubocop) files,
-# except those in scripts/lint/exempt.txt, which predate these checks.
+# Lints shell (shellcheck), Python (ruff, mypy), JavaScript (eslint, tsc), Ruby (rubocop) and Go
+# (gofmt, vet) files, except those in scripts/lint/exempt.txt, which predate these checks.
+# Also checks the format of the Rust client of tests/etcd, which is outside the workspace.
 #
 # usage: scripts/lint_scripts.sh
 set -euo pipefail
@@ -38,3 +39,9 @@ npm install --silent --no-audit --prefer-offline --prefix "$example"
 
 mapfile -t ruby < <(files '*.rb')
 rubocop --cache false --format quiet --config scripts/lint/rubocop.yml "${ruby[@]}"
+
+mapfile -t go < <(files '*.go')
+diff /dev/null <(gofmt -d "${go[@]}" 2>&1)
+GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$TARGET/go go vet "${go[@]}"
+
+cargo fmt --check --manifest-path tests/etcd/suites/rust/Cargo.toml

@@ -33,6 +33,10 @@ pub mod audit;
 pub mod cli;
 pub mod client;
 mod dial;
+#[cfg(feature = "cli")]
+mod etcd;
+#[cfg(feature = "cli")]
+pub(crate) mod grpc;
 #[cfg_attr(not(feature = "cli"), allow(dead_code))]
 mod health;
 #[cfg(feature = "cli")]

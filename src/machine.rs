@@ -352,6 +352,9 @@ pub struct Resources {
     pub smallest_memory_limit: Option<u64>,
     /// Unix time minus cluster time, as the state has it; see [`StateMachine::set_unix_clock`].
     pub unix_offset_ms: Option<i64>,
+    /// Whether a follower may answer the queries of clients that accept it. Every member must run
+    /// 0.4.0 or later, and a query must not depend on the replica that answers it.
+    pub allows_follower_reads: bool,
 }
 
 /// The index of a command in the log, and the cluster time at which it was proposed.

@@ -25,6 +25,7 @@ pub const TARGET: &str = "raftkv::audit";
 /// The names of protocols. [`TLS`] stands for any whose TLS handshake has failed.
 pub(crate) const NATIVE: &str = "native";
 pub(crate) const REDIS: &str = "redis";
+pub(crate) const ETCD: &str = "etcd";
 pub(crate) const HTTP: &str = "http";
 pub(crate) const TLS: &str = "tls";
 
@@ -290,7 +291,9 @@ static STATE: LazyLock<Mutex<State>> = LazyLock::new(|| {
     // A series that starts at 0 shows its first increase.
     let totals = Totals {
         events: Event::ALL.map(|event| (event.name(), 0)).into(),
-        failed_logins: [NATIVE, REDIS, HTTP, TLS].map(|name| (name, 0)).into(),
+        failed_logins: [NATIVE, REDIS, ETCD, HTTP, TLS]
+            .map(|name| (name, 0))
+            .into(),
         suppressed: 0,
     };
     let limiter = Limiter::default();

@@ -14,8 +14,8 @@ use super::commands::migrate::export::{self, Export};
 use super::commands::migrate::import;
 use super::commands::status::Report;
 use super::commands::{
-    backup, database, doctor, help, lease, lock, member, quota, show, snapshot, tls, top, txn,
-    user, verify, watch,
+    backup, database, doctor, help, history, lease, lock, member, quota, show, snapshot, tls, top,
+    txn, user, verify, watch,
 };
 use super::error::{Failure, Outcome, exit};
 use super::interrupt::Interrupt;
@@ -145,6 +145,7 @@ impl Session {
             }
             Action::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
             Action::Quota(args) => print(quota::run(&self.clerk, *args), printer),
+            Action::History(args) => print(history::run(&self.clerk, *args), printer),
             Action::Show(args) => print(show::run(&self.clerk, database, args), printer),
             Action::Export(args) => self.export(args, printer),
             Action::Import(args) => {

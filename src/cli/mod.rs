@@ -9,7 +9,7 @@
 //!
 //! `interrupt` handles signals, `login` and `confirm` prompt the user, `defaults` has the default
 //! addresses, and `subprocess` runs the programs of `lock` and `watch`. `manual` feeds the man
-//! pages. `loader` writes keys in bulk, and `resp` is a Redis client.
+//! pages. `loader` writes keys in bulk, and `resp` is a Redis client over a `socket`.
 //! `bench` is the load generator, with its own options.
 
 pub mod args;
@@ -30,6 +30,7 @@ pub mod output;
 mod parse;
 mod resp;
 pub mod shell;
+mod socket;
 pub mod subprocess;
 
 #[cfg(test)]

@@ -2,10 +2,10 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::dial;
-use crate::tls::{Credentials, Stream};
+use super::socket::Socket;
+use crate::tls::Credentials;
 use crate::wire::frame::MAX_PAYLOAD;
 
 /// The longest line of a reply, other than a bulk string.
@@ -23,14 +23,6 @@ pub enum Reply {
     TooLong(u64),
 }
 
-struct Socket(Stream);
-
-impl Read for Socket {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        (&self.0).read(buffer)
-    }
-}
-
 pub struct Client {
     input: BufReader<Socket>,
     /// Commands that are sent with the next read.
@@ -44,14 +36,8 @@ impl Client {
         tls: Option<&Arc<Credentials>>,
         timeout: Duration,
     ) -> io::Result<Self> {
-        let session = tls.map(|tls| tls.call(address)).transpose();
-        let session = session.map_err(io::Error::other)?.flatten();
-        let socket = dial::connect(address, Instant::now() + timeout, timeout)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(timeout))?;
-        socket.set_write_timeout(Some(timeout))?;
         Ok(Self {
-            input: BufReader::with_capacity(64 << 10, Socket(Stream::new(socket, session))),
+            input: Socket::connect(address, tls, timeout)?,
             queued: Vec::new(),
         })
     }
@@ -72,7 +58,7 @@ impl Client {
 
     pub fn read(&mut self) -> io::Result<Reply> {
         if !self.queued.is_empty() {
-            self.input.get_ref().0.say(&self.queued)?;
+            self.input.get_ref().send(&self.queued)?;
             self.queued.clear();
         }
         let mut line = Vec::new();

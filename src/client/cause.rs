@@ -18,6 +18,10 @@ pub(crate) const CLOSED: &str = "the server closed the connection";
 pub(crate) const TIMED_OUT: &str = "timed out";
 /// The same for a server that has accepted the connection.
 pub(crate) const HANDSHAKE_TIMED_OUT: &str = "connected, but the handshake timed out";
+/// The reason for an attempt that was stopped.
+pub(crate) const CANCELLED: &str = "cancelled";
+/// The reason for an attempt that was given up for another leader.
+pub(crate) const SUPERSEDED: &str = "gave up, because another node leads";
 /// The reason for refusing a request that is not sent to another leader.
 pub(crate) const LEADER_DIED: &str = "the leader died while it had this request. The request may \
     be the cause, so it was not sent to the next leader";

@@ -133,6 +133,16 @@ impl Clerk {
         })
     }
 
+    /// Sends reads to all members in turn, instead of only to the leader. They stay linearizable.
+    /// A follower asks the leader for one read index for many reads. If a follower cannot answer,
+    /// the leader does.
+    #[must_use]
+    pub fn with_follower_reads(self) -> Self {
+        let spreads = &self.shared.spreads_reads;
+        spreads.store(true, std::sync::atomic::Ordering::Relaxed);
+        self
+    }
+
     /// Reads the value of a key; `None` if the key is missing. Linearizable.
     ///
     /// # Errors
@@ -377,6 +387,17 @@ impl Clerk {
     /// Any [`Error`]. The quota may have been set even so.
     pub fn set_quota(&self, quota: Quota) -> Result<Revision, Error> {
         self.shared.maintain(Maintenance::Quota(quota))
+    }
+
+    /// Sets the size of the watch history, and returns the revision from which it applies. `None`
+    /// returns to [`Limits::history_bytes`](crate::kv::Limits::history_bytes). A smaller size
+    /// drops the oldest changes. Needs an administrator, and cluster version 6.
+    ///
+    /// # Errors
+    /// [`Error::No`] for less than 1 MiB, and for more than 4 GiB or an eighth of the smallest
+    /// member's memory. After another [`Error`], the size may have been set even so.
+    pub fn set_history_size(&self, bytes: Option<u64>) -> Result<Revision, Error> {
+        self.shared.maintain(Maintenance::HistorySize { bytes })
     }
 
     /// Returns a handle by which another thread can cancel this Clerk's calls.

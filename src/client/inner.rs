@@ -4,17 +4,19 @@
 //! released while a request is in flight, so calls do not wait for each other.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use super::cause::{CANCELLED, SUPERSEDED};
 use super::error::{EndpointError, Error};
+use super::leader_probe::{CHECK_INTERVAL, LeaderProbe};
 use super::options::{Options, Stats};
 use super::retry::call::{AttemptOutcome, Call, Idempotency, Next};
 use super::retry::routes::Routes;
 use super::retry::session::{PoolTicket, SessionPool, Ticket};
-use super::transport::{Stop, Transport};
+use super::transport::{CallError, Stop, Transport};
 use crate::kv::{Command, Maintenance, Op, Reply, Revision, SessionId};
 use crate::wire::client::Ask;
 use crate::wire::{codec, frame};
@@ -32,7 +34,10 @@ type Encode<'a> = &'a dyn Fn(Ticket) -> bytes::Bytes;
 pub(crate) struct ClerkInner {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) options: Options,
-    pub(super) state: Mutex<State>,
+    pub(super) state: Arc<Mutex<State>>,
+    /// Whether reads go to all members in turn.
+    pub(super) spreads_reads: AtomicBool,
+    probe: Option<Arc<LeaderProbe>>,
     /// The origin of the clock.
     start: Instant,
     /// How often calls have been cancelled: see [`Stop`].
@@ -53,15 +58,19 @@ pub(super) struct State {
 
 impl ClerkInner {
     pub(super) fn new(transport: Arc<dyn Transport>, routes: Routes, options: Options) -> Self {
+        let state = Arc::new(Mutex::new(State {
+            routes,
+            stats: Stats::default(),
+            sessions: SessionPool::new(1),
+            open_failures: Vec::new(),
+        }));
+        let probe = || LeaderProbe::new(transport.clone(), state.clone());
         ClerkInner {
+            probe: transport.allows_leader_probe().then(probe),
             transport,
             options,
-            state: Mutex::new(State {
-                routes,
-                stats: Stats::default(),
-                sessions: SessionPool::new(1),
-                open_failures: Vec::new(),
-            }),
+            state,
+            spreads_reads: AtomicBool::new(false),
             start: Instant::now(),
             epoch: Arc::new(AtomicU64::new(0)),
             session_moved: Condvar::new(),
@@ -86,6 +95,11 @@ impl ClerkInner {
     pub(super) fn query(&self, query: bytes::Bytes) -> Result<Reply, Error> {
         check_len(query.len())?;
         let mut call = self.begin(Idempotency::Harmless);
+        if self.spreads_reads.load(Ordering::Relaxed)
+            && let Some(server) = self.state.lock().routes.next_reader(self.now())
+        {
+            call.start_at(server);
+        }
         match self.run(&mut call, &Ask::Query(query), &self.stop())? {
             AttemptOutcome::Reply(reply) => Ok(reply),
             other => Err(Error::bad_answer(&other, "a query")),
@@ -151,6 +165,7 @@ impl ClerkInner {
     /// Closes the session, if a connection to the leader is open. This only frees memory at the
     /// servers early: a session that is not closed expires.
     pub(super) fn close(&self) {
+        self.probe.iter().for_each(|probe| probe.close());
         let (address, known, session) = {
             let state = self.state.lock();
             let (Some(session), Some(leader)) =
@@ -209,15 +224,29 @@ impl ClerkInner {
             call.allow_for(command.len(), 0);
         }
         call.watch(ask);
+        // Leaving an attempt puts the call in doubt, which would hide the refusal of a change of
+        // members.
+        let may_leave = matches!(ask, Ask::Submit(_) | Ask::Query(_));
+        let overdue = (self.probe.as_ref().filter(|_| may_leave)).zip(call.patience());
+        let overdue = overdue.and_then(|(probe, patience)| probe.after(patience));
         let mut state = self.state.lock();
         loop {
             if stop.is_set() {
                 let maybe_executed = call.in_doubt();
                 return Err(Error::Cancelled { maybe_executed });
             }
+            let searching = overdue.as_ref().filter(|_| !call.is_backing_off());
+            if let Some(overdue) = searching
+                && let Some((term, leader)) = overdue.new_leader()
+            {
+                overdue.note_tried(term);
+                state.routes.set_leader(leader);
+                call.redirect(leader);
+            }
             let (server, timeout) = match call.next(self.now(), &mut state.routes) {
                 Next::Ask { server, timeout } => (server, timeout),
                 Next::Pause(pause) => {
+                    let pause = searching.map_or(pause, |_| pause.min(CHECK_INTERVAL));
                     self.cancelled.wait_for(&mut state, pause);
                     continue;
                 }
@@ -225,9 +254,21 @@ impl ClerkInner {
             };
             state.stats.record_attempt(call);
             let address = state.routes.address(server).to_string();
-            let known = state.routes.known();
+            let known = call.known(&state.routes);
+            // Only an election justifies leaving these attempts. An address outside the member list
+            // may be another name of the leader. A write at a slow follower will be refused, and
+            // leaving before the refusal would make the write's outcome unknown.
+            let needs_election = state.routes.is_gone(server)
+                || call.can_be_in_doubt() && state.routes.leader() != Some(server);
             drop(state);
-            let result = self.transport.call(&address, ask, known, timeout, stop);
+            let ends = stop.or_new_leader(overdue.as_ref().map(|it| it.at(server, needs_election)));
+            let mut result = self.transport.call(&address, ask, known, timeout, &ends);
+            if let Err(CallError::Lost(why)) = &mut result
+                && why == CANCELLED
+                && !stop.is_set()
+            {
+                *why = SUPERSEDED.into();
+            }
             state = self.state.lock();
             match call.heard(self.now(), server, result, &mut state.routes) {
                 AttemptOutcome::GoOn => {}

@@ -12,6 +12,7 @@ pub(crate) mod cause;
 mod clerk;
 mod error;
 mod inner;
+mod leader_probe;
 mod options;
 mod retry;
 mod transport;
@@ -37,6 +38,7 @@ pub use clerk::{Canceller, CasOutcome, Clerk, Pages};
 pub use error::{AttemptError, EndpointError, Error, Kind};
 pub use options::{Options, Stats};
 pub(crate) use retry::fence::Fence;
+pub(crate) use retry::reroute::{OVERDUE, Rerouter};
 pub use transport::tcp::Tcp;
 pub use transport::{Answered, CallError, Stop, Transport};
 

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::chunks::Chunks;
 use super::exchange::Exchange;
+use super::gateway::call_name;
 use super::keys::is_watch;
-use super::request::{self, Head, Method, Request};
+use super::request::{self, Head, MAX_HEAD, Method, Request};
 use super::response::{Response, Status};
 use super::worker::{Route, Worker};
 use crate::net::{ConnectionHandle, ConnectionHandler, ReadBuffer, ReadOutcome, Service};
@@ -28,6 +29,15 @@ const PATHS: &str = "not found. Available paths:\n\
 /// The response to `Expect: 100-continue`.
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
+/// An etcd client logs in with a request body, so this much is buffered without credentials.
+const MAX_ANONYMOUS_BODY: usize = MAX_HEAD;
+
+/// What etcd answers to a call without a token. Clients log in when they see it.
+const NO_TOKEN: &str = concat!(
+    r#"{"error":"etcdserver: user name is empty","code":3,"#,
+    r#""message":"etcdserver: user name is empty"}"#
+);
+
 pub struct Connection {
     worker: Arc<Worker>,
     conn: ConnectionHandle,
@@ -36,6 +46,8 @@ pub struct Connection {
     sent_continue: bool,
     /// The size of the last request's body, which is kept while its login waits.
     body_bytes: usize,
+    /// Whether the last request was an etcd call, which keeps its content until it ends.
+    is_etcd_call: bool,
     chunks: Chunks,
     /// Whether the connection closes after the current response.
     has_ended: bool,
@@ -51,6 +63,7 @@ impl Connection {
             has_begun: false,
             sent_continue: false,
             body_bytes: 0,
+            is_etcd_call: false,
             chunks: Chunks::default(),
             has_ended: false,
             is_authenticated: Arc::default(),
@@ -72,6 +85,8 @@ impl Connection {
             "/user" => Route::User,
             "/keys" => Route::Keys,
             path if path.starts_with("/keys/") || is_watch(path) => Route::Keys,
+            "/version" | "/health" if self.worker.has_gateway => Route::Gateway,
+            path if call_name(path).is_some() && self.worker.has_gateway => Route::Gateway,
             path => {
                 let response = match path {
                     // No Host check: a supervisor may use any name, and kills the process if the
@@ -90,7 +105,11 @@ impl Connection {
     }
 
     fn lacks_credentials(&self, request: &Request) -> bool {
-        request.login.is_none() && self.worker.context().turns_strangers_away()
+        let has_credentials = match request.method {
+            Method::Post => request.token.is_some(),
+            _ => request.login.is_some(),
+        };
+        !has_credentials && self.worker.context().turns_strangers_away()
     }
 
     fn awaits_login(&self) -> bool {
@@ -98,11 +117,16 @@ impl Connection {
             && self.worker.context().turns_strangers_away()
     }
 
-    /// Handles a request whose body is incomplete.
-    fn await_body(&mut self, head: &Head) -> ReadOutcome {
+    /// Handles a request whose body is incomplete, and has at least `len` bytes.
+    fn await_body(&mut self, head: &Head, len: usize) -> ReadOutcome {
         self.has_begun = true;
         // Do not buffer a body without credentials.
-        if self.lacks_credentials(&head.request) {
+        if request::is_etcd_with_body(head.request.method, &head.request.path) {
+            if len > MAX_ANONYMOUS_BODY && self.lacks_credentials(&head.request) {
+                let response = Response::new(Status::BadRequest, "application/json", NO_TOKEN);
+                return self.refuse(&response);
+            }
+        } else if self.lacks_credentials(&head.request) {
             let response = Response::text(Status::Unauthorized, format!("{LOG_IN}\n"));
             return self.refuse(&response.with_challenge(head.request.is_from_page));
         }
@@ -139,23 +163,25 @@ impl ConnectionHandler for Connection {
             Some(len) if received.len() >= len => input.take(head.len + len).slice(head.len..),
             Some(len) => {
                 input.expect_len(head.len + len);
-                return self.await_body(&head);
+                return self.await_body(&head, len);
             }
             None => match self.chunks.decode(received) {
                 Ok(Some(len)) => {
                     input.take(head.len + len);
                     std::mem::take(&mut self.chunks).body.into()
                 }
-                Ok(None) => return self.await_body(&head),
+                Ok(None) => return self.await_body(&head, received.len()),
                 Err(response) => return self.refuse(&response),
             },
         };
         (self.has_begun, self.sent_continue) = (false, false);
         self.body_bytes = body.len();
+        self.is_etcd_call = head.request.method == Method::Post;
         // No keep-alive without credentials, to free the connection slot.
         self.has_ended = head.request.is_last
             || self.conn.is_probe()
             || is_watch(&head.request.path)
+            || self.is_etcd_call && !head.request.accepts_chunks
             || self.lacks_credentials(&head.request);
         self.answer(Request {
             body,
@@ -174,7 +200,9 @@ impl ConnectionHandler for Connection {
     }
 
     fn held_bytes(&self) -> usize {
-        let is_waiting = self.awaits_login() || self.conn.is_logging_in();
+        let is_waiting = self.awaits_login()
+            || self.conn.is_logging_in()
+            || self.is_etcd_call && self.conn.is_held();
         let waiting = is_waiting.then_some(self.body_bytes);
         self.chunks.body.capacity() + waiting.unwrap_or(0)
     }

@@ -12,10 +12,12 @@ use super::keys::{self, KeyOp, StoreRequest};
 use super::preview;
 use super::watch::{self, Streams};
 use crate::client::{
-    Completion, Database, Dispatcher, Error, Fence, Multiplexer, Options, RequestKind, Routes, Step,
+    Completion, Database, Dispatcher, Error, Fence, Multiplexer, OVERDUE, Options, RequestKind,
+    Rerouter, Routes, Step,
 };
 use crate::kv::Reply;
 use crate::net::NodeContext;
+use crate::raft::RoleName;
 use crate::users::Principal;
 
 /// Longer than an election.
@@ -30,6 +32,7 @@ const FIRST: usize = watch::SERVER + 1;
 /// The key requests in flight, at most one per connection.
 pub struct Forwarder {
     dispatcher: Dispatcher<InFlight>,
+    rerouter: Rerouter,
     pub fence: Fence,
     pub streams: Streams,
 }
@@ -48,7 +51,10 @@ impl Forwarder {
         let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self {
-            dispatcher: Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT).patient(),
+            dispatcher: Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT)
+                .patient()
+                .reading_at(0),
+            rerouter: Rerouter::default(),
             fence: Fence::default(),
             streams: Streams::new(context),
         })
@@ -116,6 +122,24 @@ impl Forwarder {
         exchange.respond(response);
     }
 
+    /// Moves overdue requests to the leader that this node knows.
+    pub fn reroute(&mut self, context: &NodeContext, multiplexer: &mut Multiplexer) {
+        let now = multiplexer.now();
+        if now < self.rerouter.due(&self.dispatcher) {
+            return;
+        }
+        let leads = || (context.look)().status.role == RoleName::Leader;
+        let leader =
+            (context.leader_elsewhere)().or_else(|| leads().then(|| context.address.clone()));
+        let is_own = |address: &str| context.is_at(address);
+        for server in self
+            .rerouter
+            .check(now, &mut self.dispatcher, leader, is_own)
+        {
+            multiplexer.abandon(server + FIRST, OVERDUE);
+        }
+    }
+
     /// Sends the attempts that are due, and responds to completed requests.
     pub fn poll(&mut self, dialled: impl Fn(&str) -> String, multiplexer: &mut Multiplexer) {
         self.dispatcher.wake(multiplexer.now());
@@ -123,7 +147,7 @@ impl Forwarder {
             match step {
                 Step::Ask(attempt) => {
                     let target = (attempt.server + FIRST, &*dialled(&attempt.address));
-                    let ask = (attempt.ask, Fence::KNOWN);
+                    let ask = (attempt.ask, Fence::known(attempt.known));
                     multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
                 }
                 Step::Done(done, result) => self.finish(multiplexer.now(), done, result),
@@ -134,7 +158,9 @@ impl Forwarder {
     /// When [`Self::poll`] must run next, unless a reply arrives first.
     pub fn due(&self) -> Duration {
         let requests = self.dispatcher.due().unwrap_or(Duration::MAX);
-        requests.min(self.streams.due())
+        requests
+            .min(self.streams.due())
+            .min(self.rerouter.due(&self.dispatcher))
     }
 
     /// Records an attempt's result. Returns it unchanged if it belongs to the readiness probe.

@@ -99,6 +99,7 @@ pub fn translate(request: &Request) -> Result<(KeyOp, StoreRequest), String> {
             let query = preview::query(request, database, key)?;
             return Ok((KeyOp::Preview, StoreRequest::Redis(query)));
         }
+        Method::Post => return Err("POST is for the etcd routes only".into()),
         Method::Get | Method::Head | Method::Options => {
             let read = reading(database, Step::Get { key });
             return Ok((KeyOp::Value(request.if_none_match.clone()), read));

@@ -433,6 +433,11 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "raftkv_history_bytes",
         "Size of the watch history.",
     ),
+    (
+        "history_limit_bytes",
+        "raftkv_history_limit_bytes",
+        "The size up to which the watch history grows.",
+    ),
     ("watches", "raftkv_watches", "Pending watch requests."),
     (
         "verify_index",

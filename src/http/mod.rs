@@ -11,6 +11,7 @@
 //! | `/keys`, `/keys/KEY` | list, get, put and delete keys of any database, on the leader |
 //! | `/watch`, `/watch/KEY` | a stream of changes |
 //! | `/status` | the node's `kvcli -o json status`, and replication progress |
+//! | `/v3/...`, `/version`, `/health` | etcd's JSON `gateway`, which has its own authentication |
 //!
 //! Every route but `/livez` requires a known host name. If the cluster has users, all but
 //! the page and the plain probes require `Authorization: Basic`. Other origins cannot change keys.
@@ -24,6 +25,7 @@ mod connection;
 mod date;
 mod exchange;
 mod forwarder;
+mod gateway;
 mod hosts;
 mod keys;
 mod listing;
@@ -43,8 +45,12 @@ use std::thread::JoinHandle;
 
 use connection::Connection;
 use request::MAX_HEAD;
-use response::{Response, Status};
+use response::Response;
 use worker::Worker;
+
+pub(crate) use gateway::{Gateway, Responder, call_name};
+pub(crate) use request::{Method, Request};
+pub(crate) use response::Status;
 
 use crate::net::{
     ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, Service,
@@ -72,7 +78,15 @@ struct Acceptor {
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
 pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
-    let (worker, thread) = Worker::start(context)?;
+    host_with(context, None)
+}
+
+/// As [`host`], optionally with etcd's routes.
+pub(crate) fn host_with(
+    context: NodeContext,
+    gateway: Option<Box<dyn Gateway>>,
+) -> io::Result<Box<dyn ProtocolServer>> {
+    let (worker, thread) = Worker::start(context, gateway)?;
     let thread = Some(thread);
     Ok(Box::new(Acceptor { worker, thread }))
 }
@@ -105,7 +119,7 @@ impl ProtocolServer for Acceptor {
     }
 
     fn is_probe(&self, first: &[u8]) -> bool {
-        const PATHS: [&[u8]; 4] = [b"/livez", b"/readyz", b"/status", b"/metrics"];
+        const PATHS: [&[u8]; 5] = [b"/livez", b"/readyz", b"/status", b"/metrics", b"/health"];
         let mut words = first.split(|byte| b" ?".contains(byte));
         matches!(words.next(), Some(b"GET" | b"HEAD"))
             && words.next().is_some_and(|path| PATHS.contains(&path))

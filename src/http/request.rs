@@ -5,6 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use httparse::{EMPTY_HEADER, Error, Header, Status as Parsed};
 
+use super::gateway::call_name;
 use super::response::{Response, Status};
 use crate::wire::handshake::Login;
 
@@ -22,11 +23,13 @@ pub enum Method {
     Get,
     Head,
     Put,
+    /// Only for the etcd gateway.
+    Post,
     Delete,
     Options,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub method: Method,
     /// Without the query string.
@@ -34,12 +37,18 @@ pub struct Request {
     pub query: String,
     /// Whether the connection closes after the response.
     pub is_last: bool,
+    /// False for HTTP/1.0.
+    pub accepts_chunks: bool,
     pub host: String,
-    /// Browsers send `Origin` on cross-origin requests, and on every `PUT` and `DELETE`.
+    /// Browsers send `Origin` on cross-origin requests, and on every `PUT`, `POST` and `DELETE`.
     pub origin: Option<String>,
     /// Whether the web page sent this to its own node (`X-Requested-With`).
     pub is_from_page: bool,
     pub login: Option<Login>,
+    /// The token of an etcd client.
+    pub token: Option<String>,
+    /// Whether an etcd client wants an error from a node without a leader.
+    pub requires_leader: bool,
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
     /// Empty until it is fully received.
@@ -92,7 +101,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
     let (authority, target) = split_authority(head.path.unwrap_or_default());
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let method = method(head.method.unwrap_or_default(), path)?;
-    let body = body(head.headers, method)?;
+    let body = body(head.headers, method, path)?;
     check_whole_value(head.headers, method, body)?;
     let text = |name| text(head.headers, name);
     let connection = text("connection").unwrap_or_default().to_ascii_lowercase();
@@ -104,6 +113,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
             Some(1) => connection.contains("close"),
             _ => !connection.contains("keep-alive"),
         },
+        accepts_chunks: head.version == Some(1),
         host: authority
             .map(str::to_string)
             .or_else(|| text("host"))
@@ -111,6 +121,10 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head>, Response> {
         origin: text("origin"),
         is_from_page: text("x-requested-with").is_some(),
         login: text("authorization").and_then(|text| login(&text)),
+        token: text("authorization")
+            .or_else(|| text("grpc-metadata-token"))
+            .and_then(|text| token(&text)),
+        requires_leader: text("grpc-metadata-hasleader").is_some_and(|text| text == "true"),
         if_match: text("if-match"),
         if_none_match: text("if-none-match"),
         body: Bytes::new(),
@@ -144,6 +158,11 @@ fn method(name: &str, path: &str) -> Result<Method, Response> {
         "OPTIONS" => Ok(Method::Options),
         "PUT" if is_for_keys => Ok(Method::Put),
         "DELETE" if is_for_keys => Ok(Method::Delete),
+        "POST" if call_name(path).is_some() => Ok(Method::Post),
+        _ if call_name(path).is_some() => {
+            let why = format!("method {name} not allowed: use POST\n");
+            Err(Response::text(Status::MethodNotAllowed, why).with("allow", "POST"))
+        }
         _ => {
             let why =
                 format!("method {name} not allowed: use GET, or PUT and DELETE for /keys/KEY\n");
@@ -193,8 +212,14 @@ fn is_whole(range: &str, body_len: Option<usize>) -> bool {
     }
 }
 
+/// Whether this is a request of the etcd gateway that may have a body. Patroni sends one with
+/// `GET /version`.
+pub fn is_etcd_with_body(method: Method, path: &str) -> bool {
+    method == Method::Post || path == "/version"
+}
+
 /// The validated body length; `None` for a chunked body.
-fn body(headers: &[Header<'_>], method: Method) -> Result<Option<usize>, Response> {
+fn body(headers: &[Header<'_>], method: Method, path: &str) -> Result<Option<usize>, Response> {
     const LENGTH: &str = "content-length";
     const ENCODING: &str = "transfer-encoding";
     let refuse = |status, why: &str| Err(Response::text(status, format!("{why}\n")));
@@ -208,9 +233,10 @@ fn body(headers: &[Header<'_>], method: Method) -> Result<Option<usize>, Respons
         let why = "duplicate Content-Length or Transfer-Encoding";
         return refuse(Status::BadRequest, why);
     }
+    let has_body = method == Method::Put || is_etcd_with_body(method, path);
     match text(headers, ENCODING) {
         None => {}
-        Some(_) if method != Method::Put => {
+        Some(_) if !has_body => {
             return refuse(Status::BadRequest, "only a PUT has a body here");
         }
         Some(encoding) if encoding.eq_ignore_ascii_case("chunked") => return Ok(None),
@@ -227,12 +253,17 @@ fn body(headers: &[Header<'_>], method: Method) -> Result<Option<usize>, Respons
         }
         None => 0,
     };
-    match method {
-        Method::Put if length > MAX_BODY => Err(too_large()),
-        Method::Put => Ok(Some(length)),
-        _ if length > 0 => refuse(Status::BadRequest, "only a PUT has a body here"),
-        _ => Ok(Some(0)),
+    match length {
+        1.. if !has_body => refuse(Status::BadRequest, "only a PUT has a body here"),
+        ..=MAX_BODY => Ok(Some(length)),
+        _ => Err(too_large()),
     }
+}
+
+/// Parses an etcd token, which stands alone or after `Bearer`.
+fn token(text: &str) -> Option<String> {
+    let (kind, token) = text.split_once(' ').unwrap_or(("bearer", text));
+    (kind.eq_ignore_ascii_case("bearer") && !token.is_empty()).then(|| token.trim().to_string())
 }
 
 /// Parses `Authorization: Basic`. Other schemes count as no credentials.
@@ -345,6 +376,41 @@ mod tests {
         );
         let with_body = "DELETE /keys/k HTTP/1.1\r\ncontent-length: 3\r\n\r\n";
         assert_eq!(refused(with_body), Status::BadRequest);
+    }
+
+    #[test]
+    fn only_the_etcd_gateway_takes_a_post_and_its_body_is_optional() {
+        let post = |headers: &str| format!("POST /v3beta/kv/put HTTP/1.1\r\n{headers}\r\n");
+        let head = |headers| parse(post(headers).as_bytes()).unwrap().unwrap();
+        assert_eq!(head("").body, Some(0));
+        assert_eq!(head("content-length: 3\r\n").body, Some(3));
+        assert_eq!(head("transfer-encoding: chunked\r\n").body, None);
+        assert!(
+            head("Grpc-Metadata-Hasleader: true\r\n")
+                .request
+                .requires_leader
+        );
+        let large = post("content-length: 1048577\r\n");
+        assert_eq!(refused(&large), Status::ContentTooLarge);
+        for text in [
+            "POST /v3x/kv HTTP/1.1\r\n\r\n",
+            "PUT /v3/kv/put HTTP/1.1\r\n\r\n",
+        ] {
+            assert_eq!(refused(text), Status::MethodNotAllowed);
+        }
+    }
+
+    #[test]
+    fn a_request_for_the_version_may_have_a_body() {
+        let head = parse(b"GET /version HTTP/1.1\r\ncontent-length: 2\r\n\r\n");
+        assert_eq!(head.unwrap().unwrap().body, Some(2));
+    }
+
+    #[test]
+    fn an_etcd_token_stands_alone_or_after_bearer() {
+        assert_eq!(token("a.1").as_deref(), Some("a.1"));
+        assert_eq!(token("Bearer a.1").as_deref(), Some("a.1"));
+        assert_eq!((token("Basic YW5uOmE="), token("")), (None, None));
     }
 
     #[test]

@@ -13,11 +13,16 @@ pub enum Status {
     Forbidden = 403,
     NotFound = 404,
     MethodNotAllowed = 405,
+    Conflict = 409,
     LengthRequired = 411,
     PreconditionFailed = 412,
     ContentTooLarge = 413,
     Misdirected = 421,
+    TooManyRequests = 429,
     HeadersTooLarge = 431,
+    /// Not standard; gRPC gateways use it for a canceled call.
+    ClientClosedRequest = 499,
+    InternalError = 500,
     NotImplemented = 501,
     Unavailable = 503,
     /// The outcome of the request is unknown.
@@ -38,6 +43,10 @@ impl Status {
             Self::Forbidden => "Forbidden",
             Self::NotFound => "Not Found",
             Self::MethodNotAllowed => "Method Not Allowed",
+            Self::Conflict => "Conflict",
+            Self::TooManyRequests => "Too Many Requests",
+            Self::ClientClosedRequest => "Client Closed Request",
+            Self::InternalError => "Internal Server Error",
             Self::LengthRequired => "Length Required",
             Self::PreconditionFailed => "Precondition Failed",
             Self::ContentTooLarge => "Content Too Large",
@@ -58,7 +67,7 @@ pub struct Response {
     body: Bytes,
     /// Extra headers, each ending in CRLF.
     headers: String,
-    /// Whether the body has no length, and ends with the connection.
+    /// Whether the body has no length: it is chunked, or ends with the connection.
     is_endless: bool,
 }
 
@@ -81,6 +90,10 @@ impl Response {
 
     pub fn text(status: Status, body: impl Into<Bytes>) -> Self {
         Self::new(status, "text/plain; charset=utf-8", body)
+    }
+
+    pub fn body(&self) -> &[u8] {
+        &self.body
     }
 
     /// Makes this the head of a stream.

@@ -2,6 +2,7 @@
 //! Those of one user and key range share a poll, so a large value is read and encoded once.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -45,6 +46,8 @@ pub struct Streams {
     context: NodeContext,
     is_on_admin_port: bool,
     open: BTreeMap<usize, Stream>,
+    /// Each waiting call of the etcd gateway holds a clone.
+    pub etcd_places: Arc<()>,
     /// The streams without a poll in flight, and when they get one.
     idle: Vec<(Duration, usize)>,
     /// The polls in flight by their tags, each with the streams that wait for it.
@@ -77,6 +80,7 @@ impl Streams {
             context: context.clone(),
             is_on_admin_port: context.admin.is_some(),
             open: BTreeMap::new(),
+            etcd_places: Arc::default(),
             idle: Vec::new(),
             polls: BTreeMap::new(),
             tags: BTreeMap::new(),
@@ -85,6 +89,13 @@ impl Streams {
             leader_checked_at: None,
             leaderless_since: None,
         }
+    }
+
+    /// Why no further stream may open, if that is so.
+    pub fn refusal(&self) -> Option<String> {
+        let open = self.open.len() + Arc::strong_count(&self.etcd_places) - 1;
+        (self.is_on_admin_port && open >= MAX_ON_ADMIN_PORT)
+            .then(|| format!("the admin port serves at most {MAX_ON_ADMIN_PORT} watches"))
     }
 
     /// Sends the response's head. The body lasts until the connection closes. `now` is the current
@@ -102,8 +113,7 @@ impl Streams {
             let why = format!("from lies in the future: the current revision is {now}");
             return exchange.refuse(Status::BadRequest, &why);
         }
-        if self.is_on_admin_port && self.open.len() >= MAX_ON_ADMIN_PORT {
-            let why = format!("the admin port serves at most {MAX_ON_ADMIN_PORT} watches");
+        if let Some(why) = self.refusal() {
             return exchange.refuse(Status::Unavailable, &why);
         }
         let head = Response::new(Status::Ok, "application/x-ndjson", "").endless();

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::exchange::Exchange;
 use super::forwarder::{self, Forwarder};
+use super::gateway::{Gateway, Responder};
 use super::response::{Response, Status};
 use super::{hosts, keys, metrics, status};
 use crate::client::{Completion, Multiplexer};
@@ -51,16 +52,18 @@ pub enum Route {
     Metrics,
     User,
     Keys,
+    /// etcd's routes.
+    Gateway,
     /// A CORS preflight request.
     Preflight,
 }
 
 impl Route {
-    /// Whether the route needs no authentication.
+    /// Whether the route needs no Basic authentication.
     fn is_public(self) -> bool {
         matches!(
             self,
-            Self::Page | Self::Preflight | Self::Ready { is_verbose: false }
+            Self::Page | Self::Preflight | Self::Gateway | Self::Ready { is_verbose: false }
         )
     }
 }
@@ -77,6 +80,7 @@ enum Check {
 /// The queues between the event loop and the thread, with at most one request per connection.
 pub struct Worker {
     context: NodeContext,
+    pub has_gateway: bool,
     pub dial_address: OnceLock<DialAddress>,
     inbox: Mutex<Vec<(Route, Exchange)>>,
     /// Checks for the event loop to submit to the node.
@@ -99,7 +103,10 @@ enum Verbosity {
 
 impl Worker {
     /// Starts the thread.
-    pub fn start(context: NodeContext) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+    pub fn start(
+        context: NodeContext,
+        gateway: Option<Box<dyn Gateway>>,
+    ) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
         let multiplexer = Multiplexer::of_node(
             context.cluster.clone(),
             &context.address,
@@ -108,6 +115,7 @@ impl Worker {
         let forwarder = Forwarder::new(&context)?;
         let worker = Arc::new(Self {
             context,
+            has_gateway: gateway.is_some(),
             dial_address: OnceLock::new(),
             inbox: Mutex::default(),
             checks: Mutex::default(),
@@ -116,7 +124,7 @@ impl Worker {
         });
         let shared = worker.clone();
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
-            if let Err(error) = shared.run(multiplexer, forwarder) {
+            if let Err(error) = shared.run(multiplexer, forwarder, gateway) {
                 log::error!("the HTTP worker stopped: {error}");
             }
         })?;
@@ -193,7 +201,12 @@ impl Worker {
         }
     }
 
-    fn run(&self, mut multiplexer: Multiplexer, mut forwarder: Forwarder) -> io::Result<()> {
+    fn run(
+        &self,
+        mut multiplexer: Multiplexer,
+        mut forwarder: Forwarder,
+        mut gateway: Option<Box<dyn Gateway>>,
+    ) -> io::Result<()> {
         let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
         let own_address = self.context.listens.to_string();
         while !self.is_stopping.load(Ordering::SeqCst) {
@@ -206,6 +219,7 @@ impl Worker {
                     overview: &overview,
                     now: multiplexer.now(),
                     forwarder: &mut forwarder,
+                    gateway: &mut gateway,
                     ready: Vec::new(),
                     metrics: None,
                     status: None,
@@ -220,9 +234,11 @@ impl Worker {
                     waiting.insert(last, (overview, ready));
                 }
             }
+            forwarder.reroute(&self.context, &mut multiplexer);
             forwarder.poll(|address| self.dialled(address), &mut multiplexer);
             forwarder.streams.poll(&own_address, &mut multiplexer);
-            multiplexer.wait(forwarder.due(), &mut completions)?;
+            let due = (gateway.as_mut()).map_or(Duration::MAX, |it| it.poll(multiplexer.now()));
+            multiplexer.wait(due.min(forwarder.due()), &mut completions)?;
             for completion in completions
                 .drain(..)
                 .filter_map(|completion| forwarder.on_completion(completion))
@@ -269,6 +285,7 @@ struct Batch<'a> {
     overview: &'a Overview,
     now: Duration,
     forwarder: &'a mut Forwarder,
+    gateway: &'a mut Option<Box<dyn Gateway>>,
     /// The readiness probes in this batch.
     ready: Vec<(Verbosity, Exchange)>,
     metrics: Option<Bytes>,
@@ -289,7 +306,7 @@ impl Batch<'_> {
         exchange.allowed_origin =
             status::allowed_origin(context, overview, &exchange.request, is_encrypted);
         let is_foreign = exchange.request.origin.is_some() && exchange.allowed_origin.is_none();
-        if is_foreign && matches!(route, Route::Keys | Route::Preflight) {
+        if is_foreign && matches!(route, Route::Keys | Route::Gateway | Route::Preflight) {
             let why = "cross-origin request denied: the origin is not a member of this cluster";
             return exchange.refuse(Status::Forbidden, why);
         }
@@ -356,8 +373,22 @@ impl Batch<'_> {
                 )
                 .with("access-control-max-age", 600),
             Route::Keys => return self.forward(principal, exchange),
+            Route::Gateway => return self.pass_to_gateway(exchange),
         };
         exchange.respond(response);
+    }
+
+    fn pass_to_gateway(&mut self, mut exchange: Exchange) {
+        let gateway = (self.gateway.as_mut()).expect("only a gateway's requests have this route");
+        let streams = &self.forwarder.streams;
+        let may_wait = gateway.may_wait(&exchange.request.path);
+        if may_wait && let Some(why) = streams.refusal() {
+            return exchange.refuse(Status::Unavailable, &why);
+        }
+        let place = may_wait.then(|| streams.etcd_places.clone());
+        let request = exchange.request.clone();
+        exchange.request.body = Bytes::new();
+        gateway.serve(request, Responder::new(exchange, place));
     }
 
     fn forward(&mut self, principal: Principal, exchange: Exchange) {

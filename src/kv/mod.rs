@@ -12,6 +12,7 @@
 //! | `sessions` | deduplicates retries |
 //! | `store` | the keys, leases and their expiry by cluster time |
 //! | `redis` | executes Redis commands, and keeps their scripts, subscribers and settings |
+//! | `etcd` | executes the requests of the etcd API |
 //! | `history` | recent changes, for [`Watch`] and the node's Redis clients |
 //! | `data`, `collection` | the structures in memory |
 //! | `snapshot`, `describe` | the state as bytes; requests as text for operators |
@@ -21,8 +22,8 @@
 //! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, 3
 //! adds [`Maintenance`], 4 the [`Quota`] and expiry in the order of deadlines, 5 the Redis
 //! commands (`redis`) with their types (`collection`) and databases, and 6 the limit on a request's
-//! work and memory (`budget`). The leader proposes [`Command::Raise`] when all members support a
-//! version.
+//! work and memory (`budget`) and the etcd requests. The leader proposes [`Command::Raise`] when
+//! all members support a version.
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every
@@ -38,6 +39,12 @@ mod api;
 pub(crate) mod collection;
 pub(crate) mod data;
 pub(crate) mod describe;
+#[cfg_attr(
+    not(feature = "cli"),
+    allow(dead_code, reason = "parts serve only the front end")
+)]
+#[doc(hidden)]
+pub(crate) mod etcd;
 pub(crate) mod history;
 pub(crate) mod policy;
 pub(crate) mod redis;

@@ -12,7 +12,7 @@ use crate::kv::{Kv, Limits};
 use crate::node::{Config, Node, Timing, check_address, parse_members};
 use crate::raft::{MemberRole, NodeId};
 use crate::redis::OutageErrors;
-use crate::{http, input, redis};
+use crate::{etcd, input, redis};
 
 const MIN_MEMORY: u64 = 64 << 20;
 
@@ -145,8 +145,9 @@ pub(super) struct Args {
           default_value_t = Limits::default().max_value_bytes, value_name = "BYTES",
           value_parser = bytes)]
     pub max_value_bytes: usize,
-    /// Size of the watch history. A watcher that falls further behind must read its keys again.
-    /// Must be the same on all nodes, and cannot be changed later.
+    /// Default size of the watch history; kvcli history sets another while the cluster runs. A
+    /// watcher that falls further behind must read its keys again. The default must be the same on
+    /// all nodes, and cannot be changed later.
     #[arg(long, env = "RAFTKV_HISTORY_BYTES",
           default_value_t = Limits::default().history_bytes, value_name = "BYTES",
           value_parser = bytes)]
@@ -307,7 +308,7 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     }
     // -1 becomes `None`: snapshots only on request.
     config.snapshot_log_bytes = u64::try_from(args.snapshot_log_bytes).ok();
-    config.hosts = vec![http::host, |node| {
+    config.hosts = vec![etcd::host, etcd::host_http, |node| {
         redis::host_with(node, REDIS_OPTIONS.get().copied().unwrap_or_default())
     }];
     config.tls = args.tls.credentials(&config.cluster)?;

@@ -23,6 +23,7 @@ use super::configuration::update::Reported;
 use super::configuration::{Configuration, LoggedConfiguration, Member};
 use super::entry::{Entry, Payload, Write};
 use super::event::{ConfigurationEvent, Event, Fault, Reason};
+use super::follower_reads::FollowerReads;
 use super::log::{Log, NotIssued};
 use super::message::{Envelope, Message, Receiver, Sender};
 use super::outbox::Outbox;
@@ -57,6 +58,7 @@ pub(super) struct Common {
     pub(super) wrong_folders: BTreeSet<NodeId>,
     /// Reads confirmed or failed since the last output.
     pub reads_decided: DecidedReads,
+    pub follower_reads: FollowerReads,
     pub snapshots: Snapshots,
     /// The first safety violation detected. Never cleared: the caller stops the node.
     pub fault: Option<Fault>,
@@ -91,6 +93,7 @@ impl Common {
             reported: Reported::nothing(),
             wrong_folders: BTreeSet::new(),
             reads_decided: DecidedReads::default(),
+            follower_reads: FollowerReads::default(),
             snapshots: Snapshots::new(snapshot),
             fault: None,
         }
@@ -283,6 +286,10 @@ impl Common {
     pub fn random_timeout(&mut self) -> u32 {
         let shortest = self.config.election_ticks;
         shortest + self.rng.next_u32() % shortest
+    }
+
+    pub fn random(&mut self) -> u64 {
+        self.rng.next_u64()
     }
 
     /// Generates the lineage of a new cluster.

@@ -8,6 +8,7 @@ pub mod configuration;
 mod entry;
 mod error;
 mod event;
+mod follower_reads;
 mod leader;
 mod log;
 mod message;
@@ -42,6 +43,9 @@ pub use {
     Capacity as Room, ChunkRequest as PartRequest, Configuration as Membership,
     MembershipUpdate as News, PendingWork as Left, SnapshotChunk as Part, compat::membership,
 };
+
+pub(crate) use follower_reads::READ_REQUEST;
+pub(crate) use log::on_disk::LogRead;
 
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@ use super::configuration::update::{MembershipUpdate, Reported};
 use super::entry::Entry;
 use super::error::{ChangeError, ProposeError, ReadError};
 use super::event::ConfigurationEvent;
+use super::log::on_disk::LogRead;
 use super::message::{Envelope, Message, Sender};
 use super::output::{Capacity, Output, PendingWork};
 use super::role::Role;
@@ -110,6 +111,7 @@ impl Raft {
     /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         self.role.tick(&mut self.common);
+        self.common.follower_reads.tick();
         self.check();
         self.common.evict_replicated();
     }
@@ -186,6 +188,35 @@ impl Raft {
         }
     }
 
+    /// As [`read`](Self::read), at a follower that hears its leader and is a member.
+    pub(crate) fn read_at_follower(&mut self, id: ReadId) -> Result<(), ReadError> {
+        match self.heard_leader() {
+            Some(leader) if self.common.may_respond(leader) && !self.is_removed() => {
+                self.common.add_follower_read(id)
+            }
+            _ => Err(ReadError::NotLeader),
+        }
+    }
+
+    fn heard_leader(&self) -> Option<Sender> {
+        match &self.role {
+            Role::Follower(follower) if follower.hears_leader(&self.common) => follower.leader(),
+            _ => None,
+        }
+    }
+
+    /// Sets whether a leader makes followers wait for a read index.
+    pub(crate) fn hold_read_requests(&mut self, holds: bool) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.holds_read_requests = holds;
+        }
+    }
+
+    /// The cluster time at which to answer reads. Never below [`time_ms`](Self::time_ms).
+    pub(crate) fn read_time_ms(&self) -> u64 {
+        self.common.read_time_ms()
+    }
+
     /// Transfers leadership to `to`, or to the most up-to-date voter (thesis 3.10). Returns the
     /// target; `None` if there is none or this is not the leader. Aborts after an election timeout.
     pub fn transfer(&mut self, to: Option<NodeId>) -> Option<NodeId> {
@@ -255,14 +286,51 @@ impl Raft {
     /// As [`snapshot_taken`](Self::snapshot_taken). A leader keeps at most `most` bytes of covered
     /// entries for slow followers, or [`Config::trailing_bytes`] if that is more.
     pub(crate) fn snapshot_taken_within(&mut self, snapshot: StoredSnapshot, most: usize) {
-        let needed = match &self.role {
-            Role::Leader(leader) => leader.needed_bytes(&self.common, &snapshot, most),
-            _ => 0,
+        let (needed, first_needed) = match &self.role {
+            Role::Leader(leader) => (
+                leader.needed_bytes(&self.common, &snapshot, most),
+                leader.first_needed(&self.common).min(),
+            ),
+            _ => (0, None),
         };
         let last = snapshot.meta.last.index;
         self.common.snapshots.stored(snapshot);
         let trailing = self.common.config.trailing_bytes.max(needed);
         self.common.log.compact(last, trailing);
+        let unneeded = first_needed.map_or(last, |first| last.min(first - 1));
+        self.common.log.on_disk.forget(unneeded);
+        self.check();
+    }
+
+    /// Lets applied entries above this many bytes leave memory even if a member lacks them. The
+    /// caller must then serve [`take_log_read`](Self::take_log_read).
+    pub(crate) fn limit_log_memory(&mut self, bytes: usize) {
+        self.common.log.memory_limit = Some(bytes);
+    }
+
+    pub(crate) fn needs_log_read(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.needs_log_read(&self.common))
+    }
+
+    /// Takes a request to read entries. Report its result to [`log_read`](Self::log_read).
+    pub(crate) fn take_log_read(&mut self) -> Option<LogRead> {
+        match &mut self.role {
+            Role::Leader(leader) => leader.take_log_read(&self.common),
+            _ => None,
+        }
+    }
+
+    /// Reports the entries that were read. Without any, followers that are behind get a snapshot.
+    pub(crate) fn log_read(&mut self, read: &LogRead, entries: Vec<Entry>) {
+        if entries.is_empty() && read.from > self.common.log.compacted() {
+            // The newest snapshot will do if the entries after it may still be readable.
+            let newest = self.newest_snapshot().map(|it| it.meta.last.index);
+            let lost = newest.filter(|newest| *newest >= read.from);
+            self.common.log.on_disk.forget(lost.unwrap_or(Index::MAX));
+        }
+        if let Role::Leader(leader) = &mut self.role {
+            leader.log_read(&mut self.common, read.to, entries);
+        }
         self.check();
     }
 
@@ -327,10 +395,11 @@ impl Raft {
     /// Returns the pending work that fits in `room`. Call it after each input, before releasing the
     /// lock that guards the core, so that no work goes unnoticed.
     pub fn output(&mut self, room: Capacity) -> Output {
-        if room.messages
-            && let Role::Leader(leader) = &mut self.role
-        {
-            leader.broadcast(&mut self.common);
+        if room.messages {
+            if let Role::Leader(leader) = &mut self.role {
+                leader.broadcast(&mut self.common);
+            }
+            self.common.request_read_index(self.heard_leader());
         }
         let news = self.take_membership_update();
         let common = &mut self.common;

@@ -67,6 +67,7 @@ pub struct Timer {
     pub args: Vec<Bytes>,
     pub others: usize,
     pub started: Started,
+    pub words: Option<super::connection::word_budget::WordPermit>,
 }
 
 impl Timer {

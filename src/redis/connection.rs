@@ -10,6 +10,7 @@ mod admission;
 mod login;
 mod lookups;
 mod observers;
+pub(super) mod word_budget;
 
 use std::collections::VecDeque;
 use std::mem;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 
 use self::admission::{Verdict, admit};
 use self::login::{Authenticator, Confirmation};
+use self::word_budget::FEW_WORDS;
 use super::accounting::Timer;
 use super::accounting::{Account, Started};
 use super::client::info::ClientInfo;
@@ -31,7 +33,7 @@ use super::command::Command;
 use super::handlers::limits::MAX_ARGS;
 use super::handlers::{pubsub, traced_scripts};
 use super::parser::{Parser, ProtocolError, Words};
-use super::pipeline::Pipeline;
+use super::pipeline::{Pipeline, detached};
 use super::plan::Plan;
 use super::pubsub::confirmations::{self, MAX_UNCONFIRMED};
 use super::pubsub::notifier::Change;
@@ -50,6 +52,9 @@ const MAX_BACKLOG: usize = 4096;
 
 /// The same before a login.
 const MAX_LOGIN_BACKLOG: usize = 16;
+
+/// How many commands an empty backlog keeps room for. That memory is not charged to the client.
+const IDLE_BACKLOG: usize = 128;
 
 /// The parser stops after this many bytes, until the parsed commands have run. Parsed commands take
 /// several times the memory of their input, and a blocked command keeps all that follow it.
@@ -71,6 +76,8 @@ pub struct Connection {
     backlog: VecDeque<Vec<Bytes>>,
     /// The memory of the backlog when it was parsed. Its commands share one buffer.
     backlog_bytes: usize,
+    /// Its words at that time, unless admission bounds it as a large request.
+    backlog_words: usize,
     /// Whether the command in flight is a blocking one.
     may_block: bool,
     state: State,
@@ -92,7 +99,7 @@ enum State {
     Confirming,
     /// A second verification of a provisional login, whose confirmation has failed.
     RepeatingLogin,
-    /// The end of a `CLIENT PAUSE`.
+    /// The end of a `CLIENT PAUSE`, or room in the [`word_budget`].
     Paused,
 }
 
@@ -116,6 +123,7 @@ impl Connection {
             parser: Parser::default(),
             backlog: VecDeque::new(),
             backlog_bytes: 0,
+            backlog_words: 0,
             may_block: false,
             state: State::Ready,
             authenticator: Authenticator::default(),
@@ -126,7 +134,8 @@ impl Connection {
 
     /// Moves complete commands from the input to the backlog.
     fn read(&mut self, input: &mut ReadBuffer) -> Result<(), ProtocolError> {
-        let (mut len, mut found) = (0, Vec::new());
+        let (mut len, mut words, mut found) = (0, 0, Vec::new());
+        let (budget, mut is_used_up) = (&self.client.server.word_budget, None);
         let bytes = input.bytes();
         let most = if self.client.needs_auth() {
             MAX_LOGIN_BACKLOG
@@ -137,7 +146,19 @@ impl Connection {
             match self.parser.next(&bytes[len..]) {
                 // An earlier command may block, and would keep this one's admission permit.
                 Ok(Some(command)) if command.len > LARGE_REQUEST && !found.is_empty() => break,
+                Ok(Some(command))
+                    if words + command.words.len() > FEW_WORDS
+                        && command.len <= LARGE_REQUEST
+                        && *is_used_up.get_or_insert_with(|| budget.is_used_up()) =>
+                {
+                    if found.is_empty() {
+                        self.state = State::Paused;
+                        budget.wait(self.client.info.conn.hold());
+                    }
+                    break;
+                }
                 Ok(Some(command)) => {
+                    words += command.words.len();
                     // Empty lines get no reply and must not count: a backlog of only empty lines
                     // would leave the commands after them unread.
                     if !command.words.is_empty() {
@@ -180,7 +201,8 @@ impl Connection {
         });
         self.authenticator.forget_failure();
         self.backlog.extend(commands);
-        let words: usize = self.backlog.iter().map(Vec::len).sum();
+        let is_large = self.backlog.len() == 1 && block.len() > LARGE_REQUEST;
+        self.backlog_words = if is_large { 0 } else { words };
         self.backlog_bytes = block.len() + words * size_of::<Bytes>();
         Ok(())
     }
@@ -262,8 +284,10 @@ impl Connection {
     /// Runs the handler of the backlog's first command, which is not part of a pipeline.
     fn plan_first(&mut self, command: Command, now: Instant) -> Plan {
         self.may_block = command.spec.is(BLOCK);
-        if self.may_block {
-            detach(&mut self.backlog[0]);
+        // A blocked command would keep the buffer that it shares. A large one has its own.
+        let args = &mut self.backlog[0];
+        if self.may_block && args.iter().map(Bytes::len).sum::<usize>() <= LARGE_REQUEST {
+            *args = detached(args);
         }
         let (client, args) = (&mut self.client, &self.backlog[0]);
         let traced = traced_scripts::wanted(client, command);
@@ -294,6 +318,9 @@ impl Connection {
 
     fn take_first(&mut self) -> Vec<Bytes> {
         let args = self.backlog.pop_front().unwrap_or_default();
+        if self.backlog.is_empty() {
+            self.backlog.shrink_to(IDLE_BACKLOG);
+        }
         // As in Redis, `CLIENT CACHING` lasts through a transaction and other `CLIENT` commands.
         if self.client.is_after_caching && self.client.queue.is_none() {
             self.client.is_after_caching = args[0].eq_ignore_ascii_case(b"CLIENT");
@@ -365,7 +392,14 @@ impl Connection {
     }
 
     fn timer(&mut self, since: Instant, args: Vec<Bytes>, others: usize) -> Timer {
+        // A blocked command may wait for ever. Its backlog counts as a client buffer instead.
+        let words = if self.may_block {
+            0
+        } else {
+            self.backlog_words
+        };
         Timer {
+            words: self.client.server.word_budget.take(words),
             records: self.client.server.records.clone(),
             client: self.client.info.clone(),
             since,
@@ -477,16 +511,6 @@ impl Connection {
     }
 }
 
-/// Copies a command out of the buffer that it shares with others, which it would keep for as long
-/// as it blocks. A large command has a buffer of its own.
-fn detach(args: &mut [Bytes]) {
-    if args.iter().map(Bytes::len).sum::<usize>() <= LARGE_REQUEST {
-        for arg in args {
-            *arg = Bytes::copy_from_slice(arg);
-        }
-    }
-}
-
 fn is_pipelined(client: &ClientState, command: Command) -> bool {
     command.is_pipelined() && traced_scripts::wanted(client, command).is_none()
 }
@@ -516,6 +540,9 @@ impl ConnectionHandler for Connection {
                 return self.refuse(&error);
             }
             return self.await_subscriptions(node);
+        }
+        if matches!(self.state, State::Paused) {
+            return ReadOutcome::Message;
         }
         if self.backlog.is_empty() {
             return self.await_rest(input);

@@ -1,7 +1,7 @@
 //! Sends the front end's requests to the leader.
 //!
-//! On the leader, the event loop submits a request directly. Attempts on other nodes go through the
-//! `forward` thread. [`Dispatcher`] handles sessions and retries.
+//! The event loop submits a read, and on the leader any request, to its own node. Attempts on other
+//! nodes go through the `forward` thread. [`Dispatcher`] handles sessions and retries.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,8 @@ use mio::Waker;
 use parking_lot::Mutex;
 
 use crate::client::{
-    Attempt, Dispatcher, Error, Fence, Multiplexer, Options, RequestKind, Routes, Step,
+    Attempt, Dispatcher, Error, Fence, Multiplexer, OVERDUE, Options, RequestKind, Rerouter,
+    Routes, Step,
 };
 use crate::kv::Reply;
 use crate::net::{DialAddress, LocalNode, NodeContext, Replies, ReplyTo, Service};
@@ -28,7 +29,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for one node before trying another.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The requests in flight for all Redis clients of a node.
+/// The requests in flight for all clients of one front end.
 pub struct Forwarder {
     context: NodeContext,
     pub dial_address: OnceLock<DialAddress>,
@@ -52,6 +53,9 @@ pub enum Outgoing {
     Query(Bytes),
     /// The body of a Redis request that writes.
     Write(Bytes),
+    /// The body of an etcd request that writes.
+    #[cfg(feature = "cli")]
+    Etcd(Bytes),
 }
 
 /// Takes a request's result. It runs on any thread and must not block.
@@ -64,7 +68,9 @@ impl Forwarder {
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Arc::new(Self {
             dispatcher: Mutex::new(
-                Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT).patient(),
+                Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT)
+                    .patient()
+                    .reading_at(0),
             ),
             dial_address: OnceLock::new(),
             node: OnceLock::new(),
@@ -94,6 +100,8 @@ impl Forwarder {
             Outgoing::Native(request) => dispatcher.begin_for(principal, now, request, then),
             Outgoing::Query(query) => dispatcher.begin_query(principal, now, query, then),
             Outgoing::Write(body) => dispatcher.begin_redis(principal, now, body, then),
+            #[cfg(feature = "cli")]
+            Outgoing::Etcd(body) => dispatcher.begin_etcd(principal, now, body, then),
         }
     }
 
@@ -104,6 +112,13 @@ impl Forwarder {
 
     fn has_leader(&self) -> bool {
         self.node().is_some_and(|node| (node.has_leader)())
+    }
+
+    /// The address of the leader, which may be this node.
+    fn leader(&self) -> Option<String> {
+        let had_leader = self.has_leader();
+        let leads = || had_leader && self.has_leader();
+        (self.context.leader_elsewhere)().or_else(|| leads().then(|| self.context.address.clone()))
     }
 
     /// Submits queued work, on the event loop. Returns whether this node received a request.
@@ -223,7 +238,7 @@ impl Forwarder {
     /// The body of the `forward` thread.
     pub fn forward(self: &Arc<Self>, mut multiplexer: Multiplexer) -> io::Result<()> {
         let (mut completions, mut replies) = (Vec::new(), Replies::new());
-        let mut fence = Fence::default();
+        let (mut fence, mut rerouter) = (Fence::default(), Rerouter::default());
         while !self.is_stopping.load(Ordering::SeqCst) {
             // Clear the flag first, so that an attempt queued after the drain wakes this thread.
             self.is_woken.store(false, Ordering::SeqCst);
@@ -234,13 +249,26 @@ impl Forwarder {
             for attempt in attempts {
                 let other = self.dial_address.get().and_then(|it| it(&attempt.address));
                 let target = (attempt.server, other.as_deref().unwrap_or(&attempt.address));
-                let ask = (attempt.ask, Fence::KNOWN);
+                let ask = (attempt.ask, Fence::known(attempt.known));
                 multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
             }
-            let due = self.dispatcher.lock().due();
-            multiplexer.wait(due.unwrap_or(Duration::MAX), &mut completions)?;
+            let dispatcher = self.dispatcher.lock();
+            let (check_at, due) = (rerouter.due(&dispatcher), dispatcher.due());
+            drop(dispatcher);
+            multiplexer.wait(
+                due.map_or(check_at, |it| it.min(check_at)),
+                &mut completions,
+            )?;
+            let now = multiplexer.now();
+            let leader = (now >= check_at).then(|| self.leader());
             let mut dispatcher = self.dispatcher.lock();
-            dispatcher.wake(multiplexer.now());
+            if let Some(leader) = leader {
+                let is_own = |address: &str| self.context.is_at(address);
+                for server in rerouter.check(now, &mut dispatcher, leader, is_own) {
+                    multiplexer.abandon(server, OVERDUE);
+                }
+            }
+            dispatcher.wake(now);
             for completion in completions.drain(..) {
                 let answer = completion.result.as_ref().map(|it| &it.answer);
                 dispatcher.prolong(completion.at, completion.tag, answer, || self.has_leader());

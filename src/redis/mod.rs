@@ -26,7 +26,7 @@ mod cursors;
 mod denials;
 mod errors;
 mod failover;
-mod forwarder;
+pub(crate) mod forwarder;
 mod handlers;
 mod legacy;
 mod outage;
@@ -47,7 +47,7 @@ mod time;
 mod unsupported;
 mod upkeep;
 mod version_6;
-mod workers;
+pub(crate) mod workers;
 
 pub use acceptor::{Options, host, host_with};
 pub use outage::OutageErrors;

@@ -71,6 +71,14 @@ pub enum Words {
 }
 
 impl Words {
+    /// How many there are.
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Places(places) => places.len(),
+            Self::Line(words) => words.len(),
+        }
+    }
+
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         match self {

@@ -444,7 +444,8 @@ impl Router {
             Sink::Exec(_) => {}
             Sink::Callback(_, earlier) => earlier.extend(values),
             Sink::Client(client) if client.send_partial(&values) => {}
-            Sink::Client(_) => {
+            Sink::Client(client) => {
+                client.release_words();
                 self.paused.lock().push(task);
                 // The client may have caught up just after the event loop looked.
                 return (self.context.wake)();

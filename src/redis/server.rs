@@ -12,6 +12,7 @@ use super::client::info::ClientInfo;
 use super::client::listing::id_base;
 use super::client::monitor::Monitors;
 use super::client::pause::Pause;
+use super::connection::word_budget::WordBudget;
 use super::cursors::Cursors;
 use super::forwarder::Forwarder;
 use super::legacy;
@@ -38,6 +39,7 @@ pub struct Server {
     pub coordinator: Coordinator,
     pub monitors: Arc<Monitors>,
     pub pause: Pause,
+    pub word_budget: Arc<WordBudget>,
     pub tracked_keys: Arc<TrackedKeys>,
     id_base: OnceLock<u64>,
     pub saves: Saves,
@@ -73,6 +75,7 @@ impl Server {
             has_open_sentinel: false,
             coordinator: Coordinator::default(),
             monitors: Arc::default(),
+            word_budget: Arc::default(),
             pause: Pause::default(),
             tracked_keys: Arc::default(),
             id_base: OnceLock::new(),

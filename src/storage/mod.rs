@@ -101,6 +101,7 @@ pub(crate) use backup::foreign_snapshot;
 pub(crate) use backup::write_backup;
 pub use disk::{Disk, DiskFile, Outcome, Parent, RealDisk, SimDisk, Unreadable};
 pub use error::StorageError;
+pub(crate) use log::OldEntries;
 #[cfg(feature = "cli")]
 pub(crate) use log_reader::LogReader;
 pub use voter::QuarantineCause;

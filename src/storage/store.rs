@@ -7,6 +7,7 @@ use crate::raft::{Entry, EntryId, FolderId, HardState, Index, Payload, Write};
 use super::disk::{Disk, Folder, Owner, RealDisk};
 use super::error::StorageError;
 use super::layout::LOCK;
+use super::log::OldEntries;
 use super::log::writer::{self, LogWriter};
 use super::log::{ObsoleteSegments, Spares};
 use super::options::Options;
@@ -258,6 +259,11 @@ impl Storage {
     pub fn scrub(&self) -> Scrub {
         let (log, snapshots) = (self.log.files(), self.snapshots());
         Scrub::new(&self.folder, &self.owner, log, snapshots)
+    }
+
+    /// A reader of entries that runs while the log is written.
+    pub(crate) fn old_entries(&self) -> OldEntries {
+        OldEntries::new(&self.folder, &self.owner, self.log.files())
     }
 
     pub(super) fn newest_snapshot(&self) -> EntryId {

@@ -26,6 +26,9 @@
 
 pub mod budget;
 mod cluster;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod etcd;
 mod hooked_disk;
 mod model;
 mod network;

@@ -17,6 +17,7 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig};
 
+use super::alpn;
 use super::error::{explain, unusable};
 use super::secret::{self, ClusterSecret};
 use super::session::Session;
@@ -92,6 +93,8 @@ struct Loaded {
     client: Arc<ClientConfig>,
     /// `None` without an own certificate.
     server: Option<Arc<ServerConfig>>,
+    /// The same with ALPN, for clients that offer HTTP/2.
+    alpn_server: Option<Arc<ServerConfig>>,
     /// The certificate's expiry, in Unix seconds.
     expiry: Option<u64>,
 }
@@ -204,9 +207,13 @@ impl Credentials {
         Ok(Some(session.explaining(self.explains())))
     }
 
-    /// Starts a server session. Fails without a certificate.
-    pub(crate) fn answer(&self) -> Result<Session, String> {
-        let config = self.loaded.read().server.clone();
+    /// Starts a server session for the client that has sent `hello`, which the session has yet to
+    /// be given. Fails without a certificate.
+    pub(crate) fn answer(&self, hello: &[u8]) -> Result<Session, String> {
+        let config = match alpn::offers_http2(hello) {
+            true => self.loaded.read().alpn_server.clone(),
+            false => self.loaded.read().server.clone(),
+        };
         let session = Session::answer(config.ok_or("this node has no certificate")?)?;
         Ok(session.explaining(self.explains()))
     }
@@ -253,6 +260,18 @@ impl Credentials {
         let parsed = ParsedCertificate::try_from(shown);
         let named = parsed.and_then(|shown| verify_server_name(&shown, &wanted));
         named.map_err(|_| format!("the certificate is not for the user \"{name}\""))
+    }
+
+    /// The place of the first of these users whom the client certificate names.
+    #[cfg(feature = "cli")]
+    pub(crate) fn find_user<'a>(
+        session: &Session,
+        mut names: impl Iterator<Item = &'a str>,
+    ) -> Option<usize> {
+        let shown = ParsedCertificate::try_from(session.shown().first()?).ok()?;
+        names.position(|name| {
+            ServerName::try_from(name).is_ok_and(|it| verify_server_name(&shown, &it).is_ok())
+        })
     }
 
     fn is_plain(&self, address: &str) -> bool {
@@ -338,11 +357,13 @@ impl Loaded {
         let asks_clients = matches!(source, Source::Files(settings) if settings.asks_clients);
         let client = client(&provider, &trust, own.as_ref()).map_err(refused)?;
         let server = own.map(|own| server(&provider, &roots, own, asks_clients, min_version));
+        let server = server.transpose().map_err(refused)?;
         Ok(Self {
+            alpn_server: server.clone().map(alpn::enable).map(Arc::new),
             expiry: trust.expiry(),
             trust,
             client: Arc::new(client),
-            server: server.transpose().map_err(refused)?.map(Arc::new),
+            server: server.map(Arc::new),
         })
     }
 }

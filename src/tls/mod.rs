@@ -10,6 +10,7 @@
 //!
 //! Session resumption is disabled: it would let a client reconnect after its CA was removed.
 
+mod alpn;
 mod authority;
 mod credentials;
 mod error;

@@ -119,6 +119,41 @@ fn call(client: &Arc<Credentials>, address: &str) -> Session {
     client.call(address).unwrap().expect("TLS is not optional")
 }
 
+/// The protocol that a node selects for a client that offers these.
+fn negotiated(offered: &[&str]) -> Option<String> {
+    let files = Certificates::new();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates(&files.path("ca")).unwrap());
+    let config = rustls::ClientConfig::builder_with_provider(provider());
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let mut config = config.with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = offered.iter().map(|it| it.as_bytes().to_vec()).collect();
+    let name = "node".try_into().unwrap();
+    let mut client = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
+    let (mut hello, mut answer) = (Vec::new(), Vec::new());
+    client.write_tls(&mut hello).unwrap();
+    let mut server = read(files.node("node")).answer(&hello).unwrap();
+    server.open(&hello, &mut Vec::new()).unwrap();
+    server.seal(&mut answer, false);
+    let mut rest = &answer[..];
+    while !rest.is_empty() {
+        client.read_tls(&mut rest).unwrap();
+        client.process_new_packets().unwrap();
+    }
+    assert!(!client.is_handshaking());
+    let selected = client.alpn_protocol();
+    selected.map(|name| String::from_utf8_lossy(name).into_owned())
+}
+
+#[test]
+fn only_clients_without_http1_get_http2_and_none_is_refused() {
+    assert_eq!(negotiated(&["grpc-exp", "h2"]).unwrap(), "h2");
+    assert_eq!(negotiated(&["h2", "http/1.1"]).unwrap(), "http/1.1");
+    for offered in [&[][..], &["http/1.1"], &["http/1.0"], &["redis"]] {
+        assert_eq!(negotiated(offered), None);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -129,7 +164,7 @@ proptest! {
     ) {
         let certificates = Certificates::new();
         let node = read(certificates.node("node"));
-        let mut line = Line::new(call(&node, "node:1"), node.answer().unwrap());
+        let mut line = Line::new(call(&node, "node:1"), node.answer(&[]).unwrap());
         let mut sent: [Vec<u8>; 2] = Default::default();
         for (number, (to, said, brought)) in steps.into_iter().enumerate() {
             let said = vec![number as u8; said];
@@ -149,7 +184,7 @@ proptest! {
     fn tampering_ends_the_session(at in 0..3000usize, bit in 0..8u32) {
         let certificates = Certificates::new();
         let node = read(certificates.node("node"));
-        let mut line = Line::new(call(&node, "node:1"), node.answer().unwrap());
+        let mut line = Line::new(call(&node, "node:1"), node.answer(&[]).unwrap());
         line.settle().unwrap();
         line.sides[0].plain().extend_from_slice(&[7; 2000]);
         line.sides[0].seal(&mut line.on_the_way[1], false);
@@ -168,7 +203,7 @@ proptest! {
         mut bytes in prop::collection::vec(any::<u8>(), 0..300)
     ) {
         let certificates = Certificates::new();
-        let mut session = read(certificates.node("node")).answer().unwrap();
+        let mut session = read(certificates.node("node")).answer(&[]).unwrap();
         bytes.insert(0, FIRST_BYTE);
         let mut plain = Vec::new();
         let _ = session.open(&bytes, &mut plain);
@@ -226,7 +261,7 @@ fn each_certificate_error_has_its_own_message() {
     let names = "for another name: it names a.example, 10.0.0.1, and not node";
     assert!(why.contains(names), "{why}");
     let others = Certificates::new();
-    let server = read(others.node("node")).answer().unwrap();
+    let server = read(others.node("node")).answer(&[]).unwrap();
     let client = read(certificates.client());
     let mut line = Line::new(call(&client, "node:1"), server);
     let (who, why) = line.settle().unwrap_err();
@@ -255,14 +290,14 @@ fn a_client_is_told_what_is_wrong_with_its_certificate() {
     ];
     for (settings, says) in refused {
         let client = call(&read(settings), "node:1");
-        let mut line = Line::new(client, strict.answer().unwrap());
+        let mut line = Line::new(client, strict.answer(&[]).unwrap());
         let (who, _) = line.settle().unwrap_err();
         assert_eq!(who, 1, "the server ends it");
         let why = line.bring(0, usize::MAX).unwrap_err();
         assert!(why.contains(says), "{why}");
     }
     let client = read(certificates.client());
-    let mut line = Line::new(call(&client, "node:1"), strict.answer().unwrap());
+    let mut line = Line::new(call(&client, "node:1"), strict.answer(&[]).unwrap());
     line.settle().unwrap();
 }
 
@@ -296,7 +331,7 @@ fn only_a_certificate_for_the_node_address_authenticates_a_node() {
     let certificates = Certificates::new();
     let node = read(certificates.node("node"));
     let shown = |settings: Settings, address: &str| {
-        let mut line = Line::new(call(&read(settings), "node:1"), node.answer().unwrap());
+        let mut line = Line::new(call(&read(settings), "node:1"), node.answer(&[]).unwrap());
         line.settle().unwrap();
         node.check_server(&line.sides[1], address)
     };
@@ -336,7 +371,7 @@ fn unusable_certificate_files_are_named_and_change_nothing() {
         let why = node.reload().expect_err(says);
         let path = certificate.display().to_string();
         assert!(why.contains(says) && why.contains(&path), "{why}");
-        let mut line = Line::new(call(&node, "node:1"), node.answer().unwrap());
+        let mut line = Line::new(call(&node, "node:1"), node.answer(&[]).unwrap());
         line.settle().unwrap();
     }
     fs::write(&certificate, good).unwrap();
@@ -357,7 +392,7 @@ fn a_plaintext_server_is_dialled_without_tls_for_a_while_if_allowed() {
     assert!(strict.call("node:1").unwrap().is_some());
     drop(call(&changing, "node:1"));
     assert!(changing.call("node:1").unwrap().is_none());
-    let mut line = Line::new(call(&changing, "node:2"), strict.answer().unwrap());
+    let mut line = Line::new(call(&changing, "node:2"), strict.answer(&[]).unwrap());
     line.settle().unwrap();
     drop(line);
     assert!(changing.call("node:2").unwrap().is_some(), "it speaks TLS");

@@ -20,7 +20,7 @@ pub struct Request {
     /// [`Answer::Unknown`]. If the server's own limit is shorter, that limit counts.
     pub timeout_ms: u32,
     /// The index of the newest member list that the client has; 0 if it has none. If the server
-    /// knows a newer one, its response brings it.
+    /// knows a newer one, its response brings it. In a query, the top byte is reserved for routing.
     pub known: Index,
     /// What the client asks the server to do.
     pub ask: Ask,

@@ -14,6 +14,7 @@ pub mod handshake;
 pub mod json;
 pub mod members;
 pub mod replica;
+pub(crate) mod routing;
 pub(crate) mod split_response;
 #[doc(hidden)]
 pub mod v3;

@@ -101,7 +101,7 @@ macro_rules! short_runs {
 
 short_runs!(
     frame, handshake, client, peer, command, store, damaged, forged, snapshot, text, redis, talk,
-    budget, core
+    http2, json, budget, core
 );
 
 /// Writes the seeds to the directory that `scripts/fuzz.sh` names, or else to a temporary one. They

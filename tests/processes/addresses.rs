@@ -12,6 +12,7 @@ use raftkv::testkit::{Process, free_addresses};
 use super::cluster::{Cluster, PATIENCE, kvnode};
 
 const SET: &str = "SET k v\r\n";
+const PUT: &str = "PUT /keys/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\nv";
 const GET: &str = "GET /keys/k HTTP/1.1\r\nhost: localhost\r\n\r\n";
 
 /// Repeats a request until the first line of the reply is this.
@@ -89,7 +90,7 @@ fn requests_are_forwarded_through_the_addresses_in_reach() {
     let mut cables = Default::default();
     let cluster = Cluster::start_as(3, |cluster| cables = cluster.link_all().unwrap());
     cluster.settle();
-    for request in [(SET, "+OK"), (GET, "HTTP/1.1 200 OK")] {
+    for request in [(SET, "+OK"), (PUT, "HTTP/1.1 204 No Content")] {
         let leader = cluster.leader();
         let follower = leader % 3 + 1;
         let from_follower = || cables.iter().filter(|((from, _), _)| *from == follower);

@@ -331,3 +331,36 @@ fn with_an_eviction_policy_a_full_store_takes_writes_and_warns_of_nothing() {
         Some(2)
     );
 }
+
+#[test]
+fn the_history_is_resized_while_the_cluster_runs_and_keeps_its_size_over_a_restart() {
+    let mut cluster = Cluster::start(1);
+    let resize = || cluster.run(&["history", "4MiB"]).status.success();
+    cluster.await_that("cluster version 6", resize);
+    let (clerk, value) = (cluster.clerk(), "x".repeat(100_000));
+    for number in 0..20 {
+        clerk.put(format!("k{number}"), value.clone()).unwrap();
+    }
+    let history = |cluster: &Cluster, size: &[&str]| {
+        let output = cluster.run(&[&["history", "-o", "json"][..], size].concat());
+        assert!(output.status.success(), "{output:?}");
+        let fields: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        ["size", "used", "changes"].map(|name| fields[name].as_u64().unwrap())
+    };
+    let [size, used, changes] = history(&cluster, &[]);
+    assert_eq!((size, changes), (4 << 20, 20));
+    assert!(used >= 2_000_000, "{used}");
+
+    let [size, used, changes] = history(&cluster, &["1MiB"]);
+    assert_eq!(size, 1 << 20);
+    assert!(used <= size && changes < 20, "{used} {changes}");
+    for (word, code) in [("64", 1), ("5GiB", 1), ("large", 2)] {
+        let refused = cluster.run(&["history", word]);
+        assert_eq!(refused.status.code(), Some(code), "{refused:?}");
+    }
+
+    cluster.kill(1..=1).unwrap();
+    cluster.restart(1..=1).unwrap();
+    assert_eq!(history(&cluster, &[])[0], 1 << 20);
+    assert_eq!(history(&cluster, &["default"])[0], 16 << 20);
+}

@@ -320,9 +320,9 @@ fn two_shutdowns_at_once_both_wait_for_the_threads() {
         let (node, _) = node_on(disk, 1);
         let shutdown = move |node: &Handle<Counter>| {
             node.shutdown();
-            // The node itself holds the disk four times: for the snapshots, the spare segments, the
-            // address book and the quarantine.
-            assert_eq!(storage.strong_count(), 4, "the replicator still runs");
+            // The node itself holds the disk five times: for the snapshots, the spare segments, the
+            // old entries, the address book and the quarantine.
+            assert_eq!(storage.strong_count(), 5, "the replicator still runs");
         };
         let (other, as_well) = (node.clone(), shutdown.clone());
         let other = thread::spawn(move || as_well(&other));

@@ -22,6 +22,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("storage", &["raft", "wire::codec"]),
     ("tls", &["input"]),
     ("net", &["dial", "wire", "raft", "tls", "users", "audit"]),
+    ("grpc", &["net"]),
     (
         "client",
         &["dial", "resp", "kv", "wire", "raft", "tls", "users"],
@@ -67,10 +68,26 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "etcd",
+        &[
+            "audit",
+            "grpc",
+            "http",
+            "client",
+            "net",
+            "kv",
+            "wire",
+            "raft::Index",
+            "redis::forwarder",
+            "redis::workers",
+            "users",
+        ],
+    ),
+    (
         "kvnode",
         &[
-            "audit", "node", "http", "redis", "storage", "kv", "machine", "wire", "raft", "tls",
-            "users", "input",
+            "audit", "node", "etcd", "http", "redis", "storage", "kv", "machine", "wire", "raft",
+            "tls", "users", "input",
         ],
     ),
     // The names are what a status and a report about the members, which are `wire`'s, are made of.
@@ -100,8 +117,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "testkit",
         &[
-            "resp", "client", "node", "redis", "net", "storage", "kv", "machine", "wire", "raft",
-            "users",
+            "resp", "client", "node", "redis", "etcd", "grpc", "net", "storage", "kv", "machine",
+            "wire", "raft", "users",
         ],
     ),
     // Of the package in `verify`, which may use all that the product makes public.

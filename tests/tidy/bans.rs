@@ -35,9 +35,9 @@ const PROGRAMS: &[&str] = &[
     "verify/src",
     "bench/etcd-load",
 ];
-/// The load for etcd speaks gRPC, and all crates for gRPC that are kept up are asynchronous. It is
-/// no part of the product: it has a workspace and a lock file of its own.
-pub const ASYNCHRONOUS: &[&str] = &["bench/etcd-load"];
+/// These clients of etcd speak gRPC, and all crates for gRPC that are kept up are asynchronous.
+/// They are no part of the product: each has a workspace and a lock file of its own.
+pub const ASYNCHRONOUS: &[&str] = &["bench/etcd-load", "tests/etcd/suites/rust"];
 
 const BANS: &[Ban] = &[
     Ban {
@@ -70,8 +70,14 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["SystemTime"],
-        // Redis clients give wall-clock times, and HTTP responses have a date.
-        place: Where::ShippedBut(&["src/storage/disk", "src/redis/time", "src/http/date"]),
+        // Redis clients give wall-clock times, HTTP responses have a date, and other nodes check
+        // when an etcd token expires.
+        place: Where::ShippedBut(&[
+            "src/storage/disk",
+            "src/redis/time",
+            "src/http/date",
+            "src/etcd/auth",
+        ]),
         instead: "`Instant`: the time of day may jump by hours. To show it to people, \
                   `Disk::now_ms`, which a test can set",
     },

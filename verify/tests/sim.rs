@@ -20,6 +20,8 @@ const MEMBERS: u64 = 100;
 const FORKS: u64 = 150;
 /// The number of overload seeds.
 const OVERLOAD: u64 = 24;
+/// The number of seeds with the etcd workload.
+const ETCD: u64 = 40;
 
 /// The events that must each occur at least ten times in the [`FORKS`] seeds.
 const FORK_EVENTS: &[&str] = &[
@@ -70,6 +72,7 @@ fn run_checked(scenario: Scenario, seed: u64) -> Report {
             Scenario::Members => "--members ",
             Scenario::Forks => "--forks ",
             Scenario::Overload => "--overload ",
+            Scenario::Etcd => "--etcd ",
         };
         panic!("seed {seed}: {failure}\nreplay with a trace: scripts/sim.sh {flag}--seed {seed}");
     }
@@ -196,6 +199,32 @@ fn overloaded_and_full_clusters_keep_their_leader_and_recover() {
         "script",
     ] {
         assert!(occurred.get(what) >= Some(&3), "{what}: {occurred:?}");
+    }
+}
+
+#[test]
+fn etcd_reads_watches_and_leases_hold_under_random_faults() {
+    let mut occurred = BTreeMap::new();
+    for seed in 1..=ETCD {
+        for (what, count) in run_checked(Scenario::Etcd, seed).occurred {
+            *occurred.entry(what).or_insert(0) += count;
+        }
+    }
+    // Guard the coverage: each kind of event must occur often enough.
+    for (what, least) in [
+        ("write", 1000),
+        ("past read", 500),
+        ("read compacted", 100),
+        ("lease expired", 30),
+        ("key expired", 20),
+        ("key revoked", 10),
+        ("watch created", 1000),
+        ("watch event", 3000),
+        ("watch progress", 1000),
+        ("watch compacted", 50),
+        ("snapshot installed", 10),
+    ] {
+        assert!(occurred.get(what) >= Some(&least), "{what}: {occurred:?}");
     }
 }
 

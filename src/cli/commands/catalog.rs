@@ -1,8 +1,8 @@
 //! The command table, which drives parsing, help, completion and hints, and the shell's built-ins.
 
 use super::{
-    backup, database, doctor, keys, lease, lock, member, migrate, nodes, quota, show, tls, top,
-    ttl, txn, user, verify, watch,
+    backup, database, doctor, history, keys, lease, lock, member, migrate, nodes, quota, show, tls,
+    top, ttl, txn, user, verify, watch,
 };
 use crate::cli::parse::invocation::Action;
 use crate::cli::parse::request::{Command, Format};
@@ -25,6 +25,7 @@ pub(crate) fn build(spec: &Spec, arguments: &mut Arguments) -> Result<Action, St
         "select" => Action::Select(values::database(&arguments.required("N")?)?),
         "verify" => Action::Verify,
         "quota" => Action::Quota(quota::Args::parse(arguments)?),
+        "history" => Action::History(history::Args::parse(arguments)?),
         "export" => Action::Export(migrate::export::Args::parse(arguments)),
         "import" => Action::Import(migrate::import::Args::parse(arguments)?),
         "restore" => Action::Restore(backup::args::RestoreArgs::parse(arguments)?),
@@ -58,6 +59,7 @@ pub static COMMANDS: &[Spec] = &[
     doctor::SPEC,
     verify::SPEC,
     quota::SPEC,
+    history::SPEC,
     nodes::TRANSFER,
     nodes::SNAPSHOT,
     backup::args::BACKUP,

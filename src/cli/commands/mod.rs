@@ -8,6 +8,7 @@ pub mod catalog;
 pub(super) mod database;
 pub mod doctor;
 pub mod help;
+pub(crate) mod history;
 mod keys;
 pub mod lease;
 pub mod lock;

@@ -46,8 +46,8 @@ pub(crate) struct Node {
 /// The only gauge in the default table. It approximates the number of clients.
 const SESSIONS: &str = "sessions";
 
-/// Whether a gauge has a column in the verbose table. The others are left to `doctor`, `verify`
-/// and `quota`.
+/// Whether a gauge has a column in the verbose table. The others are left to `doctor`, `verify`,
+/// `quota` and `history`.
 fn has_column(name: &str) -> bool {
     let others = [
         SESSIONS,
@@ -57,6 +57,7 @@ fn has_column(name: &str) -> bool {
         gauge::OLD_LEADER,
         gauge::QUOTA_BYTES,
         gauge::AUTOMATIC_QUOTA_BYTES,
+        gauge::HISTORY_LIMIT_BYTES,
         gauge::EVICTABLE_PERCENT,
         gauge::EVICTED_KEYS,
         Policy::GAUGE,

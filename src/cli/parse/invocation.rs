@@ -3,7 +3,7 @@
 use super::request::{BackupCommand, Command, Format, Request};
 use crate::cli::commands::backup::args::RestoreArgs;
 use crate::cli::commands::migrate::{export, import};
-use crate::cli::commands::{quota, show};
+use crate::cli::commands::{history, quota, show};
 
 /// Any command of kvcli. [`Command`] is a released exhaustive enum and cannot grow, so later
 /// commands are variants here.
@@ -13,6 +13,7 @@ pub enum Action {
     Select(u8),
     Verify,
     Quota(quota::Args),
+    History(history::Args),
     Show(show::Args),
     Export(export::Args),
     Import(import::Args),
@@ -70,7 +71,7 @@ impl Invocation {
     pub fn is_administrative(&self) -> bool {
         matches!(
             self.action,
-            Action::Verify | Action::Quota(_) | Action::Restore(_)
+            Action::Verify | Action::Quota(_) | Action::History(_) | Action::Restore(_)
         ) || matches!(
             self.command(),
             Some(

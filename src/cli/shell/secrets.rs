@@ -81,6 +81,9 @@ mod tests {
             "REDISCLI_AUTH=pw import redis://host",
             "import redis://host -a pw",
             "import redis://ann:pw",
+            "import etcd://ann:pw@host:2379",
+            "import etcd://ann:pw",
+            "ETCDCTL_PASSWORD=pw import etcd://host",
             "improt ann:pw@host:6379",
             "usr add ann pw",
             "user add ann pw",
@@ -101,6 +104,7 @@ mod tests {
     fn lines_without_passwords_are_not_secret() {
         for line in [
             "import redis://host:6379/2",
+            "import etcd://host:2379",
             "put mail ann@example.com",
             "get password",
             "get auth",

@@ -32,13 +32,14 @@ use std::time::Duration;
 
 use super::poison::{PoisonCheck, Verdict};
 use super::routes::{ClusterIdMismatch, Routes};
-use crate::client::cause::LEADER_DIED;
+use crate::client::cause::{HANDSHAKE_TIMED_OUT, LEADER_DIED};
 use crate::client::error::{AttemptError, EndpointError, Error, denied};
 use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::{Op, Reply};
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask, NotLeader};
 use crate::wire::codec;
+use crate::wire::routing::Routing;
 
 /// The backoff after the first round, before jitter. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
@@ -160,6 +161,8 @@ pub struct Call {
     poison_check: Option<Box<PoisonCheck>>,
     /// The server whose death has made the call withdraw its request.
     withdrawn_at: Option<usize>,
+    /// Whether the first attempt is a read that a follower may answer.
+    starts_anywhere: bool,
 }
 
 impl Call {
@@ -190,6 +193,7 @@ impl Call {
             failures: BTreeMap::new(),
             poison_check: None,
             withdrawn_at: None,
+            starts_anywhere: false,
         }
     }
 
@@ -198,7 +202,58 @@ impl Call {
     pub(crate) fn watch(&mut self, ask: &Ask) {
         if self.attempts == 0 {
             self.poison_check = PoisonCheck::of(ask).map(Box::new);
+            // An expensive read goes to the leader. If the read killed the forwarding node, the
+            // poison check would die too, and the client would repeat the read on the next node.
+            if self.poison_check.is_some() && self.starts_anywhere {
+                (self.hint, self.starts_anywhere) = (None, false);
+            }
         }
+    }
+
+    /// Sends the first attempt of a read to this server, which answers even if it is a follower.
+    pub fn start_at(&mut self, server: usize) {
+        if self.attempts == 0 {
+            (self.hint, self.starts_anywhere) = (Some(server), true);
+        }
+    }
+
+    /// The [`known`](crate::wire::client::Request::known) field for the latest attempt.
+    pub fn known(&self, routes: &Routes) -> Index {
+        match self.is_anywhere() {
+            true => Routing::AnyNode.encode(routes.known()),
+            false => routes.known(),
+        }
+    }
+
+    fn is_anywhere(&self) -> bool {
+        self.starts_anywhere && self.attempts == 1
+    }
+
+    /// Makes a newly named leader the next server, without a pause. Returns false, and does
+    /// nothing, if the call backs off from an overloaded one.
+    pub(crate) fn redirect(&mut self, leader: usize) -> bool {
+        if !self.overloaded {
+            (self.hint, self.not_before) = (Some(leader), Duration::ZERO);
+            self.asked &= !(1 << leader);
+        }
+        !self.overloaded
+    }
+
+    /// Whether the call may leave an attempt for a new leader, and after how long it looks for one.
+    pub(crate) fn patience(&self) -> Option<Duration> {
+        (self.idempotency != Idempotency::Single).then(|| self.attempt_timeout / 20)
+    }
+
+    pub(crate) fn can_be_in_doubt(&self) -> bool {
+        self.idempotency != Idempotency::Harmless
+    }
+
+    pub(crate) fn is_backing_off(&self) -> bool {
+        self.overloaded
+    }
+
+    pub(crate) fn started(&self) -> Duration {
+        self.started
     }
 
     /// If the request was withdrawn, the error that says that it was not executed. That holds for a
@@ -331,9 +386,22 @@ impl Call {
         result: Result<Answer, CallError>,
         routes: &mut Routes,
     ) -> AttemptOutcome {
+        if self.is_anywhere() && !matches!(result, Ok(Answer::Reply(_))) {
+            routes.reader_failed(now, server);
+            if matches!(result, Ok(Answer::Busy)) {
+                // Unlike other refusals for overload, this one may be a follower's.
+                self.hint = None;
+                self.asked &= !(1 << server);
+                return self.retry(server, AttemptError::Busy);
+            }
+        }
         match result {
             // The transport is certain that no server can execute this copy.
             Err(CallError::NotSent(why)) => {
+                // A node may be too busy with other handshakes to finish this one in time.
+                if why == HANDSHAKE_TIMED_OUT && self.rounds > 0 {
+                    self.wait_longer_after_timeout(now);
+                }
                 self.not_the_leader(server, None, routes);
                 self.retry(server, AttemptError::NotSent(why))
             }
@@ -469,15 +537,19 @@ impl Call {
         routes: &mut Routes,
     ) -> AttemptOutcome {
         self.not_the_leader(server, None, routes);
-        // 80 % of the timeout, because a slow server answers `Unknown` when 90 % of it has passed.
-        if now.saturating_sub(self.asked_at) >= self.attempt_timeout.mul_f64(0.8) {
-            self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
-        }
+        self.wait_longer_after_timeout(now);
         self.doubt |= self.idempotency != Idempotency::Harmless;
         self.failures.insert(server, word);
         match self.idempotency {
             Idempotency::Harmless | Idempotency::Once => AttemptOutcome::GoOn,
             Idempotency::Single => AttemptOutcome::Failed(self.give_up(now, routes)),
+        }
+    }
+
+    fn wait_longer_after_timeout(&mut self, now: Duration) {
+        // 80 % of the timeout, because a slow server answers `Unknown` when 90 % of it has passed.
+        if now.saturating_sub(self.asked_at) >= self.attempt_timeout.mul_f64(0.8) {
+            self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
         }
     }
 
@@ -494,8 +566,8 @@ impl Call {
         self.retry(server, AttemptError::Invalid(reason))
     }
 
-    /// Handles a reply of the state machine. Only a leader sends a reply: for a command that is
-    /// committed, or for a linearizable read.
+    /// Handles a reply of the state machine. Only a leader sends one, unless the call
+    /// [allowed](Self::start_at) a follower to.
     fn replied(
         &mut self,
         now: Duration,
@@ -503,7 +575,9 @@ impl Call {
         reply: Reply,
         routes: &mut Routes,
     ) -> AttemptOutcome {
-        routes.leads(server);
+        if !self.is_anywhere() {
+            routes.leads(server);
+        }
         match reply {
             Reply::NoSession(session) => {
                 self.failures.insert(server, AttemptError::NoSession);

@@ -78,6 +78,8 @@ pub struct Dispatcher<T> {
     attempt_timeout: Duration,
     /// Whether deadlines grow with `large_bytes`.
     is_patient: bool,
+    /// The server that reads are sent to first, even if it is a follower.
+    reader: Option<usize>,
     /// The size of the large writes in flight.
     large_bytes: usize,
     /// One, except in the benchmark.
@@ -137,6 +139,9 @@ enum Write {
     Op(Op),
     /// The body of a Redis request.
     Redis(Bytes),
+    /// The body of an etcd request.
+    #[cfg(feature = "cli")]
+    Etcd(Bytes),
     /// An empty Redis request in the place of a withdrawn one.
     Inquiry,
 }
@@ -156,6 +161,8 @@ impl Write {
         match self {
             Self::Op(op) => ticket.command(op.clone()),
             Self::Redis(body) => numbers.command(body),
+            #[cfg(feature = "cli")]
+            Self::Etcd(body) => crate::kv::etcd::request::command(numbers, body),
             Self::Inquiry => {
                 let empty: Request = Request {
                     unix_us: 0,
@@ -174,6 +181,8 @@ impl Work {
         let bytes = match self {
             Self::Write(_, Write::Op(op), _) => codec::encoded_len(op),
             Self::Write(_, Write::Redis(body), _) => body.len(),
+            #[cfg(feature = "cli")]
+            Self::Write(_, Write::Etcd(body), _) => body.len(),
             Self::Other(Ask::Submit(command)) => command.len(),
             Self::Write(_, Write::Inquiry, _) | Self::Open(_) | Self::Other(_) => 0,
         };
@@ -189,6 +198,7 @@ impl<T> Dispatcher<T> {
             timeout,
             attempt_timeout,
             is_patient: false,
+            reader: None,
             large_bytes: 0,
             clients: vec![ClientState::new(MAX_SESSIONS)],
             in_flight: BTreeMap::new(),
@@ -204,6 +214,34 @@ impl<T> Dispatcher<T> {
     pub(crate) fn patient(mut self) -> Self {
         self.is_patient = true;
         self
+    }
+
+    /// Sends each read to this server first, which answers even if it is a follower.
+    #[must_use]
+    pub fn reading_at(mut self, server: usize) -> Self {
+        self.reader = Some(server);
+        self
+    }
+
+    /// When the oldest request in flight began.
+    pub(crate) fn oldest_start(&self) -> Option<Duration> {
+        Some(self.in_flight.first_key_value()?.1.call.started())
+    }
+
+    /// Routes later attempts to the leader at `address`, and returns its index. If it `is_new`,
+    /// requests that pause between two rounds go there at once.
+    pub(crate) fn follow(&mut self, now: Duration, address: &str, is_new: bool) -> Option<usize> {
+        let leader = self.routes.learn(address)?;
+        self.routes.set_leader(leader);
+        if is_new {
+            let resumes = |(id, request): (&usize, &mut Box<Pending<T>>)| {
+                let is_redirected = request.call.redirect(leader);
+                (is_redirected && matches!(request.waits, Waits::Pause)).then_some(*id)
+            };
+            let paused: Vec<_> = self.in_flight.iter_mut().filter_map(resumes).collect();
+            paused.into_iter().for_each(|id| self.advance(now, id));
+        }
+        Some(leader)
     }
 
     /// The routing table.
@@ -251,6 +289,13 @@ impl<T> Dispatcher<T> {
     /// As [`begin_for`](Self::begin_for), for the body of a Redis request that writes.
     pub(crate) fn begin_redis(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
         let work = Work::Write(user, Write::Redis(body), None);
+        self.begin_work(0, now, (Idempotency::Once, work), context);
+    }
+
+    /// As [`begin_for`](Self::begin_for), for the body of an etcd request that writes.
+    #[cfg(feature = "cli")]
+    pub(crate) fn begin_etcd(&mut self, user: Principal, now: Duration, body: Bytes, context: T) {
+        let work = Work::Write(user, Write::Etcd(body), None);
         self.begin_work(0, now, (Idempotency::Once, work), context);
     }
 
@@ -304,6 +349,9 @@ impl<T> Dispatcher<T> {
         let extra = transfer_time(ahead) * u32::from(self.is_patient);
         let within = self.timeout.saturating_add(extra);
         let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
+        if let (Some(server), Work::Other(Ask::Query(_))) = (self.reader, &work) {
+            call.start_at(server);
+        }
         // Small requests are cheap to repeat, and find a new leader sooner.
         if own > 0 {
             call.allow_for(own, self.large_bytes - own);
@@ -416,7 +464,7 @@ impl<T> Dispatcher<T> {
             woken.push(request.client);
             match request.waits {
                 Waits::Pause => self.advance(now, id),
-                Waits::Number => {
+                Waits::Number if until >= request.call.deadline() => {
                     // The write has made no attempt, so report those of opening the session.
                     let client = &mut self.clients[request.client];
                     let opener = self.in_flight.get(&client.opener);
@@ -424,7 +472,8 @@ impl<T> Dispatcher<T> {
                     client.unnumbered.retain(|waiting| *waiting != id);
                     self.end(now, id, Err(error));
                 }
-                Waits::Answer => {}
+                // The timer belongs to a pause that ended early.
+                Waits::Number | Waits::Answer => {}
             }
         }
         for client in woken {
@@ -488,7 +537,7 @@ impl<T> Dispatcher<T> {
                     server,
                     address: self.routes.address(server).to_string(),
                     ask,
-                    known: self.routes.known(),
+                    known: request.call.known(&self.routes),
                     timeout,
                 }));
             }

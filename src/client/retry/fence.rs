@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use crate::client::transport::{Answered, CallError};
 use crate::raft::Index;
 use crate::wire::members::MembersReport;
+use crate::wire::routing::Routing;
 
 /// Filters the answers that a node gets from other nodes.
 #[derive(Default)]
@@ -24,6 +25,11 @@ impl Fence {
     /// The member list that requests claim to have. With none, the first answer on each connection
     /// brings the server's list, and so its lineage.
     pub const KNOWN: Index = 0;
+
+    /// [`KNOWN`](Self::KNOWN), with the routing of an attempt's `known` field.
+    pub(crate) fn known(field: Index) -> Index {
+        Routing::decode(field).0.encode(Self::KNOWN)
+    }
 
     pub fn has_lineage(&self) -> bool {
         self.lineage != 0

@@ -9,5 +9,6 @@ pub(crate) mod call;
 pub(crate) mod dispatcher;
 pub(crate) mod fence;
 pub(crate) mod poison;
+pub(crate) mod reroute;
 pub(crate) mod routes;
 pub(crate) mod session;

@@ -1,8 +1,8 @@
 //! Keeps a poison request, one that may have killed its leader, away from the next leader. Pure.
 //!
-//! Only the leader runs a script or a read. If one of them kills it, a retry kills the next leader
-//! too, and with three nodes that ends the quorum. A logged write reaches all nodes anyway, and a
-//! simple read costs too little, so only scripts and expensive reads are checked.
+//! One node runs a script or a read. If that kills it, a retry kills the next node too, and with
+//! three nodes that ends the quorum. A logged write reaches all nodes anyway, and a simple read
+//! costs too little, so only scripts and expensive reads are checked.
 //!
 //! A dying process closes its connections, whereas a partition or a power failure is silent. The
 //! leader cannot say why it died. So a checked request that it left unanswered is a suspect if:

@@ -13,6 +13,9 @@
 //! flight at that address credits its answer to the other server: a wrong guess, which costs an
 //! attempt.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
@@ -25,6 +28,9 @@ use crate::wire::members::MemberList;
 /// from answers. A [`Call`](crate::client::Call) has one bit for each server in a number of 64
 /// bits.
 pub const MAX_SERVERS: usize = 64;
+
+/// How long a member that has not answered a read is skipped.
+const READER_PAUSE: Duration = Duration::from_secs(2);
 
 /// The servers that a client knows. Shared by all its calls.
 #[derive(Debug)]
@@ -45,6 +51,10 @@ pub struct Routes {
     /// fixed start, every call would first wait for the same silent server.
     turn: usize,
     leader_changes: u64,
+    /// The member that got the last read, if reads are spread.
+    reader: Option<usize>,
+    /// The members that get no such reads, each until a time.
+    failed_readers: BTreeMap<usize, Duration>,
     /// The source of the jitter in pauses.
     random: ChaCha8Rng,
     /// The scripts and expensive reads that these servers have survived.
@@ -89,6 +99,8 @@ impl Routes {
             answered_last: None,
             turn: 0,
             leader_changes: 0,
+            reader: None,
+            failed_readers: BTreeMap::new(),
             random: ChaCha8Rng::seed_from_u64(seed),
             known_good: KnownGood::default(),
         })
@@ -200,6 +212,29 @@ impl Routes {
             self.leader_changes += 1;
         }
         self.leader = Some(server);
+    }
+
+    /// Sends later calls to the leader that a member has reported. Otherwise each new call would
+    /// first wait for the old, silent leader.
+    pub(crate) fn set_leader(&mut self, server: usize) {
+        self.leader = Some(server);
+    }
+
+    /// The next member in turn to answer a read, unless all have failed to do so recently.
+    pub(crate) fn next_reader(&mut self, now: Duration) -> Option<usize> {
+        self.failed_readers.retain(|_, until| *until > now);
+        let count = self.servers.len();
+        let first = self
+            .reader
+            .unwrap_or_else(|| self.below(count as u64) as usize);
+        let mut in_turn = (1..=count).map(|step| (first + step) % count);
+        self.reader =
+            in_turn.find(|it| !self.is_gone(*it) && !self.failed_readers.contains_key(it));
+        self.reader
+    }
+
+    pub(crate) fn reader_failed(&mut self, now: Duration, server: usize) {
+        self.failed_readers.insert(server, now + READER_PAUSE);
     }
 
     /// Records that this server did not act as the leader. `hint` is the server that it names as

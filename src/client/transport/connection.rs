@@ -23,7 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::frames::{Frames, is_timeout};
 use super::{Answered, CallError, Stop, is_large};
-use crate::client::cause::TIMED_OUT;
+use crate::client::cause::{CANCELLED, TIMED_OUT};
 use crate::raft::Index;
 use crate::tls::Stream;
 use crate::wire::client::{Ask, Request, Response};
@@ -256,7 +256,9 @@ impl Connection {
                 }
                 return Err(why);
             }
-            let timeout = until.saturating_duration_since(Instant::now()).min(SLICE);
+            let timeout = until
+                .saturating_duration_since(Instant::now())
+                .min(stop.interval());
             inbox = match inbox.reader.take() {
                 Some(frames) => self.read(inbox, frames, timeout),
                 None => {
@@ -390,7 +392,7 @@ fn request(
 /// Returns an error if the call is cancelled or its time is up.
 fn give_up(until: Instant, stop: &Stop) -> Result<(), String> {
     if stop.is_set() {
-        Err("cancelled".into())
+        Err(CANCELLED.into())
     } else if Instant::now() >= until {
         Err(TIMED_OUT.into())
     } else {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::leader_probe::{CHECK_INTERVAL, Overdue};
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::members::MemberList;
@@ -45,6 +46,12 @@ pub trait Transport: Send + Sync {
     fn is_connected(&self, server: &str) -> bool {
         let _ = server;
         true
+    }
+
+    /// Whether a Clerk may ask other servers for a new leader, from a thread of its own, while a
+    /// call is overdue. It then sets that call's `stop`.
+    fn allows_leader_probe(&self) -> bool {
+        false
     }
 }
 
@@ -86,7 +93,13 @@ pub struct Stop {
     since: u64,
     /// Another signal that ends the same call.
     other: Option<Box<Stop>>,
+    /// Ends an attempt once another server leads.
+    overdue: Option<Overdue>,
 }
+
+// 0.2.0 released this type with both auto traits, which the probe's locks would remove.
+impl std::panic::UnwindSafe for Stop {}
+impl std::panic::RefUnwindSafe for Stop {}
 
 impl Stop {
     /// Creates a stop that is never set, for a call that nobody cancels.
@@ -100,6 +113,7 @@ impl Stop {
             epoch: Arc::clone(epoch),
             since: epoch.load(Ordering::SeqCst),
             other: None,
+            overdue: None,
         }
     }
 
@@ -111,9 +125,25 @@ impl Stop {
         }
     }
 
-    /// Whether the call is cancelled.
+    pub(super) fn or_new_leader(&self, overdue: Option<Overdue>) -> Self {
+        Stop {
+            overdue,
+            ..self.clone()
+        }
+    }
+
+    /// How long to wait at most before the next check.
+    fn interval(&self) -> Duration {
+        match &self.overdue {
+            Some(overdue) if overdue.has_begun() => CHECK_INTERVAL,
+            _ => connection::SLICE,
+        }
+    }
+
+    /// Whether the call is cancelled, or its attempt is no longer needed.
     pub fn is_set(&self) -> bool {
         self.epoch.load(Ordering::SeqCst) != self.since
+            || (self.overdue.as_ref()).is_some_and(|it| it.new_leader().is_some())
             || self.other.as_ref().is_some_and(|other| other.is_set())
     }
 }

@@ -194,7 +194,7 @@ impl Tcp {
             if left.is_zero() || stop.is_set() {
                 return Err(Failure::other("still connecting"));
             }
-            link.dialled.wait_for(&mut state, left.min(SLICE));
+            link.dialled.wait_for(&mut state, left.min(stop.interval()));
             if state.failures != failures {
                 return Err(state.last_failure.clone());
             }
@@ -341,7 +341,7 @@ impl Tcp {
             if left.is_zero() || stop.is_set() {
                 return Err(Failure::other(HANDSHAKE_TIMED_OUT));
             }
-            frames.read(&stream, left.min(SLICE))?;
+            frames.read(&stream, left.min(stop.interval()))?;
         };
         let accepted = welcome.validate(&mut self.cluster.lock());
         Ok(accepted.map(|()| Connection::new(stream, frames, speaks)))
@@ -369,6 +369,10 @@ impl Transport for Tcp {
     fn is_connected(&self, server: &str) -> bool {
         let link = self.links.lock().all.get(server).cloned();
         link.is_some_and(|(_, link)| link.state.lock().usable().is_some())
+    }
+
+    fn allows_leader_probe(&self) -> bool {
+        true
     }
 }
 

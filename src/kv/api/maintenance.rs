@@ -55,6 +55,12 @@ pub enum Maintenance {
         /// Whether a lower offset replaces the current one.
         may_go_back: bool,
     },
+    /// Sets the size of the history, from which watches and etcd's reads of the past are served.
+    /// Needs an administrator, and cluster version 6. The reply is as for a checkpoint.
+    HistorySize {
+        /// `None`: [`Limits::history_bytes`](crate::kv::Limits::history_bytes).
+        bytes: Option<u64>,
+    },
 }
 
 impl Maintenance {

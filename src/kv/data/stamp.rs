@@ -9,8 +9,12 @@ use crate::wire::codec;
 /// recovery. Revisions are store-wide and never reused.
 pub type Revision = u64;
 
-/// The id of a lease. Ids are never reused.
+/// The id of a lease: the revision that created it, so ids are never reused. Only an etcd client
+/// can choose another id, which is then at least 2⁵³.
 pub type LeaseId = u64;
+
+/// Revisions stay below this number, and the ids that clients have chosen do not.
+pub(in crate::kv) const FIRST_CHOSEN_LEASE: LeaseId = 1 << 53;
 
 /// A key's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,10 +62,18 @@ impl Stamp {
     /// Otherwise every old waiter would find nobody ahead of it.
     pub fn as_of_fork(mut self, fork: Revision) -> Self {
         self.modified = self.modified.max(fork);
-        if !matches!(self.until, Until::Lease(lease) if lease < fork) {
+        // A chosen id does not tell the lease's age, but the key's last change does.
+        let is_old = |lease| lease < fork || lease >= FIRST_CHOSEN_LEASE && self.modified == fork;
+        if !matches!(self.until, Until::Lease(lease) if is_old(lease)) {
             self.created = self.created.max(fork);
         }
         self
+    }
+
+    /// The stamp that clients see of a value. One without a stamp is unchanged since `fork`.
+    pub fn visible(stored: Option<Self>, fork: Revision) -> Self {
+        let first = Self::next(None, fork, Until::Deleted);
+        stored.map_or(first, |stamp| stamp.as_of_fork(fork))
     }
 
     /// Writes the stamp to the start of `out`, and returns how many bytes it takes. It is kept with

@@ -8,6 +8,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::etcd;
 use super::redis::native;
 use super::redis::request::{self, Body, Call, Effects, Envelope};
 use super::redis::state::read_sample;
@@ -29,11 +30,15 @@ pub(crate) fn command(bytes: &[u8]) -> String {
     if let Some(envelope) = Envelope::open(bytes) {
         return redis(envelope.body);
     }
+    if let Some(envelope) = etcd::request::Envelope::open(bytes) {
+        return etcd_request(envelope.body);
+    }
     if let Some((_, maintenance)) = Maintenance::decode(bytes) {
         return match maintenance {
             Maintenance::Fork { .. } => "the start of a new history".into(),
             Maintenance::Checkpoint => "a comparison of the replicas".into(),
             Maintenance::Clock { .. } => "an adjustment of the clock".into(),
+            Maintenance::HistorySize { .. } => "a change of the history's size".into(),
             _ => "a change of the quota".into(),
         };
     }
@@ -56,7 +61,26 @@ pub(super) fn query(bytes: &[u8]) -> String {
     if let [request::PREFIX, body @ ..] = without_header(bytes) {
         return redis(body);
     }
+    if let [etcd::request::PREFIX, body @ ..] = without_header(bytes) {
+        return etcd_request(body);
+    }
     native_query(without_header(bytes))
+}
+
+fn etcd_request(body: &[u8]) -> String {
+    use etcd::request::{Op, Request};
+    match Request::decode(body) {
+        Some(Request::Op(Op::Range(range))) => with_key("etcd range", &range.keys.key),
+        Some(Request::Op(Op::Put(put))) => with_key("etcd put", &put.key),
+        Some(Request::Op(Op::Delete { keys, .. })) => with_key("etcd delete", &keys.key),
+        Some(Request::Op(Op::Txn(txn))) => match txn.compares.first() {
+            Some(compare) => with_key("etcd transaction on", &compare.keys.key),
+            None => "an etcd transaction".into(),
+        },
+        Some(Request::Compact(revision)) => format!("the etcd compaction at {revision}"),
+        Some(Request::Revision) | None => "an etcd request".into(),
+        Some(_) => "an etcd request about leases".into(),
+    }
 }
 
 fn native_query(bytes: &[u8]) -> String {

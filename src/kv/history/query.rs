@@ -15,6 +15,7 @@ use crate::kv::api::command::Reply;
 use crate::kv::api::watch::{Change, Changed, Changes, Position, Values, Watch};
 use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::ValueRef;
+use crate::kv::etcd::View;
 use crate::kv::history::feed::Feed;
 use crate::kv::history::{Event, History, KeyIndex, Now};
 use crate::kv::policy::authorize;
@@ -35,15 +36,17 @@ const INDEX_COST: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Events {
     /// The revision of the last command.
-    last: Revision,
+    pub(in crate::kv) last: Revision,
     /// Revision minus log index: the node passes in log indexes.
     offset: u64,
     /// For authorization.
-    users: Users,
+    pub(in crate::kv) users: Users,
     /// `None` at cluster version 1.
-    history: Option<History>,
+    pub(in crate::kv) history: Option<History>,
     lookup: Arc<Lookup>,
     feed: Feed,
+    /// `None` below cluster version 6.
+    pub(in crate::kv) etcd: Option<View>,
 }
 
 #[derive(Debug, Default)]
@@ -68,7 +71,12 @@ impl Events {
             history: details.map(|details| details.history.clone()),
             lookup: Arc::default(),
             feed: feed.clone(),
+            etcd: None,
         }
+    }
+
+    pub(in crate::kv) fn with_etcd(self, etcd: Option<View>) -> Self {
+        Self { etcd, ..self }
     }
 
     /// An empty response that advances the position.

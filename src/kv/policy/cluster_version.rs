@@ -17,7 +17,7 @@ pub(in crate::kv) const QUOTA: u32 = 4;
 pub(crate) const REDIS: u32 = 5;
 
 /// Also the [budget](crate::kv::policy::budget) of work and memory, the commands marked `SINCE_V6`,
-/// and the backup permission.
+/// the backup permission, and [etcd requests](crate::kv::etcd).
 pub(crate) const BUDGET: u32 = 6;
 
 /// The highest cluster version that this release supports.

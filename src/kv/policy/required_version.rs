@@ -3,6 +3,7 @@
 use super::cluster_version::{BUDGET, DETAILED, EXECUTE, MAINTENANCE, NEWEST, PLAIN, QUOTA, REDIS};
 use crate::kv::api::command::{CommandOf, OpOf};
 use crate::kv::api::maintenance::{self, Maintenance};
+use crate::kv::etcd;
 use crate::kv::redis::request::{self, Envelope};
 use crate::kv::redis::state::read_sample;
 use crate::kv::redis::table::SINCE_V6;
@@ -42,11 +43,12 @@ fn of_anonymous(command: &[u8]) -> u32 {
             }
             _ => REDIS,
         },
+        Ok(variant) if variant == u32::from(etcd::request::PREFIX) => BUDGET,
         Ok(variant) if variant == u32::from(read_sample::PREFIX) => BUDGET,
         Ok(variant) if variant == u32::from(maintenance::PREFIX) => {
             match Maintenance::decode(command) {
                 Some((_, Maintenance::Quota(_) | Maintenance::MemoryLimit { .. })) => QUOTA,
-                Some((_, Maintenance::Clock { .. })) => BUDGET,
+                Some((_, Maintenance::Clock { .. } | Maintenance::HistorySize { .. })) => BUDGET,
                 _ => MAINTENANCE,
             }
         }

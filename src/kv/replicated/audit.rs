@@ -5,6 +5,7 @@
 use crate::audit::{Event, Outcome, Record};
 use crate::kv::api::command::{OpOf, Reply};
 use crate::kv::api::transaction::{self, StepOf};
+use crate::kv::etcd::response::Refusal;
 use crate::kv::policy::quota::Quota;
 use crate::users::{Change, Grant, Principal, Right, Users};
 
@@ -114,6 +115,30 @@ pub(in crate::kv) fn first_user(name: &str, password: &str) -> Record {
     };
     let record = Record::new(Event::User, Principal::Node, &Users::default());
     user_change(record, &change)
+}
+
+/// The record of an etcd request that was asked to delete all keys.
+pub(super) fn etcd_flush(principal: Principal, users: &Users, refusal: Option<&Refusal>) -> Record {
+    let record = Record::new(Event::Flush, principal, users).with("action", "delete-range");
+    let record = record.with("db", 0);
+    match refusal {
+        None => record,
+        Some(Refusal::NoLogin | Refusal::UnknownUser | Refusal::PermissionDenied) => {
+            record.refused(Outcome::Denied, "permission denied")
+        }
+        Some(_) => record.refused(Outcome::Failed, "the etcd request was refused"),
+    }
+}
+
+pub(super) fn history_size(
+    bytes: Option<u64>,
+    principal: Principal,
+    users: &Users,
+    reply: &Reply,
+) -> Record {
+    let record = Record::new(Event::Quota, principal, users).with("action", "history");
+    let size = bytes.map_or("default".into(), |bytes| bytes.to_string());
+    concluded(record.with("history", size), reply)
 }
 
 pub(in crate::kv) fn quota(

@@ -81,23 +81,23 @@ impl Kv {
         Reply::Done
     }
 
+    /// Offers a key of database 0 to the sample, if it exists.
+    pub(super) fn note_read(&self, key: &[u8]) {
+        let state = self.redis.as_ref().filter(|it| it.eviction.is_on());
+        // A missing key may have any length, so its name could make the sample too large to log.
+        if let Some(state) = state.filter(|_| self.store.value(key).is_some()) {
+            state.eviction.note_read(0, key);
+        }
+    }
+
     /// Offers the existing keys that a native query gets to the sample. Scans do not count as uses.
     pub(super) fn note_reads(&self, query: &Query) {
-        let Some(state) = self.redis.as_ref().filter(|it| it.eviction.is_on()) else {
-            return;
-        };
-        // A missing key may have any length, so its name could make the sample too large to log.
-        let note = |key: &[u8]| {
-            if self.store.value(key).is_some() {
-                state.eviction.note_read(0, key);
-            }
-        };
         match query {
-            Query::Get { key } => note(key),
+            Query::Get { key } => self.note_read(key),
             Query::Transact(transaction) => {
                 for step in transaction.then.iter().chain(&transaction.otherwise) {
                     if let Step::Get { key } = step {
-                        note(key);
+                        self.note_read(key);
                     }
                 }
             }

@@ -4,6 +4,7 @@ use super::Kv;
 use crate::kv::api::command::Reply;
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState, fork_revision};
 use crate::kv::api::transaction::Transacted;
+use crate::kv::etcd;
 use crate::kv::history::feed::Feed;
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::quota::Quota;
@@ -11,6 +12,12 @@ use crate::kv::replicated::audit;
 use crate::kv::sessions::Sessions;
 use crate::machine::StateMachine;
 use crate::users::Principal;
+
+/// The sizes that an administrator can give the history. A smaller one has probably lost its unit.
+const MIN_HISTORY: u64 = 1 << 20;
+const MAX_HISTORY: u64 = 4 << 30;
+/// The history may take this fraction of the smallest member's memory.
+const HISTORY_SHARE: u64 = 8;
 
 impl Kv {
     pub(super) fn raise_to(&mut self, level: u32) -> Reply {
@@ -28,6 +35,9 @@ impl Kv {
         }
         if level >= cluster_version::REDIS {
             self.redis.get_or_insert_default().is_v6 |= level >= cluster_version::BUDGET;
+        }
+        if level >= cluster_version::BUDGET {
+            self.etcd.get_or_insert(etcd::State::new(self.last.index));
         }
         Reply::Done
     }
@@ -85,7 +95,38 @@ impl Kv {
                 offset_ms,
                 may_go_back,
             } => self.set_clock(principal, offset_ms, may_go_back),
+            Maintenance::HistorySize { bytes } => {
+                let before = self.limits.history_bytes;
+                let reply = self.set_history_size(principal, bytes);
+                if self.limits.history_bytes != before || matches!(reply, Reply::Denied(_)) {
+                    let record = audit::history_size(bytes, principal, &self.users, &reply);
+                    self.audited.push(record);
+                }
+                reply
+            }
         }
+    }
+
+    fn set_history_size(&mut self, principal: Principal, bytes: Option<u64>) -> Reply {
+        let memory = self.quota().and_then(|quota| quota.memory);
+        let Some(etcd) = &mut self.etcd else {
+            return Reply::NotYet;
+        };
+        if let Err(why) = self.users.allow_all(principal) {
+            return Reply::Denied(why);
+        }
+        let most = memory.map_or(MAX_HISTORY, |it| MAX_HISTORY.min(it / HISTORY_SHARE));
+        let most = most.max(self.default_history_bytes as u64);
+        if let Some(bytes) = bytes.filter(|bytes| !(MIN_HISTORY..=most).contains(bytes)) {
+            return Reply::Refused(format!(
+                "the history cannot have {bytes} bytes; choose from {MIN_HISTORY} to {most}. It \
+                 may take an eighth of the smallest node's memory, and at most 4 GiB"
+            ));
+        }
+        etcd.history_bytes = bytes;
+        self.limits = self.limits_with(bytes);
+        self.store.trim(&self.limits);
+        self.empty_transaction()
     }
 
     /// The quota's setting, and the `maxmemory` that overrides it.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::describe;
+use super::etcd::{self, request::Envelope as EtcdEnvelope};
 use super::redis::request::{self, Envelope};
 use super::redis::state::{RedisState, read_sample};
 use super::redis::table::{GROW, SCRIPT, SLOW};
@@ -38,6 +39,7 @@ use crate::wire::codec;
 use native_requests::logged_users;
 
 pub(super) mod audit;
+mod etcd_requests;
 mod eviction;
 mod maintenance_commands;
 mod native_requests;
@@ -81,7 +83,10 @@ const LOG_TIME_MS: u64 = 1000;
 /// ```
 #[derive(Clone)]
 pub struct Kv {
+    /// The limits in force: their `history_bytes` follows the replicated setting.
     limits: Limits,
+    /// The size of the history without that setting. It is part of the identity.
+    default_history_bytes: usize,
     store: Store,
     users: Users,
     sessions: Sessions,
@@ -91,6 +96,8 @@ pub struct Kv {
     maintenance: Option<MaintenanceState>,
     /// `None` below cluster version 5.
     redis: Option<RedisState>,
+    /// `None` below cluster version 6.
+    etcd: Option<etcd::State>,
     /// Not replicated.
     feed: Feed,
     /// A buffer for the notices of one command.
@@ -130,6 +137,7 @@ impl Kv {
             panic!("these limits cannot work: {error}");
         }
         Self {
+            default_history_bytes: limits.history_bytes,
             limits,
             store: Store::default(),
             users: Users::default(),
@@ -140,6 +148,7 @@ impl Kv {
             },
             maintenance: None,
             redis: None,
+            etcd: None,
             feed: Feed::default(),
             notices: Vec::new(),
             audited: Vec::new(),
@@ -213,6 +222,14 @@ impl Kv {
     /// The revision of the last command that was applied; 0 if there was none.
     pub fn revision(&self) -> Revision {
         self.last.index
+    }
+
+    /// The limits with this size of the history, or with its default.
+    fn limits_with(&self, history_bytes: Option<u64>) -> Limits {
+        Limits {
+            history_bytes: history_bytes.map_or(self.default_history_bytes, |it| it as usize),
+            ..self.limits.clone()
+        }
     }
 
     /// Applies the quota's limit on the replies that sessions keep.
@@ -303,8 +320,8 @@ impl StateMachine for Kv {
     }
 
     fn identity(&self) -> String {
-        let limits = self.limits.in_identity();
-        let limits: String = limits
+        let limits = self.limits_with(None);
+        let limits: String = (limits.in_identity())
             .map(|(name, limit)| format!(" {name}={limit}"))
             .collect();
         format!("raftkv store, version 1:{limits}")
@@ -316,6 +333,9 @@ impl StateMachine for Kv {
             Some(_) => Ok(()),
             None if let Some(envelope) = Envelope::open(command) => {
                 redis_requests::admit(&envelope)
+            }
+            None if let Some(envelope) = EtcdEnvelope::open(command) => {
+                etcd_requests::admit(&envelope)
             }
             None if read_sample::decode(command).is_some() => Ok(()),
             None => limits.admit(command).map(drop),
@@ -341,7 +361,10 @@ impl StateMachine for Kv {
         if let Some(reads) = read_sample::decode(command) {
             return self.apply_reads(at, command, &reads);
         }
-        let reply = self.apply_native(at, command);
+        let reply = match EtcdEnvelope::open(command) {
+            Some(envelope) => self.apply_etcd(at, &envelope),
+            None => self.apply_native(at, command),
+        };
         match &mut self.redis {
             Some(redis) => redis.take_notices(&mut self.store, &mut self.notices),
             None => self.store.move_notices(&mut self.notices),
@@ -354,6 +377,12 @@ impl StateMachine for Kv {
     }
 
     fn is_slow(command: &[u8]) -> bool {
+        if let Some(envelope) = EtcdEnvelope::open(command) {
+            return envelope.is_slow();
+        }
+        if let Some((_, command)) = Maintenance::decode(command) {
+            return matches!(command, Maintenance::HistorySize { .. });
+        }
         Envelope::open(command).is_some_and(|it| it.traits.are(SLOW) || it.traits.is_costly())
     }
 
@@ -408,6 +437,9 @@ impl StateMachine for Kv {
             is_shared: self.quota().is_some(),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
             unix_offset_ms: self.redis.as_ref().and_then(|redis| redis.clock.offset_ms),
+            // Eviction ranks keys by the reads that the leader sees.
+            allows_follower_reads: (self.redis.as_ref())
+                .is_some_and(|redis| redis.is_v6 && redis.eviction.sample.is_none()),
         })
     }
 
@@ -427,12 +459,16 @@ impl StateMachine for Kv {
         if let Some(envelope) = Envelope::open(command) {
             return envelope.traits.are(GROW);
         }
+        if let Some(envelope) = EtcdEnvelope::open(command) {
+            return envelope.may_grow();
+        }
         let command = Principal::read(command).map(|(_, command)| CommandOf::decode(command));
         matches!(command, Ok(Ok(CommandOf::Execute { op, .. })) if op.may_grow())
     }
 
     fn request_id(command: &[u8]) -> Option<u128> {
-        if let Some(Envelope { numbers, .. }) = Envelope::open(command) {
+        let numbers = Envelope::open(command).map(|it| it.numbers);
+        if let Some(numbers) = numbers.or_else(|| Some(EtcdEnvelope::open(command)?.numbers)) {
             return Some(u128::from(numbers.session) << 64 | u128::from(numbers.seq));
         }
         let (_, command) = Principal::read(command).ok()?;
@@ -473,6 +509,9 @@ impl StateMachine for Kv {
         if let Ok((principal, [request::PREFIX, body @ ..])) = Principal::read(query) {
             return self.query_redis(now_ms, (principal, query), body, room);
         }
+        if let Ok((principal, [etcd::request::PREFIX, body @ ..])) = Principal::read(query) {
+            return self.query_etcd(now_ms, principal, body, room);
+        }
         self.query_native(now_ms, query, room)
     }
 
@@ -500,6 +539,7 @@ impl StateMachine for Kv {
             sessions: self.sessions.clone(),
             maintenance: self.maintenance,
             redis: self.redis.clone(),
+            etcd: self.etcd,
         }
     }
 
@@ -534,6 +574,11 @@ impl StateMachine for Kv {
             &self.users,
             &self.feed,
         )
+        .with_etcd(
+            self.etcd
+                .zip(self.store.details())
+                .map(|(it, details)| it.view(details)),
+        )
     }
 
     fn write_snapshot(snapshot: &Snapshot, out: &mut dyn io::Write) -> io::Result<()> {
@@ -548,16 +593,19 @@ impl StateMachine for Kv {
             sessions,
             maintenance,
             redis,
+            etcd,
             ..
-        } = Snapshot::read(input, &self.limits)?;
+        } = Snapshot::read(input, &self.limits_with(None))?;
         Ok(Self {
-            limits: self.limits.clone(),
+            limits: self.limits_with(etcd.and_then(|it| it.history_bytes)),
+            default_history_bytes: self.default_history_bytes,
             store,
             users,
             sessions,
             last,
             maintenance,
             redis,
+            etcd,
             feed: Feed::after(last.index),
             notices: Vec::new(),
             audited: Vec::new(),
@@ -587,6 +635,9 @@ impl StateMachine for Kv {
         self.redis
             .iter()
             .for_each(|redis| redis.digest(&mut digest));
+        if let Some((etcd, details)) = self.etcd.zip(self.store.details()) {
+            etcd.digest(details, &mut digest);
+        }
         if !self.users.is_empty() {
             digest.bytes(&codec::to_bytes(&self.users.iter().collect::<Vec<_>>()));
         }
@@ -628,6 +679,7 @@ impl StateMachine for Kv {
                 quota.automatic(&self.limits).unwrap_or(0),
             ),
             ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
+            ("history_limit_bytes", self.limits.history_bytes as u64),
         ];
         self.add_redis_gauges(&mut gauges);
         gauges

@@ -40,7 +40,7 @@ impl Writer<'_> {
         for (number, store) in &state.databases {
             self.bytes(&[*number])?;
             let details = store.details().expect("every database has details");
-            self.detailed_store(store, details, false)?;
+            self.detailed_store(store, details, false, None)?;
         }
         self.bytes(&[0])?;
         if state.is_v6 {

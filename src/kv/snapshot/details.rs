@@ -3,8 +3,9 @@
 use std::io;
 
 use super::{Reader, Writer, invalid};
-use crate::kv::data::stamp::{Stamp, Until};
+use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, Stamp, Until};
 use crate::kv::data::value::Value;
+use crate::kv::etcd;
 use crate::kv::history::{Event, History, Now};
 use crate::kv::store::{Details, Store};
 use crate::machine::At;
@@ -18,6 +19,7 @@ impl Writer<'_> {
         store: &Store,
         details: &Details,
         have_owners: bool,
+        etcd: Option<etcd::State>,
     ) -> io::Result<()> {
         self.u64(details.since)?;
         self.u64(details.deadlines.leases() as u64)?;
@@ -28,6 +30,9 @@ impl Writer<'_> {
             if have_owners {
                 self.u64(lease.owner)?;
             }
+            if id >= FIRST_CHOSEN_LEASE {
+                self.u64(lease.granted)?;
+            }
         }
         let first = details.first_stamp();
         self.store(store, |out, value| {
@@ -36,10 +41,10 @@ impl Writer<'_> {
         })?;
         self.u64(details.history.forgotten())?;
         self.u64(details.history.len() as u64)?;
-        details
-            .history
-            .iter()
-            .try_for_each(|event| self.event(&event))
+        details.history.iter().try_for_each(|event| {
+            let previous_stamp = etcd.and_then(|it| it.previous_stamp(&event, details));
+            self.event(&event, previous_stamp)
+        })
     }
 
     fn stamp(&mut self, stamp: Option<Stamp>) -> io::Result<()> {
@@ -49,7 +54,7 @@ impl Writer<'_> {
         self.bytes(&bytes[..len])
     }
 
-    fn event(&mut self, event: &Event) -> io::Result<()> {
+    fn event(&mut self, event: &Event, previous_stamp: Option<Stamp>) -> io::Result<()> {
         self.u64(event.revision)?;
         self.u32(event.key.len())?;
         let (kind, value) = match event.now {
@@ -67,6 +72,9 @@ impl Writer<'_> {
         self.bytes(&[u8::from(event.previous.is_some())])?;
         if let Some(previous) = event.previous {
             self.u32(previous.len())?;
+            if previous_stamp.is_some() {
+                self.stamp(previous_stamp)?;
+            }
             previous.pieces().try_for_each(|piece| self.bytes(piece))?;
         }
         Ok(())
@@ -85,13 +93,14 @@ impl Reader<'_> {
         let mut former = 0;
         for _ in 0..self.u64()? {
             let (id, ttl_ms, ends_ms) = (self.u64()?, self.u64()?, self.u64()?);
-            if id <= former || id > last.index || ttl_ms == 0 {
+            let owner = if have_owners { self.u64()? } else { 0 };
+            let is_chosen = self.is_v6 && id >= FIRST_CHOSEN_LEASE;
+            let granted = if is_chosen { self.u64()? } else { id };
+            if id <= former || granted > last.index || ttl_ms == 0 {
                 return Err(invalid(format!("lease {id} is invalid")));
             }
-            details.deadlines.grant(id, ttl_ms, ends_ms);
-            if have_owners {
-                details.deadlines.set_owner(id, self.u64()?);
-            }
+            details.deadlines.grant_as(id, granted, ttl_ms, ends_ms);
+            details.deadlines.set_owner(id, owner);
             former = id;
         }
         let first = details.first_stamp();
@@ -143,6 +152,8 @@ impl Reader<'_> {
             return Err(invalid("it has forgotten changes that were never made"));
         }
         let mut history = History::after(forgotten);
+        let setting = self.etcd.and_then(|it| it.history_bytes);
+        let max_bytes = setting.map_or(self.limits.history_bytes, |bytes| bytes as usize);
         for _ in 0..self.u64()? {
             let revision = self.u64()?;
             let former = history.last().max(forgotten.saturating_add(1));
@@ -150,13 +161,13 @@ impl Reader<'_> {
                 return Err(invalid("the latest changes are not in order"));
             }
             // Only the last revision may have more changes than there is room for.
-            if revision > former && history.bytes() > self.limits.history_bytes {
+            if revision > former && history.bytes() > max_bytes {
                 return Err(invalid(TOO_MANY));
             }
             self.event(revision, (since, last), &mut history)?;
         }
         let told = history.len();
-        history.trim(self.limits.history_bytes);
+        history.trim(max_bytes);
         if history.len() == told {
             Ok(history)
         } else {
@@ -197,7 +208,12 @@ impl Reader<'_> {
             [0] => None,
             [1] => {
                 let len = self.value_len()?;
-                Some(self.value(len, None)?)
+                let has_stamp = self.etcd.is_some_and(|it| revision > it.since);
+                let stamp = has_stamp.then(|| self.stamp(since, last)).transpose()?;
+                if stamp.is_some_and(|it| it != Some(Stamp::visible(it, since))) {
+                    return Err(invalid(BAD_STAMP));
+                }
+                Some(self.value(len, stamp.flatten())?)
             }
             _ => {
                 return Err(invalid(

@@ -10,6 +10,7 @@
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
 //! | 1 | *from version 5 on:* length of the quota |
 //! | | *from version 5 on:* the quota and the smallest memory limit, in the form of [`codec`] |
+//! | 8, 8, 8 | *from version 7 on:* revision of the raise to cluster version 6; revision of the last etcd compaction; size of the history, or 0 |
 //! | 4 | *from version 4 on:* 2 or 3, the version of all that follows |
 //! | 8, 8 | revision of the last command applied, and its cluster time in milliseconds |
 //! | 4 | *in version 3:* length of the users |
@@ -18,6 +19,7 @@
 //! | 8 | *from version 2 on:* number of leases |
 //! | 8, 8, 8 | for each lease, ascending: id, TTL, end, in milliseconds of cluster time |
 //! | 8 | *in version 3:* and the id of the user who made it; 0: no owner |
+//! | 8 | *from version 7 on, for an id of at least 2⁵³:* and the revision that created it |
 //! | 8 | number of keys |
 //! | | for each key, ascending: |
 //! | 4, 4 | length of the key, length of the value |
@@ -30,7 +32,7 @@
 //! | | for each change, in order: |
 //! | 8, 4, 1 | revision, length of the key, its new state: 0 deleted, 1 expired, 2 a value |
 //! | | the key; the value, if it has one: its length (4), length of the stamp (1), stamp, value |
-//! | 1 | whether there was a value before; if so, its length (4) and the value |
+//! | 1 | whether there was a value before; if so, its length (4), *after the raise to cluster version 6* the length of its stamp (1) and the stamp, and the value |
 //! | 1 | *from version 6 on:* for each further database its number, then all from the revision of the last fork to here; then 0 |
 //! | 8, 8 | *from version 7 on:* Unix time minus cluster time in milliseconds, or -2⁶³; Unix time of the last Redis request in microseconds |
 //! | 8 | *from version 6 on:* length of the recent removals, the scripts and the subscribers; then these. From version 7, the loaded scripts and the function libraries come before the subscribers |
@@ -57,6 +59,7 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
+use super::etcd;
 use super::redis::execute::MAX_RESPONSE;
 use super::redis::state::RedisState;
 use super::sessions::Sessions;
@@ -125,6 +128,7 @@ pub struct Snapshot {
     pub(super) sessions: Sessions,
     pub(super) maintenance: Option<MaintenanceState>,
     pub(super) redis: Option<RedisState>,
+    pub(super) etcd: Option<etcd::State>,
 }
 
 impl Snapshot {
@@ -167,6 +171,9 @@ impl Snapshot {
             .has_collections
             .then(|| input.redis_state(last))
             .transpose()?;
+        if (input.etcd).is_some_and(|it| it.since.max(it.compacted) > last.index) {
+            return Err(invalid("its last compaction lies in the future"));
+        }
         let sessions = input.sessions(last, !users.is_empty())?;
         input.end()?;
         Ok(Self {
@@ -177,6 +184,7 @@ impl Snapshot {
             sessions,
             maintenance,
             redis,
+            etcd: input.etcd,
         })
     }
 }
@@ -200,6 +208,7 @@ impl Writer<'_> {
                 self.bytes(&[quota.len() as u8])?;
                 self.bytes(&quota)?;
             }
+            (state.etcd.iter().flat_map(etcd::State::numbers)).try_for_each(|it| self.u64(it))?;
         }
         let details = state.store.details();
         let has_users = !state.users.is_empty();
@@ -215,7 +224,7 @@ impl Writer<'_> {
             self.bytes(&users)?;
         }
         match details {
-            Some(details) => self.detailed_store(&state.store, details, has_users)?,
+            Some(details) => self.detailed_store(&state.store, details, has_users, state.etcd)?,
             None => self.store(&state.store, |_, _| Ok(()))?,
         }
         if let Some(redis) = &state.redis {
@@ -295,6 +304,7 @@ struct Reader<'a> {
     /// Whether the format is that of cluster version 5 or later.
     has_collections: bool,
     is_v6: bool,
+    etcd: Option<etcd::State>,
 }
 
 impl<'a> Reader<'a> {
@@ -305,6 +315,7 @@ impl<'a> Reader<'a> {
             is_forked: false,
             has_collections: false,
             is_v6: false,
+            etcd: None,
         };
         if reader.array()? != MAGIC {
             return Err(invalid("it does not begin with `rkvstate`"));
@@ -325,6 +336,13 @@ impl<'a> Reader<'a> {
             checkpoint_ms: self.u64()?,
             quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
+        if self.is_v6 {
+            self.etcd = Some(etcd::State {
+                since: self.u64()?,
+                compacted: self.u64()?,
+                history_bytes: Some(self.u64()?).filter(|bytes| *bytes != 0),
+            });
+        }
         self.is_forked = maintenance.offset > 0;
         match self.u32()? {
             version @ (DETAILED | WITH_USERS) => Ok((version, Some(maintenance))),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::kv::api::transaction::{Failure, MAX_LEASE_KEYS};
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::Key;
-use crate::kv::data::stamp::{LeaseId, Until};
+use crate::kv::data::stamp::{LeaseId, Revision, Until};
 use crate::kv::data::tree::Tree;
 use crate::kv::policy::quota::DEADLINE_OVERHEAD;
 use crate::users::UserId;
@@ -26,6 +26,8 @@ pub(in crate::kv) struct Lease {
     pub keys: Tree<Key, ()>,
     /// The user who granted it; 0 if it has no owner.
     pub owner: UserId,
+    /// The revision that created it. That is its id, unless a client has chosen one.
+    pub granted: Revision,
 }
 
 /// An expired key or lease.
@@ -165,12 +167,18 @@ impl Deadlines {
     }
 
     pub fn grant(&mut self, id: LeaseId, ttl_ms: u64, ends_ms: u64) {
+        self.grant_as(id, id, ttl_ms, ends_ms);
+    }
+
+    /// As [`grant`](Self::grant), for a lease whose id need not be the revision `granted`.
+    pub fn grant_as(&mut self, id: LeaseId, granted: Revision, ttl_ms: u64, ends_ms: u64) {
         let keys = Tree::default();
         let lease = Lease {
             ttl_ms,
             ends_ms,
             keys,
             owner: 0,
+            granted,
         };
         self.leases.insert(id, Arc::new(lease));
         self.leases_by_end.insert((ends_ms, id), ());
@@ -255,6 +263,9 @@ impl Deadlines {
             digest.number(lease.ends_ms);
             if lease.owner != 0 {
                 digest.number(lease.owner);
+            }
+            if lease.granted != id {
+                digest.number(lease.granted);
             }
         }
     }

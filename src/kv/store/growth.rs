@@ -11,7 +11,7 @@ use crate::kv::policy::quota::{self, KEY_OVERHEAD, LEASE_OVERHEAD};
 use crate::machine::At;
 
 /// An upper bound on what one step adds to the usage, besides names, values and derived values.
-const STEP_GROWTH: u64 = 512;
+pub(in crate::kv) const STEP_GROWTH: u64 = 512;
 
 impl Store {
     /// The bytes that count against the quota.
@@ -58,9 +58,14 @@ impl Store {
     /// If one expiry command could not clear the backlog, expires twice as many keys as `op` can
     /// create. The leader proposes those commands one at a time, so writes could outrun them.
     pub fn keep_pace(&mut self, at: At, op: &OpOf<&[u8]>, limits: &Limits) {
+        self.keep_pace_with(at, op.steps(), limits);
+    }
+
+    /// As [`keep_pace`](Self::keep_pace), for a request that can create this many keys.
+    pub fn keep_pace_with(&mut self, at: At, keys: usize, limits: &Limits) {
         let deadlines = self.details().map(|details| &details.deadlines);
         if deadlines.is_some_and(|it| it.are_more_due(EXPIRED_AT_ONCE, at.time_ms)) {
-            self.expire_earliest(at, 2 * op.steps(), limits);
+            self.expire_earliest(at, 2 * keys, limits);
         }
     }
 }

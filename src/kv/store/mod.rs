@@ -30,6 +30,7 @@ mod reading;
 mod steps;
 
 pub(crate) use collections::WRONG_TYPE;
+pub(super) use growth::STEP_GROWTH;
 
 /// How many keys one command expires, so that mass expiry cannot stall the node. The keys of a
 /// lease always go together. Changing this needs a new cluster version.
@@ -82,14 +83,13 @@ impl Details {
 
     /// The stamp of a key with this value.
     pub fn stamp(&self, value: &Value) -> Stamp {
-        let stored = value.stamp();
-        stored.map_or(self.first_stamp(), |stamp| stamp.as_of_fork(self.since))
+        Stamp::visible(value.stamp(), self.since)
     }
 
     /// Refuses a lease from before the last fork. The discarded history may have ended it, and
     /// given its locks to others.
     pub fn check_current(&self, lease: LeaseId) -> Result<(), Failure> {
-        if lease < self.since {
+        if self.deadlines.lease(lease).map_or(lease, |it| it.granted) < self.since {
             return Err(Failure::NoLease(lease));
         }
         Ok(())

@@ -243,7 +243,7 @@ impl Store {
         })
     }
 
-    pub(super) fn details_mut(&mut self) -> &mut Details {
+    pub fn details_mut(&mut self) -> &mut Details {
         let details = self.details.as_mut();
         details.expect("no step is taken before level 2 is in force")
     }
@@ -277,7 +277,7 @@ impl Store {
     }
 
     /// Ends a lease and deletes its keys atomically. Returns the number of keys.
-    pub(super) fn end_lease(&mut self, at: At, lease: LeaseId, now: Now) -> Result<u64, Failure> {
+    pub fn end_lease(&mut self, at: At, lease: LeaseId, now: Now) -> Result<u64, Failure> {
         let keys = self.details_mut().deadlines.end(lease)?;
         for (key, ()) in keys.iter() {
             self.remove(at, key, now);

@@ -4,13 +4,15 @@
 //! [`ConnectionHandler`] for it. The handler decodes requests and submits them to the [`Service`].
 //!
 //! Such protocols match responses to requests by order. So a handler keeps one request in flight,
-//! and holds a [`ReadPause`] until it completes.
+//! and holds a [`ReadPause`] until it completes. A multiplexed protocol never pauses, and defines
+//! [`ConnectionHandler::has_started_batch`].
 
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use mio::Token;
@@ -133,6 +135,11 @@ pub trait ConnectionHandler: Send {
     /// Consumes as many complete requests as may be in flight, and submits them to `node`.
     fn hear(&mut self, input: &mut ReadBuffer, node: &mut dyn Service) -> ReadOutcome;
 
+    /// After [`ReadOutcome::Incomplete`]: whether that call has started requests nevertheless.
+    fn has_started_batch(&self) -> bool {
+        false
+    }
+
     /// Whether the handler has decoded requests that it has not started.
     fn is_behind(&self) -> bool;
 
@@ -157,6 +164,16 @@ pub trait ConnectionHandler: Send {
     /// Whether the handshake timeout applies, as it does to a partly received request.
     fn must_hurry(&self) -> bool {
         false
+    }
+
+    /// When the connection needs a turn even without input. Asked after each turn.
+    fn next_timer(&self) -> Option<Instant> {
+        None
+    }
+
+    /// The node is about to close the connection, because it stops or the handshake timed out.
+    fn announce_close(&mut self, why: &str) {
+        let _ = why;
     }
 }
 
@@ -206,6 +223,20 @@ impl ConnectionHandle {
         client.log_in(node, login, (&self.client.signals, self.token), tell);
     }
 
+    /// The client for a login that does not hold up the connection's other requests.
+    #[cfg(feature = "cli")]
+    pub(crate) fn login_client(&self) -> LoginClient {
+        LoginClient::of(self.address, self.protocol, &self.client.writer)
+    }
+
+    /// The first user for whom the client has shown a certificate.
+    #[cfg(feature = "cli")]
+    pub(crate) fn certified_user(&self, users: &Users) -> Option<crate::users::UserId> {
+        let names = users.iter().map(|user| user.name.as_str());
+        let place = self.client.writer.find_user(names)?;
+        users.iter().nth(place).map(|user| user.id)
+    }
+
     /// Sends the bytes that `fill` appends to the buffer, at once and from any thread. Never
     /// blocks. If the connection has closed, the bytes are dropped.
     pub fn say(&self, fill: impl FnOnce(&mut Vec<u8>)) {
@@ -217,6 +248,31 @@ impl ConnectionHandle {
     pub fn queue(&self, fill: impl FnOnce(&mut Vec<u8>), replies: &mut Replies) {
         self.queue_counted(fill);
         replies.touch(&self.client);
+    }
+
+    /// As [`say`](Self::say), but the bytes wait for a flush.
+    #[cfg(feature = "cli")]
+    pub(crate) fn buffer(&self, fill: impl FnOnce(&mut Vec<u8>)) {
+        self.queue_counted(fill);
+    }
+
+    /// Sends the buffered bytes, as far as the socket takes them.
+    #[cfg(feature = "cli")]
+    pub(crate) fn flush(&self) {
+        self.client.writer.flush();
+    }
+
+    /// Sends the buffered bytes when `replies` is flushed.
+    #[cfg(feature = "cli")]
+    pub(crate) fn flush_with(&self, replies: &mut Replies) {
+        replies.touch(&self.client);
+    }
+
+    /// Gives the connection a turn soon, from any thread. Its handler is called if it
+    /// [is behind](ConnectionHandler::is_behind).
+    #[cfg(feature = "cli")]
+    pub(crate) fn request_turn(&self) {
+        self.client.signals.request_turn(self.token);
     }
 
     fn queue_counted(&self, fill: impl FnOnce(&mut Vec<u8>)) {

@@ -3,12 +3,13 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use crate::raft::Index;
+use crate::raft::{Index, NodeId, Term};
 
 /// Receives a copy of the machine's events, and the applied index. Must not block.
 pub(crate) type OnEvents = Box<dyn FnOnce(Index, Box<dyn Any + Send>) + Send>;
 /// Receives whether the node has confirmed that its state is current. Must not block.
 pub(crate) type OnConfirmed = Box<dyn FnOnce(bool) + Send>;
+type Identity = (NodeId, Term, u64);
 
 /// The node that hosts a [`ProtocolServer`](super::handler::ProtocolServer). Only this crate's
 /// protocols use it.
@@ -22,6 +23,9 @@ pub struct LocalNode {
     pub(crate) copy: Arc<dyn Fn() -> Option<Box<dyn Any + Send>> + Send + Sync>,
     /// Whether the node leads, or hears a leader.
     pub(crate) has_leader: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) identity: Arc<dyn Fn() -> Option<Identity> + Send + Sync>,
     /// How much memory the node's process may use, if that is known.
     pub(crate) memory_limit: Option<u64>,
 }

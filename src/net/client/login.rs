@@ -34,6 +34,12 @@ impl LoginClient {
         }
     }
 
+    /// Attributes the login to another protocol than the native one.
+    #[cfg(feature = "cli")]
+    pub(crate) fn speaking(self, protocol: &'static str) -> Self {
+        Self { protocol, ..self }
+    }
+
     pub(crate) fn of(address: SocketAddr, protocol: &'static str, writer: &Arc<Writer>) -> Self {
         let writer = Some(writer.clone());
         Self {

@@ -13,6 +13,7 @@ use crate::net::conn::read_buffer::ReadBuffer;
 use crate::net::error::Close;
 use crate::users::ConnectionIdentity;
 use crate::wire::client::{Ask, Request};
+use crate::wire::routing::Routing;
 use crate::wire::v3;
 use crate::wire::versioned::Version;
 
@@ -72,7 +73,7 @@ impl Protocol for ClientProtocol {
             let Some(request) = self.next(input)? else {
                 return Ok(read_if_admitted(input, &turn.local.native_admission));
             };
-            self.client.knows(request.known);
+            self.client.knows(Routing::decode(request.known).1);
             // A watch may wait for minutes, and needs no more memory meanwhile.
             let permit = input.take_permit();
             let permit = permit.filter(|_| !matches!(request.ask, Ask::Watch(_)));
@@ -203,6 +204,10 @@ impl PluginProtocol {
                 return Ok(Next::Become(turn_away(&*turn.local.servers[server], turn)));
             }
             match self.handler.hear(input, turn.service) {
+                ReadOutcome::Incomplete if self.handler.has_started_batch() => {
+                    turn.count_message();
+                    return Ok(Next::Read);
+                }
                 ReadOutcome::Incomplete => {
                     return Ok(read_if_admitted(input, &turn.local.plugin_admission));
                 }
@@ -271,6 +276,14 @@ impl Protocol for PluginProtocol {
 
     fn held_bytes(&self) -> usize {
         self.handler.held_bytes()
+    }
+
+    fn next_timer(&self) -> Option<Instant> {
+        self.handler.next_timer()
+    }
+
+    fn announce_close(&mut self, why: &str) {
+        self.handler.announce_close(why);
     }
 
     fn owes_response(&self) -> bool {

@@ -132,7 +132,7 @@ fn start_tls(bytes: &[u8], turn: &Turn<'_>) -> Result<Next, Close> {
     if !tls::has_first_record(bytes).map_err(Close::Tls)? {
         return Ok(Next::Read);
     }
-    let session = credentials.answer().map_err(Close::Tls)?;
+    let session = credentials.answer(bytes).map_err(Close::Tls)?;
     turn.writer.encrypt(session);
     Ok(Next::Decrypt)
 }

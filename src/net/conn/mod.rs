@@ -47,6 +47,8 @@ pub(crate) struct Connection {
     pub(crate) runnable: bool,
     /// The connect or handshake deadline. `None` once the connection is established or accepted.
     pub(crate) deadline: Option<Instant>,
+    /// When the event loop gives it a turn even without input.
+    pub(crate) timer: Option<Instant>,
     /// Whether the connection was accepted, and the other side has sent nothing so far.
     pub(crate) is_silent: bool,
     /// The stage after the last turn. The protocol's own stage may change between turns.
@@ -107,6 +109,7 @@ impl Connection {
             connecting: false,
             runnable: false,
             deadline: None,
+            timer: None,
             is_silent: false,
             charge: None,
             served: Instant::now(),
@@ -137,6 +140,16 @@ impl Connection {
     pub(crate) fn change_slot(&mut self) -> (Slot, Slot) {
         let before = std::mem::replace(&mut self.slot, self.protocol.slot());
         (before, self.slot)
+    }
+
+    /// See [`Protocol::next_timer`]. A suspended connection could not act on it.
+    pub(crate) fn next_timer(&self) -> Option<Instant> {
+        self.protocol.next_timer().filter(|_| !self.suspended)
+    }
+
+    /// See [`Protocol::announce_close`].
+    pub(crate) fn announce_close(&mut self, why: &str) {
+        self.protocol.announce_close(why);
     }
 
     /// Whether the node has yet to answer a login.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use mio::Token;
 
@@ -60,6 +61,14 @@ pub(crate) trait Protocol: Send {
     fn held_bytes(&self) -> usize {
         0
     }
+
+    /// When the connection needs a turn even without input.
+    fn next_timer(&self) -> Option<Instant> {
+        None
+    }
+
+    /// Tells the other side why this node is about to close the connection.
+    fn announce_close(&mut self, _why: &str) {}
 
     /// Whether a half-closed connection awaits a response that is not ready yet.
     fn owes_response(&self) -> bool {

@@ -179,6 +179,12 @@ impl Writer {
         }
     }
 
+    /// The place of the first of these users for whom the other side has shown a certificate.
+    #[cfg(feature = "cli")]
+    pub(crate) fn find_user<'a>(&self, names: impl Iterator<Item = &'a str>) -> Option<usize> {
+        Credentials::find_user(self.state.lock().session.as_deref()?, names)
+    }
+
     /// Sets the protocol version from the hello.
     pub(crate) fn set_version(&self, version: Version) {
         self.state.lock().version = version;

@@ -83,6 +83,8 @@ pub(super) struct EventLoop {
     contacts_changed: bool,
     /// An ordered index of each connection's `deadline`.
     deadlines: BTreeSet<(Instant, Token)>,
+    /// The same for each connection's `timer`.
+    timers: BTreeSet<(Instant, Token)>,
     /// The accepted connections on which nothing has come yet, the oldest first.
     silent: BTreeSet<Token>,
     /// The connections that are due a turn.
@@ -149,6 +151,7 @@ impl EventLoop {
             next_dialer: 0,
             contacts_changed: false,
             deadlines: BTreeSet::new(),
+            timers: BTreeSet::new(),
             silent: BTreeSet::new(),
             runnable: Vec::new(),
             handshakes: VecDeque::new(),
@@ -225,6 +228,7 @@ impl EventLoop {
             for event in events.iter() {
                 self.on_event(event);
             }
+            self.fire_timers();
             self.recheck_peers(service);
             self.accept();
             let delivered = self.give_turns(service);
@@ -252,7 +256,9 @@ impl EventLoop {
             let dials = self.dialers.values().filter_map(Dialer::deadline);
             let opening = self.deadlines.first().map(|&(deadline, _)| deadline);
             let accepting = self.acceptors().filter_map(Acceptor::deadline);
-            let next = dials.chain(opening).chain(accepting).chain(admitting).min();
+            let timer = self.timers.first().map(|&(at, _)| at);
+            let others = [opening, admitting, timer].into_iter().flatten();
+            let next = dials.chain(accepting).chain(others).min();
             next.map(|deadline| deadline.saturating_duration_since(Instant::now()))
         } else {
             Some(Duration::ZERO)
@@ -298,6 +304,18 @@ impl EventLoop {
         }
     }
 
+    fn fire_timers(&mut self) {
+        while let Some(&(at, token)) = self.timers.first()
+            && at <= Instant::now()
+        {
+            self.timers.pop_first();
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.timer = None;
+            }
+            self.make_runnable(token);
+        }
+    }
+
     fn on_event(&mut self, event: &Event) {
         match event.token() {
             LISTENER => self.acceptor.ready = true,
@@ -308,6 +326,9 @@ impl EventLoop {
             }
             WAKER => {
                 self.resume_logins();
+                for token in self.local.signals.take_turns() {
+                    self.make_runnable(token);
+                }
                 self.resume_suspended();
                 if let Some(contacts) = self.local.signals.take_contacts() {
                     self.set_contacts(contacts);
@@ -468,6 +489,13 @@ impl EventLoop {
         };
         let (port, (before, stage)) = (usize::from(connection.is_admin), connection.advance());
         let (from, to) = connection.change_slot();
+        let timer = connection.next_timer();
+        if timer != connection.timer {
+            if let Some(at) = std::mem::replace(&mut connection.timer, timer) {
+                self.timers.remove(&(at, token));
+            }
+            self.timers.extend(timer.map(|at| (at, token)));
+        }
         if stage != before {
             self.advanced(token, before, stage);
         }
@@ -538,6 +566,9 @@ impl EventLoop {
                 Some(connection) if connection.stage == Stage::Refused => Close::Ended,
                 _ => Close::HandshakeTimeout(limits.handshake),
             };
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.announce_close("the client did not authenticate in time");
+            }
             self.close(token, &why);
         }
     }
@@ -556,6 +587,9 @@ impl EventLoop {
         let now = Instant::now();
         if let Some(deadline) = connection.deadline {
             self.deadlines.remove(&(deadline, token));
+        }
+        if let Some(at) = connection.timer {
+            self.timers.remove(&(at, token));
         }
         // If this node aborted the connection, log why, not the resulting socket error.
         let broken = connection.writer.close().map(Close::Aborted);
@@ -583,7 +617,8 @@ impl EventLoop {
     /// Flushes output after a stop, for at most [`Limits::linger`](super::Limits::linger).
     fn linger(&mut self, events: &mut Events) -> Result<(), NetError> {
         let until = Instant::now() + self.local.limits.linger;
-        for connection in self.connections.values() {
+        for connection in self.connections.values_mut() {
+            connection.announce_close("the node is stopping");
             connection.writer.flush();
         }
         loop {

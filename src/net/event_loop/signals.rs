@@ -23,6 +23,8 @@ pub(crate) struct LoopSignals {
     contacts: Mutex<PendingContacts>,
     /// The connections whose login has ended.
     logins: Mutex<Vec<Token>>,
+    /// The connections that have asked for a turn.
+    turns: Mutex<Vec<Token>>,
     /// How often the loop has woken up. A test checks that an idle loop does not wake up.
     pub(crate) wakeups: AtomicU64,
     /// How many clients there were when the loop last woke up.
@@ -46,6 +48,7 @@ impl LoopSignals {
             resolved: Mutex::new(Vec::new()),
             contacts: Mutex::default(),
             logins: Mutex::default(),
+            turns: Mutex::default(),
             wakeups: AtomicU64::new(0),
             clients: AtomicUsize::new(0),
         }
@@ -80,6 +83,21 @@ impl LoopSignals {
 
     pub(crate) fn take_logins(&self) -> Vec<Token> {
         std::mem::take(&mut *self.logins.lock())
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn request_turn(&self, token: Token) {
+        let mut turns = self.turns.lock();
+        turns.push(token);
+        // Otherwise a wake-up is pending.
+        if turns.len() == 1 {
+            drop(turns);
+            self.wake();
+        }
+    }
+
+    pub(crate) fn take_turns(&self) -> Vec<Token> {
+        std::mem::take(&mut *self.turns.lock())
     }
 
     /// Submits a contact list, unless it is outdated, and wakes the loop.

@@ -11,14 +11,17 @@ use crate::node::replica::disk_health::DiskState;
 use crate::node::runtime::sync::{AtomicBool, AtomicU64, Mutex};
 use crate::node::snapshot::backup::BackupQueue;
 use crate::raft::{Index, LoggedConfiguration, WriteId};
-use crate::storage::{AddressBook, ObsoleteSegments, Snapshots, Spares, Storage, StorageError};
+use crate::storage::{
+    AddressBook, ObsoleteSegments, OldEntries, Snapshots, Spares, Storage, StorageError,
+};
 use crate::wire::client::DiskStatus;
 
 const NO_WRITE: WriteId = WriteId::MAX;
 
 pub(crate) struct Files {
     pub snapshots: Snapshots,
-
+    /// Only the I/O worker uses this.
+    pub old_entries: Mutex<OldEntries>,
     /// Preallocates log segments.
     pub spares: Spares,
     /// The size of the log on disk, for the status.
@@ -51,7 +54,7 @@ impl Files {
     pub fn of(storage: &Storage) -> Result<Self, StorageError> {
         Ok(Self {
             snapshots: storage.snapshots(),
-
+            old_entries: Mutex::new(storage.old_entries()),
             spares: storage.spares(),
             log_bytes: AtomicU64::new(storage.log_bytes()),
             cut_to: AtomicU64::new(0),
@@ -84,7 +87,8 @@ impl Files {
         self.members.lock().1.take()
     }
 
-    /// A failure is tolerated: the address book is needed only when other files are damaged.
+    /// A failure is tolerated: the log has the members too. The next start then lacks the addresses
+    /// if the log is damaged, and may not know that its lineage is committed.
     pub fn write_members(&self, members: &LoggedConfiguration) {
         if let Err(error) = self.address_book.lock().write(members) {
             log::warn!("cannot record the members for the next start: {error}");

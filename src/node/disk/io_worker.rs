@@ -9,7 +9,9 @@ use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::node::snapshot::backup::BackupRead;
 use crate::node::snapshot::reader::{ChunkReader, keep_sent_files};
-use crate::raft::{ChunkRequest, EntryId, LoggedConfiguration, SnapshotChunk, StoredSnapshot};
+use crate::raft::{
+    ChunkRequest, EntryId, LogRead, LoggedConfiguration, SnapshotChunk, StoredSnapshot,
+};
 use crate::storage::{Incoming, ObsoleteSegments, Sealed, SnapshotInfo, Snapshots, StorageError};
 
 /// Runs background I/O jobs, one at a time.
@@ -38,6 +40,8 @@ enum Job {
     Backup(BackupRead),
     /// Reads a snapshot chunk and sends it to a follower.
     Send(ChunkRequest),
+    /// Reads entries that have left memory, and sends them to a follower.
+    SendEntries(LogRead),
     /// Stores a snapshot chunk from the leader.
     Store(SnapshotChunk),
     /// Verifies and syncs a completely received snapshot.
@@ -94,7 +98,8 @@ impl IoWorker {
             let jobs = shared.next_snapshot_jobs();
             let to_send = jobs.to_send.into_iter().map(Job::Send);
             let to_store = jobs.to_store.into_iter().map(Job::Store);
-            self.waiting = to_send.chain(to_store).collect();
+            let entries = shared.replica().take_log_read().map(Job::SendEntries);
+            self.waiting = to_send.chain(to_store).chain(entries).collect();
         }
         // Chunks come before preallocation: a follower is waiting, while the log writer can create
         // a missing segment itself.
@@ -136,6 +141,10 @@ impl IoWorker {
             }
             Job::Send(request) => {
                 self.send(shared, request);
+                return Ok(None);
+            }
+            Job::SendEntries(read) => {
+                send_entries(shared, &read);
                 return Ok(None);
             }
             Job::Store(part) => match self.store(files, part) {
@@ -205,6 +214,16 @@ impl IoWorker {
         }
         Ok(())
     }
+}
+
+fn send_entries<S: StateMachine>(shared: &Shared<S>, read: &LogRead) {
+    let entries = shared.files.old_entries.lock().read(read);
+    let entries = entries.unwrap_or_else(|why| {
+        let (to, from) = (read.to, read.from);
+        log::info!("node {to} gets a snapshot instead of the entries from {from} on: {why}");
+        Vec::new()
+    });
+    shared.update_and_send(|replica| replica.log_read(read, entries));
 }
 
 fn make_spare<S: StateMachine>(shared: &Shared<S>) {

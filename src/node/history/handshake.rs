@@ -100,6 +100,7 @@ fn note_old_cluster<S: StateMachine>(shared: &Shared<S>, report: &MembersReport,
 
 impl History {
     fn note_hello(&self, peer: &PeerHello, raft: &Raft) {
+        self.note_caller(peer.from, peer.folder, peer.lineage, raft);
         if Founding::unpack(peer.founding).origin != self.checksum() {
             return;
         }

@@ -6,12 +6,16 @@
 //!
 //! Every leader has all committed configurations. So once one of them names this data directory, a
 //! leader that addresses this node by its id alone has another history.
+//!
+//! After a restart, only a snapshot or the `members` file says what is committed, and both may be
+//! missing or old. The log is therefore consulted too.
 
 use std::sync::atomic::Ordering;
 
+use super::History;
 use crate::machine::StateMachine;
 use crate::node::shared::Shared;
-use crate::raft::{Configuration, Envelope, FolderId, MemberId, Message};
+use crate::raft::{Configuration, Envelope, FolderId, MemberId, Message, NodeId, Raft};
 
 /// Whether the message is a request from a second cluster, which must not reach the core.
 pub(crate) fn is_from_second_cluster<S: StateMachine>(
@@ -22,35 +26,187 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
         return false;
     }
     let history = &shared.history;
-    let is_foreign = shared.with_raft(|raft| {
-        let committed = history.committed_members(raft);
-        committed.is_some_and(|it| is_foreign_to(it, raft.member(), envelope))
-    });
+    let is_foreign = shared.with_raft(|raft| history.is_foreign(raft, envelope));
     // A candidate may also be a founder that started late.
     let is_candidate = matches!(
         envelope.message,
         Message::PreVote { .. } | Message::Vote { .. }
     );
     if is_foreign && !is_candidate && history.foreign_requests.fetch_add(1, Ordering::SeqCst) == 0 {
-        log::error!(
-            "node {} has lost its data and founded another cluster. This node ignores it and keeps \
-             its own data: run kvcli doctor",
-            envelope.from
-        );
+        let advice = shared.with_raft(|raft| history.advice(raft, envelope));
+        log::error!("{advice}");
     }
     is_foreign
+}
+
+impl History {
+    /// Records a handshake. One node id may call from both clusters, so the last call counts.
+    pub(super) fn note_caller(&self, id: NodeId, folder: FolderId, lineage: u64, raft: &Raft) {
+        if raft.configuration().configuration.contact(id).is_some() {
+            self.callers.lock().insert(id, (folder, lineage));
+        }
+    }
+
+    /// Whether a request that addresses this node by its id alone comes from another history.
+    fn is_foreign(&self, raft: &Raft, envelope: &Envelope) -> bool {
+        self.is_foreign_to_committed(raft, envelope)
+            || is_foreign_to_log(raft, envelope) && !self.is_vouched_for(raft, envelope)
+    }
+
+    fn is_foreign_to_committed(&self, raft: &Raft, envelope: &Envelope) -> bool {
+        let committed = self.committed_members(raft);
+        committed.is_some_and(|it| is_foreign_to(it, raft.member(), envelope))
+    }
+
+    /// What to tell the operator about an ignored leader. The log alone does not prove a second
+    /// cluster, and recovering a node that merely lags would discard the later writes.
+    fn advice(&self, raft: &Raft, envelope: &Envelope) -> String {
+        let from = envelope.from;
+        if self.is_foreign_to_committed(raft, envelope) {
+            return format!(
+                "node {from} has lost its data and founded another cluster. This node ignores it \
+                 and keeps its own data: run kvcli doctor"
+            );
+        }
+        format!(
+            "node {from} leads with a data directory that this node's log does not name, so this \
+             node ignores it and keeps its own data. If this node stays behind, read a key \
+             through node {from}. If your data is missing there, empty nodes have founded another \
+             cluster: stop them, and run kvnode recover on the newest survivor. If it is there, \
+             restart this node; if that does not help, move its data directory away and start it \
+             again"
+        )
+    }
+
+    /// Whether the sender has called with the lineage of this log, or with that of a data directory
+    /// which this log names. Such a leader may have replaced this node's newest configuration, and
+    /// may itself have rejoined with a new directory since.
+    fn is_vouched_for(&self, raft: &Raft, envelope: &Envelope) -> bool {
+        let (newest, callers) = (&raft.configuration().configuration, self.callers.lock());
+        let Some(&(folder, lineage)) = callers.get(&envelope.from) else {
+            return false;
+        };
+        let mut named = (callers.iter()).filter(|(id, it)| folder_of(newest, **id) == Some(it.0));
+        folder == envelope.from_folder
+            && lineage != 0
+            && (lineage == newest.lineage() || named.any(|(_, it)| it.1 == lineage))
+    }
+}
+
+/// Judges the sender by the last two configurations in the log.
+///
+/// A leader appends one only after the previous one is committed. The newest may still be replaced
+/// by a leader that it does not name, so it counts only against a sender that it names with another
+/// data directory: two directories of one founder are never both admitted.
+fn is_foreign_to_log(raft: &Raft, envelope: &Envelope) -> bool {
+    let (newest, me) = (raft.configuration(), raft.member());
+    if newest.configuration.is_founding() {
+        return false;
+    }
+    let before = newest.index.checked_sub(1);
+    let former = before.and_then(|index| raft.configuration_at(index));
+    former.is_some_and(|it| is_foreign_to(&it.configuration, me, envelope))
+        || folder_of(&newest.configuration, envelope.from).is_some()
+            && is_foreign_to(&newest.configuration, me, envelope)
 }
 
 /// Whether `committed` names this data directory, but not the sender's. A founder that merely lags
 /// is a member with the directory that it always had.
 fn is_foreign_to(committed: &Configuration, me: MemberId, envelope: &Envelope) -> bool {
-    let folder_of = |id| -> Option<FolderId> { committed.contact(id)?.folder };
-    folder_of(me.id) == Some(me.folder) && folder_of(envelope.from) != Some(envelope.from_folder)
+    folder_of(committed, me.id) == Some(me.folder)
+        && folder_of(committed, envelope.from) != Some(envelope.from_folder)
+}
+
+fn folder_of(configuration: &Configuration, id: NodeId) -> Option<FolderId> {
+    configuration.contact(id)?.folder
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::raft::{Config, Entry, EntryId, HardState, Payload};
+    use crate::storage::{Identity, Options, SimDisk, Storage};
+
+    /// Node 5 after a restart without a snapshot or a `members` file. Its log has configurations of
+    /// lineage 1 with these voters, whose directory ids equal their node ids.
+    fn restarted(logged: &[&[NodeId]]) -> (History, Raft) {
+        let identity = Identity {
+            cluster: "c".into(),
+            node: 5,
+            machine: "m".into(),
+        };
+        let (storage, _) =
+            Storage::open(Arc::new(SimDisk::new(1)), &identity, Options::default()).unwrap();
+        let log = (1..).zip(logged).map(|(index, voters)| Entry {
+            id: EntryId { term: 1, index },
+            time_ms: 0,
+            payload: Payload::Configuration(Configuration::of_voters(voters.to_vec()).into()),
+        });
+        let founders = Configuration::founding((1..=5).map(|id| (id, format!("n{id}:1"))));
+        let hard_state = HardState {
+            term: 1,
+            vote: None,
+        };
+        let raft = Raft::new(Config::new(5, founders, 1), hard_state, log.collect());
+        (History::of(&storage).unwrap(), raft)
+    }
+
+    fn request(from: NodeId, from_folder: FolderId) -> Envelope {
+        Envelope {
+            from,
+            from_folder,
+            to: 5,
+            to_folder: None,
+            term: 1,
+            message: Message::TimeoutNow,
+        }
+    }
+
+    #[test]
+    fn the_log_identifies_a_second_cluster_without_the_members_file() {
+        let is_foreign = |logged: &[&[NodeId]], from, folder| {
+            let (history, raft) = restarted(logged);
+            history.is_foreign(&raft, &request(from, folder))
+        };
+        assert!(is_foreign(&[&[1, 2, 3, 4, 5]], 1, 11));
+        assert!(is_foreign(&[&[3, 4, 5], &[4, 5]], 1, 11));
+        assert!(is_foreign(&[&[1, 2, 3, 4], &[1, 2, 3, 4, 5]], 1, 11));
+        // A later leader may replace the newest configuration, whether that names it or not.
+        assert!(!is_foreign(&[&[1, 2, 3, 4, 5]], 1, 1));
+        assert!(!is_foreign(&[&[2, 3, 4, 5]], 1, 1));
+        // This directory is not a member yet.
+        assert!(!is_foreign(&[], 1, 11));
+        assert!(!is_foreign(&[&[1, 2, 3], &[1, 2, 3, 4]], 1, 11));
+    }
+
+    #[test]
+    fn a_second_cluster_is_asserted_only_if_the_members_are_known_to_be_committed() {
+        let (mut history, raft) = restarted(&[&[1, 2, 3, 4, 5]]);
+        let advice = history.advice(&raft, &request(1, 11));
+        assert!(advice.contains("restart this node"), "{advice}");
+        history.stored_members = Some(Configuration::of_voters(1..=5));
+        let advice = history.advice(&raft, &request(1, 11));
+        assert!(advice.contains("node 1 has lost its data"), "{advice}");
+    }
+
+    #[test]
+    fn a_rejoined_leader_may_replace_an_uncommitted_configuration() {
+        let is_foreign_after = |calls: &[(NodeId, FolderId, u64)]| {
+            let (history, raft) = restarted(&[&[1, 2, 3, 4, 5]]);
+            for &(id, folder, lineage) in calls {
+                history.note_caller(id, folder, lineage, &raft);
+            }
+            history.is_foreign(&raft, &request(1, 11))
+        };
+        assert!(!is_foreign_after(&[(1, 11, 1)]));
+        assert!(!is_foreign_after(&[(1, 11, 8), (2, 2, 8)]));
+        // A second cluster with a lineage, and survivors that do not belong to it.
+        assert!(is_foreign_after(&[(1, 11, 8), (2, 22, 8), (3, 3, 1)]));
+        assert!(is_foreign_after(&[(1, 11, 0), (2, 2, 0)]));
+        assert!(is_foreign_after(&[(1, 1, 1)]));
+    }
 
     #[test]
     fn a_sender_is_foreign_if_it_was_removed_or_has_another_data_directory() {
@@ -60,15 +216,7 @@ mod tests {
                 id: 5,
                 folder: own_folder,
             };
-            let envelope = Envelope {
-                from,
-                from_folder,
-                to: 5,
-                to_folder: None,
-                term: 1,
-                message: Message::TimeoutNow,
-            };
-            is_foreign_to(&committed, me, &envelope)
+            is_foreign_to(&committed, me, &request(from, from_folder))
         };
         assert!(is_foreign(5, 4, 44));
         assert!(is_foreign(5, 1, 11), "a removed founder counts as a member");

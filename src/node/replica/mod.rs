@@ -10,6 +10,8 @@
 //! | `cluster_version` | when new commands may be logged |
 //! | `disk_health`, `held` | what happens to commands while the disk is full or slow |
 //! | `evaluation`, `turns` | when the leader runs scripts, and whose |
+//! | `follower_reads` | when a follower answers reads |
+//! | `leader_waiters` | when clients are told of a new leader |
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
 //! | `retries` | which entry in the log answers a retried request |
 //! | `snapshot_policy` | when to take a snapshot |
@@ -19,7 +21,9 @@ pub(crate) mod apply_batch;
 pub(crate) mod cluster_version;
 pub(crate) mod disk_health;
 pub(crate) mod evaluation;
+mod follower_reads;
 mod held;
+mod leader_waiters;
 pub(crate) mod members_report;
 pub(crate) mod output;
 pub(crate) mod resources;
@@ -36,7 +40,7 @@ use bytes::Bytes;
 
 use crate::machine::StateMachine;
 use crate::raft::{
-    Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index,
+    Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, LogRead,
     MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta, StoredSnapshot,
     Term, WriteId,
 };
@@ -45,7 +49,9 @@ use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
 use cluster_version::ClusterVersion;
 use disk_health::{DiskHealth, DiskState};
 use evaluation::Evaluations;
+use follower_reads::Lag;
 use held::Held;
+use leader_waiters::LeaderWaiters;
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
 use resources::MemberResources;
 use retries::Retries;
@@ -64,6 +70,8 @@ pub struct Replica<W> {
     ticks: u64,
     writes: Writes<W>,
     reads: Reads<W>,
+    lag: Lag,
+    leader_waiters: LeaderWaiters<W>,
     ended: Vec<(W, End)>,
     max_waiting: usize,
     /// The index up to which entries have been handed to the state machine.
@@ -101,6 +109,8 @@ impl<W> Replica<W> {
             ticks: 0,
             writes: Writes::new(),
             reads: Reads::new(),
+            lag: Lag::default(),
+            leader_waiters: LeaderWaiters::default(),
             ended: Vec::new(),
             max_waiting,
             led: None,
@@ -133,6 +143,8 @@ impl<W> Replica<W> {
         self.unix_clock = UnixClock::of::<S>();
         self.evaluations = Evaluations::of::<S>();
         self.snapshot_policy.restored(machine.resources());
+        self.raft
+            .limit_log_memory(self.snapshot_policy.log_memory());
         self
     }
 
@@ -178,6 +190,7 @@ impl<W> Replica<W> {
         let late = late.chain(self.reads.expired(self.ticks));
         let ends = late.map(|waiter| (waiter, End::Unknown(Doubt::Timeout)));
         self.ended.extend(ends);
+        self.redirect_lagging_reads();
         self.establish_lineage();
         self.maybe_raise_version();
         self.tick_resources();
@@ -385,6 +398,16 @@ impl<W> Replica<W> {
         self.propose_timed();
     }
 
+    /// See [`Raft::take_log_read`].
+    pub(crate) fn take_log_read(&mut self) -> Option<LogRead> {
+        self.raft.take_log_read()
+    }
+
+    /// See [`Raft::log_read`].
+    pub(crate) fn log_read(&mut self, read: &LogRead, entries: Vec<Entry>) {
+        self.raft.log_read(read, entries);
+    }
+
     /// A snapshot chunk has been stored; see [`Raft::part_stored`].
     pub fn part_stored(&mut self, last: EntryId, received: u64) {
         self.raft.part_stored(last, received);
@@ -486,6 +509,8 @@ impl<W> Replica<W> {
 
     /// Takes the `wanted` output. Call after each input, before releasing the replica lock.
     pub fn output(&mut self, wanted: ReadyFilter) -> Ready<W> {
+        self.gate_read_requests();
+        self.release_leader_waiters();
         let mut output = self.raft.output(Capacity {
             messages: wanted.messages,
             write: wanted.write,
@@ -532,7 +557,7 @@ impl<W> Replica<W> {
             removed: output.removed,
             left: Remaining {
                 write: left.write,
-                errands: left.parts,
+                errands: left.parts || self.raft.needs_log_read(),
                 work: !is_faulty
                     && (left.install
                         || left.entries
@@ -575,7 +600,7 @@ impl<W> Replica<W> {
         ApplyBatch {
             install,
             entries: entries.collect(),
-            now_ms: self.raft.time_ms(),
+            now_ms: self.raft.read_time_ms(),
             reads: self.reads.take_ready(self.applying, budget),
         }
     }
@@ -596,6 +621,7 @@ impl<W> Replica<W> {
         self.stopped = true;
         self.expire_evaluations();
         self.release_held();
+        self.release_leader_waiters();
         let all = self.writes.take_all().chain(self.reads.take_all());
         let ends = all.map(|waiter| (waiter, End::Unknown(Doubt::ShuttingDown)));
         self.ended.extend(ends);
@@ -613,6 +639,9 @@ impl<W> Replica<W> {
     }
 
     fn decided(&mut self, reads: DecidedReads) {
+        if let Some((_, index)) = reads.ready.last() {
+            self.note_read_index(*index);
+        }
         for (id, index) in reads.ready {
             self.reads.confirm(id, index.max(self.unix_offset_index()));
         }

@@ -112,6 +112,10 @@ impl MemberResources {
         self.own?.unix_offset_ms
     }
 
+    pub fn allows_follower_reads(&self) -> bool {
+        self.own.is_some_and(|own| own.allows_follower_reads)
+    }
+
     /// Whether a leader must refuse this command for lack of disk space.
     pub fn refuses(&self, command: &[u8]) -> bool {
         self.cluster_space != Space::Enough && (self.may_grow)(command)

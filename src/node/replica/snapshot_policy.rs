@@ -120,6 +120,15 @@ impl SnapshotPolicy {
         usize::try_from(self.memory.map_or(u64::MAX, most)).unwrap_or(usize::MAX)
     }
 
+    /// The memory for entries that are applied: half the least threshold, and at most 32 MiB or a
+    /// sixteenth of the limit. A follower that needs older ones gets them from disk.
+    pub fn log_memory(&self) -> usize {
+        let most = self.memory.map_or(u64::MAX, |memory| memory / 16);
+        (self.log_bytes.unwrap_or(u64::MAX) / 2)
+            .min(most)
+            .min(32 << 20) as usize
+    }
+
     /// The threshold in bytes of applied entries.
     fn enough(&self) -> Option<u64> {
         let bytes = self.log_bytes?;

@@ -19,7 +19,7 @@ use crate::raft::{EntryId, Envelope, Index, Member, Message, NodeId, RoleName, T
 use crate::wire::replica::gauge;
 
 /// Marks a `round` that is a Unix time in microseconds.
-pub(crate) const REPORT: u64 = 1 << 63;
+const REPORT: u64 = 1 << 63;
 /// Later times, after the year 4000, are ignored, so that no sum overflows.
 const MAX_UNIX_US: u64 = 1 << 56;
 /// A follower reports at most this often within a term.

@@ -152,6 +152,12 @@ impl<W> Reads<W> {
         self.unconfirmed.remove(&id).map(|read| read.waiter)
     }
 
+    /// Takes the confirmed reads that need more than `index` to be applied.
+    pub fn take_beyond(&mut self, index: Index) -> impl Iterator<Item = W> + use<W> {
+        let beyond = self.confirmed.split_off(&(index + 1, 0));
+        beyond.into_values().map(|read| read.waiter)
+    }
+
     /// Whether a read may be answered once `index` is applied.
     pub fn has_ready(&self, index: Index) -> bool {
         let first = self.confirmed.first_key_value();

@@ -17,8 +17,9 @@ use crate::node::replica::output::{End, ReadyFilter};
 use crate::node::runtime::permit::{Permit, RequestBytes};
 use crate::node::runtime::sync;
 use crate::node::shared::Shared;
-use crate::raft::{Envelope, NodeId, Raft};
+use crate::raft::{Envelope, Index, NodeId, Raft};
 use crate::wire::client::Answer;
+use crate::wire::routing::Routing;
 
 /// Collects the inputs of one event loop wake-up, and feeds them to the replica under one lock.
 pub struct Intake<S: StateMachine> {
@@ -48,7 +49,7 @@ enum Input<R> {
     /// A command and its timeout in ticks.
     Submit(Bytes, u64, Waiter<R>),
     /// A query and its timeout in ticks.
-    Query(Bytes, u64, Waiter<R>),
+    Query(Routing, Bytes, u64, Waiter<R>),
 }
 
 impl<S: StateMachine> Intake<S> {
@@ -95,13 +96,25 @@ impl<S: StateMachine> Intake<S> {
 
     /// Queues a linearizable read.
     pub fn query(&mut self, query: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
+        self.route(0, query, timeout, waiter);
+    }
+
+    /// As [`query`](Self::query), for a request whose `known` field may let a follower answer.
+    pub fn route(
+        &mut self,
+        known: Index,
+        query: Bytes,
+        timeout: Duration,
+        waiter: Waiter<S::Reply>,
+    ) {
         let query = match self.queries.take(query.len()) {
             Ok(None) => query,
             Ok(Some(_permit)) => Bytes::from_owner(Counted { query, _permit }),
             Err(_) => return self.shared.end_all(vec![(waiter, End::Busy)]),
         };
         let ticks = self.shared.deadline(timeout);
-        self.inputs.push(Input::Query(query, ticks, waiter));
+        self.inputs
+            .push(Input::Query(Routing::decode(known).0, query, ticks, waiter));
     }
 
     /// Feeds the inputs to the replica, sends messages and applies newly committed entries.
@@ -121,7 +134,11 @@ impl<S: StateMachine> Intake<S> {
                     Input::Submit(command, ticks, waiter) => {
                         replica.submit_or_hold(command, ticks, waiter);
                     }
-                    Input::Query(query, ticks, waiter) => replica.query(query, ticks, waiter),
+                    Input::Query(routing, query, ticks, waiter) => match routing {
+                        Routing::Leader => replica.query(query, ticks, waiter),
+                        Routing::AnyNode => replica.query_anywhere(query, ticks, waiter),
+                        Routing::AwaitLeader(term) => replica.await_leader(term, ticks, waiter),
+                    },
                 }
             }
             has_scripts = replica.awaits_evaluation();

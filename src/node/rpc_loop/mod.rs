@@ -34,6 +34,7 @@ use crate::users::ConnectionIdentity;
 use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::codec;
 use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
+use crate::wire::routing::Routing;
 use admin::{snapshot, transfer};
 use intake::Intake;
 
@@ -172,8 +173,11 @@ impl<S: StateMachine> Service for NodeService<S> {
                 self.intake.submit(command, timeout, waiter);
             }
             Ask::Query(query) => {
-                let waiter = Waiter::Remote(reply.counted(Kind::Read, self.now()));
-                self.intake.query(query, timeout, waiter);
+                let reply = match Routing::decode(request.known).0 {
+                    Routing::AwaitLeader(_) => reply,
+                    _ => reply.counted(Kind::Read, self.now()),
+                };
+                (self.intake).route(request.known, query, timeout, Waiter::Remote(reply));
             }
             Ask::Status => self.ask_for_status.push(reply),
             ask => serve(&self.shared, ask, timeout, reply, audited),

@@ -61,6 +61,7 @@ impl Leader {
         let confirmed = common.configuration().quorum_value(round_of);
         let ready = self.reads.confirmed(confirmed);
         common.reads_decided.ready.extend(ready);
+        self.confirm_read_requests(common, confirmed);
     }
 
     /// Commits the highest entry of the current term that is durable on a quorum (paper 5.4.2). The

@@ -8,15 +8,16 @@
 //!   [`Leader::broadcast`] starts the round and [`Leader::confirm_reads`] ends it.
 //!
 //! A command goes from [`Leader::propose`] through [`replication`], paced by [`progress`], to
-//! [`commit`]. [`read_index`] queues reads and [`transfer`] hands over leadership. [`conf_change`],
-//! [`tracker`] and [`catch_up`] change the membership. [`retention`] keeps what slow followers
-//! need.
+//! [`commit`]. [`read_index`] and [`read_requests`] confirm reads, and [`transfer`] hands over
+//! leadership. [`conf_change`], [`tracker`] and [`catch_up`] change the membership. [`retention`]
+//! keeps what slow followers need.
 
 pub(crate) mod catch_up;
 pub(crate) mod commit;
 pub(crate) mod conf_change;
 pub(crate) mod progress;
 pub(crate) mod read_index;
+pub(crate) mod read_requests;
 pub(crate) mod replication;
 pub(crate) mod retention;
 pub(crate) mod tracker;
@@ -30,12 +31,14 @@ use super::common::Common;
 use super::entry::Payload;
 use super::error::{ProposeError, ReadError};
 use super::event::{Fault, Reason};
+use super::follower_reads::READ_REQUEST;
 use super::log::arena;
 use super::message::{Message, Sender};
 use super::role::transition::Transition;
 use super::types::{EntryId, Index, NodeId, ReadId, RoleName};
 use progress::Progress;
 use read_index::ReadIndex;
+use read_requests::ReadRequest;
 
 #[derive(Debug)]
 pub(crate) struct Leader {
@@ -45,8 +48,6 @@ pub(crate) struct Leader {
     first: Index,
     /// Ticks since the last heartbeats; less than `heartbeat_ticks` between two inputs.
     heartbeat_elapsed: u32,
-    /// The commit index at the last heartbeat.
-    announced_commit: Index,
     /// Ticks since the last quorum check; less than `election_ticks` between two inputs.
     quorum_elapsed: u32,
     /// The reads that wait for a quorum to confirm that this node still leads.
@@ -59,6 +60,8 @@ pub(crate) struct Leader {
     is_leaving: bool,
     /// Whether to log the first configuration without waiting for silent founders.
     pub(crate) skip_absent_founders: bool,
+    /// Whether followers must wait for a read index.
+    pub(crate) holds_read_requests: bool,
 }
 
 /// A leadership transfer in progress (thesis 3.10).
@@ -80,13 +83,13 @@ impl Leader {
             progress: BTreeMap::new(),
             first: last + 1,
             heartbeat_elapsed: 0,
-            announced_commit: 0,
             quorum_elapsed: 0,
             reads: ReadIndex::default(),
             transfer: None,
             uncommitted_bytes: 0,
             is_leaving: false,
             skip_absent_founders: false,
+            holds_read_requests: false,
         };
         leader.sync_progress(common);
         common.report(RoleName::Leader, Some(common.id()), Reason::VotesWon);
@@ -114,8 +117,8 @@ impl Leader {
             self.heartbeat_elapsed = 0;
             self.send_heartbeats(common);
             self.resend_probes(common);
-        } else if self.has_unannounced_commit(common) {
-            self.send_heartbeats(common);
+        } else {
+            self.announce_commit(common);
         }
         self.advance_configuration(common)
     }
@@ -123,14 +126,6 @@ impl Leader {
     /// Takes one tick off the timer of the quorum check.
     pub fn extend_timeout(&mut self) {
         self.quorum_elapsed = self.quorum_elapsed.saturating_sub(1);
-    }
-
-    /// Whether the commit index has advanced with no append pending to announce it. Watches on
-    /// followers would then wait for the next heartbeat. Checked per tick rather than per commit,
-    /// which would cost a sequential writer two extra messages per write.
-    fn has_unannounced_commit(&self, common: &Common) -> bool {
-        let committed = common.log.committed();
-        committed > self.announced_commit && committed == common.log.last().index
     }
 
     /// Appends a command. A refused command is in no log, so the client may ask another node.
@@ -182,7 +177,12 @@ impl Leader {
         // Until it commits in its own term, a leader's commit index may lag writes that its
         // predecessor acknowledged, and a read would miss them (paper 8).
         let has_committed_in_term = common.log.committed() >= self.first;
-        if has_committed_in_term && self.reads.begin_round(common.log.committed()) {
+        let followers_wait = has_committed_in_term && self.start_read_requests(common);
+        let has_begun = has_committed_in_term && self.reads.begin_round(common.log.committed());
+        if followers_wait && !has_begun {
+            self.reads.begin_empty_round();
+        }
+        if followers_wait || has_begun {
             self.send_heartbeats(common);
             // A sole voter is its own quorum.
             self.confirm_reads(common);
@@ -190,6 +190,9 @@ impl Leader {
         let followers: Vec<NodeId> = self.progress.keys().copied().collect();
         for id in followers {
             self.send_appends(common, id);
+        }
+        if replication::writes_are_rare(common) {
+            self.announce_commit(common);
         }
     }
 
@@ -224,6 +227,17 @@ impl Leader {
             Message::Accepted { matched } => self.accepted(common, sender, matched),
             // The follower's log may have grown since: `Progress` filters stale rejections.
             Message::Rejected { prev, conflict } => self.rejected(common, sender, prev, conflict),
+            Message::HeartbeatReply {
+                round: id @ READ_REQUEST..,
+                ..
+            } => {
+                if let Some(progress) = self.progress.get_mut(&sender)
+                    && progress.read_request.is_none_or(|it| it.id != id)
+                    && id < 2 * READ_REQUEST
+                {
+                    progress.read_request = Some(ReadRequest { id, round: None });
+                }
+            }
             // The follower had not voted in a later term. If that holds for a quorum, no later
             // leader existed when the round began.
             Message::HeartbeatReply { round, level } => {

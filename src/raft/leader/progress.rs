@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::catch_up::CatchUp;
+use super::read_requests::ReadRequest;
 use crate::raft::snapshot::sender::{SnapshotSender, StoredSnapshot};
 use crate::raft::types::{EntryId, FolderId, Index};
 
@@ -62,6 +63,11 @@ pub(crate) struct Progress {
     pub level: Option<u32>,
     /// The highest ReadIndex round acknowledged, or 0. Never above the last round started.
     pub round: u64,
+    /// The commit index in the last heartbeat to it.
+    pub announced: Index,
+    pub read_request: Option<ReadRequest>,
+    /// Whether entries are being read from disk for it.
+    pub awaits_disk: bool,
 }
 
 /// A removed member.
@@ -89,6 +95,9 @@ impl Progress {
             active: true,
             level: None,
             round: 0,
+            announced: 0,
+            read_request: None,
+            awaits_disk: false,
         }
     }
 

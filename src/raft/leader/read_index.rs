@@ -61,6 +61,11 @@ impl ReadIndex {
         true
     }
 
+    /// Starts a round that only followers' reads wait for.
+    pub fn begin_empty_round(&mut self) {
+        self.number += 1;
+    }
+
     /// Takes the reads of all rounds through `number`, each with the index to apply before serving.
     pub fn confirmed(&mut self, number: u64) -> Vec<(ReadId, Index)> {
         let mut ready = Vec::new();

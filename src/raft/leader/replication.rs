@@ -8,9 +8,13 @@ use super::progress::Progress;
 use super::retention;
 use crate::raft::common::Common;
 use crate::raft::entry::Entry;
+use crate::raft::log::on_disk::LogRead;
 use crate::raft::message::{Conflict, Message, Receiver};
 use crate::raft::snapshot::sender::StoredSnapshot;
 use crate::raft::types::{EntryId, Index, NodeId};
+
+/// A commit is announced at once if its entry follows the previous one by at least this time.
+const RARE_WRITE_MS: u64 = 3;
 
 impl Leader {
     /// Probes followers that have stalled since the last heartbeat. This is the only loss
@@ -18,7 +22,7 @@ impl Leader {
     pub(crate) fn resend_probes(&mut self, common: &mut Common) {
         // A follower that needs a snapshot cannot be probed: its `prev` entry was compacted.
         for (id, progress) in &mut self.progress {
-            if progress.heartbeat_due() && !progress.needs_snapshot(common.log.base().index) {
+            if progress.heartbeat_due() && !progress.needs_snapshot(common.log.compacted()) {
                 progress.probe_sent();
                 let to = receiver(*id, progress);
                 send_probe(common, to, progress.next());
@@ -28,12 +32,26 @@ impl Leader {
 
     /// Sends every follower a heartbeat with the commit index and the latest ReadIndex round.
     pub(crate) fn send_heartbeats(&mut self, common: &mut Common) {
+        self.send_heartbeats_if(common, |_, _| true);
+    }
+
+    /// Tells followers a commit index that no pending append will carry. Their watches wait for it.
+    pub(crate) fn announce_commit(&mut self, common: &mut Common) {
+        if common.log.committed() == common.log.last().index {
+            self.send_heartbeats_if(common, |progress, commit| commit > progress.announced);
+        }
+    }
+
+    fn send_heartbeats_if(&mut self, common: &mut Common, is_due: fn(&Progress, Index) -> bool) {
         let (round, committed) = (self.reads.number(), common.log.committed());
-        self.announced_commit = committed;
         let matched_by_all = self.matched_by_all(common);
-        for (id, progress) in &self.progress {
+        for (id, progress) in &mut self.progress {
             // Past its match index the follower may have conflicting entries.
             let commit = committed.min(progress.matched());
+            if !is_due(progress, commit) {
+                continue;
+            }
+            progress.announced = commit;
             let heartbeat = Message::Heartbeat {
                 commit,
                 matched_by_all,
@@ -62,7 +80,7 @@ impl Leader {
             return;
         };
         let to = receiver(id, progress);
-        let base = common.log.base().index;
+        let base = common.log.compacted();
         retention::drop_stalled_transfer(common, progress);
         if progress.needs_snapshot(base) {
             // Do not read or take a snapshot for a follower that is down or removed.
@@ -90,14 +108,46 @@ impl Leader {
             progress.probe_sent();
             send_probe(common, to, progress.next());
         }
-        let config = &common.config;
-        let (max_messages, max_bytes) = (config.max_inflight_messages, config.max_inflight_bytes);
-        let max_append = config.max_append_bytes;
-        while progress.may_send(max_messages, max_bytes)
-            && progress.next() <= common.log.last().index
-        {
-            let (last, weight) = send_entries(common, to, progress.next(), max_append);
-            progress.sent(last, weight);
+        let in_memory = common.log.base().index + 1..=common.log.last().index;
+        while has_room(common, progress) && in_memory.contains(&progress.next()) {
+            let max_bytes = common.config.max_append_bytes;
+            let entries = common.log.slice(progress.next(), Index::MAX, max_bytes);
+            send_entries(common, id, progress, entries);
+        }
+    }
+
+    /// Whether a follower is ready for entries that must be read from disk.
+    pub(crate) fn needs_log_read(&self, common: &Common) -> bool {
+        self.progress.values().any(|it| needs_disk(common, it))
+    }
+
+    /// Takes the next read. The follower that is nearest to catching up comes first.
+    pub(crate) fn take_log_read(&mut self, common: &Common) -> Option<LogRead> {
+        let ready = self
+            .progress
+            .iter_mut()
+            .filter(|it| needs_disk(common, it.1));
+        let (id, progress) = ready.max_by_key(|it| it.1.next())?;
+        progress.awaits_disk = true;
+        Some(LogRead {
+            to: *id,
+            from: progress.next(),
+            max_bytes: common.config.max_append_bytes,
+            terms: common.log.on_disk.clone(),
+        })
+    }
+
+    /// Sends entries that were read from disk, if they are still the next ones for the follower.
+    pub(crate) fn log_read(&mut self, common: &mut Common, id: NodeId, entries: Vec<Entry>) {
+        let Some(progress) = self.progress.get_mut(&id) else {
+            return;
+        };
+        progress.awaits_disk = false;
+        let is_next = entries
+            .first()
+            .is_some_and(|it| it.id.index == progress.next());
+        if is_next && needs_disk(common, progress) {
+            send_entries(common, id, progress, entries);
         }
     }
 
@@ -151,6 +201,15 @@ impl Leader {
     }
 }
 
+/// Whether the last entry came after a pause. If not, its commit is left to the next append or
+/// tick: announcing each would cost a sequential writer two more messages per write and follower.
+pub(crate) fn writes_are_rare(common: &Common) -> bool {
+    let last = common.log.last().index;
+    let time_of = |index| common.log.get(index).map(|entry| entry.time_ms);
+    let times = time_of(last.saturating_sub(1)).zip(time_of(last));
+    times.is_some_and(|(previous, last)| last >= previous + RARE_WRITE_MS)
+}
+
 /// The address of a follower.
 pub(crate) fn receiver(id: NodeId, progress: &Progress) -> Receiver {
     let folder = progress.folder;
@@ -162,25 +221,31 @@ fn send_probe(common: &mut Common, to: Receiver, next: Index) {
     send_append(common, to, next, Vec::new());
 }
 
-/// Sends entries from `next`, up to `max_bytes` but at least one. Returns the last index and size.
-fn send_entries(
-    common: &mut Common,
-    to: Receiver,
-    next: Index,
-    max_bytes: usize,
-) -> (Index, usize) {
-    let entries = common.log.slice(next, Index::MAX, max_bytes);
-    let weight = entries.iter().map(Entry::weight).sum();
-    let last = next - 1 + entries.len() as Index;
-    send_append(common, to, next, entries);
-    (last, weight)
+fn has_room(common: &Common, progress: &Progress) -> bool {
+    let config = &common.config;
+    progress.may_send(config.max_inflight_messages, config.max_inflight_bytes)
+}
+
+fn needs_disk(common: &Common, progress: &Progress) -> bool {
+    let on_disk = common.log.compacted() + 1..=common.log.base().index;
+    on_disk.contains(&progress.next())
+        && progress.active
+        && !progress.awaits_disk
+        && has_room(common, progress)
+}
+
+/// Sends a follower its next entries.
+fn send_entries(common: &mut Common, id: NodeId, progress: &mut Progress, entries: Vec<Entry>) {
+    let (next, weight) = (progress.next(), entries.iter().map(Entry::weight).sum());
+    progress.sent(next - 1 + entries.len() as Index, weight);
+    send_append(common, receiver(id, progress), next, entries);
 }
 
 fn send_append(common: &mut Common, to: Receiver, next: Index, entries: Vec<Entry>) {
-    let prev = EntryId {
-        index: next - 1,
-        term: common.log.term_at(next - 1).expect("next is in the log"),
-    };
+    let (log, index) = (&common.log, next - 1);
+    let term = log.term_at(index).or_else(|| log.on_disk.term_at(index));
+    let term = term.expect("next is in the log");
+    let prev = EntryId { term, index };
     let append = Message::Append {
         prev,
         entries,

@@ -4,11 +4,15 @@
 //! that transfer, or while it works off the entries since, it never catches up. So those entries
 //! stay, as long as they are not much larger than the snapshot that would replace them. That is
 //! enough for any link that is faster than the writes.
+//!
+//! Entries above the log's memory limit are [read from disk](crate::raft::log::on_disk) instead,
+//! for as long as the disk has them.
 
 use super::Leader;
 use super::progress::Progress;
 use crate::raft::common::Common;
 use crate::raft::snapshot::sender::StoredSnapshot;
+use crate::raft::types::Index;
 
 /// The entries may exceed the snapshot's size by this many times `trailing_bytes`, 64 MiB by
 /// default. With a small state, a few large values would otherwise cause a snapshot transfer.
@@ -29,13 +33,19 @@ impl Leader {
         let config = &common.config;
         let size = usize::try_from(snapshot.bytes).unwrap_or(usize::MAX);
         let most = most.min(size.saturating_add(config.trailing_bytes.saturating_mul(MARGIN)));
-        let silence = SILENCE.saturating_mul(config.election_ticks);
-        let members = self.progress.values().filter(|it| it.departing.is_none());
-        let heard = members.filter(|it| it.silent_ticks < silence);
-        let firsts = heard.filter_map(Progress::lagging_from);
+        let firsts = self.first_needed(common);
         let last = snapshot.meta.last.index;
         let needed = firsts.filter_map(|first| common.log.weight_within(first, last, most));
         needed.max().unwrap_or(0)
+    }
+
+    /// The first entry that each slow follower needs and can still get.
+    pub fn first_needed(&self, common: &Common) -> impl Iterator<Item = Index> {
+        let silence = SILENCE.saturating_mul(common.config.election_ticks);
+        let members = self.progress.values().filter(|it| it.departing.is_none());
+        let heard = members.filter(move |it| it.silent_ticks < silence);
+        let firsts = heard.filter_map(Progress::lagging_from);
+        firsts.filter(|first| *first > common.log.compacted())
     }
 }
 

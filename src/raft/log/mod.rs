@@ -10,6 +10,7 @@
 //! `committed` may run ahead of `durable`: a quorum of others suffices (thesis 10.2.1).
 
 pub(crate) mod arena;
+pub(crate) mod on_disk;
 
 use std::collections::VecDeque;
 
@@ -18,6 +19,7 @@ use super::configuration::history::ConfigurationHistory;
 use super::entry::{Entry, SnapshotMeta};
 use super::message::Conflict;
 use super::types::{EntryId, Index, Term, WriteId};
+use on_disk::OnDisk;
 
 #[derive(Debug)]
 pub(crate) struct Log {
@@ -29,6 +31,13 @@ pub(crate) struct Log {
     /// Set by a snapshot: the next write restarts the on-disk log after this entry.
     restart: Option<EntryId>,
     entries: VecDeque<Entry>,
+    /// The weight of `entries`.
+    bytes: usize,
+    /// Above this weight, applied entries leave memory even if a member lacks them. `None` if the
+    /// caller cannot read them from its disk.
+    pub memory_limit: Option<usize>,
+    /// The entries up to `base` that the caller can read.
+    pub on_disk: OnDisk,
     /// Entries that were dropped from `entries`, for the caller to free.
     removed: Removed,
     /// The last index issued to the disk. Truncation lowers it.
@@ -65,6 +74,9 @@ impl Log {
             configurations: ConfigurationHistory::found(founding, snapshot),
             restart: None,
             entries: VecDeque::with_capacity(entries.len()),
+            bytes: 0,
+            memory_limit: None,
+            on_disk: OnDisk::after(base),
             removed: Removed::default(),
             issued: base.index,
             durable: base.index,
@@ -86,6 +98,11 @@ impl Log {
 
     pub fn base(&self) -> EntryId {
         self.base
+    }
+
+    /// The last entry that a follower can get only in a snapshot.
+    pub fn compacted(&self) -> Index {
+        self.on_disk.base().index
     }
 
     pub fn last(&self) -> EntryId {
@@ -128,6 +145,7 @@ impl Log {
         assert_eq!(entry.id.index, last.index + 1, "the log would get a hole");
         assert!(entry.id.term >= last.term, "the log's terms would go back");
         self.configurations.pushed(&entry);
+        self.bytes += entry.weight();
         self.entries.push_back(entry);
     }
 
@@ -135,7 +153,9 @@ impl Log {
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "a committed entry would be dropped");
         let keep = from - self.base.index - 1;
-        self.removed.add(self.entries.split_off(keep as usize));
+        let removed = self.entries.split_off(keep as usize);
+        self.bytes -= removed.iter().map(Entry::weight).sum::<usize>();
+        self.removed.add(removed);
         self.configurations.truncated(from);
         let last = from - 1;
         self.issued = self.issued.min(last);
@@ -200,6 +220,13 @@ impl Log {
             self.base = last.id;
             self.base_time_ms = last.time_ms;
         }
+        for entry in &removed {
+            self.bytes -= entry.weight();
+            self.on_disk.push(entry.id);
+        }
+        if self.memory_limit.is_none() {
+            self.on_disk.forget(self.base.index);
+        }
         self.removed.add(removed);
     }
 
@@ -213,11 +240,23 @@ impl Log {
         self.matched_by_all = self.matched_by_all.max(index);
     }
 
-    /// Drops the oldest entries that no member needs any more, at most [`MAX_EVICTED`] of them.
+    /// Drops the oldest entries: at most [`MAX_EVICTED`] that no member needs any more, and those
+    /// that exceed the memory limit.
     pub fn evict_replicated(&mut self) {
         let up_to = self.matched_by_all.min(self.applied).min(self.durable);
         let count = up_to.saturating_sub(self.base.index) as usize;
         self.remove_first(count.min(self.entries.len()).min(MAX_EVICTED));
+        let mut excess = self
+            .memory_limit
+            .map_or(0, |most| self.bytes.saturating_sub(most));
+        let last = self.applied.min(self.durable);
+        let spilled = self.entries.iter().take_while(|entry| {
+            let is_over = excess > 0;
+            excess = excess.saturating_sub(entry.weight());
+            is_over && entry.id.index <= last
+        });
+        self.remove_first(spilled.count());
+        self.on_disk.forget(self.matched_by_all);
     }
 
     /// Replaces the log prefix with a snapshot beyond the commit index. The suffix is retained if
@@ -243,6 +282,7 @@ impl Log {
         }
         self.base = last;
         self.base_time_ms = meta.time_ms;
+        self.on_disk = OnDisk::after(last);
         self.configurations.installed(meta, fits);
         // The snapshot is durable, and with it the log up to `last`.
         self.durable = self.durable.max(last.index);

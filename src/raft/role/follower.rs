@@ -10,6 +10,7 @@ use super::transition::Transition;
 use crate::raft::common::Common;
 use crate::raft::entry::{Entry, Payload};
 use crate::raft::event::{Fault, Reason};
+use crate::raft::follower_reads::READ_REQUEST;
 use crate::raft::message::{Message, Sender};
 use crate::raft::snapshot::SnapshotChunk;
 use crate::raft::types::{EntryId, Index, NodeId, RoleName};
@@ -122,6 +123,15 @@ impl Follower {
                 entries,
                 commit,
             } => append(common, from, prev, entries, commit),
+            Message::Heartbeat {
+                commit,
+                matched_by_all: index,
+                round: round @ READ_REQUEST..,
+                time_ms,
+            } => {
+                common.log.commit_to(commit.min(common.log.last().index));
+                common.read_index_received(round, index, time_ms);
+            }
             Message::Heartbeat {
                 commit,
                 matched_by_all,

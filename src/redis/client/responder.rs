@@ -54,6 +54,11 @@ impl Responder {
         self
     }
 
+    /// Call before the request waits for its client to read, which must not hold up others.
+    pub fn release_words(&self) {
+        self.timer.words.iter().for_each(|permit| permit.release());
+    }
+
     /// Closes the connection instead of replying. The socket gets the earlier replies first.
     pub fn close(mut self, why: &str) {
         self.is_answered = true;

@@ -1,5 +1,86 @@
+use std::net::SocketAddr;
+
+use mio::{Poll, Token, Waker};
+use parking_lot::Mutex;
+
+use super::*;
 use crate::kv::Limits;
+use crate::net::{ConnectionHandle, NodeContext, ProtocolServer, TestConnection};
+use crate::raft::{Envelope, NodeId};
+use crate::redis::acceptor::new_server;
+use crate::redis::forwarder::Forwarder;
+use crate::redis::pubsub::notifier::Notifier;
 use crate::testkit::RedisNode;
+use crate::users::Users;
+use crate::wire::client::Request;
+use crate::wire::handshake::{Hello, PeerWelcome, Welcome};
+
+/// A node that is never asked anything.
+struct IdleNode;
+
+impl Service for IdleNode {
+    fn hello(&mut self, _: &Hello, _: SocketAddr) -> Option<Welcome> {
+        None
+    }
+
+    fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
+
+    fn absent(&mut self, _: NodeId) {}
+
+    fn peer(&mut self, _: Envelope) {}
+
+    fn request(&mut self, _: Request, _: ReplyTo) {}
+
+    fn flush(&mut self) {}
+}
+
+/// Keeps the handle of the connection that it accepts.
+struct HandleKeeper(Arc<Server>, Mutex<Option<Arc<ClientInfo>>>);
+
+impl ProtocolServer for HandleKeeper {
+    fn knows(&self, _: &[u8]) -> Option<bool> {
+        Some(true)
+    }
+
+    fn receive(&self, conn: ConnectionHandle) -> Box<dyn ConnectionHandler> {
+        let info = Arc::new(ClientInfo::new(1, conn));
+        *self.1.lock() = Some(info.clone());
+        Box::new(Connection::new(self.0.clone(), info))
+    }
+
+    fn turn_away(&self) -> Vec<u8> {
+        Vec::new()
+    }
+}
+
+/// A connection for tests that call its steps and inspect its fields.
+fn bare_connection() -> Connection {
+    let context = NodeContext {
+        cluster: "c".into(),
+        address: "127.0.0.1:1".into(),
+        listens: ([127, 0, 0, 1], 1).into(),
+        admin: None,
+        names: Vec::new(),
+        tls: None,
+        users: Arc::new(Users::default),
+        requires_login: false,
+        leader_elsewhere: Arc::new(|| None),
+        look: Arc::new(|| unreachable!("no command asks for the status")),
+        wake: Arc::new(|| {}),
+    };
+    let waker = || Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
+    let forwarder = Forwarder::new(context.clone(), Instant::now(), waker()).unwrap();
+    let server = new_server(context, forwarder, Arc::new(Notifier::new(waker())));
+    let keeper = HandleKeeper(Arc::new(server), Mutex::default());
+    TestConnection::new(&keeper, &mut IdleNode).unwrap();
+    Connection::new(keeper.0, keeper.1.into_inner().unwrap())
+}
+
+fn parse(connection: &mut Connection, sent: &str) {
+    let mut input = ReadBuffer::default();
+    input.append(sent.as_bytes());
+    assert!(connection.read(&mut input).is_ok());
+}
 
 /// The replies to `sent`, delivered in one write.
 fn told(sent: &str) -> String {
@@ -60,6 +141,46 @@ fn a_write_by_another_client_in_the_same_batch_as_watch_is_detected() {
     assert!(!is_done || !is_old, "it has seen {seen:?}");
 }
 
+#[test]
+fn commands_of_many_words_wait_unparsed_while_the_budget_is_used_up() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let command = format!("EXISTS{}\r\n", " a".repeat(20_000));
+    let clients: Vec<_> = (0..20).map(|_| node.connect().unwrap()).collect();
+    for &client in &clients {
+        node.send(client, command.as_bytes());
+        node.held_bytes_after_reading(client);
+    }
+    let other = node.connect().unwrap();
+    node.send(other, b"INFO stats\r\n");
+    node.run();
+    let info = String::from_utf8(node.receive(other).unwrap()).unwrap();
+    let (_, parsed) = info.split_once("total_net_input_bytes:").unwrap();
+    let parsed: usize = parsed.lines().next().unwrap().parse().unwrap();
+    assert_eq!(parsed / command.len(), 16);
+    for client in clients {
+        assert_eq!(node.receive(client).unwrap(), b":0\r\n");
+    }
+}
+
+#[test]
+fn a_client_that_does_not_read_holds_up_no_command_of_many_words() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let other = node.connect().unwrap();
+    node.send(other, b"SETRANGE a 1000000 x\r\n");
+    node.run();
+    node.receive(other).unwrap();
+    let gets = "GET a\r\n".repeat(50);
+    let exists = format!("EXISTS{}\r\n", " b".repeat(30_000));
+    for _ in 0..3 {
+        let stalled = node.connect().unwrap();
+        node.send(stalled, format!("{gets}{}", exists.repeat(4)).as_bytes());
+        node.run();
+    }
+    node.send(other, exists.as_bytes());
+    node.run();
+    assert_eq!(node.receive(other).unwrap(), b":0\r\n");
+}
+
 /// The replies together exceed the output buffer limit.
 #[test]
 fn a_slow_reader_gets_a_reply_to_every_command() {
@@ -87,17 +208,35 @@ fn parsed_commands_count_as_client_buffers_only_behind_a_blocking_command() {
         node.send(client, format!("{first}\r\n{waiting}").as_bytes());
         node.held_bytes_after_reading(client)
     };
-    assert!(held_behind("BLPOP a 0") > 100 * 100 * size_of::<bytes::Bytes>());
+    assert!(held_behind("BLPOP a 0") > 100 * 100 * size_of::<Bytes>());
     assert_eq!(held_behind("GET a"), 0);
 }
 
 #[test]
 fn a_blocking_command_does_not_keep_the_buffer_of_its_pipeline() {
-    let buffer = bytes::Bytes::from(b"BLPOP a 0".repeat(1000));
-    let mut args = [0..5, 6..7, 8..9].map(|place| buffer.slice(place));
-    super::detach(&mut args);
-    assert_eq!(args, ["BLPOP", "a", "0"]);
-    assert!(buffer.is_unique());
+    let mut connection = bare_connection();
+    let blpop = "*3\r\n$5\r\nBLPOP\r\n$1\r\na\r\n$1\r\n0\r\n";
+    parse(&mut connection, &format!("*1\r\n$4\r\nPING\r\n{blpop}"));
+    let earlier = connection.take_first().remove(0);
+    assert!(!earlier.is_unique());
+    let command = Command::find(&connection.backlog[0]).unwrap();
+    let _plan = connection.plan_first(command, Instant::now());
+    assert_eq!(connection.backlog[0], ["BLPOP", "a", "0"]);
+    assert!(earlier.is_unique());
+}
+
+#[test]
+fn an_empty_backlog_keeps_room_for_short_pipelines_only() {
+    let mut connection = bare_connection();
+    let mut room_after = |count: usize| {
+        parse(&mut connection, &"PING\r\n".repeat(count));
+        for _ in 0..count {
+            assert_eq!(connection.take_first(), ["PING"]);
+        }
+        connection.backlog.capacity()
+    };
+    assert!(room_after(64) >= 64);
+    assert!((64..=IDLE_BACKLOG).contains(&room_after(MAX_BACKLOG)));
 }
 
 #[test]

@@ -99,6 +99,7 @@ impl Router {
 
     /// Queues a task for [`start_large`](Self::start_large), unless it exceeds a limit.
     pub(super) fn run_large(&self, task: Task) {
+        task.responder().inspect(|it| it.release_words());
         let bytes = task.job.size() + task.tail.size();
         let words = task.job.calls().flat_map(|call| &call.words);
         // No argument can be that long, and a node without consensus has no threads.

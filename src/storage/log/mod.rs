@@ -27,9 +27,11 @@
 //! | [`sectors`] | the marks that tell whether a sector has been written |
 //! | [`outline`] | the first index of each term, by which a write is checked against the log |
 //! | [`files`] | the segment list for the scrubber |
+//! | [`old_entries`] | reads entries for a follower that is behind |
 //! | [`spares`] | files that are prepared to become segments |
 
 pub(super) mod files;
+mod old_entries;
 pub(super) mod outline;
 mod record;
 pub(super) mod replay;
@@ -38,6 +40,7 @@ pub(super) mod segment;
 mod spares;
 pub(super) mod writer;
 
+pub(crate) use old_entries::OldEntries;
 pub(super) use record::check_records;
 pub use spares::{Shortage, Spares};
 pub use writer::ObsoleteSegments;

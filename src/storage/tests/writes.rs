@@ -333,3 +333,35 @@ fn a_second_vote_in_one_term_is_a_broken_invariant() {
         storage.write(&write).unwrap();
     }
 }
+
+#[test]
+fn old_entries_are_read_across_segments_without_the_replaced_ones() {
+    let disk = SimDisk::new(1);
+    let (mut storage, _) = open(&disk);
+    let mut expected = Memory::default();
+    // The second term replaces entries of earlier segments.
+    let first = (1..=20).map(|index| write(1, index, 1, 400));
+    for write in first.chain((0..5).map(|n| write(2, 9 + 3 * n, 3, 300))) {
+        storage.write(&write).unwrap();
+        expected = expected.after(&write);
+    }
+    let mut read = crate::raft::LogRead {
+        to: 2,
+        from: 1,
+        max_bytes: 900,
+        terms: Default::default(),
+    };
+    (expected.entries.iter()).for_each(|entry| read.terms.push(entry.id));
+    let mut reader = storage.old_entries();
+    for start in 0..expected.entries.len() {
+        let mut found = Vec::new();
+        while start + found.len() < expected.entries.len() {
+            read.from = (start + found.len()) as u64 + 1;
+            found.extend(reader.read(&read).unwrap());
+        }
+        assert_eq!(found, expected.entries[start..], "a replaced entry");
+    }
+    disk.flip_bit(&segments(&disk)[0], 4096 + 100, 1);
+    read.from = 1;
+    assert!(reader.read(&read).is_err());
+}

@@ -10,6 +10,7 @@ mod bits;
 mod budget;
 mod core;
 pub mod depth;
+mod etcd;
 mod folder;
 mod redis;
 mod redis_commands;
@@ -173,6 +174,24 @@ pub const TARGETS: &[Target] = &[
             "commands travel together",
             "a conversation ends",
         ],
+    ),
+    target(
+        "http2",
+        etcd::frames,
+        etcd::frame_seeds,
+        20_000,
+        &[
+            "a token is read",
+            "a request is answered",
+            "a violation ends the connection",
+        ],
+    ),
+    target(
+        "json",
+        etcd::json,
+        etcd::json_seeds,
+        20_000,
+        &["a request has fields", "a body is refused"],
     ),
     target(
         "budget",

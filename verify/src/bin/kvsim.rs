@@ -14,8 +14,8 @@ use raftkv_verify::sim::{self, Failure, Options, Report, Scenario, Trace};
 const USAGE: &str = "\
 Simulates one cluster per seed in virtual time, and checks its invariants.
 
-Usage: kvsim [--members | --forks | --overload] [--seeds N] [--start SEED] [--threads T]
-       kvsim [--members | --forks | --overload] --seed SEED    one seed, with a trace
+Usage: kvsim [--members | --forks | --overload | --etcd] [--seeds N] [--start SEED] [--threads T]
+       kvsim [--members | --forks | --overload | --etcd] --seed SEED    one seed, with a trace
        kvsim --moments [--seeds N] [--start SEED] [--threads T]
        kvsim --moments --seed SEED --at NUMBER
        kvsim --distances [--seeds N]
@@ -23,6 +23,7 @@ Usage: kvsim [--members | --forks | --overload] [--seeds N] [--start SEED] [--th
   --members    change the membership continuously in every run, not only in some
   --forks      restore and recover the cluster, with operator mistakes, and change users
   --overload   send more load than the links, disks and memory can handle
+  --etcd       send etcd's requests, and follow them with its watches
   --moments    replace, add or remove a member, and take each node down at each step in turn
   --distances  measure write latency and failover time between continents";
 
@@ -88,6 +89,10 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
         }
         if name == "--overload" {
             parsed.scenario = Scenario::Overload;
+            continue;
+        }
+        if name == "--etcd" {
+            parsed.scenario = Scenario::Etcd;
             continue;
         }
         if name == "--distances" {
@@ -313,6 +318,7 @@ fn run_seeds(arguments: &Arguments) -> bool {
                     Scenario::Members => "--members ",
                     Scenario::Forks => "--forks ",
                     Scenario::Overload => "--overload ",
+                    Scenario::Etcd => "--etcd ",
                 };
                 println!("  to replay: scripts/sim.sh {flag}--seed {seed}");
                 total.failures.push(seed);

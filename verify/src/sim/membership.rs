@@ -367,6 +367,12 @@ impl World {
         }
         let change = intent.change(found, &now);
         let next = change.and_then(|change| change.applied_to(&now).ok());
+        // A change of learners needs no other quorum, so holding it back would only starve it.
+        let voters = |of: &Configuration| {
+            let members = of.members().iter().cloned();
+            Vec::from_iter(members.filter(|it| it.role != MemberRole::Learner))
+        };
+        let next = next.filter(|next| voters(next) != voters(&now) || index == 0);
         let waits = next.is_some_and(|next| !self.survives(&next, None));
         if waits && found != 0 {
             trace!(

@@ -11,6 +11,7 @@
 
 mod check;
 mod client;
+mod etcd;
 mod faults;
 pub(crate) mod hooks;
 mod membership;
@@ -62,6 +63,8 @@ pub enum Scenario {
     Forks,
     /// Clients send more than links, disks and memory can handle.
     Overload,
+    /// Random faults, with clients of the etcd API.
+    Etcd,
 }
 
 /// The result of a run.
@@ -73,7 +76,7 @@ pub struct Report {
     pub failure: Option<Failure>,
     /// Event counters.
     pub stats: Stats,
-    /// How often each kind of event of [`Scenario::Forks`] or [`Scenario::Overload`] occurred.
+    /// How often each kind of event occurred, in the scenarios that count their own.
     pub occurred: BTreeMap<&'static str, u64>,
     /// The hash of the trace, with [`Trace::Hash`].
     pub trace_hash: u64,
@@ -104,7 +107,7 @@ pub fn run(options: Options) -> Report {
     match options.scenario {
         Scenario::Forks => return forks::run(options),
         Scenario::Overload => return overload::run(options),
-        Scenario::Drawn | Scenario::Members => {}
+        Scenario::Drawn | Scenario::Members | Scenario::Etcd => {}
     }
     let mut world = World::new(options);
     let failure = caught(|| world.run()).err();
@@ -116,7 +119,7 @@ pub fn run(options: Options) -> Report {
         failure,
         trace_hash: world.tracer.hash(),
         stats: world.stats(),
-        occurred: BTreeMap::new(),
+        occurred: world.etcd.occurred,
     }
 }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::sink::{Report, Sink};
 use super::spool::Spool;
-use super::{etcd, lines, path, redis};
+use super::{etcd, etcd_gateway, etcd_server, lines, path, redis};
 use crate::cli::error::{Failure, exit, write_line};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Forecast, leader_status};
@@ -27,15 +27,17 @@ use crate::tls::Settings;
 
 pub const SPEC: Spec = Spec {
     name: "import",
-    usage: "import FILE | import - | import redis://HOST",
+    usage: "import FILE | import - | import URL",
     summary: "load keys from JSON Lines, Redis or etcd",
     details: "FILE, or standard input, holds the output of kvcli export or of etcdctl get -w json. \
               A URL redis://[USER:PASSWORD@]HOST[:PORT][/DB] copies one database of a running \
-              Redis, with all types and TTLs; REDISCLI_AUTH may hold the password. Keys keep \
-              their database number unless --db is given. Existing keys are overwritten, so an \
-              interrupted import is safe to repeat. Each key or line that is skipped is named on \
-              standard error, and the exit code is then 1. If the keys do not fit the memory \
-              quota, nothing is written.",
+              Redis, with all types and TTLs; REDISCLI_AUTH may hold the password. A URL \
+              etcd://[USER:PASSWORD@]HOST[:PORT] copies one revision of a running etcd; leased \
+              keys get the time that their lease has left, and ETCDCTL_PASSWORD may hold the \
+              password. Keys keep their database number unless --db is given. Existing keys are \
+              overwritten, so an interrupted import is safe to repeat. Each key or line that is \
+              skipped is named on standard error, and the exit code is then 1. If the keys do not \
+              fit the memory quota, nothing is written.",
     examples: &["import keys.jsonl", "import keys.jsonl --dry-run"],
     options: &[
         Opt::taking("--prefix", "P", "only keys with this prefix"),
@@ -49,6 +51,9 @@ pub const SPEC: Spec = Spec {
         Opt::taking("--redis-ca", "FILE", "the CA certificate for rediss://"),
         Opt::taking("--redis-cert", "FILE", "a client certificate for rediss://"),
         Opt::taking("--redis-key", "FILE", "its private key"),
+        Opt::taking("--etcd-ca", "FILE", "the CA certificate for etcds://"),
+        Opt::taking("--etcd-cert", "FILE", "a client certificate for etcds://"),
+        Opt::taking("--etcd-key", "FILE", "its private key"),
     ],
     operands: &[Operand::Value],
     required: 1,
@@ -58,10 +63,11 @@ pub const SPEC: Spec = Spec {
 /// The output of etcdctl starts with one of these, depending on what has reformatted it.
 const ETCD_FIELDS: [&str; 4] = ["\"header\"", "\"kvs\"", "\"count\"", "\"more\""];
 
-/// At most how many times larger keys are in the store than in a file, and than in Redis. A source
-/// that fits the quota even so is read only once.
+/// At most how many times larger keys are in the store than in a file, in Redis and in etcd's
+/// database. A source that fits the quota even so is read only once.
 const FILE_EXPANSION: u64 = 8;
 const REDIS_EXPANSION: u64 = 4;
+const ETCD_EXPANSION: u64 = 4;
 
 /// The largest collection that a dry run builds in memory if there is no quota.
 const MAX_COLLECTION_BYTES: u64 = 256 << 20;
@@ -79,30 +85,50 @@ enum Source {
     /// `None`: standard input.
     File(Option<PathBuf>),
     Redis(redis::Url),
+    Etcd(etcd_gateway::Url),
+}
+
+impl Source {
+    fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+        let word = arguments.required("FILE")?;
+        let (redis_tls, etcd_tls) = (tls(arguments, "redis")?, tls(arguments, "etcd")?);
+        let url = str::from_utf8(&word).ok().filter(|it| it.contains("://"));
+        let is_etcd = url.is_some_and(|it| it.starts_with("etcd://") || it.starts_with("etcds://"));
+        if redis_tls.is_some() && (is_etcd || url.is_none()) {
+            return Err("--redis-ca is for rediss:// only".into());
+        }
+        Ok(match url {
+            Some(url) if is_etcd => Self::Etcd(etcd_gateway::Url::parse(url, etcd_tls)?),
+            _ if etcd_tls.is_some() => return Err("--etcd-ca is for etcds:// only".into()),
+            Some(url) => Self::Redis(redis::Url::parse(url, redis_tls)?),
+            None => Self::File(path(&word)),
+        })
+    }
+}
+
+/// The options `--SERVER-ca`, `--SERVER-cert` and `--SERVER-key`.
+fn tls(arguments: &mut Arguments, server: &str) -> Result<Option<Settings>, String> {
+    let files = ["ca", "cert", "key"].map(|file| arguments.take(&format!("--{server}-{file}")));
+    let (authority, own) = match files.map(|file| file.and_then(|it| path(&it))) {
+        [None, None, None] => return Ok(None),
+        [Some(ca), None, None] => (ca, None),
+        [Some(ca), Some(certificate), Some(key)] => (ca, Some((certificate, key))),
+        _ => {
+            return Err(format!(
+                "give --{server}-ca alone, or with --{server}-cert and --{server}-key"
+            ));
+        }
+    };
+    Ok(Some(Settings {
+        authority,
+        own,
+        ..Settings::default()
+    }))
 }
 
 impl Args {
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
-        let word = arguments.required("FILE")?;
-        let files = ["--redis-ca", "--redis-cert", "--redis-key"];
-        let settings = |authority, own| Settings {
-            authority,
-            own,
-            ..Settings::default()
-        };
-        let tls = match files.map(|name| arguments.take(name).and_then(|it| path(&it))) {
-            [None, None, None] => None,
-            [Some(ca), None, None] => Some(settings(ca, None)),
-            [Some(ca), Some(certificate), Some(key)] => {
-                Some(settings(ca, Some((certificate, key))))
-            }
-            _ => return Err("give --redis-ca alone, or with --redis-cert and --redis-key".into()),
-        };
-        let source = match str::from_utf8(&word) {
-            Ok(url) if url.contains("://") => Source::Redis(redis::Url::parse(url, tls)?),
-            _ if tls.is_some() => return Err("--redis-ca is for rediss:// only".into()),
-            _ => Source::File(path(&word)),
-        };
+        let source = Source::parse(arguments)?;
         let ttl = |text: Bytes| {
             let ttl = input::duration(&String::from_utf8_lossy(&text), Duration::from_secs(1));
             let ttl = ttl.filter(|ttl| !ttl.is_zero());
@@ -178,6 +204,7 @@ pub fn run(
     };
     match &args.source {
         Source::Redis(url) => import.redis(url),
+        Source::Etcd(url) => import.etcd(url),
         Source::File(None) if stdin_is_free => import.pipe("standard input", &mut io::stdin()),
         Source::File(None) => Err(Failure::Input(
             "import - works for a single command only: here, commands come from standard input"
@@ -212,6 +239,18 @@ impl Import<'_> {
         if let Some(capacity) = self.connect()? {
             let bytes = redis::used_memory(url, timeout)?.unwrap_or(u64::MAX);
             if !capacity.has_room_for(bytes.saturating_mul(REDIS_EXPANSION)) {
+                self.check_quota(read)?;
+            }
+        }
+        self.load(read)
+    }
+
+    fn etcd(&mut self, url: &etcd_gateway::Url) -> Result<Imported, Failure> {
+        let timeout = self.clerk.options().deadline;
+        let read = |sink: &mut Sink| etcd_server::read(url, timeout, sink);
+        if let Some(capacity) = self.connect()? {
+            let bytes = etcd_server::database_bytes(url, timeout)?.unwrap_or(u64::MAX);
+            if !capacity.has_room_for(bytes.saturating_mul(ETCD_EXPANSION)) {
                 self.check_quota(read)?;
             }
         }

@@ -1,8 +1,11 @@
 //! `kvcli export` and `import`: moves keys out as JSON Lines, and in from those, Redis or etcd.
 //!
-//! Each source of an import (`lines`, `redis`, `etcd`) passes its keys to the `sink`.
+//! Each source of an import (`lines`, `redis`, `etcd`, `etcd_server`) passes its keys to the
+//! `sink`.
 
 mod etcd;
+mod etcd_gateway;
+mod etcd_server;
 pub mod export;
 pub mod import;
 pub(super) mod libraries;

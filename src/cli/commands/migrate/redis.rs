@@ -37,10 +37,7 @@ impl Url {
             (Some(("redis" | "rediss", _)), _) => {
                 return Err("rediss:// and --redis-ca FILE must be used together".into());
             }
-            _ => {
-                let hint = "for etcd: etcdctl get '' --prefix -w json | kvcli import -";
-                return Err(format!("only redis:// and rediss:// can be read; {hint}"));
-            }
+            _ => return Err("only redis://, rediss://, etcd:// and etcds:// can be read".into()),
         };
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));

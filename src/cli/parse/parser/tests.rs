@@ -60,7 +60,7 @@ fn every_help_example_parses_to_its_own_command() {
 #[test]
 fn the_public_parser_rejects_commands_that_a_request_cannot_represent() {
     for line in [
-        "show k", "quota", "verify", "export", "import f", "select 1", "count",
+        "show k", "quota", "history", "verify", "export", "import f", "select 1", "count",
     ] {
         assert!(refused(line).contains("cannot represent"), "{line}");
         let invocation = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();

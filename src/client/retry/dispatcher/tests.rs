@@ -1,8 +1,10 @@
 use super::*;
+use crate::client::{OVERDUE, Rerouter};
 use crate::kv::{Command, SessionId};
 use crate::raft::RoleName;
 use crate::wire::client::{Answer, NotLeader};
 use crate::wire::codec;
+use crate::wire::routing::Routing;
 
 const PATIENCE: Duration = Duration::from_secs(4);
 
@@ -188,4 +190,45 @@ fn each_client_reopens_only_its_own_session_and_abandoned_writes_stay_silent() {
     all.abandon(now);
     answer(&mut all, &first, reply(Reply::Appended(1)));
     assert!(all.is_idle() && all.step().is_none());
+}
+
+#[test]
+fn a_read_goes_to_the_reader_once_and_then_to_the_leader() {
+    let mut dispatcher = dispatcher().reading_at(1);
+    dispatcher.follow(Duration::ZERO, "c:1", true);
+    let routing = |it: &Attempt| (it.server, Routing::decode(it.known).0);
+    for refusal in [Answer::Busy, Answer::Unknown(Doubt::LeadershipLost)] {
+        dispatcher.begin(Duration::ZERO, RequestKind::Read(Query::Size), "read");
+        let first = asked(&mut dispatcher);
+        assert_eq!(routing(&first), (1, Routing::AnyNode));
+        answer(&mut dispatcher, &first, refusal);
+        assert_eq!(routing(&asked(&mut dispatcher)), (2, Routing::Leader));
+    }
+    dispatcher.begin(Duration::ZERO, RequestKind::Read(Query::Size), "read");
+    let first = asked(&mut dispatcher);
+    answer(&mut dispatcher, &first, reply(Reply::Done));
+    assert_eq!(dispatcher.routes().leader(), Some(2));
+}
+
+#[test]
+fn a_new_leader_ends_pauses_and_overdue_attempts_elsewhere() {
+    let (mut dispatcher, mut rerouter) = (dispatcher(), Rerouter::default());
+    assert_eq!(rerouter.due(&dispatcher), Duration::MAX);
+    dispatcher.begin(Duration::ZERO, RequestKind::Read(Query::Size), "read");
+    for _ in 0..3 {
+        let attempt = asked(&mut dispatcher);
+        answer(&mut dispatcher, &attempt, Answer::Unknown(Doubt::Timeout));
+    }
+    assert_eq!(rerouter.due(&dispatcher), OVERDUE);
+    let mut check = |dispatcher: &mut _, leader: Option<&str>| {
+        rerouter.check(OVERDUE, dispatcher, leader.map(Into::into), |it| {
+            it == "a:1"
+        })
+    };
+    assert!(check(&mut dispatcher, None).is_empty());
+    assert!(dispatcher.step().is_none());
+    assert_eq!(check(&mut dispatcher, Some("c:1")), [1]);
+    assert_eq!(asked(&mut dispatcher).server, 2);
+    check(&mut dispatcher, Some("c:1"));
+    assert!(dispatcher.step().is_none(), "the leader gets a second copy");
 }

@@ -12,7 +12,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use serde::de::DeserializeOwned;
 
-use crate::client::cause::{CLOSED, HANDSHAKE_TIMED_OUT, TIMED_OUT};
+use crate::client::cause::{CLOSED, HANDSHAKE_TIMED_OUT, SUPERSEDED, TIMED_OUT};
 use crate::client::transport::{Answered, CallError, Completion, is_large};
 use crate::raft::Index;
 use crate::tls::{self, Session};
@@ -360,6 +360,27 @@ impl Link {
         // An earlier large request explains the silence, and closing would abort its transfer.
         let explains = |it: &Waiting| it.is_large && it.sent < timed_out_sent;
         (silent && !self.waiting.values().any(explains)).then_some("the server is silent")
+    }
+
+    /// Fails the requests that were queued by `before`. Returns false if the connection must be
+    /// closed for that, because they are still held back.
+    pub(super) fn abandon(
+        &mut self,
+        before: Duration,
+        now: Duration,
+        completions: &mut Vec<Completion>,
+    ) -> bool {
+        if !self.established {
+            return self.waiting.values().all(|it| it.sent > before);
+        }
+        let abandoned = self.waiting.extract_if(|_, it| it.sent <= before);
+        completions.extend(abandoned.map(|(_, waiting)| Completion {
+            tag: waiting.tag,
+            server: self.server,
+            at: now,
+            result: Err(CallError::Lost(SUPERSEDED.into())),
+        }));
+        true
     }
 
     /// Fails all requests of a closed connection. Before the handshake, none was sent.

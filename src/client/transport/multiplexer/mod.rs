@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll, Token, Waker};
 
 use super::{CallError, Completion};
+use crate::client::cause::SUPERSEDED;
 use crate::dial::Target;
 use crate::raft::Index;
 use crate::tls::Credentials;
@@ -202,6 +203,19 @@ impl Multiplexer {
         completions.clear();
         std::mem::swap(completions, &mut self.completions);
         Ok(())
+    }
+
+    /// Ends the requests to a server that have waited for `age`, because another one leads.
+    pub(crate) fn abandon(&mut self, server: usize, age: Duration) {
+        let now = self.now();
+        let first = server * self.lanes;
+        for place in first..(first + self.lanes).min(self.links.len()) {
+            if let Some(link) = self.links[place].as_deref_mut()
+                && !link.abandon(now.saturating_sub(age), now, &mut self.completions)
+            {
+                self.close(place, SUPERSEDED);
+            }
+        }
     }
 
     /// Returns the link at this index, connecting if needed.

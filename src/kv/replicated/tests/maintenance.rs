@@ -35,7 +35,7 @@ impl Replica {
     }
 
     /// A new cluster from a backup of this one.
-    fn forked(&self, unix_ms: u64) -> Self {
+    pub(super) fn forked(&self, unix_ms: u64) -> Self {
         let mut new = self.reloaded();
         let fork = new.kv.fork(self.at.index, unix_ms).unwrap();
         assert_eq!(new.apply_encoded(&fork), Reply::Done);

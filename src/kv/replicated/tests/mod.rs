@@ -1,6 +1,7 @@
 //! Execution exactly once, as a client sees it: first the known traps one by one, then random
 //! sequences of commands.
 
+mod etcd;
 mod expired;
 mod maintenance;
 mod model;

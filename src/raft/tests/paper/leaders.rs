@@ -72,6 +72,23 @@ fn no_extra_heartbeat_is_sent_if_the_next_append_carries_the_commit_index() {
     assert_eq!(commits_told(&mut raft, 4), []);
 }
 
+#[test]
+fn a_commit_is_announced_at_once_only_if_writes_are_rare() {
+    let mut raft = established(&[1], 2);
+    for (index, now_ms, is_rare) in [(3, 10, true), (4, 11, false), (5, 20, true)] {
+        raft.clock_shows(std::time::Duration::from_millis(now_ms));
+        raft.propose("next".into()).expect("it leads");
+        sync(&mut raft);
+        said(&mut raft);
+        for follower in [2, 3] {
+            give(&mut raft, follower, 2, accepted(index));
+            let told = commits_told(&mut raft, 0);
+            assert_eq!(told.contains(&(follower, index)), is_rare, "{index}");
+        }
+        assert_eq!(commits_told(&mut raft, 0), []);
+    }
+}
+
 /// Paper figure 8: an entry of an earlier term on a majority may still be overwritten.
 #[test]
 fn an_entry_of_an_earlier_term_is_committed_only_through_one_of_the_present_term() {

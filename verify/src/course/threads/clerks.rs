@@ -208,7 +208,7 @@ fn execute_action(clerk: &Clerk, action: Action) -> Result<Reply, Error> {
         Action::Get(key) => clerk.get(key).map(Reply::Value),
         Action::Scan(scan) => clerk.scan(scan).map(Reply::Page),
         Action::Read(transaction) => clerk.transact(transaction).map(Reply::Transacted),
-        Action::Redis(_) => unreachable!("the course has no Redis commands"),
+        Action::Redis(_) | Action::Etcd(_) => unreachable!("the course has only native requests"),
     }
 }
 

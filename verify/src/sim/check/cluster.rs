@@ -199,6 +199,24 @@ impl Checks {
         self.states.last().expect("the empty state is always there")
     }
 
+    /// The index of the last committed command.
+    pub fn revision(&self) -> Index {
+        self.revision_before(Time::MAX)
+    }
+
+    /// The index of the last command that was known to be committed before this time.
+    pub fn revision_before(&self, time: Time) -> Index {
+        let known = &self.canonical[..self.canonical.partition_point(|it| it.at < time)];
+        let is_command = |it: &&Committed| matches!(it.entry.payload, Payload::Command(_));
+        let last = known.iter().rfind(is_command);
+        last.map_or(0, |it| it.entry.id.index)
+    }
+
+    /// The first index with this cluster version; beyond the log if there is none.
+    pub fn raised_to(&self, level: u32) -> Index {
+        self.states.partition_point(|state| state.level() < level) as Index
+    }
+
     /// The id of a committed entry.
     pub fn id(&self, index: Index) -> Option<EntryId> {
         let known = self.canonical.get((index as usize).checked_sub(1)?);

@@ -162,7 +162,7 @@ impl Action {
     fn key(&self) -> Option<Bytes> {
         match self {
             Action::Get(key) => Some(key.clone()),
-            Action::Scan(_) | Action::Read(_) | Action::Redis(_) => None,
+            Action::Scan(_) | Action::Read(_) | Action::Redis(_) | Action::Etcd(_) => None,
             Action::Execute(
                 Op::Get { key }
                 | Op::Put { key, .. }
@@ -186,7 +186,7 @@ fn effects(
         Action::Execute(op) => op,
         Action::Get(key) => return read(record, key),
         Action::Scan(scan) => return scanned(record, scan, keys),
-        Action::Read(_) | Action::Redis(_) => return Vec::new(),
+        Action::Read(_) | Action::Redis(_) | Action::Etcd(_) => return Vec::new(),
     };
     let execution = replay.and_then(|replay| replay.execution(record));
     let (reply, returned) = match (record.reply(), &record.end, execution) {

@@ -17,7 +17,9 @@ mod replay;
 
 pub(super) use cluster::Checks;
 pub(super) use decisions::{Directories, NodeView, member};
+pub(super) use model::MAX_LATE_MS;
 pub(super) use promises::Promises;
+pub(super) use replay::Replay;
 
 use super::Failure;
 use super::client::history::Record;
@@ -29,13 +31,20 @@ pub fn seen(records: &[Record]) -> Result<(), Failure> {
     linear::check(records, None)
 }
 
+/// Checks the clients' replies and clocks against the log, which holds for every workload.
+pub(super) fn replies(world: &World) -> Result<Replay, Failure> {
+    let (checks, records) = (&world.checks, &world.history);
+    let replay = Replay::of(checks, records, &world.plan.limits)?;
+    expiry::check(checks, records, &replay, world.plan.fastest_clock())?;
+    replay.answers(records)?;
+    Ok(replay)
+}
+
 /// Checks the clients' history at the end of a run. `machine` has applied the whole log, and
 /// `now_ms` is its node's cluster time.
 pub(super) fn history(world: &World, machine: &Kv, now_ms: u64) -> Result<(), Failure> {
     let (checks, records, limits) = (&world.checks, &world.history, &world.plan.limits);
-    let replay = replay::Replay::of(checks, records, limits)?;
-    expiry::check(checks, records, &replay, world.plan.fastest_clock())?;
-    replay.answers(records)?;
+    let replay = replies(world)?;
     redis::check(checks, records, &replay, machine)?;
     model::sums(records)?;
     let keeps_all = limits.history_bytes == Limits::default().history_bytes;

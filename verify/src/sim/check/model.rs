@@ -15,12 +15,12 @@ use raftkv::kv::{
 };
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
-use raftkv::testkit::{Model, RedisRequest};
+use raftkv::testkit::{Model, RedisRequest, etcd};
 use raftkv::wire::codec;
 
 /// An expired key must be removed within this much cluster time. The leader needs only one tick and
 /// one entry, but a follower's disk may be slow.
-const MAX_LATE_MS: u64 = 5000;
+pub const MAX_LATE_MS: u64 = 5000;
 
 /// The model, after some entry of the log.
 pub struct ModelChecker<'a> {
@@ -84,7 +84,8 @@ impl<'a> ModelChecker<'a> {
     ) -> Result<(), Failure> {
         self.reads_before(at.index)?;
         self.last = at;
-        if self.quota.follow(command) {
+        // etcd requests have a model of their own.
+        if self.quota.follow(command) || etcd::number_of(command).is_some() {
             return Ok(());
         }
         if let Some(number) = RedisRequest::number_of(command) {

@@ -9,7 +9,7 @@ use super::workload::redis::request;
 use crate::sim::Time;
 use crate::sim::redis;
 use raftkv::kv::{CommandOf, Op, Query, Reply, Scan, SessionId, Transaction};
-use raftkv::testkit::RedisRequest;
+use raftkv::testkit::{RedisRequest, etcd};
 
 /// An operation that a client requested.
 #[derive(Clone, Debug)]
@@ -24,6 +24,8 @@ pub enum Action {
     Read(Transaction),
     /// A Redis command, through the log unless it only reads.
     Redis(redis::Op),
+    /// An etcd request, likewise.
+    Etcd(etcd::Request),
 }
 
 /// The outcome of an operation.
@@ -87,6 +89,7 @@ impl Action {
             Action::Scan(scan) => Some(Query::Scan(scan.clone()).to_bytes()),
             Action::Read(transaction) => Some(Query::Transact(transaction.clone()).to_bytes()),
             Action::Redis(op) => request(op).query(),
+            Action::Etcd(request) => etcd::query(request),
         }
     }
 }
@@ -95,6 +98,6 @@ impl Action {
 pub(crate) fn number_of(command: &[u8]) -> Option<(SessionId, u64)> {
     match CommandOf::decode(command) {
         Ok(CommandOf::Execute { session, seq, .. }) => Some((session, seq)),
-        _ => RedisRequest::number_of(command),
+        _ => RedisRequest::number_of(command).or_else(|| etcd::number_of(command)),
     }
 }

@@ -26,6 +26,7 @@ use raftkv::client::{
     Answered, Attempt, CallError, Dispatcher, Error, Kind as ErrorKind, RequestKind, Routes, Step,
 };
 use raftkv::kv::{Query, Reply};
+use raftkv::testkit::etcd;
 use raftkv::wire::client::{Answer, Ask};
 use raftkv::wire::members::MemberList;
 
@@ -68,13 +69,19 @@ impl Client {
             random.shuffle(&mut servers);
             servers.truncate(random.between(1, plan.nodes as u64) as usize);
         }
-        let routes = Routes::new(servers, random.number());
+        let (seed, count) = (random.number(), servers.len() as u64);
+        let routes = Routes::new(servers, seed);
         let routes = routes.expect("the addresses are valid");
         let micros = Duration::from_micros;
         let (deadline, attempt) = (micros(plan.deadline), micros(plan.attempt_timeout));
+        let mut dispatcher = Dispatcher::new(routes, deadline, attempt);
+        // Half of the clients read at one node, as the clients of a front end do.
+        if seed % 2 == 0 {
+            dispatcher = dispatcher.reading_at((seed / 2 % count) as usize);
+        }
         Self {
             incarnation: 0,
-            dispatcher: Dispatcher::new(routes, deadline, attempt),
+            dispatcher,
             attempts: BTreeMap::new(),
             wake_at: None,
             seen: Seen::default(),
@@ -163,6 +170,7 @@ impl World {
             Action::Scan(scan) => begin(RequestKind::Read(Query::Scan(scan))),
             Action::Read(transaction) => begin(RequestKind::Read(Query::Transact(transaction))),
             Action::Redis(op) => workload::redis::request(&op).begin(dispatcher, now, record),
+            Action::Etcd(request) => etcd::begin(&request, dispatcher, now, record),
         }
         self.drive_dispatcher(c);
         record
@@ -243,7 +251,14 @@ impl World {
             Some(at) => {
                 let at = self.after_request_transfer((place, server), at, &ask);
                 let timeout = timeout.as_micros() as u64;
-                let packet = Packet::Request { from, timeout, ask };
+                let attempt = self.clients[from.client].attempts.get(&from.attempt);
+                let known = attempt.map_or(0, |(attempt, _)| attempt.known);
+                let packet = Packet::Request {
+                    from,
+                    timeout,
+                    ask,
+                    known,
+                };
                 self.queue.add(at, Event::Packet(server, packet));
             }
             None => self.lost(from, server),
@@ -316,6 +331,9 @@ impl World {
             if let Action::Redis(op) = &record.action {
                 self.stats.redis += 1;
                 self.stats.scripts += u64::from(matches!(op, RedisOp::Count { .. }));
+            }
+            if let Action::Etcd(request) = &record.action {
+                self.etcd.note(request, reply);
             }
             client.done += u64::from(record.called >= self.healed_at);
             client.seen.note(&record.action, reply);

@@ -60,6 +60,8 @@ pub(super) enum Packet {
         from: Waiter,
         timeout: Time,
         ask: Ask,
+        /// The request's field of this name, which may let a follower answer.
+        known: u64,
     },
 }
 
@@ -393,12 +395,17 @@ impl World {
                 }
                 Packet::Welcome(welcome) => welcomes.push(welcome),
                 Packet::Members(packet) => membership_packets.push(packet),
-                Packet::Request { from, timeout, ask } => {
+                Packet::Request {
+                    from,
+                    timeout,
+                    ask,
+                    known,
+                } => {
                     let timeout = Duration::from_micros(timeout);
                     let waiter = running.outbox.reply_handle(from);
                     match ask {
                         Ask::Submit(command) => running.intake.submit(command, timeout, waiter),
-                        Ask::Query(query) => running.intake.query(query, timeout, waiter),
+                        Ask::Query(query) => running.intake.route(known, query, timeout, waiter),
                         Ask::Watch(question) => running.shared.watch(question, timeout, waiter),
                         Ask::Transfer(to) => transfers.push(to),
                         Ask::Snapshot => drop(steps::snapshot(&running.shared)),

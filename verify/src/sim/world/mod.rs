@@ -15,6 +15,7 @@ use super::check::durable::Durable;
 use super::client::history::Record;
 use super::client::watch::Watcher;
 use super::client::{Client, Wake};
+use super::etcd;
 use super::faults::late_starter::LateStarter;
 use super::membership::PendingProbe;
 use super::network::Network;
@@ -52,6 +53,8 @@ pub(super) enum Event {
     Client(usize, u64, Wake),
     /// A watcher sends its next request, if it is still waiting for this attempt (or for none).
     Watcher(usize, Option<u64>),
+    /// An etcd watcher takes a turn.
+    EtcdWatcher(usize),
     /// A front end reads the change feed for its blocked Redis clients.
     Feed(usize, u64),
     /// Injects a fault, and schedules the next of its kind with this mean interval.
@@ -170,6 +173,7 @@ pub(super) struct World {
     pub nodes: Vec<Node>,
     pub clients: Vec<Client>,
     pub watchers: Vec<Watcher>,
+    pub etcd: etcd::Clients,
     pub network: Network,
     pub checks: Checks,
     pub history: Vec<Record>,
@@ -222,6 +226,9 @@ impl World {
             plan.draw_members(&mut apart);
         }
         plan.draw_transactions(&mut Random::new(options.seed ^ TRANSACTIONS));
+        if options.scenario == Scenario::Etcd {
+            plan.focus_on_etcd();
+        }
         Self::of(options, plan, random)
     }
 
@@ -243,6 +250,7 @@ impl World {
             nodes,
             clients,
             watchers,
+            etcd: etcd::Clients::default(),
             network,
             random,
             checks,
@@ -284,6 +292,7 @@ impl World {
                 None => self.handle_answer(to.client, to.attempt, result),
             },
             Event::Watcher(w, asked) => self.watch(w, asked),
+            Event::EtcdWatcher(w) => self.watch_etcd(w)?,
             Event::Client(c, incarnation, wake) => self.wake_client(c, incarnation, wake),
             Event::Feed(c, incarnation) => self.read_feed(c, incarnation)?,
             Event::Fault(fault, mean) => self.inject_fault(fault, mean),

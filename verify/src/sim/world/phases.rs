@@ -30,6 +30,9 @@ impl World {
             (0..self.plan.concurrency).for_each(|_| self.think(c));
         }
         self.start_watchers();
+        if self.plan.is_etcd {
+            self.start_etcd_watchers();
+        }
         for (fault, mean) in self.plan.faults.clone() {
             let first = self.random.exponential(mean);
             self.queue.add(first, Event::Fault(fault, mean));
@@ -57,7 +60,11 @@ impl World {
         let node = &self.nodes[*caught_up.expect("a quorum has caught up")];
         let running = node.running.as_ref().expect("the node has caught up");
         let now_ms = running.shared.with_raft(Raft::time_ms);
-        check::history(self, &running.state(), now_ms)
+        let machine = running.state();
+        if self.plan.is_etcd {
+            return self.check_etcd(&machine, now_ms);
+        }
+        check::history(self, &machine, now_ms)
     }
 
     /// Whether a client may begin another operation.
@@ -134,7 +141,7 @@ impl World {
             }
         };
         let is_idle = self.clients.iter().all(|client| client.is_idle());
-        enough && is_right && is_idle && self.watchers_caught_up()
+        enough && is_right && is_idle && self.watchers_caught_up() && self.etcd_watchers_caught_up()
     }
 
     fn min_caught_up(&self) -> usize {

@@ -6,8 +6,8 @@
 
 use super::capacity::Capacity;
 use super::random::Random;
-use crate::sim::Time;
 use crate::sim::network::Quality;
+use crate::sim::{Time, etcd};
 use raftkv::kv::Limits;
 
 const MS: Time = 1000;
@@ -124,6 +124,8 @@ pub(crate) struct Plan {
     /// The highest cluster version that nodes support. From version 2 on clients send transactions,
     /// and from 5 on Redis commands.
     pub newest_level: u32,
+    /// Whether clients send etcd requests in place of all others.
+    pub is_etcd: bool,
     /// How many blocked Redis clients each client keeps at most.
     pub max_blocked: usize,
     /// How often replicas compare their state, from cluster version 3 on.
@@ -226,6 +228,7 @@ impl Plan {
             append_keys: random.between(1, 3),
             mixed_keys: random.between(1, 4),
             newest_level: 1,
+            is_etcd: false,
             max_blocked: 0,
             verify_interval: None,
             watchers: 0,
@@ -289,6 +292,7 @@ impl Plan {
             // Raising the cluster version takes a log entry, which the course's limits do not allow
             // for.
             newest_level: if clients > 0 { 5 } else { 1 },
+            is_etcd: false,
             max_blocked: 0,
             verify_interval: None,
             watchers: 0,
@@ -381,6 +385,13 @@ impl Plan {
             self.capacity.memory = (0..MAX_NODES).map(|_| *random.pick(&limits)).collect();
             self.faults.push((Fault::SetQuota, 2 * SECOND));
         }
+    }
+
+    /// Replaces the workload by etcd's, and keeps the faults.
+    pub fn focus_on_etcd(&mut self) {
+        self.is_etcd = true;
+        self.newest_level = etcd::LEVEL;
+        self.watchers = 0;
     }
 
     /// The maximum speed of a node's clock, in tenths of the speed of virtual time.

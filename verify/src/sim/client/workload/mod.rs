@@ -17,6 +17,9 @@ pub(crate) use transactions::ACCOUNTS;
 impl World {
     /// Draws a client's next operation.
     pub(crate) fn draw_action(&mut self, c: usize) -> Action {
+        if self.plan.is_etcd {
+            return self.draw_etcd_action();
+        }
         let number = self.history.len();
         let filler = "x".repeat(self.random.below(self.plan.value_bytes) as usize);
         let value = Bytes::from(format!("<{number}{filler}>"));

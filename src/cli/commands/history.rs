@@ -1,0 +1,108 @@
+//! `kvcli history`: shows and sets the size of the watch history.
+
+use serde_json::{Value, json};
+
+use super::status::Report;
+use crate::cli::error::{Failure, exit};
+use crate::cli::output::Forms;
+use crate::cli::output::format::size;
+use crate::cli::parse::lexer;
+use crate::cli::parse::spec::{Arguments, Operand, Spec};
+use crate::client::Clerk;
+use crate::kv::Transaction;
+use crate::wire::replica::gauge;
+
+pub const SPEC: Spec = Spec {
+    name: "history",
+    usage: "history [SIZE|default]",
+    summary: "show or set the size of the watch history",
+    details: "The history holds the latest changes, for watches and for etcd's reads of past \
+              revisions. A watcher that falls further behind must read its keys again. SIZE is in \
+              bytes, or has a unit such as MB or GiB. It is at least 1MiB, and at most 4GiB or an \
+              eighth of the smallest member's memory. A smaller size drops the oldest changes at \
+              once. default returns to kvnode's --history-bytes. Changes need an administrator.",
+    examples: &["history", "history 256MiB", "history default"],
+    operands: &[Operand::OneOf(&["default"])],
+    ..Spec::BASE
+};
+
+#[derive(Clone, Copy)]
+pub enum Args {
+    Show,
+    /// `None`: the default.
+    Set(Option<u64>),
+}
+
+impl Args {
+    /// The cluster checks the range, which depends on its memory.
+    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+        let Some(word) = arguments.operand() else {
+            return Ok(Self::Show);
+        };
+        if word.eq_ignore_ascii_case(b"default") {
+            return Ok(Self::Set(None));
+        }
+        let bytes = parse_size::parse_size(&word).map_err(|_| {
+            let shown = lexer::word(&word);
+            format!("{shown} is neither a size such as 256MiB nor default")
+        })?;
+        Ok(Self::Set(Some(bytes)))
+    }
+}
+
+/// The history's size and use, in bytes, and the number of its changes.
+#[derive(Debug)]
+pub struct Usage {
+    size: u64,
+    used: u64,
+    changes: u64,
+}
+
+impl Usage {
+    /// As the node that has applied most has it. Nodes before 0.4.0 report no size.
+    fn of(report: &Report) -> Option<Self> {
+        let statuses = report.statuses();
+        let status = statuses
+            .filter(|status| status.gauge(gauge::HISTORY_LIMIT_BYTES).is_some())
+            .max_by_key(|status| status.applied)?;
+        Some(Self {
+            size: status.gauge(gauge::HISTORY_LIMIT_BYTES)?,
+            used: status.gauge("change_bytes")?,
+            changes: status.gauge("changes")?,
+        })
+    }
+}
+
+/// Changes the size if one is given, and reads the usage.
+pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
+    if let Args::Set(bytes) = args {
+        clerk.set_history_size(bytes)?;
+    }
+    // The leader publishes its gauges before it answers a later request.
+    clerk.transact(Transaction::default())?;
+    Usage::of(&Report::ask(clerk)?).ok_or_else(|| Failure::Unfinished {
+        sentence: "no node reports the history's size: see kvcli status, and upgrade nodes that \
+                   run 0.3.0 or older"
+            .into(),
+        code: exit::UNAVAILABLE,
+    })
+}
+
+impl Forms for Usage {
+    fn raw(&self) -> Vec<String> {
+        vec![format!(
+            "size={} used={} changes={}",
+            self.size, self.used, self.changes
+        )]
+    }
+
+    fn json(&self) -> Value {
+        json!({"size": self.size, "used": self.used, "changes": self.changes})
+    }
+
+    fn table(&self) -> String {
+        let (used, limit) = (size(self.used), size(self.size));
+        let plural = if self.changes == 1 { "" } else { "s" };
+        format!("{used} of {limit} used, by {} change{plural}", self.changes)
+    }
+}

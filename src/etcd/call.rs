@@ -1,0 +1,72 @@
+//! What a transport, gRPC or the JSON gateway, provides for one call.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+
+use super::load::Loads;
+use crate::grpc;
+use crate::net::{LoginClient, Replies};
+use crate::users::UserId;
+
+/// Takes the answers to a call, from any thread. No method blocks.
+pub(crate) trait Sink: Send + Sync {
+    /// Sends one encoded message of a stream.
+    fn send(&self, message: Bytes);
+    /// Ends the call. Later answers are dropped.
+    fn finish(&self, status: grpc::Status);
+    /// Sends the only answer, and ends the call.
+    fn respond(&self, result: Result<Bytes, grpc::Status>);
+    /// Whether the call has ended, so that no answer reaches the client.
+    fn is_closed(&self) -> bool;
+    /// The bytes of this call that the client has not read.
+    fn queued_bytes(&self) -> usize;
+
+    /// As [`send`](Self::send), for a message in two pieces, of which other calls share the second.
+    fn send_joined(&self, message: [Bytes; 2]) {
+        self.send(message.concat().into());
+    }
+
+    /// As [`respond`](Self::respond), but the bytes may wait until `replies` is flushed.
+    fn respond_in(&self, result: Result<Bytes, grpc::Status>, replies: &mut Replies) {
+        let _ = replies;
+        self.respond(result);
+    }
+
+    /// The unread bytes of all calls on the connection.
+    fn connection_queued_bytes(&self) -> usize {
+        self.queued_bytes()
+    }
+
+    /// The connection, for its limits and logins.
+    fn connection(&self) -> Option<&Connection> {
+        None
+    }
+}
+
+/// What the calls of one connection share.
+pub(crate) struct Connection {
+    pub(super) client: LoginClient,
+    pub(super) loads: Loads,
+    /// Whether the client has shown valid credentials. That lifts limits, but grants no access.
+    pub(super) is_trusted: AtomicBool,
+}
+
+impl Connection {
+    pub(super) fn trust(&self) {
+        self.is_trusted.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Who makes a call.
+#[derive(Clone, Default)]
+pub(crate) struct Credentials {
+    /// The result of `Authenticate`.
+    pub token: Option<String>,
+    /// The user whose certificate the client has shown.
+    pub certificate: Option<UserId>,
+    pub address: Option<SocketAddr>,
+    /// Whether the call fails at once while the node has no leader.
+    pub requires_leader: bool,
+}

@@ -1,0 +1,116 @@
+//! Executes the requests of an authenticated call on the leader, and sends the answer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::call::Sink;
+use super::load::{Load, Loads, Permit};
+use super::server::Server;
+use super::status::{self, status_of, status_of_error};
+use super::{large_reads, pb};
+use crate::grpc::{Code, Status};
+use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
+use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
+use crate::net::Replies;
+use crate::redis::forwarder::Outgoing;
+use crate::users::Principal;
+
+/// A connection with this many unread bytes gets no large replies.
+const MAX_UNREAD: usize = 64 << 20;
+const LARGE_REPLY: usize = 16 << 10;
+
+/// A call, and on whose behalf it runs.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub server: Server,
+    pub principal: Principal,
+    pub sink: Arc<dyn Sink>,
+}
+
+type Header = Option<pb::ResponseHeader>;
+
+/// A request's room on its connection and on the node.
+pub(super) type Permits = (Option<Permit>, Permit);
+
+pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    let malformed = |why| status::other(Code::InvalidArgument, format!("raftkv: {why}"));
+    M::decode(message).map_err(malformed)
+}
+
+pub(super) fn encode(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+impl Caller {
+    pub fn admit(&self, kind: fn(&Loads) -> &Arc<Load>, bytes: usize) -> Result<Permits, Status> {
+        let admit = |loads| kind(loads).admit(bytes).ok_or(status::TOO_MANY_REQUESTS);
+        let own = self.sink.connection().map(|it| admit(&it.loads));
+        Ok((own.transpose()?, admit(&self.server.loads)?))
+    }
+
+    pub fn is_behind(&self) -> bool {
+        self.sink.connection_queued_bytes() > MAX_UNREAD
+    }
+
+    /// Executes a request. `then` runs on any thread, possibly at once, and must not block.
+    pub fn execute(
+        self,
+        request: &Request,
+        then: impl FnOnce(Self, Result<Response, Status>, &mut Replies) + Send + 'static,
+    ) {
+        let body = request.encode();
+        let permits = match body.len() {
+            bytes if bytes > MAX_REQUEST => Err(status::TOO_LARGE),
+            bytes => self.admit(|it| &it.requests, bytes),
+        };
+        let permits = match permits {
+            Ok(permits) => permits,
+            Err(status) => return then(self, Err(status), &mut Replies::new()),
+        };
+        let (outgoing, read) = match request.writes() {
+            true => (Outgoing::Etcd(body), None),
+            false => (Outgoing::Query(request::query(&body)), Some(body)),
+        };
+        let (server, principal) = (self.server.clone(), self.principal);
+        (server.forwarder).request(principal, outgoing, move |reply, replies| {
+            let result = match (reply.map(|it| response::decode(&it)), read) {
+                (Ok(Some(Err(Refusal::ReadLocally { index }))), Some(body)) => {
+                    return large_reads::start(self, (body, index), permits, then);
+                }
+                (Ok(Some(result)), _) => result.map_err(status_of),
+                (Ok(None), _) => Err(status::unexpected()),
+                (Err(error), _) => Err(status_of_error(&error)),
+            };
+            drop(permits);
+            then(self, result, replies);
+        });
+        server.wake();
+    }
+
+    /// Executes a request, and ends the call with what `answer` makes of its outcome.
+    pub fn answer<M: Message>(
+        self,
+        request: &Request,
+        answer: impl FnOnce(Header, Outcome) -> Result<M, Status> + Send + 'static,
+    ) {
+        let writes = request.writes();
+        self.execute(request, move |caller, result, replies| {
+            let result = result.and_then(|response| {
+                let header = caller.server.headers.at(response.revision);
+                let message = encode(&answer(Some(header), response.outcome)?);
+                match message.len() > LARGE_REPLY && caller.is_behind() {
+                    false => Ok(message),
+                    true if writes => Err(status::REPLY_DROPPED),
+                    true => Err(status::TOO_MANY_REQUESTS),
+                }
+            });
+            caller.sink.respond_in(result, replies);
+        });
+    }
+
+    pub fn respond(&self, message: &impl Message) {
+        self.sink.respond(Ok(encode(message)));
+    }
+}

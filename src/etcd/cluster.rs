@@ -1,0 +1,181 @@
+//! The Cluster and Maintenance services, and gRPC's health check. The node answers by itself.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::caller::{Caller, decode};
+use super::methods::Started;
+use super::{VERSION, pb, status};
+use crate::grpc::{Code, Status};
+use crate::net::ReplyTo;
+use crate::redis::forwarder::REQUEST_TIMEOUT;
+use crate::redis::workers::Claim;
+use crate::users::{ConnectionIdentity, Principal};
+use crate::wire::client::{self, Answer, Ask};
+use crate::wire::replica::gauge;
+
+/// How often `MoveLeader` checks who leads.
+const POLL: Duration = Duration::from_millis(5);
+
+/// The node's status, and the header at its revision.
+pub(super) fn look(caller: &Caller) -> (client::Status, Option<pb::ResponseHeader>) {
+    let node = (caller.server.context.look)().status;
+    let header = caller.server.headers.at(node.applied);
+    (node, Some(header))
+}
+
+/// Serves anonymous clients too, as etcd does. Patroni 3 and `etcdctl --cluster` ask without a
+/// login, and then use only the listed nodes.
+pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
+    let pb::MemberListRequest { .. } = decode(message)?;
+    let ((node, mut header), context) = (look(&caller), &caller.server.context);
+    if caller.principal == Principal::Nobody && context.turns_strangers_away() {
+        // The revision would show how much is written.
+        header = Some(caller.server.headers.at(0));
+    }
+    let scheme = context.tls.as_ref().map_or("http", |_| "https");
+    let members = node.members.iter().map(|(id, address)| pb::Member {
+        id: *id,
+        name: format!("node{id}"),
+        peer_urls: vec![format!("{scheme}://{address}")],
+        client_urls: vec![format!("{scheme}://{address}")],
+        is_learner: node.learners.contains(id),
+    });
+    let members = members.collect();
+    caller.respond(&pb::MemberListResponse { header, members });
+    Ok(None)
+}
+
+/// Whether the store is full or nearly so. A large write can be refused earlier.
+fn is_full(node: &client::Status) -> bool {
+    let value = |name| node.gauge(name).unwrap_or(0);
+    let quota = value(gauge::QUOTA_BYTES);
+    // A write that would exceed the quota is refused, so a full store stays just below it.
+    let is_at_quota = quota > 0 && value(gauge::USED_BYTES) >= quota - quota / 100;
+    is_at_quota || value(gauge::DISK_LOW) > 0 || node.disk.no_space.is_some()
+}
+
+pub(super) fn status(caller: Caller, message: Bytes) -> Started {
+    let pb::StatusRequest {} = decode(message)?;
+    let (node, header) = look(&caller);
+    let bytes = |name| node.gauge(name).unwrap_or(0) as i64;
+    let leader = node.leader.filter(|_| caller.server.has_leader());
+    let mut errors = Vec::new();
+    if leader.is_none() {
+        errors.push(status::NO_LEADER.message.to_string());
+    }
+    if is_full(&node) {
+        errors.push(format!("memberID:{} alarm:NOSPACE ", node.id));
+    }
+    caller.respond(&pb::StatusResponse {
+        header,
+        version: VERSION.into(),
+        db_size: bytes(gauge::USED_BYTES),
+        leader: leader.unwrap_or(0),
+        raft_index: node.commit,
+        raft_term: node.term,
+        raft_applied_index: node.applied,
+        errors,
+        db_size_in_use: bytes(gauge::USED_BYTES),
+        is_learner: node.learners.contains(&node.id),
+        storage_version: VERSION.into(),
+        db_size_quota: bytes(gauge::QUOTA_BYTES),
+        downgrade_info: Some(pb::DowngradeInfo::default()),
+    });
+    Ok(None)
+}
+
+/// The alarm ends by itself when there is space, so disarming it does nothing.
+pub(super) fn alarm(caller: Caller, message: Bytes) -> Started {
+    let request: pb::AlarmRequest = decode(message)?;
+    let (node, header) = look(&caller);
+    let is_listed = match pb::AlarmAction::try_from(request.action) {
+        Ok(pb::AlarmAction::Get) => request.alarm != pb::AlarmType::Corrupt as i32,
+        Ok(pb::AlarmAction::Deactivate) => false,
+        _ => {
+            let why = "raftkv: alarms cannot be raised by hand: use kvcli quota";
+            return Err(status::other(Code::Unimplemented, why));
+        }
+    };
+    let alarm = (is_listed && is_full(&node)).then_some(pb::AlarmMember {
+        member_id: node.id,
+        alarm: pb::AlarmType::NoSpace as i32,
+    });
+    let alarms = alarm.into_iter().collect();
+    caller.respond(&pb::AlarmResponse { header, alarms });
+    Ok(None)
+}
+
+/// The store has no file that fragments.
+pub(super) fn defragment(caller: Caller, message: Bytes) -> Started {
+    let pb::DefragmentRequest {} = decode(message)?;
+    let (_, header) = look(&caller);
+    caller.respond(&pb::DefragmentResponse { header });
+    Ok(None)
+}
+
+pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
+    let pb::MoveLeaderRequest { target_id } = decode(message)?;
+    let permits = caller.admit(|it| &it.requests, 0)?;
+    let server = caller.server.clone();
+    // The node checks that this is an administrator.
+    let user = caller.principal.user();
+    let who = user.map_or(ConnectionIdentity::Nobody, ConnectionIdentity::User);
+    let reply = ReplyTo::function(move |answer, _| {
+        caller.sink.finish(match answer {
+            Answer::Transferring => {
+                let (caller, deadline) = (caller.clone(), Instant::now() + REQUEST_TIMEOUT);
+                let claim = Claim {
+                    user,
+                    is_stream: false,
+                    bytes: 0,
+                };
+                caller.server.clone().workers.submit(claim, move || {
+                    match await_leader(&caller, target_id, deadline) {
+                        Ok(response) => caller.respond(&response),
+                        Err(status) => caller.sink.finish(status),
+                    }
+                    drop(permits);
+                });
+                return;
+            }
+            Answer::Denied(_) => status::PERMISSION_DENIED,
+            Answer::Invalid(_) => status::BAD_TRANSFEREE,
+            Answer::NotLeader(_) => status::NOT_LEADER,
+            _ => status::TIMED_OUT,
+        });
+    });
+    let (forwarder, ask) = (server.forwarder.clone(), Ask::Transfer(Some(target_id)));
+    server.on_event_loop(move |node| forwarder.ask_node(ask, node, reply.made_for(who)));
+    Ok(None)
+}
+
+fn await_leader(
+    caller: &Caller,
+    id: u64,
+    deadline: Instant,
+) -> Result<pb::MoveLeaderResponse, Status> {
+    while Instant::now() < deadline && !caller.server.workers.is_stopping() {
+        let (node, header) = look(caller);
+        if node.leader == Some(id) {
+            return Ok(pb::MoveLeaderResponse { header });
+        }
+        thread::sleep(POLL);
+    }
+    Err(status::TIMED_OUT)
+}
+
+pub(super) fn health(caller: Caller, message: Bytes) -> Started {
+    let pb::HealthCheckRequest { service } = decode(message)?;
+    if !service.is_empty() {
+        return Err(status::other(Code::NotFound, "unknown service"));
+    }
+    let status = match caller.server.has_leader() {
+        true => pb::ServingStatus::Serving as i32,
+        false => pb::ServingStatus::NotServing as i32,
+    };
+    caller.respond(&pb::HealthCheckResponse { status });
+    Ok(None)
+}

@@ -1,0 +1,115 @@
+//! etcd's JSON gateway: translates HTTP/1 requests into calls of the gRPC service.
+//!
+//! `http` parses and checks a request. Its [`routes`] entry converts the messages, on one of two
+//! threads: large messages have their own, so that they delay no lease renewal. A [`relay`] keeps
+//! the steps of one call in order.
+
+mod errors;
+mod relay;
+pub(super) mod routes;
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::VERSION;
+use super::call::Credentials;
+use super::server::Server;
+use crate::grpc::Code;
+use crate::http::{self, Method, Request, Responder, Status};
+use crate::net::{NodeContext, ProtocolServer};
+use relay::{Lanes, Relay};
+
+const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
+const LEADERLESS: &str = r#"{"health":"false","reason":"RAFT NO LEADER"}"#;
+
+/// How often open calls are checked for a client that has left. No event reports that.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Starts the HTTP front end with etcd's routes, in place of [`http::host`]. It must follow the
+/// etcd front end.
+pub(crate) fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
+    let missing = || io::Error::other("the JSON gateway needs the etcd front end");
+    let server = Server::of(&context).ok_or_else(missing)?;
+    let mut gateway = Gateway {
+        server,
+        lanes: Arc::default(),
+        threads: Vec::new(),
+        open: Vec::new(),
+        next_sweep: Duration::ZERO,
+    };
+    for (lane, name) in ["etcd-json", "etcd-json-large"].into_iter().enumerate() {
+        let (lanes, server) = (gateway.lanes.clone(), gateway.server.clone());
+        let thread = thread::Builder::new().name(name.into());
+        (gateway.threads).push(thread.spawn(move || lanes.run(lane, &server))?);
+    }
+    http::host_with(context, Some(Box::new(gateway)))
+}
+
+struct Gateway {
+    server: Server,
+    lanes: Arc<Lanes>,
+    threads: Vec<JoinHandle<()>>,
+    /// The calls that had not ended at the last sweep, and all since.
+    open: Vec<Arc<Relay>>,
+    next_sweep: Duration,
+}
+
+impl http::Gateway for Gateway {
+    fn may_wait(&self, path: &str) -> bool {
+        routes::find(path).is_some_and(|route| route.may_wait())
+    }
+
+    fn serve(&mut self, request: Request, responder: Responder) {
+        let (status, json) = match (&*request.path, routes::find(&request.path)) {
+            ("/version", _) => {
+                let json = json!({"etcdserver": VERSION, "etcdcluster": VERSION});
+                (Status::Ok, json.to_string())
+            }
+            ("/health", _) if self.server.has_leader() => (Status::Ok, HEALTHY.into()),
+            ("/health", _) => (Status::Unavailable, LEADERLESS.into()),
+            (_, None) => (Status::NotFound, errors::unary(Code::NotFound, "Not Found")),
+            (_, Some(_)) if request.method != Method::Post => {
+                let json = errors::unary(Code::Unimplemented, "Method Not Allowed");
+                (Status::MethodNotAllowed, json)
+            }
+            (_, Some(route)) => {
+                let credentials = Credentials {
+                    token: request.token,
+                    // As in etcd. A browser would present its certificate for any page.
+                    certificate: None,
+                    address: Some(responder.conn().address()),
+                    requires_leader: request.requires_leader,
+                };
+                let relay = Relay::start(&self.lanes, route, request.body, credentials, responder);
+                return self.open.push(relay);
+            }
+        };
+        responder.respond(status, json);
+    }
+
+    fn poll(&mut self, now: Duration) -> Duration {
+        if now >= self.next_sweep {
+            self.next_sweep = now + SWEEP_INTERVAL;
+            self.open.retain(|relay| relay.sweep());
+        }
+        match self.open.is_empty() {
+            true => Duration::MAX,
+            false => self.next_sweep,
+        }
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        self.lanes.stop();
+        for thread in self.threads.drain(..) {
+            // A thread that panicked has reported the panic itself.
+            let _ = thread.join();
+        }
+        self.open.iter().for_each(|relay| relay.abandon());
+    }
+}

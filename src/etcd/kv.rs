@@ -1,0 +1,106 @@
+//! The KV service.
+
+use bytes::Bytes;
+
+use super::caller::{Caller, decode};
+use super::methods::Started;
+use super::{pb, requests, status};
+use crate::grpc::Status;
+use crate::kv::etcd::request::Request;
+use crate::kv::etcd::response::{KeyValue, Outcome};
+
+/// Ends the call with the response of this kind.
+macro_rules! answer {
+    ($caller:ident, $op:ident, $kind:ident) => {{
+        $caller.answer(&Request::Op($op), |header, outcome| {
+            match response(header, outcome)? {
+                pb::Response::$kind(response) => Ok(response),
+                _ => Err(status::unexpected()),
+            }
+        });
+        Ok(None)
+    }};
+}
+
+pub(super) fn range(caller: Caller, message: Bytes) -> Started {
+    let op = requests::range(decode(message)?)?;
+    answer!(caller, op, Range)
+}
+
+pub(super) fn put(caller: Caller, message: Bytes) -> Started {
+    let op = requests::put(decode(message)?)?;
+    answer!(caller, op, Put)
+}
+
+pub(super) fn delete_range(caller: Caller, message: Bytes) -> Started {
+    let op = requests::delete(decode(message)?);
+    answer!(caller, op, DeleteRange)
+}
+
+pub(super) fn txn(caller: Caller, message: Bytes) -> Started {
+    requests::check_txn_size(&message)?;
+    let op = requests::txn(decode(message)?)?;
+    answer!(caller, op, Txn)
+}
+
+pub(super) fn compact(caller: Caller, message: Bytes) -> Started {
+    let request: pb::CompactionRequest = decode(message)?;
+    let revision = u64::try_from(request.revision).or(Err(status::COMPACTED))?;
+    caller.answer(&Request::Compact(revision), |header, _| {
+        Ok(pb::CompactionResponse { header })
+    });
+    Ok(None)
+}
+
+pub(super) fn key_value(found: KeyValue) -> pb::KeyValue {
+    pb::KeyValue {
+        key: found.key,
+        create_revision: found.created as i64,
+        mod_revision: found.modified as i64,
+        version: found.version as i64,
+        value: found.value,
+        lease: found.lease,
+    }
+}
+
+fn response(header: Option<pb::ResponseHeader>, outcome: Outcome) -> Result<pb::Response, Status> {
+    Ok(match outcome {
+        Outcome::Range { found, more, count } => pb::Response::Range(pb::RangeResponse {
+            header,
+            kvs: found.into_iter().map(key_value).collect(),
+            more,
+            count: count as i64,
+        }),
+        Outcome::Put(previous) => pb::Response::Put(pb::PutResponse {
+            header,
+            prev_kv: previous.map(key_value),
+        }),
+        Outcome::Delete { deleted, previous } => {
+            pb::Response::DeleteRange(pb::DeleteRangeResponse {
+                header,
+                deleted: deleted as i64,
+                prev_kvs: previous.into_iter().map(key_value).collect(),
+            })
+        }
+        Outcome::Txn {
+            succeeded,
+            outcomes,
+        } => {
+            // Kubernetes reads the revision from the header of a step.
+            let inner = header.as_ref().map(|it| pb::ResponseHeader {
+                revision: it.revision,
+                ..Default::default()
+            });
+            let responses = outcomes.into_iter().map(|outcome| {
+                let response = Some(response(inner.clone(), outcome)?);
+                Ok(pb::ResponseOp { response })
+            });
+            pb::Response::Txn(pb::TxnResponse {
+                header,
+                succeeded,
+                responses: responses.collect::<Result<_, Status>>()?,
+            })
+        }
+        _ => return Err(status::unexpected()),
+    })
+}

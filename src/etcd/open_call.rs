@@ -1,0 +1,200 @@
+//! A call from its start until its transport drops it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::auth::{self, Identity};
+use super::call::{Credentials, Sink};
+use super::caller::{Caller, Permits, decode};
+use super::leases::KeepAlive;
+use super::methods::{self, Handler, Method};
+use super::server::Server;
+use super::{status, watch};
+use crate::grpc::{Code, Status};
+use crate::users::Principal;
+
+/// The largest message of the Watch service, which holds at most two keys.
+const MAX_WATCH_REQUEST: usize = 256 << 10;
+
+/// Takes a call's input, on any thread and without blocking. Dropping it cancels the call.
+pub(crate) struct OpenCall {
+    sink: Arc<dyn Sink>,
+    state: State,
+}
+
+enum State {
+    Unary(Caller, Handler),
+    Authenticate(Caller, Option<SocketAddr>),
+    Watch(watch::Stream),
+    KeepAlive(Arc<KeepAlive>),
+    LoggingIn(Caller, Arc<Mutex<Backlog>>),
+    /// Takes no more input.
+    Started {
+        _cancel: Option<Box<dyn Send>>,
+    },
+}
+
+const DONE: State = State::Started { _cancel: None };
+
+/// The input of a call whose token is being verified, and later the call itself.
+#[derive(Default)]
+struct Backlog {
+    messages: Vec<(Bytes, Permits)>,
+    is_half_closed: bool,
+    call: Option<OpenCall>,
+}
+
+impl Server {
+    /// Begins a call of the method with this gRPC path.
+    pub fn open(&self, path: &str, credentials: Credentials, sink: Arc<dyn Sink>) -> OpenCall {
+        let mut call = OpenCall { sink, state: DONE };
+        if let Err(status) = call.begin(self, path, credentials) {
+            call.fail(status);
+        }
+        call
+    }
+}
+
+impl State {
+    fn new(method: Method, caller: Caller, credentials: &Credentials) -> Self {
+        match method {
+            Method::Private(handler) | Method::Public(handler) => Self::Unary(caller, handler),
+            Method::Authenticate => Self::Authenticate(caller, credentials.address),
+            Method::KeepAlive => Self::KeepAlive(KeepAlive::new(caller)),
+            Method::Watch => {
+                let hub = &caller.server.hub;
+                Self::Watch(hub.open(caller.principal, credentials.requires_leader, caller.sink))
+            }
+        }
+    }
+}
+
+impl OpenCall {
+    fn begin(
+        &mut self,
+        server: &Server,
+        path: &str,
+        credentials: Credentials,
+    ) -> Result<(), Status> {
+        let method = methods::find(path)?;
+        if credentials.requires_leader && !server.has_leader() {
+            return Err(status::NO_LEADER);
+        }
+        let mut caller = Caller {
+            server: server.clone(),
+            principal: Principal::Nobody,
+            sink: self.sink.clone(),
+        };
+        let identity = match method {
+            // Clients send their expired token along.
+            Method::Authenticate => Identity::Known(Principal::Nobody),
+            Method::Public(_) => auth::identify(server, &credentials, false)?,
+            _ => auth::identify(server, &credentials, true)?,
+        };
+        if !matches!(identity, Identity::Known(Principal::Nobody)) {
+            self.sink.connection().inspect(|it| it.trust());
+        }
+        self.state = match identity {
+            Identity::Known(principal) => {
+                caller.principal = principal;
+                State::new(method, caller, &credentials)
+            }
+            Identity::Unverified(token) => {
+                let backlog = Arc::new(Mutex::new(Backlog::default()));
+                let wanted = Arc::downgrade(&backlog);
+                token.verify(caller.clone(), credentials.address, move |caller| {
+                    if let Some(backlog) = wanted.upgrade() {
+                        backlog.lock().resume(Self {
+                            sink: caller.sink.clone(),
+                            state: State::new(method, caller, &credentials),
+                        });
+                    }
+                })?;
+                State::LoggingIn(caller, backlog)
+            }
+        };
+        Ok(())
+    }
+
+    /// Before the first message: whether the call has failed already.
+    pub fn is_refused(&self) -> bool {
+        matches!(self.state, State::Started { .. })
+    }
+
+    /// Takes an encoded request.
+    pub fn message(&mut self, message: Bytes) {
+        if let Err(status) = self.take(message) {
+            self.fail(status);
+        }
+    }
+
+    fn take(&mut self, message: Bytes) -> Result<(), Status> {
+        match &mut self.state {
+            State::Unary(..) | State::Authenticate(..) => {
+                let _cancel = match std::mem::replace(&mut self.state, DONE) {
+                    State::Unary(caller, handler) => handler(caller, message)?,
+                    State::Authenticate(caller, from) => auth::authenticate(caller, from, message)?,
+                    _ => None,
+                };
+                self.state = State::Started { _cancel };
+            }
+            State::Watch(_) if message.len() > MAX_WATCH_REQUEST => return Err(status::TOO_LARGE),
+            State::Watch(stream) => stream.request(decode(message)?),
+            State::KeepAlive(stream) => stream.message(message)?,
+            State::LoggingIn(caller, backlog) => {
+                let backlog = &mut *backlog.lock();
+                match &mut backlog.call {
+                    Some(call) => call.message(message),
+                    None => {
+                        let permits = caller.admit(|it| &it.requests, message.len())?;
+                        backlog.messages.push((message, permits));
+                    }
+                }
+            }
+            State::Started { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// The client will send no more requests.
+    pub fn half_close(&mut self) {
+        match &self.state {
+            State::Unary(..) | State::Authenticate(..) => {
+                self.fail(status::other(
+                    Code::Internal,
+                    "raftkv: the call has no request",
+                ));
+            }
+            State::KeepAlive(stream) => stream.half_close(),
+            State::LoggingIn(_, backlog) => {
+                let backlog = &mut *backlog.lock();
+                match &mut backlog.call {
+                    Some(call) => call.half_close(),
+                    None => backlog.is_half_closed = true,
+                }
+            }
+            State::Watch(_) | State::Started { .. } => {}
+        }
+    }
+
+    fn fail(&mut self, status: Status) {
+        self.state = DONE;
+        self.sink.finish(status);
+    }
+}
+
+impl Backlog {
+    fn resume(&mut self, mut call: OpenCall) {
+        for (message, permits) in self.messages.drain(..) {
+            drop(permits);
+            call.message(message);
+        }
+        if self.is_half_closed {
+            call.half_close();
+        }
+        self.call = Some(call);
+    }
+}

@@ -1,0 +1,213 @@
+//! Sends events: one page per turn to the current watches, and one to those that are behind.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::Id;
+use super::engine::Engine;
+use super::index::Index;
+use super::page::Page;
+use crate::kv::{Events, Revision};
+
+/// The most watches that catch up together, in one pass over the history.
+const COHORT: usize = 4096;
+
+/// What came of a page.
+struct Sent {
+    /// The revision after the page.
+    next: Revision,
+    /// The watches that have not got their events.
+    skipped: BTreeSet<Id>,
+    /// The waits that have an event.
+    fired: Vec<Id>,
+    /// The watches whose events are too large to send.
+    overrun: Vec<Id>,
+}
+
+impl Engine {
+    /// Advances the current watches. Returns whether there was anything to do.
+    pub(super) fn deliver(&mut self) -> bool {
+        let is_unfinished = |events: &Arc<Events>| self.next <= events.revision();
+        let events = self.events.clone().filter(is_unfinished);
+        let Some(events) = events.or_else(|| self.take_copy()) else {
+            return false;
+        };
+        let (from, last) = (self.next, events.revision());
+        if self.current.is_empty() || from > last {
+            self.next = from.max(last + 1);
+            return true;
+        }
+        let sent = self.send_page(&events, from..=last, &self.current, None);
+        self.end_watches(&sent);
+        self.next = sent.next;
+        (sent.skipped.into_iter()).for_each(|id| self.move_to(id, from));
+        true
+    }
+
+    /// Must precede the advance, so that no header passes the events that were not sent.
+    fn end_watches(&mut self, sent: &Sent) {
+        sent.fired.iter().for_each(|id| self.fire(*id));
+        for id in &sent.overrun {
+            // Clients take this for a compaction, and list their keys again.
+            self.cancel(*id, sent.next, "");
+        }
+    }
+
+    /// Moves on to the latest copy, if there is one.
+    fn take_copy(&mut self) -> Option<Arc<Events>> {
+        let (events, confirmed) = self.source.take()?;
+        let events = Arc::<Events>::from(events);
+        self.confirmed = confirmed;
+        match self.events.replace(events.clone()) {
+            None => self.next = events.revision() + 1,
+            Some(old) if old.users() != events.users() => self.authorize_all(events.users()),
+            Some(_) => {}
+        }
+        if !self.current.is_empty() && self.next <= events.revision() {
+            self.cancel_overtaken(&events);
+        }
+        Some(events)
+    }
+
+    /// Cancels the current watches whose changes the history has dropped since the last copy.
+    fn cancel_overtaken(&mut self, events: &Events) {
+        let mut suspects = Vec::new();
+        if let Some(keys) = events.dropped_keys(self.next) {
+            let mut groups = BTreeMap::new();
+            for key in keys {
+                self.current.find(key, |group| {
+                    groups.insert(group.first(), group);
+                });
+            }
+            suspects.extend(groups.into_values().flatten());
+        } else {
+            let current = self.watches.iter().filter(|(_, watch)| watch.is_current);
+            suspects.extend(current.map(|(id, _)| *id));
+        }
+        for id in suspects {
+            self.cancel_if_lost(id, self.next, events);
+        }
+    }
+
+    /// Cancels a watch that may have lost an event from `from` on. Returns whether it did.
+    fn cancel_if_lost(&mut self, id: Id, from: Revision, events: &Events) -> bool {
+        let watch = &self.watches[&id];
+        let is_lost = events.may_lack(&watch.keys, watch.next.max(from));
+        if is_lost {
+            self.cancel(id, events.first_watchable().unwrap_or(1), "");
+        }
+        is_lost
+    }
+
+    /// Advances some of the watches that are behind. Returns whether there were any with room.
+    ///
+    /// Streams take turns to lead, and so do the watches of a stream. The page begins where the
+    /// leader is, so it always advances. Others come along if they are not further behind.
+    pub(super) fn catch_up(&mut self) -> bool {
+        let Some(events) = self.events.clone() else {
+            return false;
+        };
+        let mut cohort = self.choose_cohort();
+        let Some(&leader) = cohort.first() else {
+            return false;
+        };
+        let Self { watches, .. } = &*self;
+        let (stream, from) = (watches[&leader].stream, watches[&leader].next);
+        self.last_served = stream;
+        if let Some(stream) = self.streams.get_mut(&stream) {
+            stream.last_served = leader;
+        }
+        cohort.retain(|id| self.watches[id].next >= from && !self.cancel_if_lost(*id, 0, &events));
+        let mut index = Index::default();
+        for id in &cohort {
+            index.insert(&self.watches[id].keys, *id);
+        }
+        let sent = self.send_page(&events, from..=self.next - 1, &index, Some(leader));
+        self.end_watches(&sent);
+        for id in cohort.into_iter().filter(|id| !sent.skipped.contains(id)) {
+            self.move_to(id, sent.next);
+        }
+        true
+    }
+
+    /// Watches that are behind and whose streams have room, beginning with the next leader.
+    fn choose_cohort(&mut self) -> Vec<Id> {
+        let mut cohort = Vec::new();
+        for id in in_turn(&self.lagging, self.last_served) {
+            let (stream, room) = (&self.streams[&id], COHORT - cohort.len());
+            if room == 0 {
+                break;
+            } else if stream.is_full() {
+                self.is_blocked = true;
+            } else {
+                cohort.extend(in_turn(&stream.behind, stream.last_served).take(room));
+            }
+        }
+        cohort
+    }
+
+    /// Sends the first page of `revisions` to the watches of the index, `first` before the others.
+    fn send_page(
+        &self,
+        events: &Events,
+        revisions: RangeInclusive<Revision>,
+        index: &Index,
+        first: Option<Id>,
+    ) -> Sent {
+        let start = *revisions.start();
+        let (page, matches) = Page::read(events, revisions, index, first);
+        let (mut skipped, mut fired, mut overrun) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for found in matches {
+            let Some(places) = found.places else {
+                skipped.extend(found.group);
+                continue;
+            };
+            // By format, with the revision from which they have the events.
+            let mut shared = BTreeMap::new();
+            let first = first.filter(|id| found.group.contains(id));
+            let others = found.group.iter().copied().filter(|id| Some(*id) != first);
+            for id in first.into_iter().chain(others) {
+                let watch = &self.watches[&id];
+                let (from, format) = (watch.next.max(start), watch.format);
+                let stream = &self.streams[&watch.stream];
+                if !page.has_any(&places, from, format) {
+                    continue;
+                }
+                let Some(client) = &stream.client else {
+                    fired.push(id);
+                    continue;
+                };
+                if stream.is_full() {
+                    skipped.insert(id);
+                    continue;
+                }
+                let divide = || (from, page.responses(&places, from, format, &self.header));
+                let responses = shared.entry(format).or_insert_with(divide);
+                if responses.0 != from {
+                    *responses = divide();
+                }
+                let Some(responses) = &mut responses.1 else {
+                    overrun.push(id);
+                    continue;
+                };
+                for response in responses.encode(watch.watch_id) {
+                    client.sink.send_joined(response);
+                }
+            }
+        }
+        Sent {
+            next: page.last + 1,
+            skipped,
+            fired,
+            overrun,
+        }
+    }
+}
+
+/// All ids, beginning after `last`.
+fn in_turn(ids: &BTreeSet<Id>, last: Id) -> impl Iterator<Item = Id> {
+    let later = ids.range((Excluded(last), Unbounded));
+    later.chain(ids.range(..=last)).copied()
+}

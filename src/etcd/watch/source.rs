@@ -1,0 +1,126 @@
+//! Decides when to ask the node for a copy of its events, or to confirm that it is current.
+//!
+//! A lagging follower would start a watch before changes that are already acknowledged, and would
+//! judge it by outdated users. So a request gets a [`Ticket`], and waits for a copy that was taken
+//! after a confirmation that began after the request. One confirmation serves all that wait.
+
+use std::mem;
+use std::time::Duration;
+
+use crate::kv::Events;
+
+/// The pause after a failed confirmation.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// The number of a confirmation.
+pub(super) type Ticket = u64;
+
+/// A question to the node.
+pub(super) enum Ask {
+    Confirm,
+    /// For a copy, once this log index is applied.
+    Copy(u64, Purpose),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    /// There is no copy.
+    First,
+    /// Follows the previous copy, and may take arbitrarily long.
+    Next,
+    /// Follows a confirmation.
+    Confirmed,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Confirmation {
+    #[default]
+    Idle,
+    Asked,
+    Succeeded,
+    Copying,
+}
+
+#[derive(Default)]
+pub(super) struct Source {
+    /// The latest copy, until it is taken.
+    newer: Option<Box<Events>>,
+    /// The log index of the latest copy.
+    applied: u64,
+    awaits_first: bool,
+    awaits_next: bool,
+    confirmation: Confirmation,
+    retry_at: Duration,
+    /// The highest ticket that was handed out.
+    wanted: Ticket,
+    begun: Ticket,
+    /// The highest ticket that the latest copy serves.
+    reached: Ticket,
+}
+
+impl Source {
+    pub fn ticket(&mut self) -> Ticket {
+        self.wanted = self.begun + 1;
+        self.wanted
+    }
+
+    pub fn confirmed(&mut self, is_current: bool, now: Duration) {
+        if is_current {
+            self.confirmation = Confirmation::Succeeded;
+        } else {
+            (self.confirmation, self.retry_at) = (Confirmation::Idle, now + RETRY);
+        }
+    }
+
+    /// Takes a copy. The node hands them out in the order of their log indexes.
+    pub fn receive(&mut self, purpose: Purpose, applied: u64, events: Box<Events>) {
+        match purpose {
+            Purpose::First => self.awaits_first = false,
+            Purpose::Next => self.awaits_next = false,
+            Purpose::Confirmed => {
+                (self.confirmation, self.reached) = (Confirmation::Idle, self.begun);
+            }
+        }
+        (self.newer, self.applied) = (Some(events), applied);
+    }
+
+    /// The latest copy, and the highest ticket that it serves.
+    pub fn take(&mut self) -> Option<(Box<Events>, Ticket)> {
+        Some((self.newer.take()?, self.reached))
+    }
+
+    pub fn has_newer(&self) -> bool {
+        self.newer.is_some()
+    }
+
+    /// Notes that no request waits any more.
+    pub fn forget_tickets(&mut self) {
+        self.wanted = self.reached;
+    }
+
+    /// When a failed confirmation is repeated, if that is after `now`.
+    pub fn due(&self, now: Duration) -> Option<Duration> {
+        Some(self.retry_at).filter(|at| *at > now && self.wanted > self.reached)
+    }
+
+    /// The next question. `need` is the copy that the caller could use now.
+    pub fn ask(&mut self, need: Option<Purpose>, now: Duration) -> Option<Ask> {
+        match self.confirmation {
+            Confirmation::Idle if self.wanted > self.reached && now >= self.retry_at => {
+                (self.confirmation, self.begun) = (Confirmation::Asked, self.begun + 1);
+                return Some(Ask::Confirm);
+            }
+            Confirmation::Succeeded => {
+                self.confirmation = Confirmation::Copying;
+                return Some(Ask::Copy(0, Purpose::Confirmed));
+            }
+            _ => {}
+        }
+        let purpose = need.filter(|_| self.newer.is_none())?;
+        let (is_awaited, index) = match purpose {
+            Purpose::Next => (&mut self.awaits_next, self.applied + 1),
+            Purpose::First | Purpose::Confirmed => (&mut self.awaits_first, 0),
+        };
+        (!mem::replace(is_awaited, true)).then_some(Ask::Copy(index, purpose))
+    }
+}

@@ -1,0 +1,155 @@
+//! One connection on the event loop: feeds its session, and passes the events to its service.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Service;
+use super::call::Call;
+use super::frame::{Reason, Violation};
+use super::link::Link;
+use super::session::{Event, KEPT_EVENTS};
+use crate::net::{self, ConnectionHandler, ReadBuffer, ReadOutcome};
+
+/// The memory of a connection whose client has yet to authenticate.
+const MAX_STRANGER_BYTES: usize = 256 << 10;
+/// After this time, the event loop may serve other connections before the rest of the input.
+const MAX_DELIVERY: Duration = Duration::from_millis(2);
+
+pub struct Connection {
+    link: Arc<Link>,
+    service: Box<dyn Service>,
+    /// Empty between turns, and kept for its capacity.
+    events: Vec<Event>,
+    has_started_batch: bool,
+    /// Copies of the session's state, which only turns change. They save taking the lock.
+    is_established: bool,
+    next_deadline: Option<Instant>,
+}
+
+impl Connection {
+    pub fn new(link: Link, service: Box<dyn Service>) -> Self {
+        Self {
+            link: Arc::new(link),
+            service,
+            events: Vec::new(),
+            has_started_batch: false,
+            is_established: false,
+            next_deadline: None,
+        }
+    }
+
+    /// Decodes and delivers complete input, for about [`MAX_DELIVERY`] at most.
+    fn deliver(&mut self, input: &mut ReadBuffer) -> Result<ReadOutcome, Violation> {
+        let (now, mut has_delivered, mut is_batch_open) = (Instant::now(), false, false);
+        loop {
+            let mut state = self.link.state.lock();
+            state.is_in_turn = true;
+            state.session.expire(now);
+            let used = state.session.receive(input.bytes(), now)?;
+            state.session.take_events(&mut self.events);
+            drop(state);
+            input.consume(used);
+            if !self.events.is_empty() {
+                (has_delivered, is_batch_open) = (true, true);
+                self.dispatch();
+            } else if used == 0 && std::mem::take(&mut is_batch_open) {
+                // This may finish calls, which causes further events.
+                self.service.end_of_input();
+            } else if used == 0 {
+                self.has_started_batch = has_delivered;
+                return Ok(ReadOutcome::Incomplete);
+            }
+            if used > 0 && !input.bytes().is_empty() && now.elapsed() >= MAX_DELIVERY {
+                self.service.end_of_input();
+                return Ok(ReadOutcome::Message);
+            }
+        }
+    }
+
+    fn dispatch(&mut self) {
+        for event in self.events.drain(..) {
+            match event {
+                Event::Open(id, head) => self.service.open(Call::new(self.link.clone(), id), head),
+                Event::Message(id, message) => self.service.message(id, message),
+                Event::HalfClose(id) => self.service.half_close(id),
+                Event::Close(id) => self.service.close(id),
+            }
+        }
+    }
+
+    /// Writes a bounded amount. The rest needs another turn, so that input is read in between.
+    fn end_turn(&mut self) {
+        self.events.shrink_to(KEPT_EVENTS);
+        let (link, is_hurried) = (&self.link, self.service.must_hurry());
+        let mut state = link.state.lock();
+        link.fill_writer(&mut state.session);
+        (state.is_in_turn, state.wants_turn) = (false, false);
+        state.is_hurried = is_hurried;
+        state.session.trim();
+        state.reported = state.session.memory();
+        self.is_established = state.session.is_established();
+        self.next_deadline = state.session.next_deadline();
+        let (has_output, has_events) = (state.session.has_output(), state.session.has_events());
+        drop(state);
+        link.conn.flush();
+        if has_events || (has_output && link.has_room()) {
+            link.conn.request_turn();
+        }
+    }
+}
+
+impl ConnectionHandler for Connection {
+    fn hear(&mut self, input: &mut ReadBuffer, _: &mut dyn net::Service) -> ReadOutcome {
+        let delivered = self.deliver(input);
+        self.end_turn();
+        match delivered {
+            Ok(_) if self.service.must_hurry() && self.held_bytes() > MAX_STRANGER_BYTES => {
+                ReadOutcome::Farewell(Some("HTTP/2: too much data before a login".into()))
+            }
+            Ok(outcome) => outcome,
+            Err(Violation(_, why)) => {
+                self.service.end_of_input();
+                ReadOutcome::Farewell(Some(format!("HTTP/2: {why}")))
+            }
+        }
+    }
+
+    fn has_started_batch(&self) -> bool {
+        self.has_started_batch
+    }
+
+    fn is_behind(&self) -> bool {
+        let state = self.link.state.lock();
+        state.wants_turn
+            || state.session.has_events()
+            || state.session.has_output()
+            || self.next_deadline.is_some_and(|at| at <= Instant::now())
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.link.state.lock().session.memory()
+    }
+
+    fn must_hurry(&self) -> bool {
+        !self.is_established || self.service.must_hurry()
+    }
+
+    fn next_timer(&self) -> Option<Instant> {
+        self.next_deadline
+    }
+
+    fn announce_close(&mut self, why: &str) {
+        let mut state = self.link.state.lock();
+        self.link.fill_writer(&mut state.session);
+        state.session.go_away(Reason::NoError, why);
+        self.link.fill_writer(&mut state.session);
+        drop(state);
+        self.link.conn.flush();
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.link.state.lock().session.close();
+    }
+}

@@ -1,0 +1,287 @@
+//! One HTTP/2 connection without I/O: bytes and times go in, events and bytes come out.
+//!
+//! [`receive`] handles the connection's frames, [`requests`] those that carry calls, and [`send`]
+//! schedules the output. This file has the state, and the ways in which a stream ends.
+
+mod receive;
+mod requests;
+mod send;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::flood::FloodGuard;
+use super::frame::{self, DEFAULT_WINDOW, Reason, setting};
+use super::head::Head;
+use super::hpack::Decoder;
+use super::limits::Limits;
+use super::message::{Inbox, Outbox};
+use super::response::Encoder;
+use super::status::{Code, Status};
+
+/// The receive windows. They are refilled at half, so a client can never exceed them: memory is
+/// bounded by [`Limits`] instead.
+const STREAM_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+
+/// The capacities that a quiet connection keeps.
+pub const KEPT_EVENTS: usize = 64;
+const KEPT_STREAMS: usize = 28;
+
+/// The least time between two searches for expired calls, each of which visits all streams.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// What the service has to be told.
+pub enum Event {
+    Open(u32, Head),
+    Message(u32, Bytes),
+    HalfClose(u32),
+    Close(u32),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Preface,
+    FirstSettings,
+    Open,
+    Closed,
+}
+
+enum State {
+    Open,
+    /// The service has finished. The status follows the queued messages.
+    Finishing(Status),
+    /// The stream has ended, but counts against the limit while the service works on it.
+    Abandoned,
+}
+
+struct Stream {
+    state: State,
+    deadline: Option<Instant>,
+    inbox: Inbox,
+    /// Received bytes for which the window was not refilled yet.
+    received: u32,
+    is_half_closed: bool,
+    outbox: Outbox,
+    /// The send window, which a change of settings can make negative.
+    window: i64,
+    has_sent_headers: bool,
+    /// Whether it is in [`Session::ready`].
+    is_ready: bool,
+}
+
+/// A header block that awaits `CONTINUATION` frames.
+struct PartialBlock {
+    stream: u32,
+    ends_stream: bool,
+    bytes: Vec<u8>,
+    frames: usize,
+}
+
+pub struct Session {
+    limits: Arc<Limits>,
+    phase: Phase,
+    streams: HashMap<u32, Stream>,
+    /// The highest stream that the client has opened.
+    last_stream: u32,
+    events: Vec<Event>,
+    /// About the earliest deadline, possibly of a stream that has ended since.
+    next_deadline: Option<Instant>,
+    flood: FloodGuard,
+    /// The work of the current [`receive`](Self::receive), in frames.
+    step_cost: usize,
+    decoder: Decoder,
+    block: Option<PartialBlock>,
+    /// Received bytes for which the connection's window was not refilled yet.
+    received: u32,
+    encoder: Encoder,
+    /// Frames without flow control, which overtake queued messages.
+    urgent: Vec<u8>,
+    /// The streams that have data to send, in the order of their turns.
+    ready: VecDeque<u32>,
+    /// The connection's send window, and that of a new stream.
+    window: i64,
+    initial_window: i64,
+    /// The sums over all streams.
+    inbox_memory: usize,
+    outbox_memory: usize,
+    unsent: usize,
+}
+
+impl Session {
+    pub fn new(limits: Arc<Limits>, now: Instant) -> Self {
+        let mut urgent = Vec::new();
+        let settings = [
+            (setting::MAX_CONCURRENT_STREAMS, limits.max_streams),
+            (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW),
+            (setting::MAX_HEADER_LIST_SIZE, limits.max_header_list as u32),
+        ];
+        frame::put_settings(&mut urgent, &settings);
+        frame::put_window_update(&mut urgent, 0, CONNECTION_WINDOW - DEFAULT_WINDOW);
+        Self {
+            flood: FloodGuard::new(limits.max_streams, now),
+            limits,
+            phase: Phase::Preface,
+            streams: HashMap::new(),
+            last_stream: 0,
+            events: Vec::new(),
+            next_deadline: None,
+            step_cost: 0,
+            decoder: Decoder::new(),
+            block: None,
+            received: 0,
+            encoder: Encoder::default(),
+            urgent,
+            ready: VecDeque::new(),
+            window: DEFAULT_WINDOW.into(),
+            initial_window: DEFAULT_WINDOW.into(),
+            inbox_memory: 0,
+            outbox_memory: 0,
+            unsent: 0,
+        }
+    }
+
+    /// Whether the client's preface and settings have arrived.
+    pub fn is_established(&self) -> bool {
+        self.phase == Phase::Open
+    }
+
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    /// Appends the pending events to `events`.
+    pub fn take_events(&mut self, events: &mut Vec<Event>) {
+        events.append(&mut self.events);
+    }
+
+    /// Whether the service may still send on this stream.
+    pub fn is_open(&self, id: u32) -> bool {
+        (self.streams.get(&id)).is_some_and(|stream| matches!(stream.state, State::Open))
+    }
+
+    /// The bytes that the client's requests and unread responses occupy.
+    pub fn memory(&self) -> usize {
+        let block = self.block.as_ref().map_or(0, |it| it.bytes.capacity());
+        let streams = self.streams.capacity() * size_of::<Stream>();
+        self.inbox_memory + self.outbox_memory + self.urgent.len() + block + streams
+    }
+
+    /// Frees the memory that a burst of calls has left behind.
+    pub fn trim(&mut self) {
+        self.events.shrink_to(KEPT_EVENTS);
+        if self.streams.is_empty() {
+            self.streams.shrink_to(KEPT_STREAMS);
+            self.ready.shrink_to(KEPT_STREAMS);
+        }
+    }
+
+    /// When to call [`expire`](Self::expire).
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.next_deadline
+    }
+
+    /// Ends the calls whose time is up.
+    pub fn expire(&mut self, now: Instant) {
+        if self.next_deadline.is_none_or(|next| next > now) {
+            return;
+        }
+        let deadlines = (self.streams.iter()).filter_map(|(id, it)| Some((it.deadline?, *id)));
+        let (due, later): (Vec<_>, Vec<_>) = deadlines.partition(|(deadline, _)| *deadline <= now);
+        let next = later.into_iter().map(|(deadline, _)| deadline).min();
+        self.next_deadline = next.map(|next| next.max(now + EXPIRY_INTERVAL));
+        // Go's text, so that a client reports the same error whichever side notices first.
+        let status = Status::new(Code::DeadlineExceeded, "context deadline exceeded");
+        due.into_iter().for_each(|(_, id)| self.fail(id, &status));
+    }
+
+    /// Queues `GOAWAY`, and [closes](Self::close).
+    pub fn go_away(&mut self, reason: Reason, why: &str) {
+        if self.phase != Phase::Closed {
+            frame::put_goaway(&mut self.urgent, self.last_stream, reason, why);
+            self.close();
+        }
+    }
+
+    /// Ends all streams without events, and ignores further input.
+    pub fn close(&mut self) {
+        self.phase = Phase::Closed;
+        (self.streams, self.ready, self.events) = Default::default();
+        (self.inbox_memory, self.outbox_memory, self.unsent) = (0, 0, 0);
+        (self.block, self.next_deadline) = (None, None);
+    }
+
+    /// Ends a call with an error at once, dropping its queued messages.
+    fn fail(&mut self, id: u32, status: &Status) {
+        let Some(stream) = self.streams.get(&id) else {
+            return;
+        };
+        if stream.outbox.is_within_message() {
+            return self.reset(id, Reason::Cancel);
+        }
+        if !matches!(stream.state, State::Abandoned) {
+            stream.put_end(id, status, &mut self.encoder, &mut self.urgent);
+            self.abandon(id);
+        }
+    }
+
+    fn reset(&mut self, id: u32, reason: Reason) {
+        frame::put_reset(&mut self.urgent, id, reason);
+        self.abandon(id);
+    }
+
+    /// Frees the buffers of a stream on which nothing more may be sent.
+    fn abandon(&mut self, id: u32) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return;
+        };
+        self.inbox_memory -= std::mem::take(&mut stream.inbox).memory();
+        let outbox = std::mem::take(&mut stream.outbox);
+        self.outbox_memory -= outbox.memory();
+        self.unsent -= outbox.unsent();
+        if std::mem::take(&mut stream.is_ready) {
+            self.ready.retain(|ready| *ready != id);
+        }
+        stream.deadline = None;
+        match std::mem::replace(&mut stream.state, State::Abandoned) {
+            State::Open => self.events.push(Event::Close(id)),
+            State::Finishing(_) => drop(self.streams.remove(&id)),
+            State::Abandoned => {}
+        }
+    }
+}
+
+impl Stream {
+    fn new(window: i64, deadline: Option<Instant>) -> Self {
+        Self {
+            state: State::Open,
+            deadline,
+            inbox: Inbox::default(),
+            received: 0,
+            is_half_closed: false,
+            outbox: Outbox::default(),
+            window,
+            has_sent_headers: false,
+            is_ready: false,
+        }
+    }
+
+    /// Joins the queue for turns, if it can send.
+    fn schedule(&mut self, id: u32, ready: &mut VecDeque<u32>) {
+        if !self.is_ready && self.window > 0 && self.outbox.unsent() > 0 {
+            self.is_ready = true;
+            ready.push_back(id);
+        }
+    }
+
+    /// Writes the trailers, and tells a client that is still sending to stop.
+    fn put_end(&self, id: u32, status: &Status, encoder: &mut Encoder, out: &mut Vec<u8>) {
+        encoder.put_trailers(out, id, status, !self.has_sent_headers);
+        if !self.is_half_closed {
+            frame::put_reset(out, id, Reason::NoError);
+        }
+    }
+}

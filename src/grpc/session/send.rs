@@ -1,0 +1,114 @@
+//! Queues responses, and writes them round-robin within the client's windows.
+
+use bytes::Bytes;
+
+use super::{Event, Session, State};
+use crate::grpc::frame::{self, MAX_PAYLOAD, kind};
+use crate::grpc::status::{Code, Status};
+
+impl Session {
+    /// Queues a message, unless the call has ended.
+    pub fn send(&mut self, id: u32, message: Bytes) {
+        self.send_joined(id, [message, Bytes::new()]);
+    }
+
+    /// As [`send`](Self::send), for a message in two pieces.
+    pub fn send_joined(&mut self, id: u32, message: [Bytes; 2]) {
+        let stream = self.streams.get_mut(&id);
+        let Some(stream) = stream.filter(|it| matches!(it.state, State::Open)) else {
+            return;
+        };
+        // The call has had its effect, and clients take `ResourceExhausted` for a refusal.
+        if u32::try_from(message[0].len() + message[1].len()).is_err() {
+            let why = "the response exceeds 4 GiB";
+            return self.fail(id, &Status::new(Code::Unknown, why));
+        }
+        if self.outbox_memory > self.limits.max_queued {
+            let why = "a response was dropped, because too many on this connection are unread";
+            return self.fail(id, &Status::new(Code::Unknown, why));
+        }
+        let outbox = &mut stream.outbox;
+        let (memory, unsent) = (outbox.memory(), outbox.unsent());
+        outbox.push(message);
+        self.outbox_memory += outbox.memory() - memory;
+        self.unsent += outbox.unsent() - unsent;
+        stream.schedule(id, &mut self.ready);
+    }
+
+    /// The service is done with the call. The status follows its queued messages.
+    pub fn finish(&mut self, id: u32, status: Status) {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return;
+        };
+        match stream.state {
+            State::Open => {
+                self.events.push(Event::Close(id));
+                self.inbox_memory -= std::mem::take(&mut stream.inbox).memory();
+                if stream.outbox.unsent() > 0 {
+                    stream.state = State::Finishing(status);
+                    return;
+                }
+                stream.put_end(id, &status, &mut self.encoder, &mut self.urgent);
+            }
+            State::Finishing(_) => return,
+            State::Abandoned => {}
+        }
+        self.streams.remove(&id);
+    }
+
+    /// The queued bytes of all streams.
+    pub fn unsent(&self) -> usize {
+        self.unsent
+    }
+
+    pub fn unsent_of(&self, id: u32) -> usize {
+        self.streams.get(&id).map_or(0, |it| it.outbox.unsent())
+    }
+
+    /// Whether [`write`](Self::write) has anything to do, given room.
+    pub fn has_output(&self) -> bool {
+        !self.urgent.is_empty() || (self.window > 0 && !self.ready.is_empty())
+    }
+
+    /// Appends all urgent frames, and then messages until about `room` bytes are appended.
+    pub fn write(&mut self, out: &mut Vec<u8>, room: usize) {
+        let end = out.len().saturating_add(room);
+        out.append(&mut self.urgent);
+        self.urgent.shrink_to(1024);
+        while out.len() < end
+            && self.window > 0
+            && let Some(id) = self.ready.pop_front()
+        {
+            self.write_turn(id, out);
+        }
+    }
+
+    /// Writes one `DATA` frame, with the headers before the first and the trailers after the last.
+    fn write_turn(&mut self, id: u32, out: &mut Vec<u8>) {
+        let stream = self.streams.get_mut(&id).expect("ready streams exist");
+        stream.is_ready = false;
+        let allowed = stream.window.min(self.window).clamp(0, MAX_PAYLOAD as i64);
+        let count = stream.outbox.unsent().min(allowed as usize);
+        if count == 0 {
+            return;
+        }
+        if !std::mem::replace(&mut stream.has_sent_headers, true) {
+            self.encoder.put_headers(out, id);
+        }
+        let (outbox, memory) = (&mut stream.outbox, self.outbox_memory);
+        let others = memory - outbox.memory();
+        frame::put(out, kind::DATA, 0, id, |out| outbox.write(count, out));
+        self.outbox_memory = others + outbox.memory();
+        self.unsent -= count;
+        self.window -= count as i64;
+        stream.window -= count as i64;
+        self.flood.note_progress();
+        match &stream.state {
+            State::Finishing(status) if stream.outbox.unsent() == 0 => {
+                stream.put_end(id, status, &mut self.encoder, out);
+                self.streams.remove(&id);
+            }
+            _ => stream.schedule(id, &mut self.ready),
+        }
+    }
+}

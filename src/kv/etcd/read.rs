@@ -1,0 +1,259 @@
+//! Ranges and comparisons, at the current revision or an earlier one.
+
+use std::cell::Cell;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::request::{Compare, Field, Keys, Range, Test};
+use super::response::{KeyValue, Outcome, Refusal};
+use super::{View, lease_ids};
+use crate::kv::data::key::Key;
+use crate::kv::data::stamp::{Revision, Stamp};
+use crate::kv::data::value::{Value, ValueRef};
+use crate::kv::policy::budget;
+use crate::kv::store::Store;
+
+/// The work of visiting a key or a change.
+const VISIT: usize = 60;
+/// The memory of a key in a result, besides its name and value.
+const ITEM: usize = 128;
+/// The fewest bytes of a key in an encoded reply, besides its name and value.
+const ENCODED_ITEM: usize = 6;
+
+type Entry<'a> = (&'a [u8], ValueRef<'a>);
+
+/// What the keys that have changed since a revision held at that revision.
+type Undone<'a> = BTreeMap<&'a [u8], Option<ValueRef<'a>>>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'a> {
+    pub store: &'a Store,
+    pub view: View,
+    /// The last revision that is complete in the store.
+    pub last: Revision,
+    /// See [`Executor::reply_room`](super::Executor::reply_room).
+    pub reply_room: &'a Cell<usize>,
+}
+
+impl<'a> Reader<'a> {
+    /// The rank of the first key of the range, and the number of its keys.
+    fn ranks(self, keys: &Keys) -> (usize, usize) {
+        let map = self.store.map();
+        budget::search(map.len(), keys.key.len() + keys.end.len());
+        let start = map.rank(&keys.key[..]);
+        let end = keys.upper_bound().map_or(map.len(), |end| map.rank(end));
+        (start, end.saturating_sub(start))
+    }
+
+    /// The number of keys in the range, and these keys in order. They end early if the budget is
+    /// exceeded.
+    pub fn current<'k>(
+        self,
+        keys: &'k Keys,
+    ) -> (
+        usize,
+        impl Iterator<Item = (&'k [u8], &'a Value)> + use<'a, 'k>,
+    )
+    where
+        'a: 'k,
+    {
+        let one = keys.is_one().then(|| self.store.value(&keys.key)).flatten();
+        let ranks = (!keys.is_one()).then(|| self.ranks(keys));
+        let count = ranks.map_or(usize::from(one.is_some()), |(_, count)| count);
+        let map = self.store.map();
+        let many = (ranks.into_iter()).flat_map(|(start, count)| map.iter_from(start).take(count));
+        let many = many.map(|(key, value): (&Key, _)| (&key[..], value));
+        let all = one.map(|it| (&keys.key[..], it)).into_iter().chain(many);
+        (count, all.take_while(|_| visit(0)))
+    }
+
+    fn undone(self, keys: &Keys, revision: Revision) -> Result<Undone<'a>, Refusal> {
+        let mut undone = Undone::new();
+        if revision > self.last {
+            return Err(Refusal::FutureRevision);
+        }
+        let Some(details) = self.store.details().filter(|_| revision != 0) else {
+            return Ok(undone);
+        };
+        if revision < self.view.first_readable() {
+            return Err(Refusal::Compacted);
+        }
+        let later = details.history.since(revision + 1, 0);
+        for event in later.take_while(|event| visit(event.key.len())) {
+            if keys.contains(event.key) {
+                budget::search(undone.len(), event.key.len());
+                undone.entry(event.key).or_insert_with(|| {
+                    budget::allocate(ITEM);
+                    event.previous
+                });
+                if keys.is_one() {
+                    break;
+                }
+            }
+        }
+        Ok(undone)
+    }
+
+    pub fn range(self, range: &Range) -> Result<Outcome, Refusal> {
+        let undone = self.undone(&range.keys, range.revision)?;
+        let (mut count, current) = self.current(&range.keys);
+        for (key, previous) in &undone {
+            budget::check()?;
+            count += usize::from(previous.is_some());
+            count -= usize::from(self.store.value(key).is_some());
+        }
+        let current = current.map(|(key, value)| (key, value.by_ref()));
+        let entries = overlaid(current, undone).filter(|(_, value)| self.passes(range, *value));
+        let (found, more) = if range.count_only {
+            (Vec::new(), false)
+        } else if range.sort == Field::Key && !range.is_descending {
+            self.first(range, entries)?
+        } else {
+            self.first(range, self.sorted(range, entries)?.into_iter())?
+        };
+        budget::check()?;
+        let count = count as u64;
+        Ok(Outcome::Range { found, more, count })
+    }
+
+    /// The stamp by which a key is filtered and sorted.
+    ///
+    /// A fork gives all older keys the same `modified`. Some locks order their waiters by that, and
+    /// each waiter would find nobody ahead of it. Such keys have kept `created`, so use that.
+    fn order_of(self, value: ValueRef) -> Stamp {
+        let mut stamp = self.view.stamp(value);
+        if stamp.modified == self.view.fork {
+            stamp.modified = stamp.created;
+        }
+        stamp
+    }
+
+    fn passes(self, range: &Range, value: ValueRef) -> bool {
+        if (range.modified, range.created) == Default::default() {
+            return true;
+        }
+        let is_within = |revision, (min, max)| min <= revision && (max == 0 || revision <= max);
+        let stamp = self.order_of(value);
+        is_within(stamp.modified, range.modified) && is_within(stamp.created, range.created)
+    }
+
+    /// Keys that compare equal stay in ascending order.
+    fn sorted<'k>(
+        self,
+        range: &Range,
+        entries: impl Iterator<Item = Entry<'k>>,
+    ) -> Result<Vec<Entry<'k>>, Refusal> {
+        let (mut keyed, mut bytes) = (Vec::new(), 0);
+        for (place, (key, value)) in (0..).zip(entries) {
+            budget::allocate(2 * ITEM);
+            let order = match range.sort {
+                Field::Key => (place, Bytes::new()),
+                Field::Version => (self.order_of(value).version, Bytes::new()),
+                Field::Created => (self.order_of(value).created, Bytes::new()),
+                Field::Modified => (self.order_of(value).modified, Bytes::new()),
+                Field::Value => (0, value.to_bytes()),
+            };
+            bytes += order.1.len();
+            keyed.push((order, (key, value)));
+        }
+        budget::sort(keyed.len(), bytes)?;
+        keyed.sort_by(|(a, _), (b, _)| match range.is_descending {
+            true => b.cmp(a),
+            false => a.cmp(b),
+        });
+        Ok(keyed.into_iter().map(|(_, entry)| entry).collect())
+    }
+
+    /// The entries up to the limit, and whether there are more.
+    fn first<'k>(
+        self,
+        range: &Range,
+        entries: impl Iterator<Item = Entry<'k>>,
+    ) -> Result<(Vec<KeyValue>, bool), Refusal> {
+        let mut found = Vec::new();
+        for (key, value) in entries {
+            if range.limit != 0 && found.len() as u64 == range.limit {
+                return Ok((found, true));
+            }
+            found.push(self.result(key, value, range.keys_only)?);
+        }
+        Ok((found, false))
+    }
+
+    /// A key for a result, within the budget and the room in the reply.
+    pub fn result(self, key: &[u8], value: ValueRef, key_only: bool) -> Result<KeyValue, Refusal> {
+        let bytes = ENCODED_ITEM + key.len() + if key_only { 0 } else { value.len() };
+        let room = self.reply_room.get().checked_sub(bytes);
+        (self.reply_room).set(room.ok_or_else(Refusal::reply_too_large)?);
+        budget::allocate(ITEM + key.len());
+        if key_only {
+            return Ok(budget::check().map(|()| self.view.key_only(key, value))?);
+        }
+        // A value that cannot fit is not copied first.
+        if !budget::has_memory(value.len()) {
+            budget::allocate(value.len());
+        }
+        Ok(budget::check().map(|()| self.view.key_value(key, value))?)
+    }
+
+    pub fn all_hold(self, compares: &[Compare]) -> Result<bool, Refusal> {
+        let holds = compares.iter().all(|compare| {
+            let (count, mut entries) = self.current(&compare.keys);
+            match count {
+                0 => self.holds(compare, None),
+                _ => entries.all(|(_, value)| self.holds(compare, Some(value))),
+            }
+        });
+        Ok(budget::check().map(|()| holds)?)
+    }
+
+    fn holds(self, compare: &Compare, value: Option<&Value>) -> bool {
+        let stamp = value.map(|value| self.view.stamp(value.by_ref()));
+        let number = |of: &dyn Fn(Stamp) -> u64| stamp.map_or(0, of).cast_signed();
+        let order = match &compare.test {
+            Test::Version(wanted) => number(&|it| it.version).cmp(wanted),
+            // A lock from before a fork must not guard a write, though its key keeps `created`.
+            Test::Created(wanted) => number(&|it| it.created.max(self.view.fork)).cmp(wanted),
+            Test::Modified(wanted) => number(&|it| it.modified).cmp(wanted),
+            Test::Lease(wanted) => (stamp.map_or(0, |it| lease_ids::of_key(it.until))).cmp(wanted),
+            Test::Value(wanted) => match value {
+                None => return false,
+                Some(value) if value.kind().is_some() => 0.cmp(&wanted.len()),
+                Some(value) => {
+                    budget::work(wanted.len() / 8);
+                    value.compare(wanted)
+                }
+            },
+        };
+        compare.is.holds(&order, &Ordering::Equal)
+    }
+}
+
+/// Charges the visit of a key of which `compared` bytes may be read. Returns whether to go on.
+fn visit(compared: usize) -> bool {
+    budget::work(VISIT + compared / 8);
+    budget::check().is_ok()
+}
+
+/// The current entries, with the undone ones in their place.
+fn overlaid<'k>(
+    current: impl Iterator<Item = Entry<'k>>,
+    undone: Undone<'k>,
+) -> impl Iterator<Item = Entry<'k>> {
+    let (mut current, mut undone) = (current.peekable(), undone.into_iter().peekable());
+    std::iter::from_fn(move || {
+        loop {
+            let next = current.peek().map(|(key, _)| *key);
+            let is_first = |(key, _): &(&[u8], _)| next.is_none_or(|next| *key <= next);
+            let Some((key, previous)) = undone.next_if(is_first) else {
+                return current.next();
+            };
+            current.next_if(|(next, _)| *next == key);
+            if let Some(previous) = previous {
+                return Some((key, previous));
+            }
+        }
+    })
+}

@@ -1,0 +1,244 @@
+//! How the state machine admits, applies and answers [etcd requests](crate::kv::etcd).
+
+use std::cell::Cell;
+
+use super::eviction::make_room;
+use super::{Kv, audit};
+use crate::kv::api::command::Reply;
+use crate::kv::etcd::Executor;
+use crate::kv::etcd::request::{Envelope, MAX_REQUEST, Op, Request};
+use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
+use crate::kv::policy::budget::{self, Budget};
+use crate::kv::policy::limits::{Limits, check_seq};
+use crate::kv::redis::execute::MAX_RESPONSE;
+use crate::kv::redis::state::RedisState;
+use crate::kv::store::{STEP_GROWTH, Store};
+use crate::machine::At;
+use crate::users::Principal;
+use crate::wire::codec;
+
+/// The budget of a query on the leader. A larger read is left to the node that has the client, so
+/// that it delays no write.
+const QUERY: Budget = Budget {
+    work: 500_000,
+    memory: 256 << 10,
+};
+
+/// The largest encoded outcome of a write, which leaves room for the rest of its reply.
+const MAX_OUTCOME: usize = MAX_RESPONSE - 64;
+
+/// The gate's check. It runs on the event loop, so the body is only checked when it is applied.
+pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
+    if envelope.body.len() > MAX_REQUEST {
+        return Err(format!("an etcd request may have {MAX_REQUEST} bytes"));
+    }
+    check_seq(envelope.numbers.seq, envelope.numbers.lowest_unanswered)
+}
+
+impl Kv {
+    pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
+        let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));
+        let budget = self.budget();
+        let (Some(state), Some(redis)) = (&mut self.etcd, &mut self.redis) else {
+            return Reply::NotYet;
+        };
+        let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
+        let execute = || {
+            let Some(request) = Request::decode(envelope.body).filter(Request::writes) else {
+                return response::encode(&Err(Refusal::TooManyOps));
+            };
+            let executor = Executor {
+                limits,
+                users,
+                principal,
+                state: *state,
+                at,
+                reply_room: &Cell::new(MAX_OUTCOME),
+            };
+            let write = Write {
+                store: &mut self.store,
+                redis,
+                quota,
+                request_bytes: envelope.body.len(),
+            };
+            let result = write.execute(executor, budget, &request);
+            if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
+                state.compacted = *revision;
+            }
+            if matches!(&request, Request::Op(op) if deletes_all(op, result.as_ref().ok())) {
+                let record = audit::etcd_flush(principal, users, result.as_ref().err());
+                self.audited.push(record);
+            }
+            let revision = at.index;
+            response::encode(&result.map(|outcome| Response { revision, outcome }))
+        };
+        let numbers = envelope.numbers;
+        let session = (principal, numbers.session);
+        let number = (numbers.seq, numbers.lowest_unanswered);
+        let reply = self.sessions.once(at, session, number, limits, execute);
+        self.limit_replies();
+        reply
+    }
+
+    /// `None` if the answer would be larger than `room`, but might be sent with more.
+    pub(super) fn query_etcd(
+        &self,
+        now_ms: u64,
+        principal: Principal,
+        body: &[u8],
+        room: usize,
+    ) -> Option<Reply> {
+        // Even decoding a large request would hold up the event loop.
+        if body.len() as u64 > QUERY.memory && room < body.len() {
+            return None;
+        }
+        let Some(request) = Request::decode(body).filter(|request| !request.writes()) else {
+            return Some(response::encode(&Err(Refusal::TooManyOps)));
+        };
+        let result = match self.read_within(QUERY, now_ms, principal, &request) {
+            Err(Refusal::Exceeded(_)) => Err(Refusal::ReadLocally {
+                index: self.last().index,
+            }),
+            result => result,
+        };
+        match response::encode(&result) {
+            Reply::Value(Some(bytes)) if bytes.len() > room => None,
+            reply => Some(reply),
+        }
+    }
+
+    /// Answers a request that only reads, as of the last applied command. The budget is divided
+    /// into this many `shares`, of which it gets one.
+    #[cfg(feature = "cli")]
+    pub(crate) fn read_etcd(
+        &self,
+        principal: Principal,
+        request: &Request,
+        shares: u64,
+    ) -> Result<Response, Refusal> {
+        let Budget { work, memory } = self.budget();
+        let budget = Budget {
+            work: work / shares,
+            memory: memory / shares,
+        };
+        self.read_within(budget, self.last.time_ms, principal, request)
+    }
+
+    fn read_within(
+        &self,
+        budget: Budget,
+        time_ms: u64,
+        principal: Principal,
+        request: &Request,
+    ) -> Result<Response, Refusal> {
+        let revision = self.last.index;
+        let executor = Executor {
+            limits: &self.limits,
+            users: &self.users,
+            principal,
+            state: self.etcd.ok_or(Refusal::NotUpgraded)?,
+            at: At {
+                index: revision,
+                time_ms,
+            },
+            reply_room: &Cell::new(usize::MAX),
+        };
+        let _running = budget::start(budget);
+        executor.check(request)?;
+        let outcome = executor.read(&self.store, request)?;
+        if let Request::Op(Op::Range(range)) = request
+            && range.keys.is_one()
+        {
+            self.note_read(&range.keys.key);
+        }
+        Ok(Response { revision, outcome })
+    }
+}
+
+/// The execution of one logged request, within the quota and the budget.
+struct Write<'a> {
+    store: &'a mut Store,
+    redis: &'a mut RedisState,
+    quota: Option<u64>,
+    request_bytes: usize,
+}
+
+impl Write<'_> {
+    fn execute(
+        mut self,
+        executor: Executor,
+        budget: Budget,
+        request: &Request,
+    ) -> Result<Outcome, Refusal> {
+        let ops = request.ops();
+        self.store.keep_pace_with(executor.at, ops, executor.limits);
+        let _running = budget::start(budget);
+        executor.check(request)?;
+        // A key's name is also in the index of a lease. A copy is made only near the quota.
+        let most = 2 * self.request_bytes as u64 + ops as u64 * STEP_GROWTH;
+        let usage = self.redis.usage() + self.store.usage();
+        let quota = (self.quota).filter(|quota| usage + most > *quota && request.may_grow());
+        let mut saved = quota.map(|_| self.store.clone());
+        let result = self.change(executor, &mut saved, request);
+        let Some(before) = saved else {
+            return result;
+        };
+        let result = result.and_then(|outcome| {
+            if codec::encoded_len(&outcome) > MAX_OUTCOME {
+                return Err(Refusal::reply_too_large());
+            }
+            let has_grown = self.store.contents() > before.contents();
+            let (at, limits) = (executor.at, executor.limits);
+            match quota {
+                Some(it) if has_grown && !self.fits(it, at, usage, limits) => Err(Refusal::NoSpace),
+                _ => Ok(outcome),
+            }
+        });
+        if result.is_err() {
+            *self.store = before;
+        }
+        result
+    }
+
+    /// Whether the store is within its quota, if need be after evicting keys.
+    fn fits(&mut self, quota: u64, at: At, usage_before: u64, limits: &Limits) -> bool {
+        self.redis.usage() + self.store.usage() <= quota
+            || make_room((self.store, self.redis), (at, usage_before), quota, limits)
+    }
+
+    fn change(
+        &mut self,
+        executor: Executor,
+        saved: &mut Option<Store>,
+        request: &Request,
+    ) -> Result<Outcome, Refusal> {
+        match request {
+            Request::Op(op) => executor.write(self.store, saved, op),
+            Request::Compact(revision) => executor.check_compaction(*revision),
+            Request::Grant { id, ttl_s } => executor.grant(self.store, *id, *ttl_s),
+            Request::Revoke(id) => executor.revoke(self.store, *id),
+            Request::Renew(ids) => Ok(executor.renew(self.store, ids)),
+            Request::TimeToLive { .. } | Request::Leases | Request::Revision => {
+                executor.read(self.store, request)
+            }
+        }
+    }
+}
+
+/// Whether the operation has deleted all keys. Without an outcome, whether it could have.
+fn deletes_all(op: &Op, outcome: Option<&Outcome>) -> bool {
+    let is_all = |op: &Op| matches!(op, Op::Delete { keys, .. } if keys.is_all());
+    match (op, outcome) {
+        (
+            Op::Txn(txn),
+            Some(Outcome::Txn {
+                succeeded,
+                outcomes,
+            }),
+        ) => {
+            let mut steps = txn.branch(*succeeded).iter().zip(outcomes);
+            steps.any(|(op, outcome)| deletes_all(op, Some(outcome)))
+        }
+        _ => op.any(&mut |op| is_all(op)),
+    }
+}

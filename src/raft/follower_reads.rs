@@ -1,0 +1,126 @@
+//! Linearizable reads at a follower (thesis 6.4).
+//!
+//! A follower asks the leader for a read index, and answers its reads once it has applied that
+//! index. The follower keeps one request in flight, so that many reads share a request. A read that
+//! arrives after the request was sent waits for the next request: the leader may have acknowledged
+//! a write in between, which the earlier read index would miss.
+//!
+//! A request id is random, so that a delayed response cannot match a request made after a restart.
+//!
+//! Released messages cannot get new variants. So a request is a heartbeat response and its response
+//! is a heartbeat, both with [`READ_REQUEST`] plus the id as their `round`. An older leader ignores
+//! such a round.
+
+use super::common::Common;
+use super::error::ReadError;
+use super::message::{Message, Sender};
+use super::types::{Index, ReadId, Term};
+
+/// Marks a `round` that is a request id.
+pub(crate) const READ_REQUEST: u64 = 1 << 62;
+
+#[derive(Debug, Default)]
+pub(super) struct FollowerReads {
+    /// The term in which the pending reads arrived.
+    term: Term,
+    /// The reads for the next request.
+    waiting: Vec<ReadId>,
+    request: Option<Request>,
+    /// The leader's cluster time in the last response of `term`.
+    time_ms: u64,
+}
+
+#[derive(Debug)]
+struct Request {
+    round: u64,
+    reads: Vec<ReadId>,
+    /// Ticks until it is sent again.
+    resend_in: u32,
+}
+
+impl FollowerReads {
+    fn pending(&self) -> usize {
+        self.waiting.len() + self.request.as_ref().map_or(0, |it| it.reads.len())
+    }
+
+    pub fn tick(&mut self) {
+        if let Some(request) = &mut self.request {
+            request.resend_in = request.resend_in.saturating_sub(1);
+        }
+    }
+}
+
+impl Common {
+    /// Queues a read for the next request.
+    pub fn add_follower_read(&mut self, id: ReadId) -> Result<(), ReadError> {
+        if self.follower_reads.term != self.term() {
+            self.fail_follower_reads();
+        }
+        if self.follower_reads.pending() >= self.config.max_pending_reads {
+            return Err(ReadError::Busy);
+        }
+        self.follower_reads.waiting.push(id);
+        Ok(())
+    }
+
+    /// Sends or resends the request for a read index. If the follower has lost its leader, the
+    /// pending reads fail, so that their clients ask another node.
+    pub fn request_read_index(&mut self, leader: Option<Sender>) {
+        if self.follower_reads.pending() == 0 {
+            return;
+        }
+        let Some(leader) = leader.filter(|_| self.follower_reads.term == self.term()) else {
+            return self.fail_follower_reads();
+        };
+        let mut request = self
+            .follower_reads
+            .request
+            .take()
+            .unwrap_or_else(|| Request {
+                round: READ_REQUEST | (self.random() % READ_REQUEST),
+                reads: std::mem::take(&mut self.follower_reads.waiting),
+                resend_in: 0,
+            });
+        if request.resend_in == 0 {
+            request.resend_in = self.config.heartbeat_ticks;
+            let (round, level) = (request.round, self.config.level);
+            self.respond(leader, Message::HeartbeatReply { round, level });
+        }
+        self.follower_reads.request = Some(request);
+    }
+
+    /// Handles the leader's response to the request `round`.
+    pub fn read_index_received(&mut self, round: u64, index: Index, time_ms: u64) {
+        let reads = &mut self.follower_reads;
+        let Some(request) = reads.request.take_if(|it| it.round == round) else {
+            return;
+        };
+        reads.time_ms = reads.time_ms.max(time_ms);
+        let ready = request.reads.into_iter().map(|id| (id, index));
+        self.reads_decided.ready.extend(ready);
+        // An entry of this term is the leader's, as are all before it. So the reads need not wait
+        // until this node has acknowledged it.
+        if self.log.term_at(index) == Some(self.term()) {
+            self.log.commit_to(index);
+        }
+    }
+
+    /// The cluster time for reads. A follower's own stands still while entries are in flight.
+    pub fn read_time_ms(&self) -> u64 {
+        let reads = &self.follower_reads;
+        let leader_ms = Some(reads.time_ms).filter(|_| reads.term == self.term());
+        self.time.ms().max(leader_ms.unwrap_or(0))
+    }
+
+    fn fail_follower_reads(&mut self) {
+        let next = FollowerReads {
+            term: self.term(),
+            ..FollowerReads::default()
+        };
+        let old = std::mem::replace(&mut self.follower_reads, next);
+        let requested = old.request.into_iter().flat_map(|it| it.reads);
+        self.reads_decided
+            .failed
+            .extend(requested.chain(old.waiting));
+    }
+}

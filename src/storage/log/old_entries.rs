@@ -1,0 +1,154 @@
+//! Reads entries that have left memory, for a follower that is behind.
+//!
+//! This runs concurrently with the log writer, and reads only durable records. A segment may be
+//! removed and its file reused at any time. Checksums and salts then make the read fail.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use super::files::LogFiles;
+use super::record::RecordHeader;
+use super::replay;
+use super::segment::{self, SegmentHeader};
+use crate::raft::{Entry, Index, LogRead, NodeId};
+use crate::storage::block::BLOCK;
+use crate::storage::disk::{Folder, NamedFile};
+use crate::storage::error::StorageError;
+use crate::storage::voter::owner::FolderOwner;
+
+/// How many bytes of a segment are read at a time, if no record is longer.
+const CHUNK: u64 = 256 << 10;
+
+/// How many followers' positions are remembered.
+const MAX_CURSORS: usize = 8;
+
+const GONE: &str = "the log on disk no longer has them";
+
+pub(crate) struct OldEntries {
+    folder: Folder,
+    owner: FolderOwner,
+    files: Arc<LogFiles>,
+    cursors: BTreeMap<NodeId, Cursor>,
+}
+
+/// Where the last read for a follower ended.
+struct Cursor {
+    /// The index that the next read is expected to begin with.
+    next: Index,
+    /// The entries that are decoded but not used yet.
+    decoded: VecDeque<Entry>,
+    /// The position of the first record that is not decoded.
+    segment: u64,
+    offset: u64,
+}
+
+impl OldEntries {
+    pub(in crate::storage) fn new(
+        folder: &Folder,
+        owner: &FolderOwner,
+        files: Arc<LogFiles>,
+    ) -> Self {
+        Self {
+            folder: folder.clone(),
+            owner: owner.clone(),
+            files,
+            cursors: BTreeMap::new(),
+        }
+    }
+
+    /// Returns at least one entry, or why the first cannot be read.
+    pub fn read(&mut self, read: &LogRead) -> Result<Vec<Entry>, String> {
+        let mut cursor = match self.cursors.remove(&read.to) {
+            Some(cursor) if cursor.next == read.from => cursor,
+            _ => self.seek(read.from)?,
+        };
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        while let Some(term) = read.terms.term_at(cursor.next) {
+            let Some(entry) = cursor.decoded.pop_front() else {
+                self.decode_more(&mut cursor)?;
+                continue;
+            };
+            if (entry.id.index, entry.id.term) != (cursor.next, term) {
+                continue;
+            }
+            bytes += entry.weight();
+            if bytes > read.max_bytes && !entries.is_empty() {
+                cursor.decoded.push_front(entry);
+                break;
+            }
+            cursor.next += 1;
+            entries.push(entry);
+        }
+        // The cursor is kept even after the last entry, because the leader may evict more entries.
+        // Without the cursor, the next read would decode the segment from its start.
+        if self.cursors.len() >= MAX_CURSORS {
+            self.cursors.pop_first();
+        }
+        self.cursors.insert(read.to, cursor);
+        Ok(entries)
+    }
+
+    /// Starts at the last segment that began while the log ended before `index`.
+    fn seek(&self, index: Index) -> Result<Cursor, String> {
+        let next = |number: &u64| self.files.next(number + 1);
+        let numbers: Vec<u64> = std::iter::successors(self.files.next(0), next).collect();
+        for segment in numbers.into_iter().rev() {
+            if self.open(segment)?.1.previous.index < index {
+                return Ok(Cursor {
+                    next: index,
+                    decoded: VecDeque::new(),
+                    segment,
+                    offset: BLOCK as u64,
+                });
+            }
+        }
+        Err(GONE.into())
+    }
+
+    fn open(&self, number: u64) -> Result<(NamedFile, SegmentHeader), String> {
+        let open = || -> Result<_, StorageError> {
+            let (file, mut block) = (self.folder.open(&segment::name(number))?, vec![0; BLOCK]);
+            file.read(&mut block, 0)?;
+            let header = replay::read_header(&file, &block, number, &self.owner)?;
+            Ok((file, header))
+        };
+        open().map_err(|error| error.to_string())
+    }
+
+    /// Decodes at least one more record, or moves to the next segment.
+    fn decode_more(&self, cursor: &mut Cursor) -> Result<(), String> {
+        // The successor is read before the end. In the other order, the writer could append a
+        // record and start a new segment in between, and the cursor would skip that record.
+        let successor = self.files.next(cursor.segment + 1);
+        let end = self.files.end(cursor.segment).ok_or(GONE)?;
+        let left = end.saturating_sub(cursor.offset);
+        if left == 0 {
+            (cursor.segment, cursor.offset) = (successor.ok_or(GONE)?, BLOCK as u64);
+            return Ok(());
+        }
+        let (file, SegmentHeader { marks, .. }) = self.open(cursor.segment)?;
+        let (name, offset) = (segment::name(cursor.segment), cursor.offset);
+        let invalid = || format!("{name} has an invalid record at or after offset {offset}");
+        let fetch = |len: u64| {
+            let mut bytes = vec![0; len.min(left) as usize];
+            // The writer bypasses the page cache, so what an earlier read left there may be stale.
+            file.forget(offset, len);
+            let done = file.read(&mut bytes, offset);
+            done.map(|()| bytes).map_err(|error| error.to_string())
+        };
+        let mut bytes = fetch(CHUNK)?;
+        let first = RecordHeader::read(&bytes, marks).ok_or_else(invalid)?;
+        if first.record_len() > bytes.len() {
+            bytes = fetch(first.record_len() as u64)?;
+        }
+        let (mut rest, mut buffer) = (&bytes[..], Vec::new());
+        while let Some(header) = RecordHeader::read(rest, marks)
+            && let Some(payload) = header.payload(rest, marks, &mut buffer)
+        {
+            cursor.decoded.extend(header.contents(payload)?.entries);
+            cursor.offset += header.record_len() as u64;
+            rest = &rest[header.record_len()..];
+        }
+        (cursor.offset > offset).then_some(()).ok_or_else(invalid)
+    }
+}

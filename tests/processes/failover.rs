@@ -1,0 +1,71 @@
+//! Clients while the leader is silent, reads at followers, and a follower that is down for long.
+
+use std::time::Duration;
+
+use raftkv::client::{Clerk, Options};
+use raftkv::raft::NodeId;
+
+use super::cluster::{Cluster, STEADY};
+
+fn status(cluster: &Cluster, id: NodeId) -> raftkv::wire::client::Status {
+    let address = cluster.address(id).to_string();
+    cluster.clerk().status_of(&address).unwrap()
+}
+
+/// No attempt times out before the deadline, so only the news of another leader can end one.
+#[test]
+fn a_clerk_leaves_a_frozen_leader_before_its_attempt_times_out() {
+    let cluster = Cluster::start_settled(3);
+    let options = Options {
+        deadline: Duration::from_secs(30),
+        attempt_timeout: Duration::from_secs(30),
+        ..Options::default()
+    };
+    let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();
+    clerk.append("log", "a").unwrap();
+    cluster.freeze(cluster.leader());
+    clerk.append("log", "b").unwrap();
+    assert_eq!(clerk.get("log").unwrap().unwrap(), "ab");
+}
+
+#[test]
+fn followers_answer_reads_and_see_every_acknowledged_write() {
+    let cluster = Cluster::start_with(3, &STEADY);
+    cluster.settle();
+    let (writer, reader) = (cluster.clerk(), cluster.clerk().with_follower_reads());
+    for number in 0..300 {
+        writer.put("counter", number.to_string()).unwrap();
+        assert_eq!(reader.get("counter").unwrap().unwrap(), number.to_string());
+    }
+    // A follower that refuses a read causes a retry.
+    let stats = reader.stats();
+    assert!(stats.retries < 50, "{stats:?}");
+    assert_eq!(stats.leader_changes, 0);
+    let follower = cluster.leader() % 3 + 1;
+    cluster.freeze(follower);
+    for _ in 0..6 {
+        assert_eq!(reader.get("counter").unwrap().unwrap(), "299");
+    }
+    assert!(reader.stats().retries > stats.retries, "it was never asked");
+}
+
+#[test]
+fn the_log_stays_bounded_in_memory_while_a_follower_is_down() {
+    let mut cluster = Cluster::start_with(3, &STEADY);
+    cluster.settle();
+    let leader = cluster.leader();
+    let follower = leader % 3 + 1;
+    cluster.kill([follower]).unwrap();
+    let clerk = cluster.clerk();
+    // 48 MiB: more than stays in memory, and less than makes a snapshot due.
+    for number in 0..192 {
+        clerk.put("large", vec![number; 256 << 10]).unwrap();
+    }
+    let held = status(&cluster, leader);
+    assert!(held.last_index - held.first_index < 140, "{held:?}");
+    cluster.restart([follower]).unwrap();
+    cluster.await_that("the follower catches up", || {
+        status(&cluster, follower).applied >= held.last_index
+    });
+    assert_eq!(status(&cluster, follower).snapshot_index, 0);
+}
