@@ -1,0 +1,18 @@
+#!/usr/bin/env bash
+# Runs a Kubernetes control plane on three raftkv nodes, while leaders fail or are partitioned.
+#
+# usage: examples/kubernetes/run.sh [OBJECTS]
+#
+# OBJECTS is the number of ConfigMaps to create, list, watch and delete (10000). README.md says what
+# is needed and what is checked.
+set -euo pipefail
+# shellcheck source=scripts/lib.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../../scripts/lib.sh"
+
+if [[ ${1:-} == -h || ${1:-} == --help ]]; then
+    print_help
+    exit 0
+fi
+(($# <= 1)) || die 2 "this takes one number; see --help"
+need_number OBJECTS "${1:-10000}" 100 1000000
+RAFTKV_CLIENT_OBJECTS=${1:-10000} exec "$ROOT/scripts/etcd_clients.sh" kubernetes
