@@ -110,6 +110,12 @@ def proc_field(file: str, name: str) -> str:
     return found[1] if found else "unknown"
 
 
+def children_cpu_us() -> float:
+    """Returns the CPU time of the child processes that have ended."""
+    times = os.times()
+    return (times.children_user + times.children_system) * 1e6
+
+
 def cpu_us(task: Path) -> float:
     """Returns the user and system time of a process or thread directory in /proc."""
     fields = (task / "stat").read_text().rpartition(") ")[2].split()

@@ -1,6 +1,6 @@
 """Workloads, described independently of the system that serves them."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 KEYS = 10_000
 VALUE_BYTES = 128
@@ -23,6 +23,8 @@ class Load:
     rate: float | None = None
     # Makes etcd-load retry elsewhere quickly. kvcli always uses the client library's policy.
     failover: bool = False
+    # Makes etcd-load use its minimal HTTP/2 client instead of tonic.
+    minimal: bool = False
 
     @property
     def connections(self) -> int:
@@ -46,6 +48,12 @@ COORDINATION = {
     "watch1": Load("watch", 1),
     "watch1000": Load("watch", 1000, 9),
     "watch10000": Load("watch", 10_000, 9),
+}
+GRPC = {
+    **{row: replace(load, minimal=True) for row, load in BASIC.items() if not load.threads},
+    **{f"txn{clients}": Load("txn", clients, minimal=True) for clients in (64, 256)},
+    **{f"tonic-{row}": BASIC[row] for row in ("put64", "get64")},
+    **{row: COORDINATION[row] for row in ("renew64", "watch1000")},
 }
 RESP = {
     f"{command}{connections}{f'p{depth}' if depth > 1 else ''}": Load(

@@ -27,7 +27,7 @@ pub struct Message {
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// The value of a `PutRequest`; the `PutRequest` of a `RequestOp`; each `RequestOp` of a
-    /// `TxnRequest`. In a `RangeRequest` this number is the end of the range: there is none.
+    /// `TxnRequest`. In a `RangeRequest` this number is the end of the range.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub parts: Vec<Bytes>,
     /// The lease of a `PutRequest`.
@@ -52,7 +52,8 @@ pub struct Answer {}
 
 /// One request, ready to be sent.
 pub struct Request {
-    path: &'static str,
+    /// The method.
+    pub path: &'static str,
     message: Message,
 }
 
@@ -70,6 +71,12 @@ impl Request {
         let put = |key| message(key, vec![plan.value.clone()]);
         let (path, message) = match plan.kind {
             Kind::Get => ("/etcdserverpb.KV/Range", message(key, Vec::new())),
+            Kind::List => {
+                let mut all = message(0, vec![format!("b{:015}", plan.keys).into()]);
+                // In a `RangeRequest` this field is the limit.
+                all.lease = 0;
+                ("/etcdserverpb.KV/Range", all)
+            }
             Kind::Put | Kind::Fill | Kind::Renew | Kind::Watch => {
                 ("/etcdserverpb.KV/Put", put(key))
             }
@@ -82,6 +89,16 @@ impl Request {
             }
         };
         Request { path, message }
+    }
+
+    /// The message with gRPC's length prefix.
+    pub fn framed(&self) -> Vec<u8> {
+        let len = self.message.encoded_len();
+        let mut bytes = Vec::with_capacity(5 + len);
+        bytes.push(0);
+        bytes.extend((len as u32).to_be_bytes());
+        self.message.encode(&mut bytes).expect("a vector grows");
+        bytes
     }
 }
 
@@ -153,7 +170,7 @@ impl Line {
     /// Sends a request and waits for its answer.
     pub async fn call(&self, channel: Channel, request: Request) -> Result<(), Failed> {
         let call = async {
-            let mut grpc = Grpc::new(channel);
+            let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
             grpc.ready().await.map_err(|_| Failed::Connection)?;
             let message = tonic::Request::new(request.message);
             let path = PathAndQuery::from_static(request.path);

@@ -12,6 +12,7 @@
 //! words, named as by `kvcli -o raw bench`.
 
 mod etcd;
+mod minimal;
 mod plan;
 mod streams;
 mod tally;
@@ -45,6 +46,9 @@ fn main() -> ExitCode {
 
 fn run() -> Result<String, Failure> {
     let plan = Plan::parse(std::env::args().skip(1))?;
+    if plan.is_minimal {
+        return minimal::load(&Rc::new(plan));
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

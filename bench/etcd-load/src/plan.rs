@@ -22,6 +22,8 @@ pub const STEPS: u64 = 4;
 pub enum Kind {
     /// Linearizable reads of random keys.
     Get,
+    /// Reads of all keys with their values, in one response.
+    List,
     /// Writes of random keys.
     Put,
     /// Each key is written once, however long that takes.
@@ -60,6 +62,8 @@ pub struct Plan {
     pub warm_up: f64,
     /// An answer later than this counts as a failure of its connection.
     pub timeout: Duration,
+    /// Whether the [minimal client](crate::minimal) sends the requests, instead of tonic.
+    pub is_minimal: bool,
 }
 
 impl Plan {
@@ -79,6 +83,7 @@ impl Plan {
             rate: None,
             warm_up: 1.0,
             timeout: PATIENCE,
+            is_minimal: false,
         };
         for word in words {
             let (name, value) = word.split_once('=').ok_or("options are name=value words")?;
@@ -97,6 +102,10 @@ impl Plan {
         if !is_possible {
             return Err("an option is out of range".into());
         }
+        let is_unary = matches!(plan.kind, Kind::Get | Kind::Put | Kind::Txn);
+        if plan.is_minimal && (!is_unary || plan.rate.is_some()) {
+            return Err("client=minimal runs get, put and txn, without a rate".into());
+        }
         Ok(plan)
     }
 
@@ -104,6 +113,9 @@ impl Plan {
         match name {
             "clients" => self.clients = value.parse()?,
             "connections" => self.connections = value.parse()?,
+            "client" if ["minimal", "tonic"].contains(&value) => {
+                self.is_minimal = value == "minimal";
+            }
             "kind" => self.kind = kind(value)?,
             "keys" => self.keys = value.parse()?,
             "leases" => self.leases = value.parse()?,
@@ -128,12 +140,13 @@ fn value_of(size: usize) -> Result<Bytes, Failure> {
 fn kind(word: &str) -> Result<Kind, Failure> {
     match word {
         "get" => Ok(Kind::Get),
+        "list" => Ok(Kind::List),
         "put" => Ok(Kind::Put),
         "fill" => Ok(Kind::Fill),
         "txn" => Ok(Kind::Txn),
         "renew" => Ok(Kind::Renew),
         "watch" => Ok(Kind::Watch),
-        _ => Err(format!("{word} is none of get, put, fill, txn, renew and watch").into()),
+        _ => Err(format!("{word} is none of get, list, put, fill, txn, renew and watch").into()),
     }
 }
 

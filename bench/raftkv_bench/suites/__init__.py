@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from ..builds import OPTIMISATIONS
-from ..load import BASIC, COORDINATION, RESP
+from ..load import BASIC, COORDINATION, GRPC, RESP
 from ..run import Run
 from . import capacity, collections, faults, speed, state
 
@@ -20,6 +20,7 @@ class Suite(NamedTuple):
 SUITES = {
     "throughput": Suite(speed.throughput, BASIC),
     "redis": Suite(speed.redis, RESP),
+    "grpc": Suite(speed.grpc, [*GRPC, "list", "memory"], default=False),
     "failover": Suite(faults.failover, ("kill", "freeze", "term")),
     "memory": Suite(state.memory, ("restart", "leased", "idle")),
     "verify": Suite(state.verify, ("verify",)),

@@ -6,9 +6,10 @@ from functools import partial
 
 from .. import builds
 from ..host import call, pinned, spawn, wait_for
-from ..load import BASIC, COORDINATION, KEYS, RESP, Load
+from ..load import BASIC, COORDINATION, GRPC, KEYS, RESP, Load
 from ..report import parse_figures
 from ..run import SPEED, TAIL, Run
+from ..systems.etcd import RaftkvGrpc
 from ..systems.raftkv import Raftkv
 from ..systems.redis import RaftkvResp
 
@@ -29,6 +30,34 @@ def redis(run: Run) -> None:
     """
     if run.has("redis-benchmark"):
         run.contest(run.table(*SPEED), RESP, RaftkvResp(), *run.redis())
+
+
+def grpc(run: Run) -> None:
+    """etcd clients (the same gRPC load generator) against three nodes of raftkv and three of etcd.
+    The number counts clients or watchers. Puts, gets and transactions of four puts use a minimal
+    HTTP/2 client. The other rows use tonic, which needs more of the shared CPUs. Watch latency runs
+    from the put's reply to the notification. A list reads all keys and values in one response.
+    Memory is resident memory per node, after writing every key once.
+    """
+    if not run.has("etcd-load"):
+        return
+    speed = run.table(*SPEED, "generator_us")
+    if run.select(GRPC):
+        run.contest(speed, GRPC, RaftkvGrpc(), *run.etcd())
+    if run.wants("list"):
+        load = Load("list", 1, keys=min(100_000, run.options.keys))
+        with ExitStack() as stack:
+            systems = [RaftkvGrpc(), *run.etcd()]
+            for system in systems:
+                stack.enter_context(run.started(system, load.keys))
+            run.measure(speed, f"list of {load.keys:,} keys", load, *systems)
+    if run.wants("memory"):
+        sizes, keys = run.table("memory_mib"), run.options.keys
+        for system in (RaftkvGrpc(), *run.etcd()):
+            with run.started(system, keys):
+                system.settle()
+                system.await_idle()
+                sizes.add(f"{keys:,} keys", system.name, {"memory_mib": system.memory_mib()})
 
 
 def forwarding(run: Run) -> None:

@@ -134,11 +134,12 @@ class System(ABC):
     def measure(self, load: Load, seconds: float) -> Figures:
         """Warms up, runs `load`, and adds the servers' resource use per request."""
         self.load(load, min(1, seconds / 5))
-        before = self.counters()
+        before, began = self.counters(), host.children_cpu_us()
         figures = self.load(load, seconds)
-        after = self.counters()
+        after, used = self.counters(), host.children_cpu_us() - began
         if not figures["requests"] or self.exited():
             raise BenchError(f"{self.name} failed under {load}")
+        figures.setdefault("generator_us", used / figures["requests"])
         return figures | {key: (after[key] - before[key]) / figures["requests"] for key in after}
 
 

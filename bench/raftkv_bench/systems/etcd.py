@@ -1,4 +1,4 @@
-"""An etcd cluster: loaded over gRPC by bench/etcd-load, managed through its JSON gateway."""
+"""Clusters under the gRPC load of bench/etcd-load. etcd is managed through its JSON gateway."""
 
 import json
 from collections.abc import Iterable
@@ -10,6 +10,18 @@ from ..builds import tool
 from ..host import BenchError, Command, call, wait_for
 from ..load import Load
 from .base import Cluster
+from .raftkv import Raftkv
+
+
+def grpc_load(cluster: Cluster, load: Load, seconds: float) -> Command:
+    return [
+        *(tool("etcd-load"), cluster.leader_first(), f"kind={load.kind}", f"keys={load.keys}"),
+        *(f"clients={load.clients}", f"connections={load.connections}"),
+        *(f"value_size={load.value_bytes}", f"seconds={seconds}", "warm_up=0"),
+        *([f"rate={load.rate}"] if load.rate else []),
+        *(["timeout_ms=50"] if load.failover else []),
+        *(["client=minimal"] if load.minimal else []),
+    ]
 
 
 class Etcd(Cluster):
@@ -64,13 +76,7 @@ class Etcd(Cluster):
         return None if load.threads else "etcd-load"
 
     def load_command(self, load: Load, seconds: float) -> Command:
-        return [
-            *(tool("etcd-load"), self.leader_first(), f"kind={load.kind}", f"keys={load.keys}"),
-            *(f"clients={load.clients}", f"connections={load.connections}"),
-            *(f"value_size={load.value_bytes}", f"seconds={seconds}", "warm_up=0"),
-            *([f"rate={load.rate}"] if load.rate else []),
-            *(["timeout_ms=50"] if load.failover else []),
-        ]
+        return grpc_load(self, load, seconds)
 
     def member(self, verb: str, **body: object) -> dict[str, Any]:
         """Retries a membership request: etcd refuses to promote a learner that lags."""
@@ -89,3 +95,19 @@ class Etcd(Cluster):
     def replace(self, node: int) -> None:
         self.remove(node)
         self.add(self.size + 1)
+
+
+class RaftkvGrpc(Raftkv):
+    """raftkv under etcd clients."""
+
+    def __init__(self) -> None:
+        super().__init__(name="raftkv, gRPC")
+
+    def fill(self, keys: int) -> None:
+        self.load(Load("fill", 256, 8, keys=keys), 0)
+
+    def generator(self, load: Load) -> str:
+        return "etcd-load"
+
+    def load_command(self, load: Load, seconds: float) -> Command:
+        return grpc_load(self, load, seconds)
