@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::call::{AttemptOutcome, Call, Idempotency, Next, transfer_time};
-use super::routes::Routes;
+use super::routes::{READER_PAUSE, Routes};
 use super::session::{PoolTicket, SessionPool, Ticket};
 use crate::client::error::{Error, Kind};
 use crate::client::options::Stats;
@@ -80,6 +80,8 @@ pub struct Dispatcher<T> {
     is_patient: bool,
     /// The server that reads are sent to first, even if it is a follower.
     reader: Option<usize>,
+    /// Until this time reads skip that server, because it has left an attempt unanswered.
+    reader_paused_until: Duration,
     /// The size of the large writes in flight.
     large_bytes: usize,
     /// One, except in the benchmark.
@@ -199,6 +201,7 @@ impl<T> Dispatcher<T> {
             attempt_timeout,
             is_patient: false,
             reader: None,
+            reader_paused_until: Duration::ZERO,
             large_bytes: 0,
             clients: vec![ClientState::new(MAX_SESSIONS)],
             in_flight: BTreeMap::new(),
@@ -349,7 +352,9 @@ impl<T> Dispatcher<T> {
         let extra = transfer_time(ahead) * u32::from(self.is_patient);
         let within = self.timeout.saturating_add(extra);
         let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
-        if let (Some(server), Work::Other(Ask::Query(_))) = (self.reader, &work) {
+        if let (Some(server), Work::Other(Ask::Query(_))) = (self.reader, &work)
+            && now >= self.reader_paused_until
+        {
             call.start_at(server);
         }
         // Small requests are cheap to repeat, and find a new leader sooner.
@@ -378,7 +383,11 @@ impl<T> Dispatcher<T> {
         let Some(request) = self.in_flight.get_mut(&id) else {
             return;
         };
-        let client = request.client;
+        let (client, result) = (request.client, result.map(Into::into));
+        let is_late = |it: &Answered| matches!(it.answer, Answer::Unknown(Doubt::Timeout));
+        if self.reader == Some(server) && result.as_ref().ok().is_none_or(is_late) {
+            self.reader_paused_until = now + READER_PAUSE;
+        }
         match request.call.heard(now, server, result, &mut self.routes) {
             AttemptOutcome::GoOn => self.advance(now, id),
             AttemptOutcome::Reply(reply) => self.end(now, id, Ok(reply)),

@@ -30,7 +30,7 @@ use crate::wire::members::MemberList;
 pub const MAX_SERVERS: usize = 64;
 
 /// How long a member that has not answered a read is skipped.
-const READER_PAUSE: Duration = Duration::from_secs(2);
+pub(super) const READER_PAUSE: Duration = Duration::from_secs(2);
 
 /// The servers that a client knows. Shared by all its calls.
 #[derive(Debug)]

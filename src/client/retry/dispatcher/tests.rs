@@ -232,3 +232,18 @@ fn a_new_leader_ends_pauses_and_overdue_attempts_elsewhere() {
     check(&mut dispatcher, Some("c:1"));
     assert!(dispatcher.step().is_none(), "the leader gets a second copy");
 }
+
+#[test]
+fn reads_skip_a_silent_reader_for_a_while() {
+    let mut dispatcher = dispatcher().reading_at(1);
+    dispatcher.follow(Duration::ZERO, "c:1", true);
+    let read = |dispatcher: &mut Dispatcher<_>, now| {
+        dispatcher.begin(now, RequestKind::Read(Query::Size), "read");
+        asked(dispatcher)
+    };
+    let first = read(&mut dispatcher, Duration::ZERO);
+    answer(&mut dispatcher, &first, Answer::Unknown(Doubt::Timeout));
+    assert_eq!((first.server, asked(&mut dispatcher).server), (1, 2));
+    assert_eq!(read(&mut dispatcher, READER_PAUSE / 2).server, 2);
+    assert_eq!(read(&mut dispatcher, READER_PAUSE).server, 1);
+}
