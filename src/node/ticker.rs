@@ -72,6 +72,9 @@ impl Ticker {
             if let Some(task) = shared.files.retry_full_disk() {
                 shared.wake(task);
             }
+            if shared.files.retry_members() {
+                shared.wake(Task::Carry);
+            }
             self.retries += 1;
             if self.retries % RESERVE_CHECK == 1 || shared.replica().own_space() != Space::Enough {
                 shared.check_space();

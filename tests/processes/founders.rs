@@ -147,3 +147,28 @@ fn a_removed_node_is_added_again_after_a_restart() {
     cluster.kill([1]).unwrap();
     cluster.clerk().put("k", "v").unwrap();
 }
+
+#[test]
+fn a_failed_write_of_the_members_file_is_retried() {
+    let cluster = Cluster::start_settled(3);
+    let (file, obstacle) = (
+        cluster.data(1).join("members"),
+        cluster.data(1).join("members.new"),
+    );
+    cluster.await_that("the members are stored", || {
+        file.exists() && fs::create_dir(&obstacle).is_ok()
+    });
+    let before = fs::read(&file).unwrap();
+    cluster.change(&["remove", "3"]);
+    cluster.await_that("a write fails", || {
+        fs::read_to_string(cluster.log(1))
+            .unwrap()
+            .contains("cannot record the members")
+    });
+    // Node 1 has applied the last configuration by the time it takes part in a verification.
+    assert!(cluster.run(&["verify"]).status.success());
+    fs::remove_dir(&obstacle).unwrap();
+    cluster.await_that("the write is retried", || {
+        fs::read(&file).unwrap() != before
+    });
+}

@@ -48,6 +48,8 @@ pub(crate) struct Files {
     address_book: Mutex<AddressBook>,
     /// The index of the newest committed configuration, and the configuration until it is written.
     members: Mutex<(Index, Option<LoggedConfiguration>)>,
+    /// The configuration whose write has failed, until a write succeeds.
+    unwritten_members: Mutex<Option<LoggedConfiguration>>,
 }
 
 impl Files {
@@ -70,6 +72,7 @@ impl Files {
             backups: BackupQueue::default(),
             address_book: Mutex::new(storage.address_book()?),
             members: Mutex::new((0, None)),
+            unwritten_members: Mutex::new(None),
         })
     }
 
@@ -87,12 +90,24 @@ impl Files {
         self.members.lock().1.take()
     }
 
-    /// A failure is tolerated: the log has the members too. The next start then lacks the addresses
-    /// if the log is damaged, and may not know that its lineage is committed.
+    /// A failed write is [retried](Self::retry_members). Without the file, the next start may not
+    /// know that its members are committed, and could follow the leader of a second bootstrap.
     pub fn write_members(&self, members: &LoggedConfiguration) {
-        if let Err(error) = self.address_book.lock().write(members) {
-            log::warn!("cannot record the members for the next start: {error}");
+        let result = self.address_book.lock().write(members);
+        let unwritten = result.is_err().then(|| members.clone());
+        let earlier = std::mem::replace(&mut *self.unwritten_members.lock(), unwritten);
+        if let (Err(error), None) = (result, earlier) {
+            log::warn!("cannot record the members for the next start, and will retry: {error}");
         }
+    }
+
+    /// Queues a failed write of the members again. Returns whether there was one.
+    pub fn retry_members(&self) -> bool {
+        let Some(members) = self.unwritten_members.lock().clone() else {
+            return false;
+        };
+        self.members.lock().1.get_or_insert(members);
+        true
     }
 
     /// Makes the node resume joining after a restart. On failure it still asks until it stops.
