@@ -230,6 +230,7 @@ impl Router {
         if task.is_large(steps, bytes) {
             return self.run_large(task);
         }
+        task.responder().inspect(|it| it.renew_words());
         // A logged read gets its own entry, so that no later change shares its revision.
         // So does a long blocking command: at cluster version 5 its response, which repeats it,
         // could push the replies of other clients out of the message.

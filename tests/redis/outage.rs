@@ -166,7 +166,7 @@ fn replies_in_doubt(host: ServerFactory, lines: [&str; 2]) -> [Option<String>; 2
             cluster.nodes.reverse();
             cluster.addresses.reverse();
         }
-        // Without a write just before, the commands often end as not executed.
+        // This opens the node's session. Without one, no command is sent, and none is in doubt.
         Client::connect(cluster.addresses[0]).wait_for("RPUSH warm x", ":1\r\n");
         let mut clients = lines.map(|_| cluster.send(&["PING"]));
         for client in &mut clients {

@@ -59,6 +59,11 @@ impl Responder {
         self.timer.words.iter().for_each(|permit| permit.release());
     }
 
+    /// Call before the request waits for the cluster again.
+    pub fn renew_words(&self) {
+        self.timer.words.iter().for_each(|permit| permit.renew());
+    }
+
     /// Closes the connection instead of replying. The socket gets the earlier replies first.
     pub fn close(mut self, why: &str) {
         self.is_answered = true;

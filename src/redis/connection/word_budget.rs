@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -28,7 +28,11 @@ struct State {
 }
 
 /// The words of one connection, while a request of it is in flight.
-pub struct WordPermit(Arc<WordBudget>, AtomicUsize);
+pub struct WordPermit {
+    budget: Arc<WordBudget>,
+    words: usize,
+    is_counted: AtomicBool,
+}
 
 impl WordBudget {
     pub fn is_used_up(&self) -> bool {
@@ -38,7 +42,11 @@ impl WordBudget {
     pub fn take(self: &Arc<Self>, words: usize) -> Option<WordPermit> {
         (words > FEW_WORDS).then(|| {
             self.0.lock().words += words;
-            WordPermit(self.clone(), words.into())
+            WordPermit {
+                budget: self.clone(),
+                words,
+                is_counted: true.into(),
+            }
         })
     }
 
@@ -58,15 +66,43 @@ impl Drop for WordPermit {
 }
 
 impl WordPermit {
+    /// Counts the words again after [`release`](Self::release). Idempotent.
+    pub fn renew(&self) {
+        let mut state = self.budget.0.lock();
+        if !self.is_counted.swap(true, Ordering::Relaxed) {
+            state.words += self.words;
+        }
+    }
+
     /// Idempotent.
     pub fn release(&self) {
-        let mut state = self.0.0.lock();
-        state.words -= self.1.swap(0, Ordering::Relaxed);
+        let mut state = self.budget.0.lock();
+        if self.is_counted.swap(false, Ordering::Relaxed) {
+            state.words -= self.words;
+        }
         // Each connection that is resumed in vain parses its command again.
         let count = if state.words == 0 { usize::MAX } else { 2 };
         let count = count.min(state.waiting.len());
         let resumed: Vec<_> = state.waiting.drain(..count).collect();
         drop(state);
         drop(resumed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewed_permit_counts_once() {
+        let budget = Arc::<WordBudget>::default();
+        let permit = budget.take(MAX_WORDS).unwrap();
+        permit.release();
+        assert!(!budget.is_used_up());
+        permit.renew();
+        permit.renew();
+        assert!(budget.is_used_up());
+        drop(permit);
+        assert_eq!(budget.0.lock().words, 0);
     }
 }

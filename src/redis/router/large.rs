@@ -65,7 +65,7 @@ impl Task {
         self.job.calls().map(|call| call.words.len()).sum()
     }
 
-    fn responder(&self) -> Option<&Responder> {
+    pub(super) fn responder(&self) -> Option<&Responder> {
         match &self.sink {
             Sink::Client(responder) => Some(responder),
             Sink::Exec(exec) => Some(&exec.responder),
