@@ -24,7 +24,9 @@ pub(crate) trait Sink: Send + Sync {
     fn queued_bytes(&self) -> usize;
 
     /// As [`send`](Self::send), for a message in two pieces, of which other calls share the second.
-    fn send_joined(&self, message: [Bytes; 2]) {
+    /// The bytes may wait until `replies` is flushed.
+    fn send_joined(&self, message: [Bytes; 2], replies: &mut Replies) {
+        let _ = replies;
         self.send(message.concat().into());
     }
 

@@ -109,8 +109,8 @@ impl Sink for CallSink {
         self.call.send(message);
     }
 
-    fn send_joined(&self, message: [Bytes; 2]) {
-        self.call.send_joined(message);
+    fn send_joined(&self, message: [Bytes; 2], replies: &mut Replies) {
+        self.call.send_joined(message, replies);
     }
 
     fn finish(&self, status: Status) {

@@ -37,13 +37,16 @@ impl Call {
 
     /// Sends one message of a stream.
     pub fn send(&self, message: Bytes) {
-        self.send_joined([message, Bytes::new()]);
+        self.send_joined([message, Bytes::new()], &mut Replies::new());
     }
 
     /// As [`send`](Self::send), for a message in two pieces, which are not copied while they wait.
-    pub fn send_joined(&self, message: [Bytes; 2]) {
+    /// It shares one write with the rest of `replies`.
+    pub fn send_joined(&self, message: [Bytes; 2], replies: &mut Replies) {
         let Inner { link, id, .. } = &*self.0;
-        link.update(Notice::Eventually, None, |it| it.send_joined(*id, message));
+        link.update(Notice::Eventually, Some(replies), |it| {
+            it.send_joined(*id, message)
+        });
     }
 
     /// Ends the call after its queued messages. Later messages and statuses are ignored.

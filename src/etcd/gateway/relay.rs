@@ -17,7 +17,7 @@ use crate::etcd::open_call::OpenCall;
 use crate::etcd::server::Server;
 use crate::grpc::{self, Code};
 use crate::http::{Responder, Status};
-use crate::net::{ConnectionHandle, LEFT};
+use crate::net::{ConnectionHandle, LEFT, Replies};
 
 /// A step of more bytes belongs in the second lane. A turn also ends after this many.
 const LARGE: usize = 64 << 10;
@@ -310,7 +310,7 @@ impl Sink for Relay {
         self.push([Step::Message(message)]);
     }
 
-    fn send_joined(&self, message: [Bytes; 2]) {
+    fn send_joined(&self, message: [Bytes; 2], _: &mut Replies) {
         self.push([Step::Joined(message)]);
     }
 

@@ -10,6 +10,7 @@ use super::engine::Engine;
 use super::index::Index;
 use super::page::Page;
 use crate::kv::{Events, Revision};
+use crate::net::Replies;
 
 /// The most watches that catch up together, in one pass over the history.
 const COHORT: usize = 4096;
@@ -159,6 +160,8 @@ impl Engine {
         let start = *revisions.start();
         let (page, matches) = Page::read(events, revisions, index, first);
         let (mut skipped, mut fired, mut overrun) = (BTreeSet::new(), Vec::new(), Vec::new());
+        // Flushed when it is dropped, so the watches of a connection share one system call.
+        let mut replies = Replies::new();
         for found in matches {
             let Some(places) = found.places else {
                 skipped.extend(found.group);
@@ -193,7 +196,7 @@ impl Engine {
                     continue;
                 };
                 for response in responses.encode(watch.watch_id) {
-                    client.sink.send_joined(response);
+                    client.sink.send_joined(response, &mut replies);
                 }
             }
         }

@@ -42,7 +42,7 @@ impl Sink for Peer {
         self.unread.lock().push(message);
     }
 
-    fn send_joined(&self, message: [Bytes; 2]) {
+    fn send_joined(&self, message: [Bytes; 2], _: &mut crate::net::Replies) {
         self.send(message.concat().into());
         let [_, tail] = message;
         *self.tail.lock() = tail;
