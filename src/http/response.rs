@@ -149,7 +149,7 @@ impl Response {
         } = self;
         let (number, reason, length) = (*status as u16, status.reason(), body.len());
         let date = super::date::now();
-        let mut text = format!("HTTP/1.1 {number} {reason}\r\ndate: {date}\r\n");
+        let mut text = format!("HTTP/1.1 {number} {reason}\r\ndate: {date}\r\nserver: raftkv\r\n");
         if *is_endless {
             text += &format!("content-type: {kind}\r\n");
         } else if !matches!(status, Status::NoContent | Status::NotModified) {

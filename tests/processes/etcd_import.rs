@@ -228,3 +228,34 @@ fn a_running_etcd_is_imported() {
     assert_eq!(cluster.clerk().get("k69").unwrap().unwrap(), long);
     check_hours_left(&cluster, "leased", 1);
 }
+
+#[test]
+fn a_raftkv_source_is_refused_because_the_import_would_lose_data() {
+    let cluster = Cluster::start(1);
+    cluster.clerk().put("k", "v").unwrap();
+    let output = cluster.run(&["import", &format!("etcd://{}", cluster.address(1))]);
+    check(&output, 2, "", &["kvcli export"]);
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn kvcli_lists_and_revokes_a_lease_with_the_highest_id() {
+    let cluster = Cluster::start_settled(1);
+    let url = format!("http://{}/v3/lease/grant", cluster.address(1));
+    cluster.await_that("the lease is granted", || {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-sf",
+            "--noproxy",
+            "*",
+            "-d",
+            r#"{"ID":"-1","TTL":900}"#,
+            &url,
+        ]);
+        curl.output().unwrap().status.success()
+    });
+    let ids = || Vec::from_iter(cluster.clerk().leases().unwrap().iter().map(|it| it.id));
+    assert_eq!(ids(), [u64::MAX]);
+    let output = cluster.run(&["lease", "revoke", "0xffffffffffffffff"]);
+    assert!(ids().is_empty(), "{output:?}");
+}

@@ -29,9 +29,11 @@ pub(crate) fn duration(bytes: &[u8], what: &str) -> Result<Duration, String> {
     duration::parse(text(bytes, what)?).map_err(|problem| format!("{what}: {problem}"))
 }
 
-/// Parses a lease ID.
+/// Parses a lease ID: decimal, or hexadecimal after `0x`, because etcdctl prints that.
 pub(crate) fn lease_id(bytes: &[u8]) -> Result<LeaseId, String> {
-    match number(bytes, "the lease ID")? {
+    let hex = text(bytes, "the lease ID")?.strip_prefix("0x");
+    let hex = hex.and_then(|digits| LeaseId::from_str_radix(digits, 16).ok());
+    match hex.map_or_else(|| number(bytes, "the lease ID"), Ok)? {
         0 => Err("no lease has the id 0".into()),
         id => Ok(id),
     }

@@ -174,8 +174,13 @@ impl Clerk {
             let Some(last) = part.last() else {
                 return Ok(all);
             };
-            from = last.id + 1;
+            // An etcd client can choose the highest id.
+            let next = last.id.checked_add(1);
             all.extend(part);
+            let Some(next) = next else {
+                return Ok(all);
+            };
+            from = next;
         }
     }
 

@@ -68,18 +68,32 @@ pub(super) fn query(bytes: &[u8]) -> String {
 }
 
 fn etcd_request(body: &[u8]) -> String {
-    use etcd::request::{Op, Request};
+    use etcd::request::Request;
     match Request::decode(body) {
-        Some(Request::Op(Op::Range(range))) => with_key("etcd range", &range.keys.key),
-        Some(Request::Op(Op::Put(put))) => with_key("etcd put", &put.key),
-        Some(Request::Op(Op::Delete { keys, .. })) => with_key("etcd delete", &keys.key),
-        Some(Request::Op(Op::Txn(txn))) => match txn.compares.first() {
-            Some(compare) => with_key("etcd transaction on", &compare.keys.key),
-            None => "an etcd transaction".into(),
-        },
+        Some(Request::Op(op)) => format!("etcd {}", etcd_op(&op)),
+        Some(Request::Revoke(id)) => format!("etcd revoke lease {id:#x}"),
         Some(Request::Compact(revision)) => format!("the etcd compaction at {revision}"),
         Some(Request::Revision) | None => "an etcd request".into(),
         Some(_) => "an etcd request about leases".into(),
+    }
+}
+
+/// Names the first write of a transaction, which an operator may have to find and undo.
+fn etcd_op(op: &etcd::request::Op) -> String {
+    use etcd::request::Op;
+    match op {
+        Op::Range(range) => with_key("range", &range.keys.key),
+        Op::Put(put) => with_key("put", &put.key),
+        Op::Delete { keys, .. } if keys.is_all() => "delete all keys".into(),
+        Op::Delete { keys, .. } if keys.is_one() => with_key("delete", &keys.key),
+        Op::Delete { keys, .. } => with_key("delete from", &keys.key),
+        Op::Txn(txn) => {
+            let mut ops = txn.success.iter().chain(&txn.failure);
+            match ops.clone().find(|op| op.writes()).or(ops.next()) {
+                Some(op) => format!("transaction with {}", etcd_op(op)),
+                None => "transaction".into(),
+            }
+        }
     }
 }
 

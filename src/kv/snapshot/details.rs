@@ -82,7 +82,8 @@ impl Writer<'_> {
 }
 
 impl Reader<'_> {
-    pub(super) fn detailed_store(&mut self, last: At, have_owners: bool) -> io::Result<Store> {
+    /// Reads what precedes a database's keys: the last fork and the leases.
+    pub(super) fn details(&mut self, last: At, have_owners: bool) -> io::Result<Details> {
         let since = self.u64()?;
         if since == 0 || since > last.index {
             return Err(invalid(format!(
@@ -103,7 +104,12 @@ impl Reader<'_> {
             details.deadlines.set_owner(id, owner);
             former = id;
         }
-        let first = details.first_stamp();
+        Ok(details)
+    }
+
+    pub(super) fn detailed_store(&mut self, last: At, have_owners: bool) -> io::Result<Store> {
+        let mut details = self.details(last, have_owners)?;
+        let (since, first) = (details.since, details.first_stamp());
         let deadlines = &mut details.deadlines;
         let store = self.store(
             |input| match input.stamp(since, last)? {

@@ -120,10 +120,7 @@ impl<'a> Records<'a> {
     }
 
     fn begin_database(&mut self, have_owners: bool) -> io::Result<()> {
-        self.since = Some(self.reader.u64()?);
-        for _lease in 0..self.reader.u64()? {
-            self.reader.bytes(if have_owners { 32 } else { 24 })?;
-        }
+        self.since = Some(self.reader.details(self.last, have_owners)?.since);
         self.left = self.reader.u64()?;
         Ok(())
     }

@@ -42,7 +42,7 @@ impl Contents {
     }
 
     pub(crate) fn revision(&self) -> Revision {
-        self.store.last().index
+        self.store.revision()
     }
 
     /// Visits the keys of all databases, in order.

@@ -71,6 +71,11 @@ pub enum Error {
     Refused(String),
     #[error("the reply is not that of etcd's JSON gateway. Check the port and the scheme")]
     Malformed,
+    #[error(
+        "the server is raftkv, whose etcd API omits collections, TTLs and other databases. Use \
+         kvcli export there, and import its file"
+    )]
+    NotEtcd,
 }
 
 impl From<io::Error> for Error {
@@ -215,6 +220,9 @@ fn read_response(input: &mut impl BufRead) -> Result<(u16, Vec<u8>), Error> {
         let found = headers.find(|it| it.name.eq_ignore_ascii_case(name));
         found.map(|it| String::from_utf8_lossy(it.value))
     };
+    if header("server").is_some_and(|name| name == "raftkv") {
+        return Err(Error::NotEtcd);
+    }
     let mut body = Vec::new();
     if header("transfer-encoding").is_some() {
         while let size @ 1.. = read_chunk_size(input)? {

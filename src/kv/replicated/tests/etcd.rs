@@ -500,3 +500,37 @@ fn requests_keep_their_encoding() {
     let expected = b"\x03\0\x03\0\x02\x01\x01k\x01\x01v\x01\x01\0\x02\x01a\x01b\0\0";
     assert_eq!(body, expected[..]);
 }
+
+#[test]
+#[cfg(feature = "cli")]
+fn the_keys_of_a_backup_with_a_chosen_lease_id_can_be_exported() {
+    let mut client = Client::new();
+    client.grant(7).unwrap();
+    client.run(leased("a", "v", 7)).unwrap();
+    client.run(put("b", "v")).unwrap();
+    let (mut backup, limits) = (Vec::new(), Limits::default());
+    Kv::write_snapshot(&client.replica.kv.snapshot(), &mut backup).unwrap();
+    let mut input = &backup[..];
+    let records = crate::kv::snapshot::records::Records::new(&mut input, &limits).unwrap();
+    let keys: Vec<_> = records.map(|record| record.unwrap().key).collect();
+    assert_eq!(keys, ["a", "b"]);
+}
+
+#[test]
+fn the_description_of_a_request_shows_what_it_deletes() {
+    let describe = |request: Request| Kv::describe(&Client::new().command(&request.encode()));
+    let success = vec![Op::Range(everything(0)), delete(Keys::prefix("a/"))];
+    let txn = Op::Txn(Txn {
+        success,
+        ..Txn::default()
+    });
+    assert_eq!(
+        describe(Request::Op(txn)),
+        "etcd transaction with delete from \"a/\""
+    );
+    assert_eq!(
+        describe(Request::Op(delete(Keys::prefix("")))),
+        "etcd delete all keys"
+    );
+    assert_eq!(describe(Request::Revoke(17)), "etcd revoke lease 0x11");
+}
