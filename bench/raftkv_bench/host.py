@@ -31,12 +31,14 @@ def spawn(
     command: Command,
     output: IO[str] | int | None = subprocess.PIPE,
     stdin: IO[str] | int | None = subprocess.DEVNULL,
+    errors: int | None = None,
 ) -> Iterator[Process]:
     """Runs a child until the block ends. The kernel kills it if this process dies first."""
     words = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
     # Settings meant for the user's own cluster must not reach the ones under test.
     env = {k: v for k, v in os.environ.items() if not k.startswith(("RAFTKV_", "ETCD_"))}
-    child = subprocess.Popen(words, stdin=stdin, stdout=output, stderr=output, env=env, text=True)
+    stderr = output if errors is None else errors
+    child = subprocess.Popen(words, stdin=stdin, stdout=output, stderr=stderr, env=env, text=True)
     with child:
         try:
             yield child
@@ -122,10 +124,15 @@ def cpu_us(task: Path) -> float:
     return (int(fields[11]) + int(fields[12])) * 1e6 / os.sysconf("SC_CLK_TCK")
 
 
+def process_cpu_us(pid: int) -> float:
+    """Reads the clock of clock_getcpuclockid(3). /proc counts in 10 ms, too coarse at low load."""
+    return time.clock_gettime(~pid << 3 | 2) * 1e6
+
+
 def counters(pids: Sequence[int], data: Path) -> dict[str, float]:
     """Returns the CPU time and writes of `pids`, and all writes to the device that holds `data`."""
     totals = {
-        "cpu_us": sum(cpu_us(Path(f"/proc/{pid}")) for pid in pids),
+        "cpu_us": sum(map(process_cpu_us, pids)),
         "written_bytes": sum(float(proc_field(f"{pid}/io", "write_bytes")) for pid in pids),
     }
     device = data.stat().st_dev
