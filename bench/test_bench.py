@@ -4,13 +4,19 @@ import io
 import socket
 import unittest
 from contextlib import redirect_stderr
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from threading import Thread
-from unittest.mock import patch
+from unittest.mock import Mock, patch
+from xml.etree import ElementTree
 
-from raftkv_bench import builds, report, resp
+from raftkv_bench import builds, cgroup, chart, report, resp
 from raftkv_bench.__main__ import parse
 from raftkv_bench.host import ROOT, BenchError
-from raftkv_bench.load import Load
+from raftkv_bench.load import GRPC, REDIS, Load
+from raftkv_bench.run import Options, Run
+from raftkv_bench.suites import SUITES, quota, reads
+from raftkv_bench.writers import Timeline
 
 
 class Parsing(unittest.TestCase):
@@ -25,7 +31,7 @@ class Parsing(unittest.TestCase):
 
     def test_rows_select_their_suites_and_leave_the_results_page_alone(self) -> None:
         options = parse(["--only", "put64,kill,keys"])
-        self.assertEqual(options.suites, ["throughput", "failover", "scaling"])
+        self.assertEqual(options.suites, ["grpc", "throughput", "failover", "scaling"])
         self.assertIsNone(options.out)
 
     def test_explicit_options_override_quick(self) -> None:
@@ -76,7 +82,7 @@ class Reporting(unittest.TestCase):
         self.assertEqual(report.ratio([1], [0]), "")
 
     def test_one_bad_round_shows_in_failures_and_maxima(self) -> None:
-        table = report.Table("throughput", "max_us", "failures", "unused")
+        table = report.Table(("throughput", "max_us", "failures", "unused"))
         for bad in (0, 7, 0):
             table.add("put", "a", {"throughput": 2000 - bad, "max_us": bad, "failures": bad})
         table.add("put", "b", {"throughput": 500})
@@ -88,3 +94,63 @@ class Reporting(unittest.TestCase):
         for name, body in (("b", "kept"), ("a", "old"), ("a", "new")):
             page = report.replace_section(page, name, body, ["a", "b"])
         self.assertEqual(page, report.HEADER + "\n## a\n\nnew\n\n## b\n\nkept\n")
+
+    def test_every_published_section_belongs_to_a_suite(self) -> None:
+        lines = (ROOT / "bench/RESULTS.md").read_text("utf-8").splitlines()
+        titles = {line[3:] for line in lines if line.startswith("## ")}
+        self.assertLessEqual(titles, {suite.title for suite in SUITES.values()})
+
+    def test_a_control_appears_only_in_the_ratio(self) -> None:
+        table = report.Table(["throughput"], control="plain")
+        table.add("put", "plain", {"throughput": 400})
+        table.add("put", "TLS", {"throughput": 300})
+        self.assertEqual(table.render().splitlines()[2:], ["| put | TLS | 300 | 0.75 |"])
+
+    def test_a_repeated_load_runs_only_on_request(self) -> None:
+        self.assertFalse(Run(Options(), ROOT, ["a"]).wants("a"))
+        self.assertTrue(Run(Options(only=["a"]), ROOT, ["a"]).wants("a"))
+
+    def test_the_chart_knows_whether_more_is_better(self) -> None:
+        page = ""
+        for column, case, peer in (
+            ("throughput", GRPC["put64"].grpc_label, "etcd"),
+            ("leader_cpu_us", REDIS["SET64"].redis_label, "Redis"),
+        ):
+            table = report.Table([column])
+            table.add(case, "raftkv", {column: 40})
+            table.add(case, peer, {column: 10})
+            page += table.render() + "\n\n"
+        self.assertEqual(dict(chart.bars(page, "etcd")), {"puts/s, 64 clients": 4})
+        self.assertEqual(dict(chart.bars(page, "Redis")), {"leader's CPU time per SET": 0.25})
+        self.assertIn("4.0×", ElementTree.fromstring(chart.draw(page) or "").itertext())
+        self.assertIsNone(chart.draw(report.HEADER))
+
+
+class Measuring(unittest.TestCase):
+    def test_a_pause_that_never_ends_lasts_until_the_end(self) -> None:
+        timeline = Timeline([0, 11, 14, 15])
+        self.assertEqual(timeline.longest_pause(10, 16), (3000, 14))
+        self.assertEqual(timeline.longest_pause(10, 20), (5000, 20))
+
+    def test_the_busiest_node_limits_spread_reads(self) -> None:
+        direct = {"leader_cpu_us": 10.0, "other_cpu_us": 0.0}
+        for leader, other, rate in ((0, 0, 3e5), (1, 0, 2.8e5), (0, 10, 2e5), (8, 0, 1.25e5)):
+            remote = {"leader_cpu_us": leader, "serving_cpu_us": 10.0, "other_cpu_us": other}
+            self.assertAlmostEqual(reads.spread_rate(3, direct, remote), rate)
+
+    def test_delayed_writes_are_retried_and_refused_ones_fail(self) -> None:
+        trial = quota.Trial(Mock())
+        replies = [[resp.OK, b"-TRYAGAIN\r\n", b"-OOM\r\n"], [resp.OK]]
+        with patch.object(resp, "exchange", side_effect=replies), redirect_stderr(io.StringIO()):
+            self.assertEqual(trial.write([0, 1, 2]), 2)
+        self.assertEqual((trial.retries, trial.timeline.failures), (1, 1))
+
+    def test_the_memory_cgroup_is_found_in_both_versions(self) -> None:
+        self.assertEqual(cgroup.own("4:cpu,memory:/a\n0::/b\n"), cgroup.MOUNT / "memory/a")
+        self.assertEqual(cgroup.own("0::/b\n"), cgroup.MOUNT / "b")
+
+    def test_an_ordinary_directory_is_no_cgroup(self) -> None:
+        with TemporaryDirectory() as folder, patch.object(cgroup, "own", return_value=Path(folder)):
+            with self.assertRaises(OSError), cgroup.limited(3, 1 << 30):
+                pass
+            self.assertEqual(list(Path(folder).iterdir()), [])

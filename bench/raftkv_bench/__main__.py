@@ -12,13 +12,17 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from . import chart
 from .host import ROOT, BenchError, say
 from .report import replace_section
 from .run import Options, Run
 from .suites import SUITES
 
+RESULTS = ROOT / "bench/RESULTS.md"
 QUICK = Options(seconds=2, run_in=2, rounds=1, kills=2, keys=100_000)
-QUICK_ROWS = "floor,put1,put64,put256x8,get1,get64,half,mixed,kill,term,restart,idle,degraded"
+QUICK_ROWS = (
+    "floor,put1,put64,put256x8,get1,get64,SET64,GET64,half,mixed,kill,term,restart,idle,degraded"
+)
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 NUMBERS = {
     "seconds": (3600, "duration of each load"),
@@ -28,6 +32,7 @@ NUMBERS = {
     "keys": (10**8, "keys in a large store"),
     "rate": (10**6, "puts per second in members and snapshots (5000), and in scans (500)"),
     "scans": (1000, "scanning clients"),
+    "limit_mib": (1 << 20, "quota: each node's memory limit in MiB"),
     "ports": (60000, "first port to try"),
 }
 
@@ -46,7 +51,10 @@ def names(text: str) -> tuple[str, ...]:
 
 
 def make_parser() -> argparse.ArgumentParser:
-    listing = [f" {' ' if s.default else '*'}{n:14}{' '.join(s.rows)}" for n, s in SUITES.items()]
+    listing = []
+    for name, suite in SUITES.items():
+        rows = " ".join("*" * (row in suite.on_request) + row for row in suite.rows)
+        listing.append(f" {' ' if suite.default else '*'}{name:14}{rows}")
     parser = argparse.ArgumentParser(
         prog="scripts/bench.sh",
         usage="%(prog)s [SUITE...] [OPTIONS]",
@@ -88,7 +96,7 @@ def parse(arguments: Sequence[str]) -> Options:
         parser.error("compare and --old must be used together")
     only = options.only or (names(QUICK_ROWS) if options.quick and not options.suites else ())
     suites = [name for name in suites if not only or set(only) & set(SUITES[name].rows)]
-    out = options.out or (None if only or options.quick else ROOT / "bench/RESULTS.md")
+    out = options.out or (None if only or options.quick else RESULTS)
     return replace(options, suites=suites, only=only, out=out)
 
 
@@ -98,14 +106,23 @@ def run_suite(name: str, options: Options) -> None:
     # The system's temporary directory may be in memory, where a sync costs nothing.
     (ROOT / "data").mkdir(exist_ok=True)
     with TemporaryDirectory(prefix="bench.", dir=ROOT / "data") as data:
-        run = Run(replace(options, only=only), Path(data))
+        run = Run(replace(options, only=only), Path(data), suite.on_request)
         suite.measure(run)
         body = run.section(name, suite.measure.__doc__ or "")
-    print(f"## {name}\n\n{body}\n", flush=True)
-    if options.out:
-        options.out.parent.mkdir(parents=True, exist_ok=True)
-        page = options.out.read_text() if options.out.is_file() else ""
-        options.out.write_text(replace_section(page, name, body, list(SUITES)))
+    print(f"## {suite.title}\n\n{body}\n", flush=True)
+    if options.out and (suite.published or options.out.resolve() != RESULTS):
+        publish(options.out, suite.title, body)
+
+
+def publish(out: Path, title: str, body: str) -> None:
+    """Updates one section of a page, and the chart beside it."""
+    out.parent.mkdir(parents=True, exist_ok=True)
+    page = out.read_text("utf-8") if out.is_file() else ""
+    page = replace_section(page, title, body, [suite.title for suite in SUITES.values()])
+    out.write_text(page, "utf-8")
+    if image := chart.draw(page):
+        name = "chart.svg" if out.name == RESULTS.name else f"{out.name}.svg"
+        out.with_name(name).write_text(image, "utf-8")
 
 
 def stop(number: int, _frame: object) -> None:

@@ -25,7 +25,8 @@ def git(*args: object) -> str:
 
 def commit() -> str:
     try:
-        changes = git("status", "--porcelain", "-uno", "--", ".", ":!bench/RESULTS.md")
+        outputs = (":!bench/RESULTS.md", ":!bench/chart.svg")
+        changes = git("status", "--porcelain", "-uno", "--", ".", *outputs)
         return git("rev-parse", "--short", "HEAD") + (" with local changes" if changes else "")
     except BenchError:
         return "unknown"

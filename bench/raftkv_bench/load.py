@@ -6,6 +6,17 @@ KEYS = 10_000
 VALUE_BYTES = 128
 # How long a client of an overloaded system waits before its write counts as failed.
 PATIENCE_SECONDS = 10
+NAMES = {"txn": "transaction", "renew": "lease renewal"}
+REDIS_NAMES = {
+    "put": "SET",
+    "get": "GET",
+    "lrange": "LRANGE of 300 elements",
+    "script": "rate-limiter script on one key",
+}
+
+
+def counted(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 @dataclass(frozen=True)
@@ -29,6 +40,22 @@ class Load:
     @property
     def connections(self) -> int:
         return self.shared_connections or self.clients
+
+    @property
+    def label(self) -> str:
+        noun = "thread" if self.threads else "watcher" if self.kind == "watch" else "client"
+        shared = f" on {self.connections} connections" if self.shared_connections else ""
+        return f"{NAMES.get(self.kind, self.kind)}, {counted(self.clients, noun)}{shared}"
+
+    @property
+    def redis_label(self) -> str:
+        depth = self.clients // self.connections
+        pipelines = f", pipelines of {depth}" if depth > 1 else ""
+        return f"{REDIS_NAMES[self.kind]}, {counted(self.connections, 'connection')}{pipelines}"
+
+    @property
+    def grpc_label(self) -> str:
+        return self.label if self.minimal else f"{self.label} (tonic)"
 
 
 BASIC = {
@@ -62,3 +89,6 @@ RESP = {
     for command, kind in (("SET", "put"), ("GET", "get"))
     for connections, depth in ((1, 1), (64, 1), (256, 1), (64, 16))
 }
+REDIS = RESP | {"LRANGE300": Load("lrange"), "script": Load("script")}
+# The loads whose CPU time is compared with Redis's.
+COSTED = ("SET64", "SET64p16", "GET64p16", "LRANGE300", "script")

@@ -2,7 +2,9 @@
 
 import csv
 import re
+import textwrap
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from statistics import median, quantiles
 
 from .host import BenchError
@@ -17,7 +19,44 @@ the loads and columns.
 """
 
 # A median would hide a single bad round in these columns.
-TOTALS = ("failures", "elections", "unrecovered", "crashes")
+TOTALS = ("failures", "elections", "unrecovered", "crashes", "retries")
+COLUMNS = {
+    "after_election_ms": "resumed after the election, ms",
+    "cpu_ms": "CPU per node, ms",
+    "cpu_percent": "CPU, %",
+    "cpu_us": "CPU of all nodes, µs",
+    "device_bytes": "device bytes",
+    "duration_ms": "duration, ms",
+    "gap_ms": "longest pause, ms",
+    "generator_us": "generator CPU, µs",
+    "keys_per_second": "keys/s",
+    "leader_cpu_us": "leader CPU, µs",
+    "max_gap_ms": "worst round, ms",
+    "max_restart_ms": "worst round, ms",
+    "max_us": "slowest, µs",
+    "memory_mib": "memory per node, MiB",
+    "not_begun": "not begun",
+    "offered": "offered/s",
+    "other_cpu_us": "CPU of each other node, µs",
+    "p50_us": "median, µs",
+    "p99_us": "p99, µs",
+    "p99.9_us": "p99.9, µs",
+    "p999_us": "p99.9, µs",
+    "peak_percent": "peak memory, % of limit",
+    "quota_percent": "quota, % of limit",
+    "restart_ms": "restart, ms",
+    "serving_cpu_us": "serving node CPU, µs",
+    "snapshot_kib": "size, KiB",
+    "snapshot_ms": "snapshot, ms",
+    "snapshots": "snapshots installed",
+    "throughput": "requests/s",
+    "used_percent": "used, % of limit",
+    "written_bytes": "bytes written",
+}
+
+
+def wrap(text: str) -> str:
+    return textwrap.fill(" ".join(text.split()), 100, break_on_hyphens=False)
 
 
 def parse_fields(line: str) -> dict[str, str]:
@@ -54,12 +93,18 @@ def summary(column: str, values: Sequence[float]) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
+@dataclass
 class Table:
     """Samples by row and system. Ratios compare the first column with the row's first system."""
 
-    def __init__(self, *columns: str) -> None:
-        self.columns = columns
-        self.rows: dict[str, dict[str, list[Figures]]] = {}
+    columns: Sequence[str]
+    caption: str = ""
+    # The heading above the systems' names.
+    subject: str = "system"
+    ratios: bool = True
+    # A system whose figures another section publishes. It appears only as the ratios' divisor.
+    control: str | None = None
+    rows: dict[str, dict[str, list[Figures]]] = field(default_factory=dict)
 
     def add(self, row: str, system: str, figures: Figures) -> None:
         self.rows.setdefault(row, {}).setdefault(system, []).append(figures)
@@ -67,16 +112,25 @@ class Table:
     def values(self, row: str, system: str, column: str) -> list[float]:
         return [sample[column] for sample in self.rows[row][system] if column in sample]
 
+    def compare(self, row: str, system: str) -> str:
+        pair = (system, self.control) if self.control else (next(iter(self.rows[row])), system)
+        if not self.ratios or pair[0] == pair[1]:
+            return ""
+        return ratio(*(self.values(row, name, self.columns[0]) for name in pair))
+
     def render(self) -> str:
-        lines = [["case", "system", self.columns[0], "first / this", *self.columns[1:]]]
+        names = list(dict.fromkeys(name for systems in self.rows.values() for name in systems))
+        titles = [COLUMNS.get(name, name) for name in self.columns]
+        titles.insert(1, f"this ÷ {self.control}" if self.control else f"{names[0]} ÷ this")
+        lines = [["case", self.subject, *titles]]
         for row, systems in self.rows.items():
-            leading = [self.values(row, system, self.columns[0]) for system in systems]
-            for index, system in enumerate(systems):
+            for system in (name for name in systems if name != self.control):
                 cells = [summary(name, self.values(row, system, name)) for name in self.columns]
-                cells.insert(1, ratio(leading[0], leading[index]) if index else "")
-                lines.append([row, system, *cells])
+                cells.insert(1, self.compare(row, system))
+                lines.append([row, system if len(names) > 1 else "", *cells])
         used = [(title, "---", *cells) for title, *cells in zip(*lines) if any(cells)]
-        return "\n".join(f"| {' | '.join(line)} |" for line in zip(*used))
+        table = "\n".join(f"| {' | '.join(line)} |" for line in zip(*used))
+        return f"{wrap(self.caption)}\n\n{table}".lstrip()
 
 
 def replace_section(page: str, name: str, body: str, order: Sequence[str]) -> str:

@@ -1,12 +1,12 @@
 """A Redis client for what redis-benchmark lacks: random values, a fixed rate, counting errors."""
 
-import os
 import random
 import socket
 import time
 from array import array
 from collections import deque
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
@@ -16,20 +16,26 @@ from .load import PATIENCE_SECONDS, VALUE_BYTES, Load
 from .report import Figures
 
 OK = b"+OK\r\n"
+BATCH = 1000
 
 
 def random_set(key: int, size: int) -> bytes:
     """Encodes a SET of random bytes, with redis-benchmark's key names."""
-    return b"*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$%d\r\n%b\r\n" % (key, size, os.urandom(size))
+    value = random.randbytes(size)
+    return b"*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$%d\r\n%b\r\n" % (key, size, value)
+
+
+def exchange(port: int, commands: Sequence[bytes]) -> list[bytes]:
+    """Sends encoded commands, and returns their replies of one line each."""
+    with socket.create_connection(("127.0.0.1", port), 120) as peer, peer.makefile("rb") as replies:
+        peer.sendall(b"".join(commands))
+        return [replies.readline() for _ in commands]
 
 
 def pipeline(port: int, commands: Sequence[bytes]) -> bool:
     """Sends encoded commands, each of which must answer OK."""
-    with socket.create_connection(("127.0.0.1", port), 120) as peer, peer.makefile("rb") as replies:
-        peer.sendall(b"".join(commands))
-        for _ in commands:
-            if (reply := replies.readline()) != OK:
-                raise BenchError(f"unexpected Redis reply: {reply!r}")
+    for reply in set(exchange(port, commands)) - {OK}:
+        raise BenchError(f"unexpected Redis reply: {reply!r}")
     return True
 
 
@@ -37,10 +43,15 @@ def fill(port: int, keys: int) -> None:
     """Writes every key that redis-benchmark can draw, in the same random order each time."""
     order = array("I", range(keys))
     random.Random(0).shuffle(order)
-    for start in range(0, keys, 1000):
-        commands = [random_set(key, VALUE_BYTES) for key in order[start : start + 1000]]
+
+    def write(start: int) -> None:
+        commands = [random_set(key, VALUE_BYTES) for key in order[start : start + BATCH]]
         # An election must not abort a long fill.
         wait_for("a batch of writes", partial(pipeline, port, commands))
+
+    # One batch is encoded while the server works on another.
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(write, range(0, keys, BATCH)))
 
 
 class Writer:

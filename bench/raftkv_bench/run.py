@@ -1,7 +1,6 @@
 """What a suite works with: options, running systems, and the tables that become its section."""
 
-import textwrap
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import date
@@ -11,7 +10,7 @@ from typing import TypeVar
 
 from . import builds, host
 from .load import KEYS, Load
-from .report import Table
+from .report import Table, wrap
 from .systems.base import System
 from .systems.etcd import Etcd
 from .systems.redis import Redis
@@ -37,6 +36,7 @@ class Options:
     keys: int = 1_000_000
     rate: int | None = None
     scans: int = 40
+    limit_mib: int = 4096
     ports: int = 7201
     quick: bool = False
     huge: bool = False
@@ -64,15 +64,15 @@ class Options:
 class Run:
     """One execution of one suite."""
 
-    def __init__(self, options: Options, data: Path) -> None:
-        self.options, self.data = options, data
+    def __init__(self, options: Options, data: Path, on_request: Sequence[str] = ()) -> None:
+        self.options, self.data, self.on_request = options, data, on_request
         self.ports = host.free_ports(options.ports)
         self.tables: list[Table] = []
         self.versions: set[str] = set()
         self.missing: set[str] = set()
 
     def wants(self, row: str) -> bool:
-        return not self.options.only or row in self.options.only
+        return row in self.options.only if self.options.only else row not in self.on_request
 
     def select(self, rows: Mapping[str, T]) -> dict[str, T]:
         return {row: value for row, value in rows.items() if self.wants(row)}
@@ -94,8 +94,15 @@ class Run:
         usable = "redis" in self.options.systems and all(map(self.has, programs))
         return [Redis(*flags)] if usable else []
 
-    def table(self, *columns: str) -> Table:
-        self.tables.append(Table(*columns))
+    def table(
+        self,
+        *columns: str,
+        caption: str = "",
+        subject: str = "system",
+        ratios: bool = True,
+        control: str | None = None,
+    ) -> Table:
+        self.tables.append(Table(columns, caption, subject, ratios, control))
         return self.tables[-1]
 
     def turns(self, items: Sequence[T]) -> Iterator[T]:
@@ -124,17 +131,23 @@ class Run:
     def measure(self, table: Table, row: str, load: Load, *systems: System) -> None:
         """Measures one load in interleaved rounds on the systems that support it."""
         host.say(f"  {row}")
-        able = [s for s in systems if (program := s.generator(load)) and self.has(program)]
+        able = [s for s in systems if self.has(s.generator(load))]
         for system in self.turns(able):
             table.add(row, system.name, system.measure(load, self.options.seconds))
 
-    def contest(self, table: Table, loads: Mapping[str, Load], *systems: System) -> None:
+    def contest(
+        self,
+        table: Table,
+        loads: Mapping[str, Load],
+        *systems: System,
+        label: Callable[[Load], str] = lambda load: load.label,
+    ) -> None:
         """Starts systems side by side and measures the selected loads."""
         with ExitStack() as stack:
             for system in systems:
                 stack.enter_context(self.started(system, KEYS, run_in=True))
-            for row, load in self.select(loads).items():
-                self.measure(table, row, load, *systems)
+            for load in self.select(loads).values():
+                self.measure(table, label(load), load, *systems)
 
     def section(self, suite: str, description: str) -> str:
         command = " ".join(["scripts/bench.sh", suite, *self.options.flags()])
@@ -145,7 +158,3 @@ class Run:
             setup += f" Skipped, not installed: {', '.join(sorted(self.missing))}."
         parts = [wrap(description), f"```sh\n{command}\n```", wrap(setup)]
         return "\n\n".join(parts + [table.render() for table in self.tables if table.rows])
-
-
-def wrap(text: str) -> str:
-    return textwrap.fill(" ".join(text.split()), 100, break_on_hyphens=False)

@@ -1,42 +1,65 @@
 """All suites, in the order of the results page. A suite's docstring introduces its section."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 from ..builds import OPTIMISATIONS
-from ..load import BASIC, COORDINATION, GRPC, RESP
+from ..load import BASIC, COORDINATION, GRPC, REDIS, RESP
 from ..run import Run
-from . import capacity, collections, faults, speed, state
+from . import capacity, collections, failover, faults, quota, reads, speed, state
 
 
 class Suite(NamedTuple):
+    title: str
     measure: Callable[[Run], None]
     # The names that --only accepts.
     rows: Collection[str]
     # Whether it runs when no suite is named.
     default: bool = True
+    # Rows that repeat another section's load, and so run only if --only names them.
+    on_request: Sequence[str] = ()
+    # False keeps a suite that only repeats others out of bench/RESULTS.md.
+    published: bool = True
 
 
 SUITES = {
-    "throughput": Suite(speed.throughput, BASIC),
-    "redis": Suite(speed.redis, RESP),
-    "grpc": Suite(speed.grpc, [*GRPC, "list", "memory"], default=False),
-    "failover": Suite(faults.failover, ("kill", "freeze", "term")),
-    "memory": Suite(state.memory, ("restart", "leased", "idle")),
-    "verify": Suite(state.verify, ("verify",)),
-    "machine": Suite(speed.machine, ("floor",)),
-    "coordination": Suite(speed.coordination, COORDINATION),
-    "scaling": Suite(speed.scaling, ("half", "mixed", "sizes", "clients", "nodes", "keys")),
-    "degraded": Suite(faults.degraded, ("degraded",)),
-    "cost": Suite(capacity.cost, ("cpu", "get", "restart"), default=False),
-    "collections": Suite(collections.collections, collections.ROWS, default=False),
-    "overload": Suite(capacity.overload, capacity.SIZES, default=False),
-    "migration": Suite(capacity.migration, ("import",), default=False),
-    "forwarding": Suite(speed.forwarding, RESP, default=False),
-    "tls": Suite(speed.tls, BASIC, default=False),
-    "snapshots": Suite(state.snapshots, ("keys", "steady", "behind"), default=False),
-    "scans": Suite(state.scans, ("scans",), default=False),
-    "members": Suite(faults.members, faults.CHANGES, default=False),
-    "compare": Suite(speed.compare, BASIC, default=False),
-    "tuning": Suite(speed.tuning, OPTIMISATIONS, default=False),
+    "grpc": Suite("Against etcd", speed.grpc, [*GRPC, "list", "memory"], on_request=["memory"]),
+    "redis": Suite("Against Redis", speed.redis, REDIS),
+    "throughput": Suite("Native clients", speed.throughput, BASIC),
+    "failover": Suite("Losing the leader", failover.failover, failover.ROWS),
+    "reads": Suite("Reads at followers", reads.reads, reads.SIZES),
+    "memory": Suite("Memory and restart", state.memory, ("restart", "leased", "idle")),
+    "quota": Suite("A full store under a memory limit", quota.quota, ("quota",), default=False),
+    "collections": Suite(
+        "Redis collections",
+        collections.collections,
+        collections.ROWS,
+        default=False,
+        on_request=["default"],
+    ),
+    "coordination": Suite(
+        "Native transactions, leases and watches", speed.coordination, COORDINATION
+    ),
+    "scaling": Suite(
+        "Value size, clients, nodes and keys",
+        speed.scaling,
+        ("half", "mixed", "sizes", "clients", "nodes", "keys"),
+    ),
+    "forwarding": Suite(
+        "Redis clients at other nodes", speed.forwarding, RESP, default=False, on_request=["GET64"]
+    ),
+    "tls": Suite("The cost of TLS", speed.tls, BASIC, default=False),
+    "overload": Suite("Overload", capacity.overload, capacity.SIZES, default=False),
+    "degraded": Suite("A failed or slow follower", faults.degraded, ("degraded",)),
+    "members": Suite("Membership changes", faults.members, faults.CHANGES, default=False),
+    "snapshots": Suite("Snapshots", state.snapshots, ("keys", "steady", "behind"), default=False),
+    "scans": Suite("Writes during scans", state.scans, ("scans",), default=False),
+    "verify": Suite("Replica verification", state.verify, ("verify",)),
+    "migration": Suite("Import and export", capacity.migration, ("import",), default=False),
+    "machine": Suite("Disk and network latency", speed.machine, ("floor",)),
+    "cost": Suite(
+        "Cost of one node", capacity.cost, ("cpu", "get", "restart"), default=False, published=False
+    ),
+    "compare": Suite("Two builds compared", speed.compare, BASIC, default=False),
+    "tuning": Suite("Automatic optimisations", speed.tuning, OPTIMISATIONS, default=False),
 }

@@ -10,13 +10,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from ..host import BenchError, say
-from ..load import KEYS, RESP, Load
+from ..load import COSTED, KEYS, RESP, Load
 from ..report import TOTALS, Figures
 from ..run import Run
 from ..systems.base import System
 from ..systems.raftkv import Raftkv
 from ..systems.redis import RaftkvResp
-from .state import restarts
+from .speed import against_redis
+from .state import restarts_against_redis
 
 # Value size, clients in each closed loop, and clients in the open loop.
 SIZES = {
@@ -30,51 +31,35 @@ OVERLOAD_KEYS = 8
 
 
 def cost(run: Run) -> None:
-    """One node's cost under Redis clients, against one Redis with `appendfsync always`: the CPU
-    time of the leader of three nodes per SET; pipelined GETs on a single node; and, with random
-    values written in random order, resident memory per node and the time from SIGKILL of all nodes
-    to the first write.
-    """
-    if run.wants("cpu") and run.has("redis-benchmark"):
-        leader_cpu(run, RaftkvResp(), *run.redis())
+    """One node's cost under Redis clients, against one Redis with `appendfsync always`."""
+    if run.wants("cpu"):
+        against_redis(run, COSTED)
     if run.wants("get") and run.has("redis-benchmark"):
         table = run.table("throughput", "p50_us", "p99_us", "cpu_us")
         with ExitStack() as stack:
-            systems = [RaftkvResp(size=1), *run.redis()]
+            systems = [RaftkvResp(size=1, name="raftkv, one node"), *run.redis()]
             for system in systems:
                 stack.enter_context(run.started(system, KEYS))
-            run.measure(table, "GET64p16", RESP["GET64p16"], *systems)
+            run.measure(table, RESP["GET64p16"].redis_label, RESP["GET64p16"], *systems)
     if run.wants("restart"):
-        raftkv = RaftkvResp()
-        raftkv.name = "raftkv"
-        restarts(run, run.table("memory_mib"), raftkv, *run.redis())
-
-
-def leader_cpu(run: Run, *systems: System) -> None:
-    table = run.table("leader_cpu_us", "cpu_us", "throughput", "elections")
-    with ExitStack() as stack:
-        for system in systems:
-            stack.enter_context(run.started(system, KEYS, run_in=True))
-        for system in run.turns(systems):
-            term, leader = system.term(), system.leader()
-            figures = system.measure(RESP["SET64"], run.options.seconds)
-            figures["leader_cpu_us"] = figures[f"node{leader}_cpu_us"]
-            table.add("SET64", system.name, figures | {"elections": system.term() - term})
+        restarts_against_redis(run)
 
 
 def overload(run: Run) -> None:
     """Completed writes per second when twice the peak rate is offered in an open loop, and at the
-    peak, which is the better of two closed loops. The ratio is overload divided by peak.
+    peak, which is the better of two closed loops.
     """
-    columns = ("offered", "clients", "not_begun", "generator_us")
-    table = run.table("throughput", *columns, "failures", "elections", "crashes")
-    seconds = run.options.seconds
-    native, resp = Raftkv(name="raftkv, native"), RaftkvResp()
-    resp.name = "raftkv, Redis protocol"
+    rates = ("throughput", "offered", "clients", "not_begun", "generator_us")
+    columns = (*rates, "failures", "elections", "crashes")
+    native, seconds = Raftkv(), run.options.seconds
+    native_table = run.table(*columns, caption="Native clients.", subject="load")
+    redis_table = run.table(*columns, caption="Redis clients.", subject="load")
     for row, (size, closed_clients, open_clients) in run.select(SIZES).items():
         loads = [Load(clients=n, keys=OVERLOAD_KEYS, value_bytes=size) for n in closed_clients]
-        for system in run.turns([native, resp, *run.redis()]):
+        for system in run.turns([native, RaftkvResp(), *run.redis()]):
             say(f"  {row}")
+            table = native_table if system is native else redis_table
+            case = f"{system.name}, {size:,}-byte values"
             with run.started(system):
                 warm_up = attempt(system, loads[0], 1)
                 closed = [attempt(system, load, seconds) for load in loads]
@@ -83,8 +68,8 @@ def overload(run: Run) -> None:
                 if rate := 2 * peak["throughput"]:
                     load = replace(loads[0], clients=open_clients, rate=rate)
                     figures = attempt(system, load, seconds) | {"offered": rate}
-                    table.add(f"{row}, {system.name}", "overload", figures)
-                table.add(f"{row}, {system.name}", "peak", peak)
+                    table.add(case, "overload", figures)
+                table.add(case, "peak", peak)
 
 
 def attempt(system: System, load: Load, seconds: float) -> Figures:
@@ -103,24 +88,20 @@ def attempt(system: System, load: Load, seconds: float) -> Figures:
 
 def migration(run: Run) -> None:
     """Keys per second that `kvcli import` writes to three empty nodes and `kvcli export` reads,
-    with 128-byte values in random key order, against pipelined SETs on a store of the same size.
+    with 128-byte values in random key order.
     """
-    if not (run.wants("import") and run.has("redis-benchmark")):
-        return
-    keys, table = run.options.keys, run.table("throughput")
+    keys, table = run.options.keys, run.table("keys_per_second")
     with tempfile.TemporaryDirectory() as folder:
         source, copy = Path(folder, "keys.jsonl"), Path(folder, "copy.jsonl")
         with source.open("w") as out:
             for key in random.sample(range(keys), keys):
                 out.write(f'{{"key":"key:{key:012}","value":"{os.urandom(64).hex()}"}}\n')
-        for system in run.turns([RaftkvResp()]):
+        for system in run.turns([Raftkv()]):
             with run.started(system):
                 imported, exported = timed(system, "import", source), timed(system, "export", copy)
                 copy.unlink()
-                sets = system.measure(replace(RESP["SET64p16"], keys=keys), run.options.seconds)
-            table.add(f"{keys:,} keys", "import", {"throughput": keys / imported})
-            table.add(f"{keys:,} keys", "SET64p16", sets)
-            table.add(f"{keys:,} keys", "export", {"throughput": keys / exported})
+            table.add(f"import of {keys:,} keys", "", {"keys_per_second": keys / imported})
+            table.add(f"export of {keys:,} keys", "", {"keys_per_second": keys / exported})
 
 
 def timed(system: Raftkv, *args: object) -> float:

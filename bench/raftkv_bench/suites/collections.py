@@ -1,4 +1,4 @@
-"""Redis collections and scripts: speed against SET, growth with size, and memory."""
+"""Redis collections: speed, growth with size, and memory."""
 
 import socket
 from collections.abc import Iterable, Iterator, Sequence
@@ -15,15 +15,9 @@ from ..systems.redis import RaftkvResp
 
 ROWS = ("default", "commands", "growth", "memory")
 VALUE = "v" * 128
-# A fixed window: counts a request, and says whether it is within the limit.
-LIMITER = (
-    "local n = redis.call('INCR', KEYS[1]) "
-    "if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end "
-    "return {n <= tonumber(ARGV[2]) and 1 or 0, redis.call('PTTL', KEYS[1])}"
-)
 # redis-benchmark replaces __rand_int__ by twelve digits.
 COMMANDS = {
-    "SET": f"SET key:__rand_int__ {VALUE}",
+    "INCR": "INCR counter:__rand_int__",
     "LPUSH": f"LPUSH list {VALUE}",
     "LPOP": "LPOP list",
     "HSET": f"HSET hash field:__rand_int__ {VALUE}",
@@ -39,14 +33,12 @@ TYPES = {
     "stream": ("XADD {key} * field {n:012}", "XADD {key} MAXLEN {size} * field __rand_int__"),
 }
 SMALL = 10
+COLUMNS = ("throughput", "p50_us", "p99_us", "cpu_us")
 
 
 def collections(run: Run) -> None:
-    """Redis collections and scripts, on three nodes and on one Redis with `appendfsync always`.
-    The first table is the default run of `redis-benchmark`. Then, with 64 connections: each command
-    against SET on the same system; a write to a collection of 1,000 elements against one to a large
-    collection, also while all nodes take snapshots back to back; and the growth of resident memory
-    per node for collections of ten elements and for one large one.
+    """Lists, hashes, sets, sorted sets and streams under `redis-benchmark`, on three nodes of
+    raftkv and on one Redis with `appendfsync always`.
     """
     if not run.has("redis-benchmark"):
         return
@@ -72,7 +64,7 @@ def benchmark(system: System, words: Sequence[str], requests: int, keys: int = K
 
 
 def default_run(run: Run) -> None:
-    table = run.table("throughput", "p50_us", "p99_us")
+    table = run.table("throughput", "p50_us", "p99_us", caption="The tool's default run.")
     for system in (RaftkvResp(), *run.redis()):
         with run.started(system):
             text = call(tool("redis-benchmark"), "--csv", "-p", leader_port(system))
@@ -82,16 +74,16 @@ def default_run(run: Run) -> None:
 
 
 def commands(run: Run) -> None:
-    table = run.table("throughput", "p50_us", "p99_us", "cpu_us")
-    for system in (RaftkvResp(), *run.redis()):
-        with run.started(system, KEYS, run_in=True):
-            digest = call("redis-cli", "-p", leader_port(system), "SCRIPT", "LOAD", LIMITER).strip()
-            lines = COMMANDS | {"script": f"EVALSHA {digest} 1 limit 1000 100"}
-            # In a fixed order, so that each LPOP finds an element.
-            for _ in range(run.options.rounds):
-                for name, line in lines.items():
-                    figures = benchmark(system, line.split(), 20_000 * run.options.seconds)
-                    table.add(system.name, name, figures)
+    table = run.table(*COLUMNS, caption="Writes from 64 connections.")
+    with ExitStack() as stack:
+        systems = [RaftkvResp(), *run.redis()]
+        for system in systems:
+            stack.enter_context(run.started(system, KEYS, run_in=True))
+        # In a fixed order, so that each LPOP finds an element.
+        for name, line in COMMANDS.items():
+            for system in run.turns(systems):
+                figures = benchmark(system, line.split(), 20_000 * run.options.seconds)
+                table.add(name, system.name, figures)
 
 
 def send(system: System, lines: Iterable[str]) -> None:
@@ -109,7 +101,8 @@ def send(system: System, lines: Iterable[str]) -> None:
 
 
 def growth(run: Run) -> None:
-    table = run.table("throughput", "p50_us", "p99_us", "cpu_us")
+    caption = "raftkv by collection size, also while all nodes take snapshots back to back."
+    table = run.table(*COLUMNS, caption=caption, subject="size")
     sizes = (1000, run.options.keys)
     with run.started(RaftkvResp(), KEYS, run_in=True) as cluster:
         for kind, (fill, _) in TYPES.items():
@@ -133,7 +126,7 @@ def compare_sizes(run: Run, table: Table, cluster: System, state: str) -> None:
 
 
 def memory(run: Run) -> None:
-    table, count = run.table("memory_mib"), run.options.keys
+    table, count = run.table("memory_mib", caption="Growth of resident memory."), run.options.keys
     for size in (SMALL, count):
         row = f"{count // size:,} of each type, with {size:,} elements"
         for system in (RaftkvResp(), *run.redis()):

@@ -1,56 +1,87 @@
 """Throughput and latency of healthy clusters."""
 
 import os
+from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 
 from .. import builds
-from ..host import call, pinned, spawn, wait_for
-from ..load import BASIC, COORDINATION, GRPC, KEYS, RESP, Load
+from ..host import call, pinned, say, spawn, wait_for
+from ..load import BASIC, COORDINATION, COSTED, GRPC, KEYS, REDIS, RESP, Load, counted
 from ..report import parse_figures
 from ..run import SPEED, TAIL, Run
 from ..systems.etcd import RaftkvGrpc
 from ..systems.raftkv import Raftkv
-from ..systems.redis import RaftkvResp
+from ..systems.redis import RaftkvResp, prepare_commands
 
 KINDS = ("put", "get")
+FLOORS = {
+    "allocated_512": "sync of 512 bytes, allocated file",
+    "growing_512": "sync of 512 bytes, growing file",
+    "allocated_65536": "sync of 64 KiB, allocated file",
+    "growing_65536": "sync of 64 KiB, growing file",
+    "three_512": "sync of 512 bytes, three files at once",
+    "trip": "round trip",
+}
 
 
 def throughput(run: Run) -> None:
-    """Each system under its own protocol: three nodes of raftkv, three of etcd, and one Redis with
-    `appendfsync always`. The number counts clients. In put256x8 they share 8 connections; in the
-    threads cases each client is a blocking thread that puts.
+    """`kvcli bench` against three nodes. One event loop drives all clients, except where each is a
+    blocking thread.
     """
-    run.contest(run.table(*SPEED), BASIC, Raftkv(), *run.etcd(), *run.redis())
+    run.contest(run.table(*SPEED), BASIC, Raftkv())
 
 
 def redis(run: Run) -> None:
-    """Redis clients (`redis-benchmark`) against three nodes of raftkv, and against one Redis with
-    `appendfsync always`. The number counts connections; p16 is a pipeline of 16 commands.
+    """`redis-benchmark` against the leader of three raftkv nodes, and against one Redis with
+    `appendfsync always`.
     """
-    if run.has("redis-benchmark"):
-        run.contest(run.table(*SPEED), RESP, RaftkvResp(), *run.redis())
+    against_redis(run, list(run.select(REDIS)))
+
+
+def against_redis(run: Run, rows: Sequence[str]) -> None:
+    if not run.has("redis-benchmark"):
+        return
+    keys = min(100_000, run.options.keys)
+    columns = (name for name in SPEED if name != "cpu_us")
+    speed = run.table(*columns, caption=f"Throughput and latency, with {keys:,} keys.")
+    caption = "CPU time per request, in the same runs."
+    cpu = run.table("leader_cpu_us", "cpu_us", "elections", caption=caption)
+    with ExitStack() as stack:
+        systems = [RaftkvResp(), *run.redis()]
+        for system in systems:
+            prepare_commands(stack.enter_context(run.started(system, keys, run_in=True)))
+        for row in rows:
+            load = replace(REDIS[row], keys=keys)
+            say(f"  {load.redis_label}")
+            for system in run.turns(systems):
+                term, leader = system.term(), system.leader()
+                figures = system.measure(load, run.options.seconds)
+                figures["leader_cpu_us"] = figures[f"node{leader}_cpu_us"]
+                figures["elections"] = system.term() - term
+                for table in (speed, cpu) if row in COSTED else (speed,):
+                    table.add(load.redis_label, system.name, figures)
 
 
 def grpc(run: Run) -> None:
-    """etcd clients (the same gRPC load generator) against three nodes of raftkv and three of etcd.
-    The number counts clients or watchers. Puts, gets and transactions of four puts use a minimal
-    HTTP/2 client. The other rows use tonic, which needs more of the shared CPUs. Watch latency runs
-    from the put's reply to the notification. A list reads all keys and values in one response.
-    Memory is resident memory per node, after writing every key once.
+    """etcd-load over gRPC against three nodes of raftkv and three of etcd. It uses a minimal HTTP/2
+    client or, where stated, tonic, which needs more of the shared CPUs. A transaction has four
+    puts. For watches, notifications are counted, and latency runs from the put's reply. A list
+    reads all keys and values in one response.
     """
     if not run.has("etcd-load"):
         return
     speed = run.table(*SPEED, "generator_us")
     if run.select(GRPC):
-        run.contest(speed, GRPC, RaftkvGrpc(), *run.etcd())
+        run.contest(speed, GRPC, RaftkvGrpc(), *run.etcd(), label=lambda load: load.grpc_label)
     if run.wants("list"):
         load = Load("list", 1, keys=min(100_000, run.options.keys))
         with ExitStack() as stack:
             systems = [RaftkvGrpc(), *run.etcd()]
             for system in systems:
                 stack.enter_context(run.started(system, load.keys))
-            run.measure(speed, f"list of {load.keys:,} keys", load, *systems)
+            run.measure(speed, f"list of {load.keys:,} keys (tonic)", load, *systems)
     if run.wants("memory"):
         sizes, keys = run.table("memory_mib"), run.options.keys
         for system in (RaftkvGrpc(), *run.etcd()):
@@ -61,19 +92,25 @@ def grpc(run: Run) -> None:
 
 
 def forwarding(run: Run) -> None:
-    """Redis clients at the leader, at a follower, spread over all nodes, and at a one-node cluster,
-    compared with native clients and with Redis.
+    """`redis-benchmark` at a follower, spread over all three nodes, and at a cluster of one node,
+    relative to the same load at the leader of three.
     """
     if run.has("redis-benchmark"):
-        routes = [RaftkvResp(), RaftkvResp("follower"), RaftkvResp("all"), RaftkvResp(size=1)]
-        run.contest(run.table(*SPEED), RESP, *routes, Raftkv(name="raftkv, native"), *run.redis())
+        routes = [
+            RaftkvResp(name="the leader"),
+            RaftkvResp("follower", name="a follower"),
+            RaftkvResp("all", name="all nodes"),
+            RaftkvResp(size=1, name="a single node"),
+        ]
+        table = run.table(*SPEED, subject="clients at", control="the leader")
+        run.contest(table, RESP, *routes, label=lambda load: load.redis_label)
 
 
 def coordination(run: Run) -> None:
     """Transactions of four puts, lease renewals, and watchers of one key spread over all nodes.
-    Watch latency runs from the put's reply to the notification.
+    For watches, notifications are counted, and latency runs from the put's reply.
     """
-    run.contest(run.table(*SPEED), COORDINATION, Raftkv(), *run.etcd())
+    run.contest(run.table(*SPEED), COORDINATION, Raftkv())
 
 
 def tls(run: Run) -> None:
@@ -83,7 +120,7 @@ def tls(run: Run) -> None:
     trust = [f"--tls-ca={certs}/ca.pem"]
     identity = [f"--tls-cert={certs}/127.0.0.1.pem", f"--tls-key={certs}/127.0.0.1-key.pem"]
     secure = Raftkv(*trust, *identity, name="TLS", client_flags=trust)
-    run.contest(run.table(*SPEED), BASIC, secure, Raftkv(name="plain"))
+    run.contest(run.table(*SPEED, control="plain TCP"), BASIC, secure, Raftkv(name="plain TCP"))
 
 
 def compare(run: Run) -> None:
@@ -120,10 +157,15 @@ def tuning(run: Run) -> None:
 
 
 def scaling(run: Run) -> None:
-    """One parameter at a time, starting from three nodes, 64 clients and 10,000 keys."""
+    """One parameter at a time, starting from three nodes, 64 clients and 10,000 keys with 128-byte
+    values. Loads that [native clients](#native-clients) lists are left out.
+    """
     table, many = run.table(*SPEED), run.options.keys
 
     def sweep(loads: dict[str, Load], keys: int = KEYS, size: int = 3) -> None:
+        loads = {row: x for row, x in loads.items() if size != 3 or x not in BASIC.values()}
+        if not loads:
+            return
         with run.started(Raftkv(size=size), keys, run_in=True) as cluster:
             for row, load in loads.items():
                 run.measure(table, row, load, cluster)
@@ -138,12 +180,14 @@ def scaling(run: Run) -> None:
     if run.wants("sizes"):
         for size in (16, 128, 1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20):
             keys = KEYS if size <= 16 << 10 else 100
-            sweep({f"{k}, {size:,} B": Load(k, keys=keys, value_bytes=size) for k in KINDS}, keys)
+            loads = [Load(kind, keys=keys, value_bytes=size) for kind in KINDS]
+            sweep({f"{load.kind}, {size:,}-byte values": load for load in loads}, keys)
     if run.wants("clients"):
-        sweep({f"{kind}{2**n}": Load(kind, 2**n) for kind in KINDS for n in range(10)})
+        sweep({Load(kind, 2**n).label: Load(kind, 2**n) for kind in KINDS for n in range(10)})
     if run.wants("nodes"):
         for size in (1, 3, 5, 7):
-            sweep({f"{r}, {size} nodes": BASIC[r] for r in ("put1", "put64", "get64")}, size=size)
+            loads = [BASIC[row] for row in ("put1", "put64", "get64")]
+            sweep({f"{load.label}, {counted(size, 'node')}": load for load in loads}, size=size)
     if run.wants("keys"):
         for keys in run.options.key_counts():
             sweep({f"{kind}, {keys:,} keys": Load(kind, keys=keys) for kind in KINDS}, keys)
@@ -160,7 +204,7 @@ def machine(run: Run) -> None:
     def record(output: str, suffix: str = "") -> None:
         for name, value in parse_figures(output).items():
             case, percentile, unit = name.rsplit("_", 2)
-            table.add(case + suffix, "", {f"{percentile}_{unit}": value})
+            table.add(FLOORS.get(case, case) + suffix, "", {f"{percentile}_{unit}": value})
 
     for mode, amount in run.turns([("sync", 512), ("sync", 65536), ("logs", run.options.seconds)]):
         record(call(floor, mode, run.data, amount))

@@ -10,29 +10,32 @@ from subprocess import DEVNULL
 
 from .. import host
 from ..load import Load
-from ..report import Table
 from ..resp import pipeline
 from ..run import TAIL, Run
 from ..systems.base import System
+from ..systems.etcd import RaftkvGrpc
 from ..systems.raftkv import Raftkv
+from ..systems.redis import RaftkvResp
 
 NO_SNAPSHOTS = "--snapshot-log-bytes=-1"
 
 
 def memory(run: Run) -> None:
-    """Resident memory per node after writing every key once, and after a restart, which is timed
-    from SIGKILL of all nodes to the first write. Idle CPU is that of all nodes, in percent of one
-    CPU.
+    """Resident memory after writing every key once and after a restart, which is timed from
+    SIGKILL of all nodes to the first write. Three nodes restart on the CPUs that Redis has alone.
     """
-    table, keys = run.table("memory_mib", "cpu_percent"), run.options.keys
+    keys = run.options.keys
     if run.wants("restart"):
-        restarts(run, table, Raftkv(), *run.etcd(), *run.redis())
+        restarts_against_redis(run)
+        for etcd in run.etcd():
+            caption = "Against etcd: etcd-load writes the same value to all keys, in order."
+            restarts(run, caption, [keys], RaftkvGrpc(), etcd)
+    caption = "raftkv alone. CPU is that of all three nodes, in percent of one core."
+    table = run.table("memory_mib", "cpu_percent", caption=caption)
     if run.wants("leased") and run.has("leases_and_watches"):
-        for cluster in (Raftkv(), *run.etcd()):
-            with run.started(cluster):
-                cluster.fill_leased(keys)
-                figures = {"memory_mib": cluster.memory_mib()}
-                table.add(f"{keys:,} leased keys", cluster.name, figures)
+        with run.started(Raftkv()) as cluster:
+            cluster.fill_leased(keys)
+            table.add(f"{keys:,} leased keys", cluster.name, {"memory_mib": cluster.memory_mib()})
     if run.wants("idle"):
         with run.started(Raftkv()) as idle:
             time.sleep(1)
@@ -43,10 +46,16 @@ def memory(run: Run) -> None:
             table.add("idle", idle.name, {"memory_mib": idle.memory_mib(), "cpu_percent": percent})
 
 
-def restarts(run: Run, sizes: Table, *systems: System) -> None:
-    """Fills one system at a time, once, and then kills and restarts it in each round."""
-    times = run.table("restart_ms", "max_restart_ms")
+def restarts_against_redis(run: Run) -> None:
+    caption = "Against Redis: a Redis client writes random values in random order."
     counts = sorted({run.options.keys, *[10**7] * run.options.huge})
+    restarts(run, caption, counts, RaftkvResp(), *run.redis())
+
+
+def restarts(run: Run, caption: str, counts: Sequence[int], *systems: System) -> None:
+    """Fills one system at a time, once, and then kills and restarts it in each round."""
+    sizes = run.table("memory_mib", caption=caption)
+    times = run.table("restart_ms", *["max_restart_ms"] * (run.options.rounds > 1))
 
     def record_size(state: str, system: System, keys: int) -> None:
         # A write needs only a majority; the remaining node may not hold all keys yet.
@@ -65,7 +74,7 @@ def restarts(run: Run, sizes: Table, *systems: System) -> None:
 
 def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequence[str]) -> None:
     """Alternates `load` with and without background clients, each repeating one of `lines`."""
-    table = run.table("throughput", *TAIL, "elections")
+    table = run.table("throughput", *TAIL, "elections", subject="condition")
     # At normal priority, many background clients would take the nodes' CPUs.
     client = ["nice", "-n", 19, *cluster.kvcli()] if len(lines) > cluster.size else cluster.kvcli()
     for busy in run.turns([True, False]):
@@ -75,7 +84,7 @@ def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequen
                 stack.enter_context(host.repeating(line, client))
             figures = cluster.load(load, run.options.seconds)
         figures["elections"] = int(cluster.status(1, "term")) - term
-        table.add(f"put{load.clients}, {load.keys:,} keys", name if busy else "alone", figures)
+        table.add(f"{load.label}, {load.keys:,} keys", name if busy else "alone", figures)
         if busy:
             # Work that the nodes have begun must not spill into the next measurement.
             for line in set(lines):
@@ -129,24 +138,21 @@ def snapshots(run: Run) -> None:
                 cluster.fill(100_000)
                 cluster.ask("snapshot", cluster.leader())
             figures = cluster.disturb(load, run.options.seconds, partial(cluster.catch_up, node))
-            log = (cluster.data / f"{node}.log").read_text().splitlines()
-            figures["snapshots"] = sum("snapshot" in line and "received" in line for line in log)
+            figures["snapshots"] = cluster.snapshots_received(node)
             table = run.table("duration_ms", "snapshots", "throughput", *TAIL)
             table.add("follower catches up", cluster.name, figures)
 
 
 def snapshot_sizes(run: Run) -> None:
-    table = run.table("snapshot_ms", "snapshot_kib", "memory_mib", "restart_ms")
+    table = run.table("snapshot_ms", "snapshot_kib")
 
     def record(keys: int, system: System, duration_ms: float, size: int) -> None:
         figures = {"snapshot_ms": duration_ms, "snapshot_kib": size / 1024}
-        figures |= {"memory_mib": system.memory_mib(), "restart_ms": system.restart_ms()}
         table.add(f"{keys:,} keys", system.name, figures)
 
     for keys in run.options.key_counts():
-        with run.started(Raftkv(), keys) as cluster:
+        with run.started(RaftkvResp(), keys) as cluster:
             duration = host.elapsed_ms(partial(cluster.ask, "snapshot", 1))
-            cluster.ask("snapshot")
             record(keys, cluster, duration, int(cluster.status(1, "snapshot_bytes")))
         for redis in run.redis("--appendonly", "no"):
             with run.started(redis, keys):

@@ -49,8 +49,8 @@ class System(ABC):
     def load(self, load: Load, seconds: float) -> Figures: ...
 
     @abstractmethod
-    def generator(self, load: Load) -> str | None:
-        """Names the program that generates `load`, or None if this system has no such load."""
+    def generator(self, load: Load) -> str:
+        """Names the program that generates `load`."""
 
     @property
     def founders(self) -> range:
@@ -114,12 +114,13 @@ class System(ABC):
         """Waits until background work such as a snapshot has ended, and two seconds more."""
 
         def used_us() -> float:
-            return sum(host.cpu_us(Path(f"/proc/{pid}")) for pid in self.pids())
+            return sum(map(host.process_cpu_us, self.pids()))
 
         def is_idle() -> bool:
             before = used_us()
             time.sleep(2)
-            return used_us() - before < 60_000 * self.size
+            # 7 % of a core: above an idle debug build, and below a throttled snapshot.
+            return used_us() - before < 140_000 * self.size
 
         host.wait_for("idle nodes", is_idle, 600)
 
@@ -127,8 +128,7 @@ class System(ABC):
         return mean(int(host.proc_field(f"{pid}/status", "VmRSS")) / 1024 for pid in self.pids())
 
     def counters(self) -> Figures:
-        tasks = {node: Path(f"/proc/{child.pid}") for node, child in self.nodes.items()}
-        each = {f"node{node}_cpu_us": host.cpu_us(task) for node, task in tasks.items()}
+        each = {f"node{n}_cpu_us": host.process_cpu_us(c.pid) for n, c in self.nodes.items()}
         return host.counters(self.pids(), self.data) | each
 
     def measure(self, load: Load, seconds: float) -> Figures:
@@ -157,10 +157,6 @@ class Cluster(System):
 
     @abstractmethod
     def load_command(self, load: Load, seconds: float) -> Command: ...
-
-    @abstractmethod
-    def fill_leased(self, keys: int) -> None:
-        """Writes every key once, attached to one of 1,000 leases."""
 
     @abstractmethod
     def add(self, node: int) -> None:

@@ -69,11 +69,8 @@ class Etcd(Cluster):
     def fill(self, keys: int) -> None:
         self.load(Load("fill", 256, 8, keys=keys), 0)
 
-    def fill_leased(self, keys: int) -> None:
-        call(*self.load_command(Load("fill", 256, 8, keys=keys), 0), "leases=1000")
-
-    def generator(self, load: Load) -> str | None:
-        return None if load.threads else "etcd-load"
+    def generator(self, load: Load) -> str:
+        return "etcd-load"
 
     def load_command(self, load: Load, seconds: float) -> Command:
         return grpc_load(self, load, seconds)
@@ -99,9 +96,6 @@ class Etcd(Cluster):
 
 class RaftkvGrpc(Raftkv):
     """raftkv under etcd clients."""
-
-    def __init__(self) -> None:
-        super().__init__(name="raftkv, gRPC")
 
     def fill(self, keys: int) -> None:
         self.load(Load("fill", 256, 8, keys=keys), 0)

@@ -2,7 +2,9 @@
 
 import json
 import math
+import re
 import shutil
+from datetime import datetime
 from pathlib import Path
 
 from .. import builds
@@ -66,6 +68,19 @@ class Raftkv(Cluster):
         running = self.nodes.keys() - self.exited()
         return max((int(self.status(node, "term")) for node in running), default=0)
 
+    def log(self, node: int) -> str:
+        return (self.data / f"{node}.log").read_text()
+
+    def election_times(self) -> list[float]:
+        """Returns when nodes won elections, in wall-clock seconds rounded down to 1 ms."""
+        logs = "".join(map(self.log, self.founders))
+        stamps = re.findall(r"^\[(\S+)Z .*\] leader in term ", logs, re.MULTILINE)
+        return [datetime.fromisoformat(f"{stamp}+00:00").timestamp() for stamp in stamps]
+
+    def snapshots_received(self, node: int) -> int:
+        lines = self.log(node).splitlines()
+        return sum("snapshot" in line and "received" in line for line in lines)
+
     def probe(self) -> bool:
         call(*self.kvcli("put", "probe", "x", timeout="2s"))
         return True
@@ -74,6 +89,7 @@ class Raftkv(Cluster):
         self.ask("bench", "--prefill", f"--keys={keys}", "--count=1", "--warm-up=0")
 
     def fill_leased(self, keys: int) -> None:
+        """Writes every key once, attached to one of 1,000 leases."""
         call(builds.tool("leases_and_watches"), self.leader_first(), "fill", keys)
 
     def generator(self, load: Load) -> str:

@@ -2,15 +2,38 @@
 
 from collections.abc import Sequence
 from contextlib import ExitStack
+from hashlib import sha1
 from typing import Literal
 
 from .. import resp
 from ..builds import tool
-from ..host import Command, call, finish, spawn
-from ..load import Load
-from ..report import Figures, parse_fields, parse_figures, parse_redis_csv
+from ..host import BenchError, Command, call, finish, spawn
+from ..load import VALUE_BYTES, Load
+from ..report import Figures, parse_fields, parse_redis_csv
 from .base import System
 from .raftkv import Raftkv
+
+# A fixed window: counts a request, and says whether it is within the limit.
+LIMITER = (
+    "local n = redis.call('INCR', KEYS[1]) "
+    "if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end "
+    "return {n <= tonumber(ARGV[2]) and 1 or 0, redis.call('PTTL', KEYS[1])}"
+)
+COMMANDS: dict[str, Command] = {
+    "put": ("-t", "set"),
+    "get": ("-t", "get"),
+    "lrange": ("LRANGE", "list", 0, 299),
+    "script": ("EVALSHA", sha1(LIMITER.encode()).hexdigest(), 1, "limit", 1000, 100),
+}
+
+
+def prepare_commands(system: System) -> None:
+    """Creates the list and the script that `COMMANDS` use."""
+    push = b"RPUSH list" + (b" " + b"v" * VALUE_BYTES) * 300 + b"\r\n"
+    load = f'SCRIPT LOAD "{LIMITER}"\r\n'.encode()
+    replies = resp.exchange(system.port(system.leader()), [push, load])
+    if replies != [b":300\r\n", b"$40\r\n"]:
+        raise BenchError(f"unexpected Redis replies: {replies!r}")
 
 
 class RedisBenchmark:
@@ -26,12 +49,13 @@ class RedisBenchmark:
         requests = max(self.rates.get(load, 0) * seconds, load.clients * 20 + 200)
         each = int(requests / len(ports))
         command = [
-            *(tool("redis-benchmark"), "--csv", "-t", "set" if load.kind == "put" else "get"),
+            *(tool("redis-benchmark"), "--csv"),
             *("-c", load.connections // len(ports), "-P", load.clients // load.connections),
             *("-n", each, "-d", load.value_bytes, "-r", load.keys, "-h", "127.0.0.1"),
         ]
         with ExitStack() as stack:
-            children = [stack.enter_context(spawn([*command, "-p", port])) for port in ports]
+            commands = [[*command, "-p", port, *COMMANDS[load.kind]] for port in ports]
+            children = [stack.enter_context(spawn(words)) for words in commands]
             results = [parse_redis_csv(finish(child)) for child in children]
         slowest = min(results, key=lambda figures: figures["throughput"])
         self.rates[load] = slowest["throughput"] * len(ports)
@@ -66,20 +90,22 @@ class Redis(System):
         return resp.offer(self.port(1), load, seconds)
 
     def generator(self, load: Load) -> str:
-        return "redis_threads" if load.threads else "redis-benchmark"
+        return "redis-benchmark"
 
     def load(self, load: Load, seconds: float) -> Figures:
-        if not load.threads:
-            return self.benchmark.run([self.port(1)], load, seconds)
-        shape = [load.kind, load.clients, seconds, load.keys]
-        return parse_figures(call(tool("redis_threads"), self.address(1), *shape))
+        return self.benchmark.run([self.port(1)], load, seconds)
 
 
 class RaftkvResp(Raftkv):
     """raftkv under Redis clients."""
 
-    def __init__(self, via: Literal["leader", "follower", "all"] = "leader", size: int = 3) -> None:
-        super().__init__(name=f"raftkv, {via if size > 1 else 'one node'}", size=size)
+    def __init__(
+        self,
+        via: Literal["leader", "follower", "all"] = "leader",
+        size: int = 3,
+        name: str = "raftkv",
+    ) -> None:
+        super().__init__(name=name, size=size)
         self.via, self.benchmark = via, RedisBenchmark()
 
     def fill(self, keys: int) -> None:
