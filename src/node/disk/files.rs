@@ -46,10 +46,18 @@ pub(crate) struct Files {
     unneeded: Mutex<VecDeque<ObsoleteSegments>>,
     pub backups: BackupQueue,
     address_book: Mutex<AddressBook>,
-    /// The index of the newest committed configuration, and the configuration until it is written.
-    members: Mutex<(Index, Option<LoggedConfiguration>)>,
-    /// The configuration whose write has failed, until a write succeeds.
-    unwritten_members: Mutex<Option<LoggedConfiguration>>,
+    /// The newest committed configuration.
+    members: Mutex<(LoggedConfiguration, MembersWrite)>,
+    /// Whether the last write of the members has failed. Only a change is logged.
+    are_members_failing: AtomicBool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MembersWrite {
+    Queued,
+    /// In progress, or done.
+    Taken,
+    Failed,
 }
 
 impl Files {
@@ -71,43 +79,58 @@ impl Files {
             unneeded: Mutex::new(VecDeque::new()),
             backups: BackupQueue::default(),
             address_book: Mutex::new(storage.address_book()?),
-            members: Mutex::new((0, None)),
-            unwritten_members: Mutex::new(None),
+            members: Mutex::new((LoggedConfiguration::default(), MembersWrite::Taken)),
+            are_members_failing: AtomicBool::new(false),
         })
     }
 
     /// Queues members for the address book. Returns false if newer ones have overtaken them.
     pub fn note_members(&self, members: LoggedConfiguration) -> bool {
         let mut newest = self.members.lock();
-        let is_newer = members.index > newest.0;
+        let is_newer = members.index > newest.0.index;
         if is_newer {
-            *newest = (members.index, Some(members));
+            *newest = (members, MembersWrite::Queued);
         }
         is_newer
     }
 
     pub fn next_members(&self) -> Option<LoggedConfiguration> {
-        self.members.lock().1.take()
+        self.advance_members(MembersWrite::Queued, MembersWrite::Taken)
+    }
+
+    /// Returns the members if their write was in the state `from`.
+    fn advance_members(&self, from: MembersWrite, to: MembersWrite) -> Option<LoggedConfiguration> {
+        let (members, state) = &mut *self.members.lock();
+        (*state == from).then(|| {
+            *state = to;
+            members.clone()
+        })
     }
 
     /// A failed write is [retried](Self::retry_members). Without the file, the next start may not
     /// know that its members are committed, and could follow the leader of a second bootstrap.
     pub fn write_members(&self, members: &LoggedConfiguration) {
         let result = self.address_book.lock().write(members);
-        let unwritten = result.is_err().then(|| members.clone());
-        let earlier = std::mem::replace(&mut *self.unwritten_members.lock(), unwritten);
-        if let (Err(error), None) = (result, earlier) {
-            log::warn!("cannot record the members for the next start, and will retry: {error}");
+        if result.is_err() {
+            self.advance_members(MembersWrite::Taken, MembersWrite::Failed);
+        }
+        let was_failing = self
+            .are_members_failing
+            .swap(result.is_err(), Ordering::Relaxed);
+        match result {
+            Err(error) if !was_failing => log::warn!(
+                "cannot record the members for the next start: {error}. The node retries this \
+                 write, and needs no restart for it"
+            ),
+            Ok(()) if was_failing => log::info!("the members are recorded for the next start"),
+            _ => {}
         }
     }
 
     /// Queues a failed write of the members again. Returns whether there was one.
     pub fn retry_members(&self) -> bool {
-        let Some(members) = self.unwritten_members.lock().clone() else {
-            return false;
-        };
-        self.members.lock().1.get_or_insert(members);
-        true
+        self.advance_members(MembersWrite::Failed, MembersWrite::Queued)
+            .is_some()
     }
 
     /// Makes the node resume joining after a restart. On failure it still asks until it stops.
@@ -250,5 +273,42 @@ impl Files {
     pub fn cut_log(&self) {
         let index = self.snapshots.log_needed_behind();
         self.cut_to.fetch_max(index, Ordering::SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::raft::Configuration;
+    use crate::storage::{Identity, Options, SimDisk};
+
+    #[test]
+    fn the_newest_members_are_retried_after_several_failures() {
+        let identity = Identity {
+            cluster: "c".into(),
+            node: 1,
+            machine: "m".into(),
+        };
+        let disk = Arc::new(SimDisk::new(1));
+        let (storage, _) = Storage::open(disk.clone(), &identity, Options::default()).unwrap();
+        let files = Files::of(&storage).unwrap();
+        disk.stop_at(0);
+        for index in [5, 6] {
+            let configuration = Configuration::of_voters([1]);
+            files.note_members(LoggedConfiguration {
+                index,
+                configuration,
+            });
+            let members = files.next_members().unwrap();
+            assert!(!files.retry_members(), "a retry overlaps a write");
+            files.write_members(&members);
+        }
+        disk.heal();
+        assert!(files.retry_members(), "the write is never retried");
+        files.write_members(&files.next_members().unwrap());
+        assert_eq!(storage.address_book().unwrap().members().unwrap().index, 6);
+        assert!(!files.retry_members());
     }
 }
