@@ -26,6 +26,8 @@ pub(super) const FOUNDING: &str = "health_founding";
 pub(super) const VOTER: &str = "health_voter_";
 /// The same for the old voters of a joint configuration.
 pub(super) const OUTGOING: &str = "health_outgoing_";
+/// The leader of a second bootstrap that the node ignores.
+pub(crate) const FOREIGN_LEADER: &str = "health_foreign_leader";
 
 const STATE: &str = "health_state";
 const LEADER: &str = "health_leader";

@@ -306,7 +306,11 @@ impl Reports<'_> {
     fn is_foreign(&self, status: &Status) -> bool {
         match (lineage(status), lineage(self.reference)) {
             (0, _) => origin(status) != 0 && origin(status) != origin(self.reference),
-            (its, ours) => ours != 0 && its != ours,
+            // A second cluster gets its lineage only after it has waited for all founders.
+            (_, 0) => self
+                .leader()
+                .is_some_and(|it| status.gauge(gauges::FOREIGN_LEADER) == Some(it.id)),
+            (its, ours) => its != ours,
         }
     }
 

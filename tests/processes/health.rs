@@ -238,6 +238,11 @@ fn the_only_copy_survives_a_second_bootstrap_that_has_no_lineage_yet() {
     });
     let leader = cluster.members(5).leader;
     assert_eq!(leader, None, "node 5 follows a second cluster");
+    cluster.await_that("doctor names node 5", || {
+        cluster.doctor().contains("node 5 holds the only copy")
+    });
+    let second = cluster.members(1).configuration.configuration;
+    assert!(second.is_founding(), "doctor has waited for the lineage");
 }
 
 #[test]

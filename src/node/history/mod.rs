@@ -41,6 +41,8 @@ pub(super) struct History {
     stored_members: Option<Configuration>,
     /// How many requests of a second cluster were ignored. Only the first is logged.
     foreign_requests: AtomicU64,
+    /// The last sender of such a request, if the committed members prove it foreign; otherwise 0.
+    foreign_leader: AtomicU64,
     /// The lineage with which each member has last called, and from which data directory.
     callers: Mutex<BTreeMap<NodeId, (FolderId, u64)>>,
     /// The lineage of a cluster that was founded on this directory's origin; 0 if none was met.
@@ -66,6 +68,7 @@ impl History {
             origin: storage.origin(),
             stored_members: book.members().map(|it| it.configuration.clone()),
             foreign_requests: AtomicU64::new(0),
+            foreign_leader: AtomicU64::new(0),
             callers: Mutex::new(BTreeMap::new()),
             origin_lineage: AtomicU64::new(0),
             of_same_origin: Mutex::new(BTreeMap::new()),

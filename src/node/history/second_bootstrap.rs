@@ -32,6 +32,11 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
         envelope.message,
         Message::PreVote { .. } | Message::Vote { .. }
     );
+    if !is_candidate && shared.with_raft(|raft| history.is_foreign_to_committed(raft, envelope)) {
+        history
+            .foreign_leader
+            .store(envelope.from, Ordering::SeqCst);
+    }
     if is_foreign && !is_candidate && history.foreign_requests.fetch_add(1, Ordering::SeqCst) == 0 {
         let advice = shared.with_raft(|raft| history.advice(raft, envelope));
         log::error!("{advice}");
@@ -40,6 +45,10 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
 }
 
 impl History {
+    pub fn foreign_leader(&self) -> Option<NodeId> {
+        Some(self.foreign_leader.load(Ordering::SeqCst)).filter(|id| *id != 0)
+    }
+
     /// Records a handshake. One node id may call from both clusters, so the last call counts.
     pub(super) fn note_caller(&self, id: NodeId, folder: FolderId, lineage: u64, raft: &Raft) {
         if raft.configuration().configuration.contact(id).is_some() {

@@ -73,6 +73,8 @@ pub(super) fn gauges<S: StateMachine>(
         return Vec::new();
     }
     let mut all = gauges::of_node(raft, shared.membership.is_founding());
+    let foreign = shared.history.foreign_leader();
+    all.extend(foreign.map(|id| (gauges::FOREIGN_LEADER.into(), id)));
     all.extend(health.into_iter().flat_map(gauges::of_cluster));
     all
 }
