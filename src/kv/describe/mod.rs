@@ -78,7 +78,7 @@ fn etcd_request(body: &[u8]) -> String {
     }
 }
 
-/// Names the first write of a transaction, which an operator may have to find and undo.
+/// Names the most destructive step of a transaction, which an operator may have to undo.
 fn etcd_op(op: &etcd::request::Op) -> String {
     use etcd::request::Op;
     match op {
@@ -88,12 +88,39 @@ fn etcd_op(op: &etcd::request::Op) -> String {
         Op::Delete { keys, .. } if keys.is_one() => with_key("delete", &keys.key),
         Op::Delete { keys, .. } => with_key("delete from", &keys.key),
         Op::Txn(txn) => {
-            let mut ops = txn.success.iter().chain(&txn.failure);
-            match ops.clone().find(|op| op.writes()).or(ops.next()) {
-                Some(op) => format!("transaction with {}", etcd_op(op)),
-                None => "transaction".into(),
-            }
+            // Reversed, so that the first of equal operations is the maximum.
+            let ops = txn.success.iter().chain(&txn.failure).rev().enumerate();
+            let Some((place, op)) = ops.max_by_key(|(_, op)| impact(op)) else {
+                return "transaction".into();
+            };
+            let branch = if place < txn.failure.len() {
+                " in its else branch"
+            } else {
+                ""
+            };
+            let others = match txn.success.len() + txn.failure.len() - 1 {
+                0 => String::new(),
+                count => format!(", and {count} more"),
+            };
+            format!("transaction with {}{branch}{others}", etcd_op(op))
         }
+    }
+}
+
+/// Orders operations by the data that they can destroy.
+fn impact(op: &etcd::request::Op) -> u8 {
+    use etcd::request::Op;
+    match op {
+        Op::Range(_) => 0,
+        Op::Put(_) => 1,
+        Op::Delete { keys, .. } => 2 + u8::from(!keys.is_one()) + u8::from(keys.is_all()),
+        Op::Txn(txn) => txn
+            .success
+            .iter()
+            .chain(&txn.failure)
+            .map(impact)
+            .max()
+            .unwrap_or(0),
     }
 }
 

@@ -519,14 +519,14 @@ fn the_keys_of_a_backup_with_a_chosen_lease_id_can_be_exported() {
 #[test]
 fn the_description_of_a_request_shows_what_it_deletes() {
     let describe = |request: Request| Kv::describe(&Client::new().command(&request.encode()));
-    let success = vec![Op::Range(everything(0)), delete(Keys::prefix("a/"))];
     let txn = Op::Txn(Txn {
-        success,
+        success: vec![put("b", "v")],
+        failure: vec![delete(Keys::one("c")), delete(Keys::prefix("a/"))],
         ..Txn::default()
     });
     assert_eq!(
         describe(Request::Op(txn)),
-        "etcd transaction with delete from \"a/\""
+        "etcd transaction with delete from \"a/\" in its else branch, and 2 more"
     );
     assert_eq!(
         describe(Request::Op(delete(Keys::prefix("")))),
