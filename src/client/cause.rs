@@ -43,6 +43,8 @@ pub(crate) enum Cause {
     UploadLost,
     /// The leader cannot decode the command, as in 0.2.0 for any Redis request.
     UnknownCommand,
+    /// The leader cannot decode the query, as in 0.3.0 for any etcd request.
+    UnknownQuery,
     /// The leader cannot decode the Redis request, as in 0.3.0 for one with a newer command.
     UnknownRedisRequest,
     /// The cluster version is below 5, which Redis requests need.
@@ -61,8 +63,9 @@ const REFUSALS: &[(&str, Cause)] = &[
     (NO_ROOM, Cause::UploadsFull),
     (LOST, Cause::UploadLost),
     (NOT_UPGRADED, Cause::NotUpgraded),
-    // Released nodes send these two, so they stay even if this release changes its words.
+    // Released nodes send these three, so they stay even if this release changes its words.
     ("this is not a command of the store", Cause::UnknownCommand),
+    ("this is not a query of the store", Cause::UnknownQuery),
     (
         "this is not a Redis request of the store",
         Cause::UnknownRedisRequest,

@@ -98,10 +98,7 @@ pub(super) fn status_of_error(error: &Error) -> Status {
             other(Code::Unknown, format!("raftkv: {error}"))
         }
         (_, Error::Denied { .. }) => PERMISSION_DENIED,
-        // Releases without this API cannot decode its queries.
-        (_, Error::No { reason, .. }) if reason.starts_with("this is not a query") => {
-            not_upgraded()
-        }
+        (Some(Cause::UnknownQuery), _) => not_upgraded(),
         _ => match error.kind() {
             Kind::No | Kind::Usage => other(Code::FailedPrecondition, format!("raftkv: {error}")),
             Kind::Refused => TOO_MANY_REQUESTS,

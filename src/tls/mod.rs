@@ -45,4 +45,4 @@ pub(crate) fn has_first_record(bytes: &[u8]) -> Result<bool, String> {
 
 /// The error for a connection that closes during the handshake.
 pub(crate) const HUNG_UP: &str =
-    "it hung up in the middle of the TLS handshake: it may speak no TLS";
+    "it hung up in the middle of the TLS handshake: it may not use TLS";

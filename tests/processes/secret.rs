@@ -98,7 +98,7 @@ fn a_node_with_a_wrong_or_missing_secret_is_refused_and_both_sides_log_why() {
     cluster.restart(1..=3).unwrap();
     cluster.settle();
     for (other, it_says, others_say) in [
-        ("", "peers must authenticate", "may speak no TLS"),
+        ("", "peers must authenticate", "may not use TLS"),
         (&wrong, "have the same secret", "have the same secret"),
     ] {
         cluster.stop(3).unwrap();
