@@ -58,8 +58,10 @@ impl OldEntries {
 
     /// Returns at least one entry, or why the first cannot be read.
     pub fn read(&mut self, read: &LogRead) -> Result<Vec<Entry>, String> {
+        // A cursor in a removed segment would fail, although the entries are in the next.
+        let is_usable = |it: &Cursor| it.next == read.from && self.files.end(it.segment).is_some();
         let mut cursor = match self.cursors.remove(&read.to) {
-            Some(cursor) if cursor.next == read.from => cursor,
+            Some(cursor) if is_usable(&cursor) => cursor,
             _ => self.seek(read.from)?,
         };
         let (mut entries, mut bytes) = (Vec::new(), 0);
