@@ -323,6 +323,11 @@ pub trait StateMachine: Send + 'static {
     where
         Self: Sized;
 
+    /// Frees the bulk of the state before [`restore`](Self::restore) reads the leader's snapshot,
+    /// if both might not fit into the [memory limit](Resources::memory_limit). The node applies no
+    /// further command to this machine.
+    fn discard(&mut self) {}
+
     /// A hash over the whole state: equal on all replicas that applied the same entries.
     fn digest(&self) -> u64;
 

@@ -12,6 +12,7 @@ use std::{fs, io};
 use super::Handle;
 use super::auth::confirmation::Stale;
 use super::auth::confirmer::confirm;
+use super::runtime::memory::resident_bytes;
 use super::runtime::sync::{self, bounded};
 use super::snapshot::throttle::{Pace, Throttled};
 use crate::machine::StateMachine;
@@ -82,8 +83,8 @@ impl<S: StateMachine> Handle<S> {
             }
         };
         let memory_limit = self.status().gauge(gauge::MEMORY_LIMIT_BYTES).unwrap_or(0);
-        // The quota leaves room for a snapshot's copy of the state, but not for a second one. The
-        // snapshot takes precedence, because writes wait for it.
+        // No quota leaves room for two copies of the state. A snapshot takes precedence, because
+        // writes wait for it.
         let bursts = Cell::new(0_u64);
         let is_short_of_memory = || {
             if !bursts
@@ -93,19 +94,20 @@ impl<S: StateMachine> Handle<S> {
                 return false;
             }
             let is_beside_snapshot = shared.replica().snapshot_pending();
-            is_beside_snapshot && is_near_memory_limit(&process_status(), memory_limit)
+            is_beside_snapshot && is_near_memory_limit(resident_bytes(), memory_limit)
         };
-        let has_yielded = Cell::new(false);
+        let (has_yielded, resident) = (Cell::new(false), shared.replica().resident());
+        let own_pace = || Pace::under(shared.replica().copy_pressure(resident));
         // The copy retains every value that is overwritten meanwhile, so the backup is not
         // throttled under heavy writes, and frees the copy before the sync and the verification.
-        let pace = || match check() {
+        let pace = || match check().map(|()| own_pace()) {
             Err(_) => Pace::GiveUp,
-            Ok(()) if is_short_of_memory() => {
+            Ok(pace) if pace == Pace::GiveUp || is_short_of_memory() => {
                 has_yielded.set(true);
                 Pace::GiveUp
             }
-            Ok(()) if shared.replica().snapshot_is_late() => Pace::Hurry,
-            Ok(()) => Pace::Rest,
+            Ok(_) if shared.replica().snapshot_is_late() => Pace::Hurry,
+            Ok(pace) => pace,
         };
         let info = write_backup(file, &identity, copy.meta, |out| {
             let mut out = Throttled::new(out, shared.clock(), pace);
@@ -113,7 +115,7 @@ impl<S: StateMachine> Handle<S> {
             drop(copy.state);
             if has_yielded.get() {
                 return Err(io::Error::other(
-                    "a snapshot needs the remaining memory. If this repeats, lower the quota or \
+                    "the node needs its remaining memory. If this repeats, lower the quota or \
                      use a faster directory",
                 ));
             }
@@ -156,19 +158,9 @@ fn device(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|metadata| metadata.dev())
 }
 
-/// Empty on systems other than Linux.
-fn process_status() -> String {
-    fs::read_to_string("/proc/self/status").unwrap_or_default()
-}
-
-/// Whether less than an eighth of `limit` bytes is left. A limit of 0 is unknown. Mapped files do
-/// not count, because the kernel can drop their pages.
-fn is_near_memory_limit(process_status: &str, limit: u64) -> bool {
-    let resident_kib = process_status.lines().find_map(|line| {
-        let value = line.strip_prefix("RssAnon:")?;
-        value.split_ascii_whitespace().next()?.parse::<u64>().ok()
-    });
-    limit > 0 && resident_kib.is_some_and(|kib| kib * 1024 > limit - limit / 8)
+/// Whether less than an eighth of `limit` bytes is left. A limit of 0 is unknown.
+fn is_near_memory_limit(resident: Option<u64>, limit: u64) -> bool {
+    limit > 0 && resident.is_some_and(|bytes| bytes > limit - limit / 8)
 }
 
 #[cfg(test)]
@@ -177,16 +169,10 @@ mod tests {
 
     #[test]
     fn memory_is_short_in_the_last_eighth_of_a_known_limit() {
-        let status = "VmRSS:\t    9000 kB\nRssAnon:\t    7168 kB\n";
-        assert!(!is_near_memory_limit(status, 8 << 20));
-        assert!(is_near_memory_limit(status, (8 << 20) - 1024));
-        assert!(!is_near_memory_limit(status, 0));
-        assert!(!is_near_memory_limit("", 1));
-    }
-
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn the_resident_memory_of_this_process_is_known() {
-        assert!(is_near_memory_limit(&process_status(), 1));
+        let resident = Some(7 << 20);
+        assert!(!is_near_memory_limit(resident, 8 << 20));
+        assert!(is_near_memory_limit(resident, (8 << 20) - 1024));
+        assert!(!is_near_memory_limit(resident, 0));
+        assert!(!is_near_memory_limit(None, 1));
     }
 }

@@ -8,6 +8,7 @@ use super::auth::confirmer;
 use super::config::Timing;
 use super::nudge::Task;
 use super::replica::resources::Space;
+use super::runtime::memory::resident_bytes;
 use super::runtime::starvation::Starvation;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
@@ -115,6 +116,7 @@ impl Ticker {
             let now = sync::now();
             self.starvation
                 .note(now.saturating_duration_since(self.next), now);
+            measure_memory(shared);
             let next = self.step(shared, now);
             let wait = next.saturating_duration_since(sync::now());
             if !wait.is_zero() {
@@ -122,5 +124,13 @@ impl Ticker {
             }
         }
         Ok(())
+    }
+}
+
+/// Not part of a step, because the simulator's nodes share one process.
+fn measure_memory<S: StateMachine>(shared: &Shared<S>) {
+    let is_needed = shared.replica().needs_resident();
+    if is_needed && let Some(bytes) = resident_bytes() {
+        shared.replica().note_resident(bytes);
     }
 }

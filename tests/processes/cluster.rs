@@ -287,3 +287,18 @@ pub fn clerk_at(addresses: Vec<String>, deadline: Duration) -> Clerk {
 pub fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).unwrap()
 }
+
+impl Cluster {
+    /// The most resident memory that a node has had since its start.
+    pub fn peak_mib(&self, id: NodeId) -> u64 {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.node(id).pid())).unwrap();
+        let kib = status
+            .split_once("VmHWM:")
+            .unwrap()
+            .1
+            .split_whitespace()
+            .next();
+        kib.unwrap().parse::<u64>().unwrap() >> 10
+    }
+}

@@ -69,3 +69,39 @@ fn the_log_stays_bounded_in_memory_while_a_follower_is_down() {
     });
     assert_eq!(status(&cluster, follower).snapshot_index, 0);
 }
+
+#[test]
+fn a_follower_frees_a_large_state_before_it_installs_a_snapshot() {
+    const STORE_MIB: u64 = 240;
+    let mut cluster = Cluster::start_with(3, &[&STEADY[..], &["--memory-limit", "1GiB"]].concat());
+    cluster.settle();
+    let (clerk, leader) = (cluster.clerk(), cluster.leader());
+    let follower = leader % 3 + 1;
+    let write = |mib: u64| {
+        for key in 0..mib {
+            clerk.put(key.to_string(), vec![1; 1 << 20]).unwrap();
+        }
+    };
+    let snapshot = |cluster: &Cluster, id: NodeId| {
+        let output = cluster.run(&["--timeout", "60s", "snapshot", &id.to_string()]);
+        assert!(output.status.success(), "{output:?}");
+    };
+    write(STORE_MIB);
+    snapshot(&cluster, follower);
+    cluster.kill([follower]).unwrap();
+    // The leader then has the missed entries neither in memory nor on disk.
+    for _ in 0..3 {
+        write(40);
+        snapshot(&cluster, leader);
+    }
+    let last = status(&cluster, leader).last_index;
+    cluster.restart([follower]).unwrap();
+    cluster.await_that("the follower installs the snapshot", || {
+        let status = clerk.status_of(&cluster.address(follower).to_string());
+        status.is_ok_and(|it| it.applied >= last)
+    });
+    let log = std::fs::read_to_string(cluster.log(follower)).unwrap();
+    assert!(log.contains(" received: "), "{log}");
+    let peak = cluster.peak_mib(follower);
+    assert!(peak < 2 * STORE_MIB, "both states took {peak} MiB");
+}

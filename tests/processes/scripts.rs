@@ -57,17 +57,6 @@ impl Redis {
     }
 }
 
-fn peak_mib(cluster: &Cluster) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", cluster.node(1).pid())).unwrap();
-    let (_, rest) = status.split_once("VmHWM:").unwrap();
-    rest.split_whitespace()
-        .next()
-        .unwrap()
-        .parse::<u64>()
-        .unwrap()
-        >> 10
-}
-
 /// A sum of 900 terms on each of so many levels of parentheses.
 fn nested_sums(levels: usize) -> String {
     let sums = format!("{})", "+a".repeat(900)).repeat(levels);
@@ -78,7 +67,7 @@ fn nested_sums(levels: usize) -> String {
 fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
     let cluster = Cluster::start(1);
     let mut redis = Redis::ready(&cluster);
-    let before = peak_mib(&cluster);
+    let before = cluster.peak_mib(1);
     let joins: String = (0..60_000).map(|it| format!("t=a..a..'{it}' ")).collect();
     // The last statement is refused, but only after the others have been compiled.
     let (long, sum) = ("x".repeat(2000), "a+".repeat(400));
@@ -91,7 +80,7 @@ fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
         let next = format!("return {}", text.len());
         cluster.await_that("the next script", || redis.eval(&next).starts_with(':'));
     }
-    let grown = peak_mib(&cluster) - before;
+    let grown = cluster.peak_mib(1) - before;
     assert!(grown < 32, "compiling took {grown} MiB of the node");
 }
 
@@ -138,7 +127,7 @@ fn scripts_compile_in_a_child_process_after_the_executable_was_replaced() {
 fn conversions_do_not_copy_beyond_the_memory_limit() {
     let cluster = Cluster::start_with(1, &["--script-time-limit", "2000"]);
     let mut redis = Redis::ready(&cluster);
-    let before = peak_mib(&cluster);
+    let before = cluster.peak_mib(1);
     for script in [
         "return cjson.encode(('\\1'):rep(40e6))",
         "return {err = ('\\255'):rep(60e6)}",
@@ -147,7 +136,7 @@ fn conversions_do_not_copy_beyond_the_memory_limit() {
     ] {
         let reply = redis.eval(script);
         assert!(reply.starts_with("-ERR"), "{script}: {reply}");
-        let grown = peak_mib(&cluster) - before;
+        let grown = cluster.peak_mib(1) - before;
         assert!(grown < 256, "{script} took {grown} MiB");
     }
 }

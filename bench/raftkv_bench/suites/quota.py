@@ -1,4 +1,4 @@
-"""Whether a store at its automatic quota survives the worst case within its memory limit."""
+"""Whether a store at a raised quota survives snapshots and restarts within its memory limit."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -14,6 +14,7 @@ from ..run import Run
 from ..systems.raftkv import Raftkv
 from ..writers import Timeline
 
+QUOTA_PERCENT = 60
 VALUE_BYTES = 1024
 RETRY_SECONDS = 120
 RETRYABLE = (b"-TRYAGAIN", b"-CLUSTERDOWN", b"-LOADING")
@@ -36,8 +37,9 @@ class Limited(Raftkv):
 
 
 def quota(run: Run) -> None:
-    """Three nodes with a memory limit each are filled with random 1 KiB values until they refuse
-    more. They then go through the phases that need the most memory, in the order of the table.
+    """Three nodes with a memory limit each get a quota of 60% of it, about twice the automatic one.
+    They are filled with random 1 KiB values until they refuse more, and then go through the phases
+    of the table. All values keep their size, so the allocator reuses what is freed.
     """
     limit = run.options.limit_mib << 20
     with ExitStack() as stack:
@@ -160,6 +162,7 @@ class Trial:
         raise BenchError(f"timed out waiting for {what}")
 
     def fill(self) -> None:
+        self.cluster.ask("quota", self.cluster.limit * QUOTA_PERCENT // 100)
         while self.keys * VALUE_BYTES < self.cluster.limit:
             failures = self.timeline.failures
             written = self.write(range(self.keys, self.keys + resp.BATCH), may_be_full=True)

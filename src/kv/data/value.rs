@@ -72,12 +72,12 @@ enum Content {
 }
 
 /// Returns the bytes of `part`, a slice of `source`, to be kept in the store. If `part` is at least
-/// half of `source`, the result shares the memory of `source`, else it is a copy: a shared slice
-/// keeps all of `source` in memory, which is a waste for a small part.
+/// 7/8 of `source`, the result shares the memory of `source`, else it is a copy: a shared slice
+/// keeps all of `source` in memory, which the quota does not count.
 pub(in crate::kv) fn keep(source: &Bytes, part: &[u8]) -> Bytes {
     // A script's arguments are not part of its command.
     let is_shared = source.as_ptr_range().contains(&part.as_ptr());
-    if is_shared && part.len() >= source.len() / 2 {
+    if is_shared && part.len() >= source.len() / 8 * 7 {
         source.slice_ref(part)
     } else {
         Bytes::copy_from_slice(part)
@@ -168,13 +168,13 @@ impl Value {
     }
 
     /// Reads a byte from each of the first cache lines of a small value.
+    #[inline]
     pub fn sample(&self) -> usize {
         let Self::Small(bytes) = self else {
             return 0;
         };
-        let last = bytes.len() - 1;
-        let bytes = [0, 64, 128, 192].map(|place| bytes[last.min(place)]);
-        u32::from_ne_bytes(bytes) as usize
+        let byte = |place: usize| bytes[place.min(bytes.len() - 1)];
+        usize::from(byte(0) ^ byte(64) ^ byte(128) ^ byte(192))
     }
 
     /// See [`ValueRef::stamp`].
@@ -590,8 +590,8 @@ mod tests {
         let source = Bytes::from(vec![7; 1000]);
         let shares = |part: &[u8]| keep(&source, part).as_ptr() == part.as_ptr();
         assert!(shares(&source[10..]));
-        assert!(shares(&source[..500]));
-        assert!(!shares(&source[..499]));
+        assert!(shares(&source[..875]));
+        assert!(!shares(&source[..874]));
         assert!(keep(&source, &source[..0]).is_empty());
     }
 

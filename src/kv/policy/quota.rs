@@ -55,8 +55,8 @@ impl QuotaState {
         }
     }
 
-    /// A third of the memory that is not reserved. A snapshot is written from, or installed into,
-    /// a second copy, and the log stays in memory while a follower is down.
+    /// A third of the memory that is not reserved. When values change their sizes, the allocator
+    /// can hold twice the store's usage, which no replica can count deterministically.
     pub fn automatic(&self, limits: &Limits) -> Option<u64> {
         let memory = self.memory?;
         let reserved = RESERVED.saturating_add(limits.history_bytes as u64);

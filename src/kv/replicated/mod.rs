@@ -617,6 +617,13 @@ impl StateMachine for Kv {
         })
     }
 
+    /// The users stay, so that nobody gains access. At revision 0, no reader takes it for current.
+    fn discard(&mut self) {
+        (self.store, self.sessions) = Default::default();
+        (self.redis, self.checkpoint, self.maintenance) = (None, None, None);
+        self.last.index = 0;
+    }
+
     /// A hash of the state that commands have changed, and of nothing else, so replicas that have
     /// applied the same index have the same digest. The limits are left out because they are part
     /// of the identity.

@@ -124,6 +124,9 @@ fn begin<S: StateMachine>(
     shared: &Shared<S>,
     budget: ApplyBudget,
 ) -> bool {
+    if machine.is_invalid {
+        return false;
+    }
     if machine.taken.is_some() {
         return true;
     }
@@ -150,7 +153,12 @@ fn finish<S: StateMachine>(
     let runs_machine = work.runs_machine();
     let files = &shared.files.snapshots;
     if let Some(meta) = &work.install {
+        machine.is_invalid = true;
+        if shared.replica().tight_memory_limit().is_some() {
+            machine.state.discard();
+        }
         machine.applier.install(&mut machine.state, files, meta)?;
+        machine.is_invalid = false;
         files.unpin();
         shared.verification.note_installed(meta.last.index);
     }

@@ -71,7 +71,7 @@ impl<S: StateMachine> ApplyState<S> {
         &self,
         members: impl FnOnce(Index) -> Option<LoggedConfiguration>,
     ) -> Option<StateCopy<S>> {
-        let machine = self.machine.lock();
+        let machine = Some(self.machine.lock()).filter(|it| !it.is_invalid)?;
         let last = machine.applier.last();
         let meta = SnapshotMeta {
             last,
@@ -98,6 +98,8 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(super) asked: Vec<(RequestInfo, Bytes)>,
     /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,
+    /// Set if installing a snapshot has failed. Nothing may use the state until the node stops.
+    pub(super) is_invalid: bool,
 }
 
 impl<S: StateMachine> Machine<S> {
@@ -109,6 +111,7 @@ impl<S: StateMachine> Machine<S> {
             replies: Replies::new(),
             asked: Vec::new(),
             slow: false,
+            is_invalid: false,
         }
     }
 

@@ -109,16 +109,22 @@ impl Verifier {
         self.digests.clear();
         self.copies.clear();
         self.index = index;
-        let began = shared.uptime();
+        let (began, resident) = (shared.uptime(), shared.replica().resident());
         let pace = || {
             if shared.is_stopping() {
                 Pace::GiveUp
             } else {
-                Pace::Rest
+                Pace::under(shared.replica().copy_pressure(resident))
             }
         };
         let mut out = Throttled::new(Hasher(Context::new(&SHA256)), shared.clock(), pace);
         if S::write_snapshot(&state, &mut out).is_err() {
+            if !shared.is_stopping() {
+                log::warn!(
+                    "replica verification was skipped, because writes need the memory of its \
+                     copy. If this repeats, lower the quota or add memory"
+                );
+            }
             return;
         }
         let digest = out.into_inner().finish();

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 
 use super::Replica;
+use super::memory_pressure::Pressure;
 use super::output::End;
+use crate::raft::RoleName;
 use crate::wire::client::Doubt;
 
 /// Commands are held while this many bytes wait for the leader's disk. The next write takes them
@@ -71,7 +73,10 @@ impl<W> Replica<W> {
             None
         } else if self.resources.delays(command) {
             Some(End::NoSpace)
-        } else if self.awaits_unix_offset() {
+        } else if self.awaits_unix_offset()
+            || self.raft.role() == RoleName::Leader
+                && self.snapshot_pressure() == Pressure::Critical
+        {
             Some(End::Busy)
         } else {
             (self.has_backlog(BACKLOG) || self.evaluations.is_reserved()).then_some(End::Busy)

@@ -13,6 +13,7 @@
 //! | `follower_reads` | when a follower answers reads |
 //! | `leader_waiters` | when clients are told of a new leader |
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
+//! | `memory_pressure` | when a copy of the state has retained too much memory |
 //! | `retries` | which entry in the log answers a retried request |
 //! | `snapshot_policy` | when to take a snapshot |
 //! | `timed_proposal`, `unix_clock` | when the leader proposes expiry and clock commands |
@@ -25,6 +26,7 @@ mod follower_reads;
 mod held;
 mod leader_waiters;
 pub(crate) mod members_report;
+pub(crate) mod memory_pressure;
 pub(crate) mod output;
 pub(crate) mod resources;
 mod retries;
@@ -52,6 +54,7 @@ use evaluation::Evaluations;
 use follower_reads::Lag;
 use held::Held;
 use leader_waiters::LeaderWaiters;
+use memory_pressure::{Pressure, Resident};
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
 use resources::MemberResources;
 use retries::Retries;
@@ -85,6 +88,7 @@ pub struct Replica<W> {
     cluster_version: ClusterVersion,
     timed: TimedProposal,
     resources: MemberResources,
+    resident: Resident,
     held: Held<W>,
     evaluations: Evaluations<W>,
     retries: Retries,
@@ -119,6 +123,7 @@ impl<W> Replica<W> {
             cluster_version: ClusterVersion::default(),
             timed: TimedProposal::default(),
             resources: MemberResources::default(),
+            resident: Resident::default(),
             held: Held::default(),
             evaluations: Evaluations::default(),
             retries: Retries::default(),
@@ -213,7 +218,9 @@ impl<W> Replica<W> {
             return;
         }
         self.resources.take_report(&mut envelope);
-        if !self.disk_health.admits(&envelope.message, &self.raft) {
+        if !self.disk_health.admits(&envelope.message, &self.raft)
+            || self.lacks_memory_for(&envelope.message)
+        {
             return;
         }
         self.raft.step(envelope);
@@ -426,6 +433,7 @@ impl<W> Replica<W> {
     /// A snapshot from the leader is durable; see [`Raft::install`].
     pub fn install(&mut self, snapshot: StoredSnapshot) -> bool {
         self.snapshot_policy.installed(snapshot.bytes);
+        self.resident.mark_snapshot();
         self.raft.install(snapshot)
     }
 
@@ -460,9 +468,9 @@ impl<W> Replica<W> {
         )
     }
 
-    /// Whether the log has grown so much that the current snapshot should not be throttled.
+    /// Whether so much has changed that the current snapshot should not be throttled.
     pub fn snapshot_is_late(&self) -> bool {
-        self.snapshot_policy.is_late()
+        self.snapshot_policy.is_late() || self.snapshot_pressure() >= Pressure::Rising
     }
 
     /// Returns the metadata for a snapshot at `applied`, if one is due. No other is due until
@@ -472,6 +480,7 @@ impl<W> Replica<W> {
             return None;
         }
         self.snapshot_policy.begun();
+        self.resident.mark_snapshot();
         self.snapshot_policy.mark(self.resources.snapshot_bytes());
         let newest = self.raft.newest_snapshot();
         if applied.index <= newest.map_or(0, |newest| newest.meta.last.index) {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Replica;
+use super::memory_pressure::Pressure;
 use crate::machine::{Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
 
@@ -68,7 +69,7 @@ pub(crate) struct MemberResources {
     may_grow: fn(&[u8]) -> bool,
     own: Option<Resources>,
     own_space: Space,
-    /// Whether the log has outrun a snapshot, as of the last tick. That counts as compacting.
+    /// Whether writes have outrun a snapshot, as of the last tick. That counts as compacting.
     is_outrun: bool,
     reports: BTreeMap<NodeId, Report>,
     /// What growing commands meet, as of the last tick.
@@ -105,6 +106,10 @@ impl MemberResources {
     /// The state machine's bound on the size of a snapshot.
     pub fn snapshot_bytes(&self) -> Option<u64> {
         self.own.map(|own| own.snapshot_bytes)
+    }
+
+    pub fn memory_limit(&self) -> Option<u64> {
+        self.own?.memory_limit
     }
 
     /// See [`Resources::unix_offset_ms`].
@@ -201,7 +206,8 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn tick_resources(&mut self) {
-        self.resources.is_outrun = self.snapshot_policy.is_outrun();
+        self.resources.is_outrun =
+            self.snapshot_policy.is_outrun() || self.snapshot_pressure() >= Pressure::High;
         let members = &self.raft.configuration().configuration;
         (self.resources.reports).retain(|id, _| members.contact(*id).is_some());
         if self.raft.role() != RoleName::Leader {

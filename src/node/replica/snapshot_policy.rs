@@ -109,8 +109,13 @@ impl SnapshotPolicy {
 
     /// Whether writes have outrun the current snapshot, and must wait for it.
     pub fn is_outrun(&self) -> bool {
-        let log = self.total - self.marks.1.total;
-        self.in_progress && self.memory.is_some_and(|memory| log >= memory / 5)
+        let sizes = self.log_during_snapshot().zip(self.memory);
+        sizes.is_some_and(|(log, memory)| log >= memory / 5)
+    }
+
+    /// While a snapshot is in progress, the bytes of log that a restart would load.
+    pub fn log_during_snapshot(&self) -> Option<u64> {
+        self.in_progress.then(|| self.total - self.marks.1.total)
     }
 
     /// The memory for entries that a snapshot covers and a slow follower still needs: a fifth of

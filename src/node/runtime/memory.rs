@@ -1,4 +1,4 @@
-//! Finds out how much memory this process may use.
+//! Finds out how much memory this process may use, and how much it uses.
 
 use std::fs;
 use std::path::Path;
@@ -13,6 +13,14 @@ pub fn memory_limit() -> Option<u64> {
     let rlimits = rlimits.map(|limit| limit.map(|bytes| bytes / 4 * 3));
     let others = [ram(), of_cgroups(Path::new("/"))];
     rlimits.into_iter().chain(others).flatten().min()
+}
+
+/// The resident bytes of this process, without mapped files, whose pages the kernel can drop.
+/// `None` on systems other than Linux.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    let text = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages = |field| text.split(' ').nth(field)?.parse::<u64>().ok();
+    Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size() as u64)
 }
 
 /// Not from `/proc/meminfo`, which the systemd unit hides.
@@ -48,6 +56,13 @@ fn of_cgroups(root: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_resident_memory_includes_what_this_process_has_written() {
+        let written = std::hint::black_box(vec![1_u8; 32 << 20]);
+        assert!(resident_bytes().unwrap() > written.len() as u64);
+    }
 
     #[test]
     fn the_smallest_limit_of_all_enclosing_cgroups_counts() {

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
+use crate::node::replica::memory_pressure::Pressure;
 use crate::node::runtime::clock::Clock;
 
 /// The work between two sleeps. Low priority is not enough: a woken thread may have to wait for a
@@ -24,6 +25,17 @@ pub(crate) enum Pace {
     Hurry,
     /// Fail the write.
     GiveUp,
+}
+
+impl Pace {
+    /// For a copy of the state that no write should wait for.
+    pub fn under(pressure: Pressure) -> Self {
+        match pressure {
+            Pressure::Low => Self::Rest,
+            Pressure::Rising => Self::Hurry,
+            Pressure::High | Pressure::Critical => Self::GiveUp,
+        }
+    }
 }
 
 /// Writes in bursts, and consults `pace` after each.

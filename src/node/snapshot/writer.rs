@@ -12,6 +12,7 @@ use crate::node::NodeError;
 use crate::node::apply_loop::state::StateCopy;
 use crate::node::disk::io_worker::stored_as;
 use crate::node::disk::reserve;
+use crate::node::replica::memory_pressure::Pressure;
 use crate::node::runtime::sync::{self, Nudged};
 use crate::node::shared::Shared;
 use crate::raft::{EntryId, Index};
@@ -58,7 +59,7 @@ impl<S: StateMachine> Snapshotter<S> {
                     shared.check_space();
                 }
                 Err(error) => {
-                    log_failure(index, &*error, shared.is_stopping());
+                    log_failure(index, &*error, shared);
                     // A late `snapshot_gone` may have made the core forget the snapshot on disk.
                     // Report it again, or the core would request superseded snapshots forever.
                     let newest = shared.files.snapshots.newest();
@@ -120,9 +121,13 @@ impl<S: StateMachine> Stage<S> {
                 let last = copied.meta.last;
                 // Abort on shutdown, which would otherwise wait minutes for a large store.
                 let pace = || {
-                    if shared.is_stopping() {
+                    let replica = shared.replica();
+                    // The leader's snapshot supersedes this one, and needs the memory of its copy.
+                    let must_yield =
+                        replica.is_installing() && replica.snapshot_pressure() >= Pressure::High;
+                    if shared.is_stopping() || must_yield {
                         Pace::GiveUp
-                    } else if shared.replica().snapshot_is_late() {
+                    } else if replica.snapshot_is_late() {
                         Pace::Hurry
                     } else {
                         Pace::Rest
@@ -144,10 +149,10 @@ impl<S: StateMachine> Stage<S> {
     }
 }
 
-fn log_failure(index: Index, error: &(dyn Error + 'static), is_stopping: bool) {
-    if is_stopping {
+fn log_failure<S: StateMachine>(index: Index, error: &(dyn Error + 'static), shared: &Shared<S>) {
+    if shared.is_stopping() {
         log::info!("no snapshot up to {index}: the node stops");
-    } else if is_superseded(error) {
+    } else if is_superseded(error) || shared.replica().is_installing() {
         log::info!("no snapshot up to {index}: a newer one has come from the leader");
     } else {
         log::error!("no snapshot up to {index}: {error}. The log keeps growing");

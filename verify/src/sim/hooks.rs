@@ -66,6 +66,10 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.hooks.apply(&mut self.kv, at, command)
     }
 
+    fn discard(&mut self) {
+        self.kv.discard();
+    }
+
     fn copy(&self) -> Option<Self> {
         Some(Self {
             hooks: self.hooks.for_copy()?,

@@ -207,3 +207,73 @@ fn a_retry_waits_for_the_entry_in_progress_unless_it_is_another_users() {
     assert_eq!(submit(&mut leader, &command, "late"), 1);
     assert_eq!(leader.commit(), ["late"]);
 }
+
+impl Leader {
+    /// Begins a snapshot while the process takes half of its memory.
+    fn begin_snapshot(&mut self) {
+        self.commit();
+        self.replica.note_resident(4 * GIB);
+        self.replica.want_snapshot();
+        let (term, index) = (1, self.replica.raft().applied_index());
+        self.replica
+            .begin_snapshot(EntryId { term, index }, 0)
+            .unwrap();
+    }
+
+    fn grows_to(&mut self, percent: u64) {
+        self.replica.note_resident(8 * GIB / 100 * percent);
+        self.replica.tick();
+    }
+}
+
+#[test]
+fn writes_wait_while_a_snapshot_retains_too_much_memory() {
+    let mut leader = Leader::new();
+    leader.begin_snapshot();
+    leader.grows_to(70);
+    assert!(leader.replica.snapshot_is_late());
+    assert_eq!(leader.takes(), [true, true]);
+    leader.grows_to(85);
+    assert_eq!(leader.takes(), [false, true]);
+    leader.grows_to(90);
+    let delete = numbered(2, Op::Delete { key: "k".into() });
+    leader.replica.submit_or_hold(delete, 1000, "delete");
+    assert!(leader.commit().is_empty());
+    leader.replica.snapshot_failed();
+    leader.replica.tick();
+    assert_eq!(leader.commit(), ["delete"]);
+    assert_eq!(leader.takes(), [true, true]);
+}
+
+#[test]
+fn a_follower_takes_no_entries_while_its_snapshot_retains_too_much_memory() {
+    let mut node = Leader::new();
+    node.begin_snapshot();
+    let takes_entry = |node: &mut Leader| {
+        let prev = node.replica.raft().last();
+        let id = EntryId {
+            term: 2,
+            index: prev.index + 1,
+        };
+        let entries = vec![crate::raft::Entry {
+            id,
+            time_ms: 1000,
+            payload: Payload::Empty,
+        }];
+        node.hears(
+            2,
+            2,
+            Message::Append {
+                prev,
+                entries,
+                commit: 0,
+            },
+        );
+        node.replica.raft().last() == id
+    };
+    assert!(takes_entry(&mut node));
+    node.grows_to(90);
+    assert!(!takes_entry(&mut node));
+    node.replica.snapshot_failed();
+    assert!(takes_entry(&mut node));
+}
