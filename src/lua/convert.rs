@@ -113,7 +113,9 @@ pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
         Value::Bool(flag) => Ok(mlua::Value::Boolean(flag)),
         Value::Double(number) if is_new => tagged("double", mlua::Value::Number(number)),
         Value::Double(number) => format_shortest(number).into_lua(lua),
-        Value::Bulk(bytes) | Value::Encoded(bytes) => Text(&bytes).into_lua(lua),
+        Value::Bulk(bytes) | Value::Encoded(bytes) | Value::Packed(bytes) => {
+            Text(&bytes).into_lua(lua)
+        }
         Value::Text(text) | Value::BigNumber(text) => text.into_lua(lua),
         Value::Null | Value::NullArray if is_new => Ok(mlua::Value::Nil),
         Value::Null | Value::NullArray => Ok(mlua::Value::Boolean(false)),

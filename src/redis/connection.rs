@@ -335,6 +335,9 @@ impl Connection {
         node: &mut dyn Service,
     ) -> ReadOutcome {
         let (now, mut out, mut pipeline) = (Instant::now(), Vec::new(), Pipeline::default());
+        let expected = self.backlog.len().min(IDLE_BACKLOG);
+        pipeline.calls.reserve_exact(expected);
+        self.started.commands.reserve_exact(expected);
         let next = self.gather(now, confirmation, &mut out, &mut pipeline);
         self.client.publish();
         if !out.is_empty() {

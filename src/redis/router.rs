@@ -35,6 +35,10 @@ use crate::users::Principal;
 /// A blocking command of more bytes gets a request of its own.
 const LONG_WAIT: usize = 64 << 10;
 
+/// A read counts as this many steps of a batch. The store starts over on another thread if the
+/// replies turn out large, whereas small batches share the leader's confirmation anyway.
+const READ_WEIGHT: usize = 16;
+
 /// A longer job is never resent after its batch was withdrawn.
 const HARMLESS_BYTES: usize = 16 << 10;
 
@@ -237,7 +241,13 @@ impl Router {
         let may_block = matches!(task.job.mode, Mode::Blocking | Mode::Woken);
         let is_alone = task.is_logged || task.once.is_some() || may_block && bytes > LONG_WAIT;
         let is_alone = is_alone || task.tracking.is_some();
-        let steps = if is_alone { MAX_BATCH_STEPS } else { steps };
+        let steps = if is_alone {
+            MAX_BATCH_STEPS
+        } else if needs & WRITE == 0 {
+            steps * READ_WEIGHT
+        } else {
+            steps
+        };
         let mut groups = self.groups.lock();
         let open = groups.iter_mut().rev().take(8).find(|group| {
             (group.principal, group.needs) == (principal, needs)
@@ -355,7 +365,12 @@ impl Router {
     }
 
     fn distribute(&self, mut tasks: Vec<Task>, reply: Reply, replies: &mut Replies) {
-        let results = match response::decode(&reply) {
+        let is_relayed = |place| {
+            tasks
+                .get(place)
+                .is_some_and(|it: &Task| matches!(it.sink, Sink::Client(_)))
+        };
+        let results = match response::decode_for(&reply, is_relayed) {
             Some(results) => Some(results),
             None => legacy::retried(&tasks[0], reply).map(|result| vec![result]),
         };

@@ -10,6 +10,7 @@ use super::Value;
 /// The deepest nesting of a reply. It bounds recursion.
 pub const MAX_DEPTH: usize = 128;
 
+#[inline]
 pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -18,9 +19,58 @@ pub fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
+#[inline]
 pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
+}
+
+/// Builds the [packed](Value::Packed) form of a collection of bulk strings.
+pub struct Packer {
+    out: Vec<u8>,
+    strings: u64,
+}
+
+impl Packer {
+    /// The room for the tag and the length, which is known last.
+    const HEAD: usize = 11;
+
+    pub fn with_capacity(bytes: usize) -> Self {
+        let mut out = Vec::with_capacity(Self::HEAD + bytes);
+        out.resize(Self::HEAD, 0);
+        Self { out, strings: 0 }
+    }
+
+    #[inline]
+    pub fn push(&mut self, string: &[u8]) {
+        self.strings += 1;
+        self.out.push(b'$');
+        put_string(&mut self.out, string);
+    }
+
+    pub fn finish(mut self, shape: Shape) -> Value {
+        let mut head = vec![shape as u8];
+        put_number(
+            &mut head,
+            if shape == Shape::Map {
+                self.strings / 2
+            } else {
+                self.strings
+            },
+        );
+        let start = Self::HEAD - head.len();
+        self.out[start..Self::HEAD].copy_from_slice(&head);
+        Value::Packed(Bytes::from(self.out).slice(start..))
+    }
+}
+
+/// The kinds of collections that can be packed, with their tags.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Shape {
+    Array = b'*',
+    Set = b'~',
+    Map = b'%',
 }
 
 /// Reads from the front of a slice. Each method returns `None` if the input is malformed.
@@ -67,6 +117,33 @@ impl<'a> Reader<'a> {
     /// Reads a value whose strings share `source`, of which the input is a part.
     pub fn value(&mut self, source: &Bytes) -> Option<Value> {
         self.nested(source, MAX_DEPTH + 1)
+    }
+
+    /// As [`value`](Self::value), but leaves a collection of bulk strings [packed](Value::Packed).
+    pub fn packed_value(&mut self, source: &Bytes) -> Option<Value> {
+        let mut ahead = *self;
+        match ahead.packed_head() {
+            Some((.., strings)) if (0..strings).all(|_| ahead.bulk().is_some()) => {
+                let bytes = self.take(self.0.len() - ahead.0.len())?;
+                Some(Value::Packed(source.slice_ref(bytes)))
+            }
+            _ => self.value(source),
+        }
+    }
+
+    /// Reads the tag and the length of an array, a set or a map. Also returns its number of values.
+    pub(super) fn packed_head(&mut self) -> Option<(u8, usize, usize)> {
+        let tag = self
+            .byte()
+            .filter(|tag| matches!(tag, b'*' | b'~' | b'%'))?;
+        let len = self.count()?;
+        Some((tag, len, if tag == b'%' { 2 * len } else { len }))
+    }
+
+    #[inline]
+    pub(super) fn bulk(&mut self) -> Option<&'a [u8]> {
+        self.byte().filter(|tag| *tag == b'$')?;
+        self.string()
     }
 
     fn nested(&mut self, source: &Bytes, depth: usize) -> Option<Value> {
@@ -138,6 +215,7 @@ pub fn put_value(out: &mut Vec<u8>, value: &Value) {
         Value::Null => out.push(b'_'),
         Value::NullArray => out.push(b'n'),
         Value::Encoded(bytes) => string(out, b'r', bytes),
+        Value::Packed(bytes) => out.extend_from_slice(bytes),
         Value::Array(all) => items(out, b'*', all),
         Value::Set(all) => items(out, b'~', all),
         Value::Push(all) => items(out, b'>', all),
@@ -169,6 +247,35 @@ mod tests {
             Value::error("ERR no"),
         ]);
         assert_eq!(decoded(&value), Some(value));
+    }
+
+    #[test]
+    fn a_packed_collection_has_the_encodings_of_an_ordinary_one() {
+        let strings = [0, 9, 10, 99, 100, 999, 1000, 70_000].map(|len| vec![b'x'; len]);
+        let items = || strings.iter().map(|it| Value::copied(it));
+        let pairs = items().step_by(2).zip(items().skip(1).step_by(2));
+        let encodings = |value: &Value| {
+            let mut all = [Vec::new(), Vec::new(), Vec::new()];
+            put_value(&mut all[0], value);
+            value.write(crate::resp::Version::Two, &mut all[1]);
+            value.write(crate::resp::Version::Three, &mut all[2]);
+            all.map(Bytes::from)
+        };
+        for (shape, ordinary) in [
+            (Shape::Array, Value::Array(items().collect())),
+            (Shape::Set, Value::Set(items().collect())),
+            (Shape::Map, Value::Map(pairs.collect())),
+        ] {
+            let mut packer = Packer::with_capacity(0);
+            strings.iter().for_each(|it| packer.push(it));
+            let packed = packer.finish(shape);
+            assert_eq!(encodings(&packed), encodings(&ordinary));
+            let [bytes, ..] = encodings(&ordinary);
+            assert_eq!(Reader(&bytes).packed_value(&bytes), Some(packed));
+        }
+        let mixed = Value::Array(vec![Value::text("a"), Value::Null]);
+        let [bytes, ..] = encodings(&mixed);
+        assert_eq!(Reader(&bytes).packed_value(&bytes), Some(mixed));
     }
 
     #[test]

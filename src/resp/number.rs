@@ -13,7 +13,14 @@ pub fn integer(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', rest @ ..] => rest.len() < 19 && rest.iter().all(u8::is_ascii_digit),
         _ => false,
     };
-    is_number.then(|| str::from_utf8(text).ok()?.parse().ok())?
+    // 19 digits fit into a `u64`.
+    let add = |number: u64, digit: &u8| number * 10 + u64::from(digit - b'0');
+    let magnitude = is_number.then(|| digits.iter().fold(0, add))?;
+    if digits.len() < text.len() {
+        0_i64.checked_sub_unsigned(magnitude)
+    } else {
+        magnitude.try_into().ok()
+    }
 }
 
 /// Parses an integer argument, or returns the error reply.

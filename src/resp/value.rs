@@ -5,6 +5,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 
+use super::binary::Reader;
 use super::number::format_shortest;
 
 /// A version of the protocol.
@@ -39,6 +40,9 @@ pub enum Value {
     Array(Vec<Value>),
     /// A reply that is already in RESP, and alike in both versions.
     Encoded(Bytes),
+    /// An array, a set or a map of bulk strings, in the [binary](super::binary) encoding. It passes
+    /// from the store to a client without an allocation for each string.
+    Packed(Bytes),
     Set(Vec<Value>),
     Map(Vec<(Value, Value)>),
     /// An array of two-element arrays in RESP3, a flat array in RESP2.
@@ -122,7 +126,7 @@ impl Value {
         let size = |value: &Self| value.size_with(overhead);
         let content = match self {
             Self::Simple(text) | Self::Error(text) => text.len(),
-            Self::Bulk(bytes) | Self::Encoded(bytes) => bytes.len(),
+            Self::Bulk(bytes) | Self::Encoded(bytes) | Self::Packed(bytes) => bytes.len(),
             Self::Text(text) | Self::BigNumber(text) => text.len(),
             Self::Int(_) | Self::Double(_) => 6,
             Self::Bool(_) | Self::Null | Self::NullArray => 0,
@@ -161,6 +165,7 @@ impl Value {
             Self::NullArray => out.extend_from_slice(b"*-1\r\n"),
             Self::Array(items) => list(out, b'*', items, version),
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
+            Self::Packed(bytes) => unpack(out, bytes, is_new).expect("a packed value is valid"),
             Self::Push(items) => list(out, if is_new { b'>' } else { b'*' }, items, version),
             Self::Set(items) => list(out, if is_new { b'~' } else { b'*' }, items, version),
             Self::Map(all) | Self::Groups(all) if is_new => {
@@ -171,6 +176,18 @@ impl Value {
             Self::Map(all) | Self::Pairs(all) => pairs(out, (b'*', 2), all, version, b""),
         }
     }
+}
+
+fn unpack(out: &mut Vec<u8>, bytes: &[u8], is_resp3: bool) -> Option<()> {
+    let mut input = Reader(bytes);
+    let (tag, len, strings) = input.packed_head()?;
+    out.reserve(bytes.len() + 6 * strings);
+    if is_resp3 {
+        head(out, tag, len as i64);
+    } else {
+        head(out, b'*', strings as i64);
+    }
+    (0..strings).try_for_each(|_| input.bulk().map(|string| bulk(out, string)))
 }
 
 /// Each pair counts as `each` items, and follows `prefix`.
@@ -194,10 +211,17 @@ fn list(out: &mut Vec<u8>, kind: u8, items: &[Value], version: Version) {
     items.iter().for_each(|item| item.write(version, out));
 }
 
+#[inline]
 fn head(out: &mut Vec<u8>, kind: u8, number: i64) {
-    out.push(kind);
-    // Writing into memory does not fail.
-    let _ = write!(out, "{number}\r\n");
+    // Most numbers are short lengths, for which a copy of fixed size is far faster.
+    let digit = |unit: i64| b'0' + (number / unit % 10) as u8;
+    match number {
+        0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        100..1000 => out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+        // Writing into memory does not fail.
+        _ => drop(write!(out, "{}{number}\r\n", char::from(kind))),
+    }
 }
 
 /// Line breaks would end the reply early, so they become spaces.

@@ -38,7 +38,6 @@ use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::{Op, Reply};
 use crate::raft::Index;
 use crate::wire::client::{Answer, Ask, NotLeader};
-use crate::wire::codec;
 use crate::wire::routing::Routing;
 
 /// The backoff after the first round, before jitter. It doubles with each round.
@@ -423,7 +422,7 @@ impl Call {
             Ok(Answer::Unknown(doubt)) => {
                 self.unknown_outcome(now, server, AttemptError::InDoubt(doubt), routes)
             }
-            Ok(Answer::Reply(bytes)) => match codec::decode(&bytes) {
+            Ok(Answer::Reply(bytes)) => match Reply::decode_shared(&bytes) {
                 Ok(reply) => self.replied(now, server, reply, routes),
                 // A reply means that the command was executed, but this reply cannot be decoded.
                 // The session still has the reply, so another attempt may bring it intact.

@@ -263,6 +263,16 @@ impl Query {
 }
 
 impl Reply {
+    /// Decodes a reply. A [`Value`](Self::Value) shares `bytes` instead of being copied.
+    pub(crate) fn decode_shared(bytes: &Bytes) -> Result<Self, codec::DecodeError> {
+        /// The encoding of the variant, and of `Some`.
+        const SOME_VALUE: [u8; 2] = [2, 1];
+        match bytes.strip_prefix(&SOME_VALUE) {
+            Some(rest) => Ok(Self::Value(Some(bytes.slice_ref(codec::decode(rest)?)))),
+            None => codec::decode(bytes),
+        }
+    }
+
     /// Decodes a reply that came from a server.
     ///
     /// # Errors

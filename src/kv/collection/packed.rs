@@ -436,6 +436,7 @@ impl<'a> Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Entry<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
         let rank = self.ranks.next()?;
         let entry = self.front.next().or_else(|| {

@@ -76,16 +76,6 @@ impl<K: Clone, V: Clone> Clone for Node<K, V> {
     }
 }
 
-impl<K, V> Node<K, V> {
-    /// A key of a leaf, or a separator of a branch.
-    fn key(&self, place: usize) -> Option<&K> {
-        match self {
-            Self::Leaf(entries) => entries.get(place).map(|(key, _)| key),
-            Self::Branch { separators, .. } => separators.get(place),
-        }
-    }
-}
-
 impl<K, V> Clone for Tree<K, V> {
     fn clone(&self) -> Self {
         let node = self.node.clone();
@@ -146,37 +136,33 @@ impl<K, V> Tree<K, V> {
         read_key: impl Fn(&K) -> usize,
         read_value: impl Fn(&V) -> usize,
     ) {
-        let read = |node: &Node<K, V>, place| node.key(place).map_or(0, &read_key);
-        let samples = || (STRIDE - 1..MAX).step_by(STRIDE);
+        let keys = &keys[..keys.len().min(PREFETCHED)];
         let mut nodes = [&*self.node; PREFETCHED];
-        let nodes = &mut nodes[..keys.len().min(PREFETCHED)];
-        let mut values = [None; PREFETCHED];
-        let (mut loaded, mut has_children) = (0, true);
-        while mem::take(&mut has_children) {
-            for node in &*nodes {
-                loaded ^= samples().fold(0, |all, place| all ^ read(node, place));
-            }
-            for (node, key) in nodes.iter().zip(keys) {
-                let compare = key.comparator();
-                let is_below =
-                    |place: &usize| node.key(*place).is_some_and(|it| compare(it).is_lt());
-                let start = STRIDE * samples().filter(is_below).count();
-                loaded ^= (start..start + STRIDE).fold(0, |all, place| all ^ read(node, place));
-            }
-            for ((node, key), value) in nodes.iter_mut().zip(keys).zip(&mut values) {
-                match *node {
-                    Node::Leaf(entries) => {
-                        *value = search(entries, *key).ok().map(|it| &entries[it].1)
-                    }
-                    Node::Branch {
-                        separators,
-                        children,
-                    } => (*node, has_children) = (&children[child_of(separators, *key)].node, true),
+        while matches!(nodes[0], Node::Branch { .. }) && !keys.is_empty() {
+            let separators = nodes.map(|node| match node {
+                Node::Branch { separators, .. } => &separators[..],
+                Node::Leaf(_) => &[],
+            });
+            let places = search_together(&separators, keys, |key| key, &read_key);
+            for (node, place) in nodes.iter_mut().zip(places) {
+                if let Node::Branch { children, .. } = node {
+                    *node = &children[place].node;
                 }
             }
         }
-        let values = values.into_iter().flatten();
-        hint::black_box(values.fold(loaded, |all, value| all ^ read_value(value)));
+        let leaves = nodes.map(|node| match node {
+            Node::Leaf(entries) => &entries[..],
+            Node::Branch { .. } => &[],
+        });
+        let places = search_together(&leaves, keys, |entry| &entry.0, &read_key);
+        let mut found = [None; PREFETCHED];
+        for (((leaf, place), key), found) in leaves.iter().zip(places).zip(keys).zip(&mut found) {
+            *found = leaf[..place]
+                .last()
+                .filter(|it| key.comparator()(&it.0).is_eq());
+        }
+        let found = found.into_iter().flatten();
+        hint::black_box(found.fold(0, |all, (_, value)| all ^ read_value(value)));
     }
 
     /// The number of keys below `key`.
@@ -407,6 +393,41 @@ fn count_while<T>(items: &[T], holds: impl Fn(&T) -> bool) -> usize {
     let start = STRIDE * groups.filter(|group| holds(&group[STRIDE - 1])).count();
     let group = items[start..].iter().take(STRIDE - 1);
     start + group.filter(|item| holds(item)).count()
+}
+
+/// For each key, the number of items in its list that are not above it. Each pass of
+/// [`count_while`] first loads its items from all lists, so that the cache misses overlap.
+#[inline]
+fn search_together<T, K, Q: Lookup<K> + ?Sized>(
+    lists: &[&[T]; PREFETCHED],
+    keys: &[&Q],
+    key_of: impl Fn(&T) -> &K,
+    read_key: impl Fn(&K) -> usize,
+) -> [usize; PREFETCHED] {
+    let (mut places, mut loaded) = ([0; PREFETCHED], 0);
+    for list in &lists[..keys.len()] {
+        for group in list.chunks_exact(STRIDE) {
+            loaded ^= read_key(key_of(&group[STRIDE - 1]));
+        }
+    }
+    for ((list, key), place) in lists.iter().zip(keys).zip(&mut places) {
+        let (groups, compare) = (list.chunks_exact(STRIDE), key.comparator());
+        *place = STRIDE
+            * groups
+                .filter(|it| compare(key_of(&it[STRIDE - 1])).is_le())
+                .count();
+    }
+    for (list, place) in lists[..keys.len()].iter().zip(places) {
+        for item in list[place..].iter().take(STRIDE - 1) {
+            loaded ^= read_key(key_of(item));
+        }
+    }
+    for ((list, key), place) in lists.iter().zip(keys).zip(&mut places) {
+        let (group, compare) = (list[*place..].iter().take(STRIDE - 1), key.comparator());
+        *place += group.filter(|item| compare(key_of(item)).is_le()).count();
+    }
+    hint::black_box(loaded);
+    places
 }
 
 /// The child that holds `rank`, which becomes the rank within that child.

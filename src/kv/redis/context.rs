@@ -19,6 +19,7 @@ use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota;
 use crate::kv::store::Store;
 use crate::machine::At;
+use crate::resp::binary::{Packer, Shape};
 use crate::resp::{TOO_LONG, Value, WRONG_TYPE};
 use crate::users::{Principal, Range, Right, Users};
 
@@ -140,6 +141,20 @@ impl Room {
         self.collect(strings.map(Value::copied))
     }
 
+    /// The fast form of a reply of strings. Only a [query](Context::is_query) may use it: it
+    /// charges the budget differently, and scripts cannot read it.
+    pub fn pack<'a>(mut self, shape: Shape, strings: impl Iterator<Item = &'a [u8]>) -> Outcome {
+        let mut strings = strings.peekable();
+        let each = strings.peek().map_or(0, |first| first.len() + MIN_SIZE);
+        let expected = strings.size_hint().0.saturating_mul(each);
+        let mut packer = Packer::with_capacity(expected.min(self.0).min(1 << 20));
+        for string in strings {
+            self.take(string.len() + MIN_SIZE)?;
+            packer.push(string);
+        }
+        Ok(packer.finish(shape))
+    }
+
     pub fn pairs(
         self,
         pairs: impl Iterator<Item = (Value, Value)>,
@@ -222,6 +237,8 @@ pub(super) struct Context<'a> {
     pub overdue: Overdue,
     pub database: u8,
     pub caller: Caller,
+    /// Whether the request is a read that is neither logged nor streamed.
+    pub is_query: bool,
     pub room: Room,
     /// See [`charge_v5`](Self::charge_v5).
     pub elements_left: Cell<u64>,
@@ -432,6 +449,14 @@ impl Context<'_> {
         let mut room = self.room;
         room.take(value.map_or(0, value::Value::len))?;
         Ok(value.map_or(Value::Null, |value| Value::Bulk(value.to_bytes())))
+    }
+
+    /// An array of strings as a command's whole reply.
+    pub fn array_of<'s>(&self, strings: impl Iterator<Item = &'s [u8]>) -> Outcome {
+        if self.is_query {
+            return self.room.pack(Shape::Array, strings);
+        }
+        self.room.strings(strings).map(Value::Array)
     }
 
     /// `until: None` keeps the TTL.

@@ -208,6 +208,7 @@ impl<'a> Executor<'a> {
             overdue: Overdue::Impossible,
             database: 0,
             caller: Caller::Client,
+            is_query: false,
             room: Room(MAX_REPLY),
             elements_left: Cell::new(0),
             random: 0,
@@ -252,7 +253,14 @@ impl<'a> Executor<'a> {
     /// Executes a query on a copy of the state. `None` if it needs more than `room` bytes.
     pub fn read(mut self, body: &Body, room: usize) -> Option<Bytes> {
         self.on_overdue(Overdue::Stops);
-        self.room = room.min(MAX_REPLY);
+        (self.room, self.cx.is_query) = (room.min(MAX_REPLY), true);
+        // Growing the response would copy it several times.
+        let expected = if self.is_quick() {
+            8 * self.cx.source.len()
+        } else {
+            FULL_REPLY + FULL_REPLY / 4
+        };
+        self.out.reserve(expected.min(self.room));
         self.run(body);
         (!self.is_quick() || !self.has_met_limit).then(|| self.out.into())
     }

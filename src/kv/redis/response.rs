@@ -112,15 +112,28 @@ impl End {
 
 /// The result of each job; `None` if the reply is of another kind.
 pub fn decode(reply: &Reply) -> Option<Vec<JobResult>> {
+    decode_for(reply, |_| false)
+}
+
+/// As [`decode`]. `is_relayed` says by a job's position whether its replies go to a client
+/// unchanged, and may therefore stay [packed](Value::Packed).
+pub fn decode_for(reply: &Reply, is_relayed: impl Fn(usize) -> bool) -> Option<Vec<JobResult>> {
     let Reply::Value(Some(bytes)) = reply else {
         return None;
     };
     let mut input = Reader(bytes);
     let (revision, mut results) = (input.number()?, Vec::new());
     while !input.0.is_empty() {
-        let mut replies = Vec::new();
+        // The jobs of a batch are mostly alike.
+        let expected = results.last().map_or(1, |it: &JobResult| it.replies.len());
+        let mut replies = Vec::with_capacity(expected);
+        let read = if is_relayed(results.len()) {
+            Reader::packed_value
+        } else {
+            Reader::value
+        };
         while *input.0.first()? != 0 {
-            replies.push(input.value(bytes)?);
+            replies.push(read(&mut input, bytes)?);
         }
         results.push(JobResult {
             revision,

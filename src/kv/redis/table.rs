@@ -103,24 +103,21 @@ pub struct Spec {
 
 /// Commands sorted by name.
 pub struct Table<H> {
-    names: Vec<Packed>,
+    /// A hash table of indexes into `commands`, with linear probing. A request looks up each of its
+    /// commands about ten times, which a general hash map or a binary search makes expensive.
+    slots: Box<[u16; SLOTS]>,
     commands: Vec<(Spec, H)>,
 }
 
-/// The two halves of a name in lowercase as numbers, which compare faster than text.
-type Packed = (u128, u128);
+/// Several times the number of commands, so that most lookups take one probe.
+const SLOTS: usize = 2048;
+const FREE: u16 = u16::MAX;
 
-fn packed(name: &[u8]) -> Option<Packed> {
-    if name.len() > 32 || name.last().is_none_or(|last| *last == 0) {
-        return None;
-    }
-    let shift_in = |all: u128, byte: &u8| all << 8 | u128::from(byte.to_ascii_lowercase());
-    let number = |part: &[u8]| {
-        let padding = 8 * (16 - part.len() as u32);
-        part.iter().fold(0, shift_in).unbounded_shl(padding)
-    };
-    let (first, rest) = name.split_at(name.len().min(16));
-    Some((number(first), number(rest)))
+/// The slots at which to look for a name, whatever its case.
+#[inline]
+fn probes(name: &[u8]) -> impl Iterator<Item = usize> + use<> {
+    let add = |hash: usize, byte: &u8| (hash * 31 + usize::from(byte | 0x20)) % SLOTS;
+    (name.iter().take(16).fold(0, add)..).map(|slot| slot % SLOTS)
 }
 
 impl<H: Copy> Table<H> {
@@ -152,22 +149,21 @@ impl<H: Copy> Table<H> {
             }));
         }
         commands.sort_by_key(|(spec, _)| spec.name);
-        (0..)
-            .zip(&mut commands)
-            .for_each(|(place, (spec, _))| spec.place = place);
-        let name = |(spec, _): &(Spec, H)| {
-            packed(spec.name.as_bytes()).expect("a name has at most 32 bytes")
-        };
-        Self {
-            names: commands.iter().map(name).collect(),
-            commands,
+        let mut slots = Box::new([FREE; SLOTS]);
+        for (place, (spec, _)) in commands.iter_mut().enumerate() {
+            spec.place = place;
+            let slot = probes(spec.name.as_bytes()).find(|slot| slots[*slot] == FREE);
+            slots[slot.expect("there are more slots than commands")] = place as u16;
         }
+        Self { slots, commands }
     }
 
     /// Looks up a command, ignoring case.
     pub fn get(&self, name: &[u8]) -> Option<(&Spec, H)> {
-        let (spec, handler) = &self.commands[self.names.binary_search(&packed(name)?).ok()?];
-        Some((spec, *handler))
+        probes(name)
+            .map_while(|slot| self.commands.get(usize::from(self.slots[slot])))
+            .find(|(spec, _)| spec.name.as_bytes().eq_ignore_ascii_case(name))
+            .map(|(spec, handler)| (spec, *handler))
     }
 
     pub fn specs(&self) -> impl Iterator<Item = &Spec> {

@@ -8,6 +8,7 @@ use super::*;
 use crate::client::error::Kind;
 use crate::raft::RoleName;
 use crate::wire::client::Doubt;
+use crate::wire::codec;
 use crate::wire::members::MemberList;
 
 type Answered = Result<Answer, CallError>;

@@ -3,6 +3,7 @@
 use super::lists::length;
 use super::prelude::*;
 use super::strings::add_decimals;
+use crate::resp::binary::Shape;
 use crate::resp::number::integer;
 
 #[rustfmt::skip]
@@ -112,21 +113,21 @@ fn pair((name, value): (&[u8], &[u8])) -> (Value, Value) {
 }
 
 fn hgetall(cx: &mut Context, words: Words) -> Outcome {
-    cx.room
-        .pairs(cx.read(words[1], Kind::Hash)?.fields().map(pair))
-        .map(Value::Map)
+    let hash = cx.read(words[1], Kind::Hash)?;
+    if cx.is_query {
+        return cx
+            .room
+            .pack(Shape::Map, hash.fields().flat_map(<[_; 2]>::from));
+    }
+    cx.room.pairs(hash.fields().map(pair)).map(Value::Map)
 }
 
 fn hkeys(cx: &mut Context, words: Words) -> Outcome {
-    cx.room
-        .strings(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.0))
-        .map(Value::Array)
+    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.0))
 }
 
 fn hvals(cx: &mut Context, words: Words) -> Outcome {
-    cx.room
-        .strings(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.1))
-        .map(Value::Array)
+    cx.array_of(cx.read(words[1], Kind::Hash)?.fields().map(|it| it.1))
 }
 
 fn hincrby(cx: &mut Context, words: Words) -> Outcome {

@@ -235,9 +235,7 @@ fn lrange(cx: &mut Context, words: Words) -> Outcome {
         two_integers(words[2], words[3])?,
         cx.read(words[1], Kind::List)?,
     );
-    cx.room
-        .strings(list.elements(ranks(bounds, list.len())))
-        .map(Value::Array)
+    cx.array_of(list.elements(ranks(bounds, list.len())))
 }
 
 fn ltrim(cx: &mut Context, words: Words) -> Outcome {

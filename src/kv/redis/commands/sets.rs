@@ -3,6 +3,7 @@
 use super::hashes::{contains, random, remove, scan};
 use super::lists::{length, unlimited_if_zero};
 use super::prelude::*;
+use crate::resp::binary::Shape;
 use crate::resp::number::integer;
 
 #[rustfmt::skip]
@@ -65,9 +66,11 @@ fn sadd(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn smembers(cx: &mut Context, words: Words) -> Outcome {
-    cx.room
-        .strings(members(&cx.read(words[1], Kind::Set)?))
-        .map(Value::Set)
+    let set = cx.read(words[1], Kind::Set)?;
+    if cx.is_query {
+        return cx.room.pack(Shape::Set, members(&set));
+    }
+    cx.room.strings(members(&set)).map(Value::Set)
 }
 
 fn smismember(cx: &mut Context, words: Words) -> Outcome {
