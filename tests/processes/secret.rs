@@ -134,7 +134,7 @@ fn a_new_node_joins_with_the_secret_only() {
     let add = ["member", "add", &format!("4={address}")];
     let refused = cluster.run(&add);
     assert!(!refused.status.success(), "{refused:?}");
-    assert!(text(&refused.stderr).contains("no TLS"), "{refused:?}");
+    assert!(text(&refused.stderr).contains("not use TLS"), "{refused:?}");
     cluster.stop(4).unwrap();
     let file = settings_of(&cluster, 1);
     cluster.give(4, &["--config", file.to_str().unwrap()]);
