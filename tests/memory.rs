@@ -162,7 +162,7 @@ impl Fill {
 
 #[test]
 fn a_version_and_revisions_add_little_memory_per_key() {
-    const NAME: &str = "a_version_and_revisions_add_little_memory_per_key";
+    const NAME: &str = "memory::a_version_and_revisions_add_little_memory_per_key";
     if let Some(fill) = Fill::of_this_process() {
         return fill.run();
     }
@@ -185,7 +185,7 @@ fn a_version_and_revisions_add_little_memory_per_key() {
 /// Prints the table of docs/deployment.md.
 #[test]
 fn a_key_needs_its_size_plus_a_bounded_overhead() {
-    const NAME: &str = "a_key_needs_its_size_plus_a_bounded_overhead";
+    const NAME: &str = "memory::a_key_needs_its_size_plus_a_bounded_overhead";
     if let Some(fill) = Fill::of_this_process() {
         return fill.run();
     }

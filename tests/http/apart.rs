@@ -9,7 +9,7 @@ use raftkv::node::{Node, StartError};
 use raftkv::testkit::free_addresses;
 
 use super::Nodes;
-use super::client::{Client, PATIENCE, get};
+use crate::common::http::{Client, PATIENCE, get};
 
 fn clerk(address: SocketAddr) -> Clerk {
     let options = Options {

@@ -9,9 +9,9 @@ use raftkv::kv::Quota;
 use serde_json::{Value, json};
 
 use super::Nodes;
-use super::client::{PATIENCE, ask, get, login};
 use super::keys::change_while_the_leader_is_killed;
 use super::users::add_users;
+use crate::common::http::{PATIENCE, ask, get, login};
 
 /// Starts a cluster, and waits for the cluster version that these writes need.
 fn start(size: usize) -> Nodes {

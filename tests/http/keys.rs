@@ -5,7 +5,7 @@ use raftkv::kv::{Life, Op, Reply, Step, Transaction};
 use serde_json::Value;
 
 use super::Nodes;
-use super::client::{Answer, Client, ask, get};
+use crate::common::http::{Answer, Client, ask, get};
 
 fn put(nodes: &Nodes, key: &str, condition: &str, value: &str) -> Answer {
     let condition = [condition];

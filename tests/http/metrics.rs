@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Nodes;
-use super::client::{PATIENCE, get};
+use crate::common::http::{PATIENCE, get};
 use raftkv::client::{Clerk, Options};
 
 /// The samples by their names and labels. Fails on any line that is not of the format.

@@ -2,7 +2,7 @@
 //! and the reader's browser takes the node for a part of that site.
 
 use super::Nodes;
-use super::client::{Answer, Client};
+use crate::common::http::{Answer, Client};
 
 fn ask(nodes: &Nodes, path: &str, host: &str) -> Answer {
     let mut client = Client::connect(nodes.address(0));

@@ -6,8 +6,8 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use super::Nodes;
-use super::client::{ask, get, login};
 use super::users::add_users;
+use crate::common::http::{ask, get, login};
 
 #[test]
 fn a_preview_has_the_type_the_length_and_a_bounded_part() {

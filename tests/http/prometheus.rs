@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use super::Nodes;
-use super::client::{PATIENCE, get};
+use crate::common::http::{PATIENCE, get};
 use raftkv::testkit::free_addresses;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/prometheus");

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::Nodes;
-use super::client::{Answer, ask, get, login};
-use super::common;
+use crate::common;
+use crate::common::http::{Answer, ask, get, login};
 
 /// Adds an administrator, "ann", who may write what begins with `a/`, and "eve", who may read it.
 pub fn add_users(nodes: &Nodes) {
@@ -68,7 +68,7 @@ fn a_wrong_or_empty_password_is_refused() {
     // A page whose name was made to point here learns nothing of passwords.
     for user in ["ann", "bob"] {
         let headers = ["host: rebound.example", &login(user)];
-        let mut client = super::client::Client::connect(nodes.address(0));
+        let mut client = crate::common::http::Client::connect(nodes.address(0));
         client.write(format!("GET /user HTTP/1.1\r\n{}\r\n\r\n", headers.join("\r\n")).as_bytes());
         assert_eq!(client.answer(true).status, 421, "{user}");
     }
@@ -80,7 +80,7 @@ fn a_client_that_never_logs_in_is_disconnected() {
     let nodes = Nodes::start(1);
     add_users(&nodes);
     let at = nodes.address(0);
-    let mut client = super::client::Client::connect(at);
+    let mut client = crate::common::http::Client::connect(at);
     client.ask(at, "GET /status", &["authorization: Basic YW5uOng="], "");
     assert_eq!(client.answer(true).status, 401);
     assert!(client.has_ended());

@@ -6,8 +6,9 @@ use raftkv::client::Clerk;
 use raftkv::testkit::free_addresses;
 use serde_json::{Value, json};
 
-use super::client::{Client, ask, get, login};
-use super::{Nodes, common};
+use super::Nodes;
+use crate::common;
+use crate::common::http::{Client, ask, get, login};
 
 /// Opens a stream. Returns it with the revision at which it starts.
 fn watch(at: SocketAddr, path: &str, headers: &[&str]) -> (Client, u64) {

@@ -87,7 +87,7 @@ fn serve(data: &str, command: String) {
 }
 
 fn spawn(data: &Path, command: &str) -> Process {
-    let test = "fatal_requests::a_node_names_the_entry_on_which_it_died_and_no_other";
+    let test = "processes::fatal_requests::a_node_names_the_entry_on_which_it_died_and_no_other";
     let mut child = program(env::current_exe().unwrap());
     child.args([test, "--exact", "--nocapture"]);
     child.env("FRAGILE_DATA", data).env("RUST_LOG", "info");

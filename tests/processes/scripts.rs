@@ -11,8 +11,7 @@ use raftkv::testkit::Process;
 
 use super::cluster::{Cluster, PATIENCE};
 
-#[path = "../common/users.rs"]
-mod common;
+use crate::common;
 
 /// A Redis client for replies of one line.
 struct Redis(BufReader<TcpStream>);

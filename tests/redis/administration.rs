@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use raftkv::client::Clerk;
 
-use super::common;
 use super::node::Nodes;
-use super::resp::Client;
+use crate::common;
+use crate::common::resp::Client;
 
 const OK: &str = "+OK\r\n";
 
@@ -143,7 +143,7 @@ fn a_pause_of_writes_lets_read_only_scripts_run() {
 fn sha1(nodes: &Nodes, script: &str) -> String {
     let mut client = nodes.client(0);
     let words = ["SCRIPT", "LOAD", script].map(Vec::from);
-    client.write(&super::resp::encoded(&words));
+    client.write(&crate::common::resp::encoded(&words));
     client.answer().lines().nth(1).unwrap().into()
 }
 

@@ -4,7 +4,7 @@ use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisNode;
 
-use super::resp::{encoded, words};
+use crate::common::resp::{encoded, words};
 
 pub struct Alone(pub RedisNode);
 

@@ -7,7 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::node::Nodes;
-use super::resp::{Client, PATIENCE};
+use crate::common::resp::{Client, PATIENCE};
 
 /// Sends a blocking command, and waits until the node has this many blocked clients.
 fn block(nodes: &Nodes, place: usize, line: &str, blocked: usize) -> Client {

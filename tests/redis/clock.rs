@@ -13,7 +13,7 @@ use raftkv::node::{Config, Handle, Node};
 use raftkv::storage::{Disk, DiskFile, SimDisk};
 use raftkv::testkit::{RedisNode, RedisRequest, free_addresses};
 
-use super::resp::{Client, PATIENCE};
+use crate::common::resp::{Client, PATIENCE};
 
 const HOUR: i64 = 3_600_000;
 /// How far a time may be off on a busy machine. Every skew here is much larger.

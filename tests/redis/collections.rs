@@ -9,7 +9,7 @@ use proptest::test_runner::{Config, TestRunner};
 
 use super::node::Nodes;
 use super::oracle::{Redis, answers};
-use super::resp::Client;
+use crate::common::resp::Client;
 
 const TEMPLATES: &str = include_str!("collections.txt");
 

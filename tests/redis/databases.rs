@@ -7,7 +7,7 @@ use raftkv::machine::{At, StateMachine};
 use raftkv::testkit::RedisRequest;
 use raftkv::wire::codec;
 
-use super::resp::words;
+use crate::common::resp::words;
 
 /// A store with one session, and no node around it.
 struct Store {

@@ -5,9 +5,9 @@ use raftkv::kv::{Command, Life, Query, Quota};
 use raftkv::machine::StateMachine;
 
 use super::alone::Alone;
-use super::common;
 use super::node::Nodes;
-use super::resp::encoded;
+use crate::common;
+use crate::common::resp::encoded;
 
 const QUOTA: u64 = 256 << 10;
 

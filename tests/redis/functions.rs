@@ -6,10 +6,10 @@ use raftkv::kv::{Kv, Limits, Quota};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisNode;
 
-use super::common;
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::{Client, encoded, words};
+use crate::common;
+use crate::common::resp::{Client, encoded, words};
 
 const LIBRARY: &str = "#!lua name=shop
     local calls = 0

@@ -2,9 +2,9 @@
 
 use proptest::prelude::*;
 
-use super::common::add_users;
 use super::node::Nodes;
 use super::socketless::Socketless;
+use crate::common::add_users;
 
 const MAX_LATITUDE: f64 = 85.051_128_78;
 

@@ -5,8 +5,8 @@ use std::ops::Range;
 use proptest::prelude::*;
 
 use super::oracle::Redis;
-use super::resp::{Client, encoded, words};
 use super::socketless::Socketless;
+use crate::common::resp::{Client, encoded, words};
 
 /// Elements of all lengths up to three words of the hash.
 fn add(key: &str, numbers: Range<usize>) -> String {

@@ -7,7 +7,7 @@ use raftkv::testkit::free_addresses;
 
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::{Client, PATIENCE};
+use crate::common::resp::{Client, PATIENCE};
 
 /// Each kind of change, on each type.
 const COMMANDS: &str = "SET a 1; SET a 2 EX 100; INCR a; DECRBY a 2; INCRBYFLOAT a 1; APPEND a 1; \

@@ -11,9 +11,9 @@ use raftkv::node::Timing;
 use raftkv::testkit::RedisNode;
 use raftkv::users::{Change, hash};
 
-use super::common::add_users;
 use super::node::Nodes;
-use super::resp::{Client, PATIENCE, encoded, words};
+use crate::common::add_users;
+use crate::common::resp::{Client, PATIENCE, encoded, words};
 
 const MIB: usize = 1 << 20;
 

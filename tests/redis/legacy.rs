@@ -3,7 +3,7 @@
 use raftkv::kv::Limits;
 use raftkv::testkit::RedisNode;
 
-use super::resp::{encoded, words};
+use crate::common::resp::{encoded, words};
 
 fn answers(node: &mut RedisNode, client: usize, lines: &[&str]) -> String {
     lines

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftkv::node::Timing;
 
 use super::node::Nodes;
-use super::resp::{Client, encoded, words};
+use crate::common::resp::{Client, encoded, words};
 
 /// Sends the words of `start`, followed by `rest`.
 fn ask(client: &mut Client, start: &str, rest: impl Iterator<Item = String>) -> String {

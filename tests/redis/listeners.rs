@@ -9,9 +9,9 @@ use raftkv::client::{Clerk, Ended, Options};
 use raftkv::kv::{Changed, Kv, Limits, Watch};
 use raftkv::node::Timing;
 
-use super::common;
 use super::node::Nodes;
-use super::resp::{Client, PATIENCE, encoded};
+use crate::common;
+use crate::common::resp::{Client, PATIENCE, encoded};
 
 fn node_with_history(history_bytes: usize) -> Nodes {
     let limits = Limits {

@@ -10,7 +10,7 @@ use raftkv::node::Timing;
 
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::Client;
+use crate::common::resp::Client;
 
 /// The calls of each form. `LUA_CALLS` in the environment sets another number.
 const CALLS: usize = 40;

@@ -9,7 +9,7 @@ use raftkv::raft::RoleName;
 use raftkv::testkit::free_addresses;
 use tempfile::TempDir;
 
-use super::resp::{Client, PATIENCE};
+use crate::common::resp::{Client, PATIENCE};
 
 pub struct Nodes {
     pub nodes: Vec<Handle<Kv>>,

@@ -3,7 +3,7 @@
 
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::{Client, encoded, words};
+use crate::common::resp::{Client, encoded, words};
 
 /// The answers without what differs from run to run: moments, times and ports.
 fn plain(client: &mut Client, commands: &[&str]) -> Vec<String> {

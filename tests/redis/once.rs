@@ -13,7 +13,7 @@ use raftkv::raft::{NodeId, RoleName};
 use raftkv::testkit::{Cable, ProcessCluster, Quality};
 
 use super::node::Nodes;
-use super::resp::{Client, PATIENCE};
+use crate::common::resp::{Client, PATIENCE};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvnode");
 

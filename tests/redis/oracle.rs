@@ -13,7 +13,7 @@ use raftkv::testkit::free_addresses;
 use tempfile::TempDir;
 
 use super::node::Nodes;
-use super::resp::{Client, PATIENCE, encoded, words};
+use crate::common::resp::{Client, PATIENCE, encoded, words};
 
 /// A `redis-server`, which ends with this value.
 pub struct Redis {

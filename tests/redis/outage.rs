@@ -11,8 +11,8 @@ use raftkv::redis::{Options, OutageErrors, host, host_with};
 use raftkv::testkit::free_addresses;
 use tempfile::TempDir;
 
-use super::common::add_users;
-use super::resp::{Client, PATIENCE};
+use crate::common::add_users;
+use crate::common::resp::{Client, PATIENCE};
 
 const STANDALONE: ServerFactory = |node| {
     let options = Options::default().with_outage_errors(OutageErrors::Standalone);

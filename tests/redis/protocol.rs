@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::node::Nodes;
-use super::resp::{Client, PATIENCE, encoded, words};
+use crate::common::resp::{Client, PATIENCE, encoded, words};
 
 #[test]
 fn a_protocol_error_gets_the_redis_reply_and_closes_the_connection() {

@@ -6,7 +6,7 @@ use raftkv::client::Clerk;
 use raftkv::wire::members::ChangeRequest;
 
 use super::node::Nodes;
-use super::resp::PATIENCE;
+use crate::common::resp::PATIENCE;
 
 #[test]
 fn a_cluster_client_is_redirected_to_the_leader_but_can_read_at_any_node() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::node::Nodes;
-use super::resp::Client;
+use crate::common::resp::Client;
 
 /// The next cursor, and the keys.
 fn page(client: &mut Client, cursor: &str) -> (String, Vec<String>) {

@@ -6,7 +6,7 @@ use raftkv::node::Timing;
 
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::Client;
+use crate::common::resp::Client;
 
 /// Each is called with the keys `a` and `list`, and the arguments `7` and `x`.
 const SCRIPTS: &[&str] = &[

@@ -1,8 +1,8 @@
 //! A client that ignores a refused `SELECT` must not reach database 0.
 
-use super::common::add_users;
 use super::node::Nodes;
-use super::resp::Client;
+use crate::common::add_users;
+use crate::common::resp::Client;
 
 #[track_caller]
 fn assert_refused(answer: &str) {

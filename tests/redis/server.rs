@@ -1,9 +1,9 @@
 //! The commands about the server: `ACL`, `COMMAND`, `CONFIG`, `SAVE`, and those that are left out.
 
-use super::common::add_users;
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::{Client, encoded};
+use crate::common::add_users;
+use crate::common::resp::{Client, encoded};
 
 /// The strings and numbers of a reply, separated by spaces.
 pub fn flat(client: &mut Client, command: &str) -> String {
@@ -190,7 +190,7 @@ fn save_writes_a_snapshot_before_it_replies() {
     );
     // Scripts wait for LASTSAVE to change, also if no key has.
     let first = client.ask("LASTSAVE");
-    let deadline = std::time::Instant::now() + super::resp::PATIENCE;
+    let deadline = std::time::Instant::now() + crate::common::resp::PATIENCE;
     while client.ask("LASTSAVE") == first {
         assert_eq!(client.ask("SAVE"), "+OK\r\n");
         assert!(std::time::Instant::now() < deadline);

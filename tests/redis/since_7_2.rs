@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use super::resp::PATIENCE;
 use super::socketless::Socketless;
+use crate::common::resp::PATIENCE;
 
 const SETUP: &[&str] = &[
     "ZADD z 19.99 a 20 b",

@@ -7,7 +7,7 @@ use raftkv::machine::{At, StateMachine};
 use raftkv::testkit::RedisNode;
 
 use super::node::Nodes;
-use super::resp::{Client, encoded, words};
+use crate::common::resp::{Client, encoded, words};
 
 /// Each type, as `{n}` elements.
 const FILL: &[&str] = &[

@@ -2,8 +2,8 @@
 
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::{Client, encoded, words};
 use super::server::flat;
+use crate::common::resp::{Client, encoded, words};
 
 fn field(client: &mut Client, name: &str) -> u64 {
     let info = client.ask("INFO all");

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use super::node::Nodes;
 use super::oracle::Redis;
-use super::resp::{Client, encoded, words};
+use crate::common::resp::{Client, encoded, words};
 
 /// Commands that change keys, or do not. In Redis, too, each change here is one event.
 const CHANGES: &[&str] = &[

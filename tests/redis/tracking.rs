@@ -1,8 +1,8 @@
 //! Client-side caching: which invalidations a client gets, and where.
 
-use super::common;
 use super::node::Nodes;
-use super::resp::{Client, encoded, words};
+use crate::common;
+use crate::common::resp::{Client, encoded, words};
 
 const OK: &str = "+OK\r\n";
 const EVERYTHING: &str = ">2\r\n$10\r\ninvalidate\r\n_\r\n";

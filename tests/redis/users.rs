@@ -4,9 +4,9 @@ use raftkv::client::Clerk;
 use raftkv::kv::{Op, Reply};
 use raftkv::users::Change;
 
-use super::common;
 use super::node::Nodes;
-use super::resp::{Client, encoded, words};
+use crate::common;
+use crate::common::resp::{Client, encoded, words};
 
 const STRANGER: &str = "-NOAUTH Authentication required.\r\n";
 

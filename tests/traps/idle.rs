@@ -33,7 +33,7 @@ fn three_idle_nodes_use_little_cpu() {
     if std::env::var_os(ALONE).is_some() {
         return measure();
     }
-    let this = "idle::three_idle_nodes_use_little_cpu";
+    let this = "traps::idle::three_idle_nodes_use_little_cpu";
     let child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", this, "--nocapture"])
         .env(ALONE, "1")

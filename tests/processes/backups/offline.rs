@@ -7,8 +7,8 @@ use std::process::Command;
 use std::thread;
 
 use super::{parsed, refused, said};
-use crate::cluster::{Cluster, kvcli, kvnode, text};
-use crate::data_dirs::{contents, stopped};
+use crate::processes::cluster::{Cluster, kvcli, kvnode, text};
+use crate::processes::data_dirs::{contents, stopped};
 
 fn backup(cluster: &Cluster, file: &Path) -> Command {
     let mut command = kvnode();

@@ -10,7 +10,7 @@ use raftkv::raft::NodeId;
 use raftkv::wire::replica::gauge;
 
 use super::{refused, said};
-use crate::cluster::{Cluster, kvcli, text};
+use crate::processes::cluster::{Cluster, kvcli, text};
 
 const OFTEN: [&str; 4] = ["--backup-interval", "1s", "--backup-keep", "2"];
 

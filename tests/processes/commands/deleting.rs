@@ -2,7 +2,7 @@
 
 use super::terminal::Terminal;
 use super::{DONE, NO};
-use crate::cluster::Cluster;
+use crate::processes::cluster::Cluster;
 
 const QUESTION: &str = "[y/N] ";
 

@@ -4,8 +4,8 @@ use raftkv::kv::{Life, MAX_STEPS};
 
 use super::terminal::Terminal;
 use super::{DONE, NO};
-use crate::cluster::{Cluster, text};
-use crate::migration::{check, import};
+use crate::processes::cluster::{Cluster, text};
+use crate::processes::migration::{check, import};
 
 #[test]
 fn restore_names_a_key_beyond_the_limits_and_restores_the_others() {

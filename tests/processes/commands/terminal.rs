@@ -7,7 +7,7 @@ use std::thread;
 use crossbeam::channel::{Receiver, bounded};
 use raftkv::testkit::program;
 
-use crate::cluster::{Cluster, PATIENCE};
+use crate::processes::cluster::{Cluster, PATIENCE};
 
 pub struct Terminal {
     script: Child,

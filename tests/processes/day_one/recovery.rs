@@ -6,7 +6,7 @@
 
 use raftkv::testkit::free_addresses;
 
-use crate::examples::{Example, blocks, check};
+use crate::processes::examples::{Example, blocks, check};
 
 const PAGE: &str = include_str!("../../../docs/recovery.md");
 

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use super::{Broken, Rule};
-use crate::strace::Call;
+use crate::processes::strace::Call;
 
 /// A moment, in nanoseconds since 1970; `None` is never.
 pub type When = Option<u64>;

@@ -7,7 +7,7 @@ use raftkv::wire::handshake::{Caller, Hello, MAGIC};
 use raftkv::wire::{codec, frame};
 
 use super::{Command, Trace};
-use crate::strace::Call;
+use crate::processes::strace::Call;
 
 /// The bytes of a connection, each way.
 #[derive(Default)]

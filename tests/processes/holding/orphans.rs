@@ -10,8 +10,8 @@ use crossbeam::channel::after;
 use raftkv::testkit::signal;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::cluster::{Cluster, PATIENCE, text};
-use crate::commands::terminal::Terminal;
+use crate::processes::cluster::{Cluster, PATIENCE, text};
+use crate::processes::commands::terminal::Terminal;
 
 /// Starts a child that ignores signals and a daemon in another session, and records all ids.
 const PROGRAM: &str = "echo $PPID > parent; echo $$ > pids

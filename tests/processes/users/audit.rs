@@ -11,8 +11,8 @@ use raftkv::wire::handshake::{Caller, Welcome};
 
 use super::stale::{http, resp};
 use super::{add, assert_done, assert_no, run, start};
-use crate::cluster::{Cluster, text};
-use crate::raw::{Raw, hello, opening};
+use crate::processes::cluster::{Cluster, text};
+use crate::processes::raw::{Raw, hello, opening};
 
 fn log(cluster: &Cluster, id: NodeId) -> String {
     fs::read_to_string(cluster.log(id)).unwrap()
@@ -256,7 +256,7 @@ fn a_flood_of_failed_logins_is_counted_and_leaves_few_audit_records() {
 
 #[test]
 fn a_refused_client_certificate_is_a_failed_login_in_the_audit_log() {
-    let (cluster, folder) = crate::tls::start(1, &["--tls-client-auth"]);
+    let (cluster, folder) = crate::processes::tls::start(1, &["--tls-client-auth"]);
     let mut command = cluster.cli();
     command.arg("--tls-ca").arg(folder.join("ca.pem"));
     command.args(["--timeout", "1s", "get", "k"]);

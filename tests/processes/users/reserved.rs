@@ -11,9 +11,9 @@ use raftkv::wire::handshake::{Caller, Welcome};
 
 use super::stale::{http, resp};
 use super::{add, as_user, assert_done, run};
-use crate::cluster::{Cluster, text};
-use crate::raw::{Raw, hello, opening};
-use crate::tls;
+use crate::processes::cluster::{Cluster, text};
+use crate::processes::raw::{Raw, hello, opening};
+use crate::processes::tls;
 
 /// The client limit that follows from [`limit_files`].
 const LIMIT: usize = 64;

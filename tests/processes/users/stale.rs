@@ -1,12 +1,7 @@
 //! A node that is restarted, removed, partitioned or left over from before a restore grants nothing
 //! but diagnostics, on any protocol.
 
-#[path = "../../http/client.rs"]
-#[expect(dead_code, reason = "shared with the HTTP tests")]
-pub(super) mod http;
-#[path = "../../redis/resp.rs"]
-#[expect(dead_code, reason = "shared with the Redis tests")]
-pub(super) mod resp;
+pub(super) use crate::common::{http, resp};
 
 use std::io::ErrorKind;
 use std::net::TcpStream;
@@ -20,8 +15,8 @@ use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::handshake::{Caller, Welcome};
 
 use super::{add, as_user, assert_done, run, start};
-use crate::cluster::{Cluster, kvnode, text};
-use crate::raw::{Raw, hello, opening};
+use crate::processes::cluster::{Cluster, kvnode, text};
+use crate::processes::raw::{Raw, hello, opening};
 
 fn login(user: &str) -> Login {
     Login {

@@ -16,7 +16,7 @@ use raftkv::storage::restore;
 use raftkv::testkit::free_addresses;
 use raftkv::wire::client::Ask;
 
-use crate::{CLUSTER, PATIENCE, look, unpack_directory};
+use crate::upgrade::{CLUSTER, PATIENCE, look, unpack_directory};
 
 const MEMBERS: [NodeId; 4] = [1, 2, 4, 5];
 

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::fixture;
 use super::replay::store_at;
-use crate::frames::{framed, recorded};
+use crate::upgrade::frames::{framed, recorded};
 
 fn round_trip<T: Serialize + DeserializeOwned>(name: &str, bytes: &[u8]) -> T {
     let value = codec::decode(bytes).expect(name);

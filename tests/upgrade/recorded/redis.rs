@@ -9,11 +9,9 @@ use tempfile::TempDir;
 
 use super::cluster::Cluster;
 use super::fixture;
-use crate::{unpack, unpack_directory};
+use crate::upgrade::{unpack, unpack_directory};
 
-#[expect(dead_code, reason = "the Redis tests use the rest")]
-#[path = "../../redis/resp.rs"]
-mod resp;
+use crate::common::resp;
 
 /// Removes the field `active-time` of consumers, which 0.3.0 does not report. It must be their
 /// `seen-time`.

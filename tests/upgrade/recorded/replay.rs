@@ -14,7 +14,7 @@ use raftkv::storage::{Options, RealDisk, Storage, open_backup};
 use tempfile::TempDir;
 
 use super::fixture;
-use crate::{look, unpack, unpack_directory};
+use crate::upgrade::{look, unpack, unpack_directory};
 
 /// All commands in the log of a recorded node.
 fn commands(node: &str) -> Vec<(At, Bytes)> {

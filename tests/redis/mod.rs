@@ -1,14 +1,11 @@
 //! Redis clients against real nodes: compared with Redis itself, with invalid input, and while
 //! leaders die.
-#![cfg(feature = "cli")]
 
 mod administration;
 mod alone;
 mod blocking;
 mod clock;
 mod collections;
-#[path = "../common/users.rs"]
-mod common;
 mod databases;
 mod eviction;
 mod field_expiry;
@@ -30,7 +27,6 @@ mod outage;
 mod protocol;
 mod publish;
 mod redirected;
-mod resp;
 mod scans;
 mod scripts;
 mod select;

@@ -1,6 +1,5 @@
 //! The two programs as their users have them: real processes on real sockets and files, that are
 //! given nonsense, killed, frozen and told to stop.
-#![cfg(feature = "cli")]
 
 mod addresses;
 mod backups;

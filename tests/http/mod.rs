@@ -1,10 +1,6 @@
 //! HTTP at real nodes: what operators and their tools see, bad requests, and a lost majority.
-#![cfg(feature = "cli")]
 
 mod apart;
-mod client;
-#[path = "../common/users.rs"]
-mod common;
 mod databases;
 mod keys;
 mod metrics;
@@ -19,7 +15,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use client::{Client, get};
+use crate::common::http::{Client, get};
 use raftkv::kv::{Kv, Limits};
 use raftkv::node::{Config, Handle, Node};
 use raftkv::testkit::free_addresses;
@@ -68,7 +64,7 @@ impl Nodes {
             _folder: folder,
         };
         for node in 0..size {
-            let deadline = std::time::Instant::now() + client::PATIENCE;
+            let deadline = std::time::Instant::now() + crate::common::http::PATIENCE;
             while get(nodes.admin(node), "/readyz").status != 200 {
                 assert!(
                     std::time::Instant::now() < deadline,

@@ -1,0 +1,15 @@
+//! The integration tests. They are one program, so that the library's generic code is compiled and
+//! linked once, and tests that wait run beside those that compute.
+
+mod cluster;
+mod common;
+mod disks;
+mod http;
+mod memory;
+mod node;
+mod processes;
+mod redis;
+mod snapshots;
+mod traps;
+mod upgrade;
+mod watches;
