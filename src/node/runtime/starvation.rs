@@ -4,39 +4,43 @@
 //! election would not help: it interrupts all clients, whose retries add to the load. The ticker
 //! wakes often and does little, so its delay measures the wait. The idea is that of the local
 //! health multiplier in Lifeguard (Dadgar et al., 2018).
+//!
+//! A pause of the process or its virtual machine makes one wake-up late and says nothing about the
+//! next. So only a delay that recurs counts.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// For each so much delay, the timeout grows by its configured length.
 const STEP: Duration = Duration::from_millis(20);
 const MAX_FACTOR: u32 = 8;
-/// How long a delay counts.
-const MEMORY: Duration = Duration::from_secs(3);
+/// A delay counts if so many wake-ups within [`WINDOW`] were at least as late.
+const RECURRENCES: usize = 3;
+const WINDOW: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Starvation {
-    /// How many ticks are excused for each one that counts, and until when.
-    excused: Option<(u32, Instant)>,
-    /// How many were excused since the last one that counted.
+    /// The late wake-ups within the window, and their delays. Each took at least a [`STEP`].
+    late: VecDeque<(Instant, Duration)>,
+    /// How many ticks were excused since the last one that counted.
     in_a_row: u32,
 }
 
 impl Starvation {
     /// Records how late the ticker has woken.
     pub fn note(&mut self, delay: Duration, now: Instant) {
-        let steps = (delay.as_micros() / STEP.as_micros()).min((MAX_FACTOR - 1).into()) as u32;
-        if self
-            .excused
-            .is_none_or(|(most, until)| steps >= most || now >= until)
-        {
-            self.excused = Some((steps, now + MEMORY));
+        self.late.retain(|(at, _)| now < *at + WINDOW);
+        if delay >= STEP {
+            self.late.push_back((now, delay));
         }
     }
 
     /// Whether the next tick does not count towards the election timeout.
     pub fn excuses_tick(&mut self) -> bool {
-        let is_excused = self.excused.is_some_and(|(most, _)| self.in_a_row < most);
-        self.in_a_row = if is_excused { self.in_a_row + 1 } else { 0 };
+        let steps = self.in_a_row + 1;
+        let as_late = self.late.iter().filter(|(_, delay)| *delay >= STEP * steps);
+        let is_excused = steps < MAX_FACTOR && as_late.count() >= RECURRENCES;
+        self.in_a_row = if is_excused { steps } else { 0 };
         is_excused
     }
 }
@@ -46,20 +50,29 @@ mod tests {
     use super::*;
     use crate::node::runtime::sync;
 
+    /// The factor on the timeout after wake-ups with these delays, half a second apart.
+    fn factor(delays_ms: &[u64]) -> usize {
+        let mut starvation = Starvation::default();
+        let mut now = sync::now();
+        for delay in delays_ms {
+            now += Duration::from_millis(500);
+            starvation.note(Duration::from_millis(*delay), now);
+        }
+        80 / (0..80).filter(|_| !starvation.excuses_tick()).count()
+    }
+
     #[test]
-    fn a_delay_lengthens_the_timeout_for_a_while_and_up_to_a_limit() {
-        let (mut starvation, start) = (Starvation::default(), sync::now());
-        let mut counted = |delay_ms, at_s| {
-            starvation.note(
-                Duration::from_millis(delay_ms),
-                start + Duration::from_secs(at_s),
-            );
-            (0..80).filter(|_| !starvation.excuses_tick()).count()
-        };
-        assert_eq!(counted(19, 0), 80);
-        assert_eq!(counted(20, 0), 40);
-        assert_eq!(counted(60_000, 1), 10);
-        assert_eq!(counted(0, 3), 10);
-        assert_eq!(counted(0, 4), 80);
+    fn a_recurring_delay_lengthens_the_timeout_for_a_while_and_up_to_a_limit() {
+        assert_eq!(factor(&[19, 19, 19]), 1);
+        assert_eq!(factor(&[20, 20, 20]), 2);
+        assert_eq!(factor(&[400, 400, 400, 0, 0, 0]), 8);
+        assert_eq!(factor(&[400, 400, 400, 0, 0, 0, 0]), 1);
+    }
+
+    #[test]
+    fn a_pause_does_not_lengthen_the_timeout() {
+        assert_eq!(factor(&[160, 0]), 1);
+        assert_eq!(factor(&[160, 160]), 1);
+        assert_eq!(factor(&[20, 160, 20]), 2);
     }
 }
