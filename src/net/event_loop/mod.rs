@@ -518,7 +518,7 @@ impl EventLoop {
         if before == Stage::Client {
             return self.give_deadline(token);
         }
-        let has_called = connection.caller().is_some();
+        let caller = connection.caller().map(|it| it.hello.from);
         match stage {
             Stage::Handshake | Stage::Refused => return,
             Stage::Client => {}
@@ -532,7 +532,10 @@ impl EventLoop {
         if let Some(deadline) = connection.deadline.take() {
             self.deadlines.remove(&(deadline, token));
         }
-        if has_called {
+        if let Some(peer) = caller {
+            for dialer in self.dialers.values_mut().filter(|it| it.peer() == peer) {
+                dialer.peer_called(Instant::now());
+            }
             self.sync_unknown_peers();
         }
     }

@@ -40,6 +40,8 @@ pub(crate) struct Dialer {
     pub(crate) dialled: Option<SocketAddr>,
     state: State,
     pause: Duration,
+    /// When a call from the peer last reset the backoff.
+    reset_at: Option<Instant>,
     /// The last connection error, so that repeats are not logged.
     last_error: Option<String>,
     /// Whether the peer refused us because it supports only protocol version 3. The fallback lasts
@@ -79,6 +81,7 @@ impl Dialer {
             dialled: None,
             state: State::Waiting(Instant::now()),
             pause: FIRST_PAUSE,
+            reset_at: None,
             last_error: None,
             is_older: false,
             speaks: Version::default(),
@@ -193,12 +196,30 @@ impl Dialer {
         self.last_error = None;
     }
 
+    /// The peer has connected to this node, so it is up. Without the reverse connection it would
+    /// miss heartbeats and votes for the rest of the backoff.
+    pub(crate) fn peer_called(&mut self, now: Instant) {
+        // Two nodes that keep dropping each other's connections must still back off.
+        if self.reset_at.is_some_and(|at| now < at + LONGEST_PAUSE) {
+            return;
+        }
+        self.reset_at = Some(now);
+        self.pause = FIRST_PAUSE;
+        if let State::Waiting(until) = &mut self.state {
+            *until = now;
+        }
+    }
+
     /// Schedules a retry after a failed attempt or a lost connection.
     pub(crate) fn lost(&mut self, why: &Close, now: Instant) {
         match &self.bulk {
             Some(bulk) if self.is_bulk => bulk.lost(),
             Some(bulk) => bulk.offer(false),
             None => {}
+        }
+        // The peer is down, so its next call follows a restart.
+        if why.is_refusal() {
+            self.reset_at = None;
         }
         let was_older = std::mem::take(&mut self.is_older);
         if let Close::Refused(reason) = why
@@ -265,6 +286,20 @@ mod tests {
             let pause = pause(&dialer, now);
             assert!(pause >= full / 2 && pause <= full, "{pause:?} of {full:?}");
         }
+    }
+
+    #[test]
+    fn a_call_from_a_restarted_peer_ends_the_backoff() {
+        let (mut dialer, now) = (dialer(), Instant::now());
+        let refused = Close::Io(std::io::ErrorKind::ConnectionRefused.into());
+        for _ in 0..2 {
+            (0..10).for_each(|_| dialer.lost(&refused, now));
+            dialer.peer_called(now);
+            assert_eq!(pause(&dialer, now), Duration::ZERO);
+        }
+        (0..10).for_each(|_| dialer.lost(&Close::Ended, now));
+        dialer.peer_called(now);
+        assert!(pause(&dialer, now) >= LONGEST_PAUSE / 2, "it only flaps");
     }
 
     #[test]
