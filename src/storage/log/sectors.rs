@@ -18,6 +18,9 @@
 //! | zero | the sector was not written since the file was filled with zeros |
 //! | that of an earlier generation | the sector was not written since that generation |
 //! | any other | something other than a crash has changed the sector: it is damaged |
+//!
+//! Nothing verifies or repairs a sector between two uses of its file, so a few flipped bits in an
+//! old mark are tolerated. Otherwise they would make a torn write look like damage.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +34,10 @@ pub(in crate::storage) const DATA: usize = SECTOR - MARK;
 /// How many times a file may be used as a segment; then it is removed. The bound keeps recovery
 /// short, because recovery compares an unwritten sector with the marks of all earlier uses.
 const MAX_GENERATIONS: u32 = 1000;
+
+/// How many bits of an old mark may have flipped. Two marks differ in 32 bits on average, and
+/// random bytes are this close to a given mark with a probability below 2^-48.
+const MAX_FLIPPED_BITS: u32 = 3;
 
 /// Computes the marks of a file's sectors: another mark for each use of the file as a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,9 +94,11 @@ impl Marks {
     /// Judges the sector at the start of `bytes` by its mark. A sector that is cut short by the end
     /// of the file has no mark, and counts as changed by something other than a crash.
     pub(super) fn state(self, bytes: &[u8]) -> SectorState {
-        let was_before = |mark| {
-            mark == 0
-                || (0..self.generation).any(|generation| self.of_generation(generation) == mark)
+        let was_before = |mark: u64| {
+            let resembles = |other: u64| (mark ^ other).count_ones() <= MAX_FLIPPED_BITS;
+            let earlier = (0..self.generation).map(|generation| self.of_generation(generation));
+            let mut old = [0].into_iter().chain(earlier);
+            old.any(|old| old == mark || resembles(old) && !resembles(self.present()))
         };
         match mark(bytes) {
             Some(mark) if mark == self.present() => SectorState::Written,
@@ -213,9 +222,18 @@ mod tests {
         assert_eq!(first.state(&later), SectorState::Corrupt);
         assert_eq!(first.state(&sector[1..]), SectorState::Corrupt);
         for bit in 0..64 {
+            let flipped = |sector: &[u8]| {
+                let mut sector = sector.to_vec();
+                sector[DATA + bit / 8] ^= 1 << (bit % 8);
+                second.state(&sector)
+            };
+            assert_eq!(flipped(&sector), SectorState::Unwritten);
+            assert_eq!(flipped(&later), SectorState::Corrupt);
+        }
+        for (bits, state) in [(0x7, SectorState::Unwritten), (0xf, SectorState::Corrupt)] {
             let mut sector = sector.clone();
-            sector[DATA + bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(second.state(&sector), SectorState::Corrupt);
+            sector[DATA] ^= bits;
+            assert_eq!(second.state(&sector), state);
         }
         let both = [sector, later, vec![0; SECTOR]].concat();
         assert_eq!(first.end_of_written(&both), SECTOR);

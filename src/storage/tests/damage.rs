@@ -106,6 +106,18 @@ fn a_flipped_bit_in_the_last_record_is_detected() {
     }
 }
 
+#[test]
+fn a_torn_record_is_cut_although_a_bit_of_its_unwritten_sector_has_flipped() {
+    let first = write(1, 1, 1, 20);
+    let (disk, _, ends) = disk_with(&[first.clone(), write(1, 2, 1, 700)]);
+    let torn = with_bytes(&disk, FIRST, ends[1] - 512, &[0; 512]);
+    for bit in 0..64 {
+        let disk = torn.fork();
+        disk.flip_bit(FIRST, ends[1] - 8 + bit / 8, (bit % 8) as u8);
+        assert_eq!(super::recovered(&disk).entries, first.entries);
+    }
+}
+
 /// A record whose bytes are all zeros: only the marks of its sectors show that they were written.
 #[test]
 fn a_flipped_bit_in_an_all_zero_last_record_is_detected() {
