@@ -117,6 +117,7 @@ impl IoWorker {
         job: Job,
     ) -> Result<Option<Job>, NodeError> {
         let files = &shared.files.snapshots;
+        let make_room = || reserve::make_room_to_receive(shared);
         let (last, stored) = match job {
             Job::Remove(unneeded) => {
                 unneeded.remove().map_err(NodeError::Storage)?;
@@ -147,7 +148,7 @@ impl IoWorker {
                 send_entries(shared, &read);
                 return Ok(None);
             }
-            Job::Store(part) => match self.store(files, part) {
+            Job::Store(part) => match self.store(files, part, make_room) {
                 (last, Ok(Stored::Complete(incoming))) => {
                     return Ok(Some(Job::Seal(last, *incoming)));
                 }
@@ -177,11 +178,13 @@ impl IoWorker {
         }
     }
 
-    /// Writes a chunk. An error drops the file, and the leader must restart the transfer.
+    /// Writes a chunk. An error drops the file, and the leader must restart the transfer. So if
+    /// the rest does not fit even after `make_room`, the transfer pauses instead.
     pub(crate) fn store(
         &mut self,
         files: &Snapshots,
         part: SnapshotChunk,
+        make_room: impl FnOnce(),
     ) -> (EntryId, Result<Stored, StorageError>) {
         let last = part.meta.last;
         let mut incoming = match self.incoming.take() {
@@ -191,6 +194,20 @@ impl IoWorker {
                 Err(error) => return (last, or_newest(files, Err(error))),
             },
         };
+        let received = incoming.next();
+        let rest = part.bytes.saturating_sub(received);
+        let lacks_room = || files.free_bytes().is_some_and(|free| free < rest);
+        if lacks_room() {
+            make_room();
+            if lacks_room() {
+                log::error!(
+                    "cannot store the leader's snapshot: no space is left for its remaining {rest} \
+                     bytes. Delete keys or enlarge the disk"
+                );
+                self.incoming = Some((last, incoming));
+                return (last, Ok(Stored::Partly(received)));
+            }
+        }
         let stored = incoming.write(part.offset, &part.data).map(|received| {
             if received < part.bytes {
                 self.incoming = Some((last, incoming));

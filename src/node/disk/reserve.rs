@@ -67,6 +67,13 @@ pub(crate) fn make_room_for_snapshot<S: StateMachine>(shared: &Shared<S>) {
     }
 }
 
+/// Frees what a snapshot from the leader is about to replace. The reserve may not suffice for it,
+/// because it is sized for this node's own, older state.
+pub(super) fn make_room_to_receive<S: StateMachine>(shared: &Shared<S>) {
+    shared.files.spares.release_surplus();
+    give_up_fallback(shared);
+}
+
 /// Removes what is kept only in case the newest snapshot is corrupt. Returns whether it did.
 fn give_up_fallback<S: StateMachine>(shared: &Shared<S>) -> bool {
     keep_sent_files(shared);

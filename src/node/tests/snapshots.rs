@@ -65,7 +65,7 @@ fn store(
     files: &Snapshots,
     part: SnapshotChunk,
 ) -> Result<Stored, StorageError> {
-    match worker.store(files, part).1? {
+    match worker.store(files, part, || {}).1? {
         Stored::Complete(incoming) => or_newest(files, incoming.seal()?.place()),
         stored => Ok(stored),
     }
@@ -85,6 +85,27 @@ fn a_snapshot_is_complete_after_its_last_chunk() {
     let rest = part(&info, 5000, read(5000, usize::MAX));
     let stored = store(&mut worker, &receiver, rest);
     assert!(matches!(stored, Ok(Stored::Whole(stored)) if stored.meta == info.meta));
+}
+
+#[test]
+fn a_transfer_pauses_on_a_full_disk_and_resumes_at_the_same_offset() {
+    let disk = SimDisk::new(1);
+    disk.report_free_bytes();
+    let (sender, receiver) = (files(), files_on(Arc::new(disk.clone())));
+    let info = write(&sender, 7);
+    let chunk = |offset, max| {
+        let data = sender.read_chunk(info.meta.last, offset, max).unwrap();
+        part(&info, offset, data)
+    };
+    let mut worker = IoWorker::default();
+    store(&mut worker, &receiver, chunk(0, 5000)).unwrap();
+    let needed = disk.used_bytes() + info.bytes - 5000;
+    disk.set_capacity(Some(needed - 1));
+    let stored = store(&mut worker, &receiver, chunk(5000, usize::MAX));
+    assert!(matches!(stored, Ok(Stored::Partly(5000))), "it starts over");
+    let make_room = || disk.set_capacity(Some(needed));
+    let (_, stored) = worker.store(&receiver, chunk(5000, usize::MAX), make_room);
+    assert!(matches!(stored, Ok(Stored::Complete(_))));
 }
 
 #[test]
