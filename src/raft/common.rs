@@ -59,6 +59,8 @@ pub(super) struct Common {
     /// Reads confirmed or failed since the last output.
     pub reads_decided: DecidedReads,
     pub follower_reads: FollowerReads,
+    /// Whether this node has let another campaign first, since its term began or it heard a leader.
+    pub has_yielded: bool,
     pub snapshots: Snapshots,
     /// The first safety violation detected. Never cleared: the caller stops the node.
     pub fault: Option<Fault>,
@@ -94,6 +96,7 @@ impl Common {
             wrong_folders: BTreeSet::new(),
             reads_decided: DecidedReads::default(),
             follower_reads: FollowerReads::default(),
+            has_yielded: false,
             snapshots: Snapshots::new(snapshot),
             fault: None,
         }
@@ -118,6 +121,7 @@ impl Common {
     /// Enters a higher term, in which this node has not voted yet.
     pub fn enter_term(&mut self, term: Term) {
         assert!(term > self.hard_state.term, "terms only grow");
+        self.has_yielded = false;
         self.set_hard_state(HardState { term, vote: None });
     }
 

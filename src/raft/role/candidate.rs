@@ -9,8 +9,8 @@ use super::transition::Transition;
 use crate::raft::common::Common;
 use crate::raft::configuration::VoteResult;
 use crate::raft::event::Reason;
-use crate::raft::message::{Message, Sender};
-use crate::raft::types::{MemberId, Term};
+use crate::raft::message::{Message, Receiver, Sender};
+use crate::raft::types::{MemberId, NodeId, Term};
 
 /// The tally and election timer of one round of votes or pre-votes.
 #[derive(Debug)]
@@ -57,18 +57,25 @@ pub(crate) struct PreCandidate {
 impl PreCandidate {
     /// Asks all voters whether they would vote for this node in the next term.
     pub fn start(common: &mut Common, leader_is_absent: bool) -> Self {
-        let request = Message::PreVote {
-            next_term: common.term() + 1,
-            last: common.log.last(),
-        };
         for voter in common.other_voters() {
-            common.send_request((&voter).into(), request.clone());
+            Self::ask(common, voter.id);
         }
         let mut election = Election::new(common);
         election.answers.insert(common.me(), true);
         Self {
             election,
             leader_is_absent,
+        }
+    }
+
+    /// Requests one voter's pre-vote.
+    pub fn ask(common: &mut Common, voter: NodeId) {
+        let request = Message::PreVote {
+            next_term: common.term() + 1,
+            last: common.log.last(),
+        };
+        if let Some(to) = common.configuration().contact(voter).map(Receiver::from) {
+            common.send_request(to, request);
         }
     }
 
@@ -186,9 +193,8 @@ impl Candidate {
         }
     }
 
-    /// Shortens the timeout if only the dead leader's vote is missing. All nodes detect its death
-    /// together, so split votes are common. If more votes are missing, a voter may just have a slow
-    /// disk: with a second voter down, a split vote costs a full election timeout.
+    /// Shortens the timeout if only the dead leader's vote is missing. If more are missing, a voter
+    /// may just have a slow disk: with a second voter down, a split vote costs a full timeout.
     fn hurry_if_split(&mut self, common: &mut Common) {
         let election = &mut self.election;
         let mut silent = common.other_voters();

@@ -27,11 +27,12 @@ struct KnownLeader {
 pub(crate) struct Follower {
     /// The leader of the current term, once it was heard. Its id does not change within a term.
     leader: Option<KnownLeader>,
-    /// Ticks since the last leader message, granted vote or completed write. At most `timeout`, and
-    /// below it between inputs if the node may campaign.
+    /// Ticks since the last leader message, granted vote or completed write. At most `timeout`.
     elapsed: u32,
     /// The randomized election timeout (paper 5.2).
     timeout: u32,
+    /// Ticks for which another node may campaign first.
+    postponed: u32,
 }
 
 impl Follower {
@@ -42,6 +43,7 @@ impl Follower {
             leader: leader.map(|sender| KnownLeader { sender, is_absent }),
             elapsed: 0,
             timeout: common.random_timeout(),
+            postponed: 0,
         }
     }
 
@@ -63,8 +65,9 @@ impl Follower {
     /// Advances the election timer, and starts a pre-vote when it expires.
     pub fn tick(&mut self, common: &Common) -> Option<Transition> {
         self.elapsed = self.timeout.min(self.elapsed + 1);
+        self.postponed = self.postponed.saturating_sub(1);
         // The timer also runs on nodes that may not campaign: `hears_leader` depends on it.
-        if self.elapsed < self.timeout || !common.may_campaign() {
+        if self.elapsed < self.timeout || self.postponed > 0 || !common.may_campaign() {
             return None;
         }
         let reason = match self.leader {
@@ -79,6 +82,17 @@ impl Follower {
         if self.leader.is_some() && self.hears_leader(common) {
             self.elapsed = self.elapsed.saturating_sub(1);
         }
+    }
+
+    /// Waits for one more election timeout. Resetting the timer would make the leader count as
+    /// heard, and this node would refuse its vote.
+    pub fn postpone_campaign(&mut self, common: &mut Common) {
+        self.postponed = common.random_timeout();
+    }
+
+    /// Starts a pre-vote at the next tick, unless a leader is heard first.
+    pub fn expire_timeout(&mut self) {
+        self.elapsed = self.timeout;
     }
 
     /// Granting a vote resets the election timer (paper figure 2).
@@ -204,6 +218,8 @@ impl Follower {
             is_absent: false,
         });
         self.elapsed = 0;
+        self.postponed = 0;
+        common.has_yielded = false;
         true
     }
 }

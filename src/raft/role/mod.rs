@@ -21,7 +21,7 @@ use super::common::Common;
 use super::event::Reason;
 use super::leader::Leader;
 use super::message::{Message, Sender};
-use super::types::{EntryId, NodeId, RoleName, Term};
+use super::types::{EntryId, MemberId, NodeId, RoleName, Term};
 use candidate::{Candidate, PreCandidate};
 use follower::Follower;
 use transition::Transition;
@@ -222,13 +222,39 @@ impl Role {
     }
 
     /// Answers a pre-vote (thesis 9.6). It is granted if a real vote would be and no leader is
-    /// alive. No state changes, so any number of pre-votes may be granted.
-    fn pre_vote(&self, common: &mut Common, from: Sender, next_term: Term, last: EntryId) {
-        let granted = common.may_respond(from)
-            && next_term > common.term()
-            && is_up_to_date(common, last)
-            && !self.hears_leader(common);
+    /// alive. Nothing is promised, so any number of pre-votes may be granted.
+    fn pre_vote(&mut self, common: &mut Common, from: Sender, next_term: Term, last: EntryId) {
+        let is_open =
+            common.may_respond(from) && next_term > common.term() && !self.hears_leader(common);
+        let granted = is_open && is_up_to_date(common, last);
         common.respond(from, Message::PreVoteReply { next_term, granted });
+        if is_open && !common.has_yielded && common.configuration().is_voter(from.member) {
+            self.choose_candidate(common, from.member, last);
+        }
+    }
+
+    /// Decides whether this node or `rival`, which has requested a pre-vote, should campaign.
+    ///
+    /// Random timeouts prevent a split vote only if they differ by more than a round trip. So a
+    /// follower waits for the rival, and of two pre-candidates the one with the longer log goes on,
+    /// or else the one with the higher id. A node yields only once: the rival may be unable to win.
+    fn choose_candidate(&mut self, common: &mut Common, rival: MemberId, last: EntryId) {
+        let is_behind = !is_up_to_date(common, last);
+        let outranks = (last, rival.id) > (common.log.last(), common.id());
+        match self {
+            Role::Follower(follower) if is_behind => follower.expire_timeout(),
+            Role::Follower(follower) => {
+                common.has_yielded = true;
+                follower.postpone_campaign(common);
+            }
+            // The rival may have refused this node's request while it still heard the leader.
+            Role::PreCandidate(_) if is_behind => PreCandidate::ask(common, rival.id),
+            Role::PreCandidate(_) if outranks => {
+                common.has_yielded = true;
+                self.step_down(common, Reason::NoLeaderHeard);
+            }
+            Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {}
+        }
     }
 
     /// RequestVote (paper 5.2, 5.4.1). A retry gets the same response. The candidate's

@@ -3,6 +3,7 @@
 mod admission;
 mod changes;
 mod describe;
+mod failover;
 mod figure_eight;
 mod follower_reads;
 mod golden;

@@ -135,6 +135,51 @@ impl Lab {
 mod tests {
     use super::*;
 
+    /// Kills the leader ten times, each time just after its predecessor has restarted. Returns how
+    /// many of the elections took one term.
+    fn elections_in_one_term(nodes: usize, round_trip_ms: u64, seed: u64) -> usize {
+        let setup = Setup {
+            seed,
+            servers: nodes,
+            clients: 0,
+            trace: Trace::Off,
+        };
+        let one_way = round_trip_ms * 500;
+        let election_ms = (round_trip_ms * 5 / 2).max(250);
+        let mut lab = Lab::far_apart(setup, vec![vec![one_way; nodes]; nodes], election_ms);
+        let takes_one_term = |_: &u32| {
+            let (old, _) = lab.write();
+            let term = lab.term(old);
+            lab.crash(old);
+            // The connections end, and a round trip later new ones are refused.
+            lab.run_to(lab.now() + 3 * one_way);
+            for server in (0..nodes).filter(|server| *server != old) {
+                let jitter = lab.below(5000);
+                lab.run_to(lab.now() + jitter);
+                let told = lab.world.input(server, |shared, _| {
+                    shared.update(|replica| replica.absent(old as u64 + 1));
+                });
+                assert!(told.is_ok());
+            }
+            let (new, _) = lab.write();
+            lab.start(old);
+            lab.term(new) == term + 1
+        };
+        (0..10).filter(takes_one_term).count()
+    }
+
+    #[test]
+    fn nine_of_ten_killed_leaders_are_replaced_in_one_term() {
+        for nodes in [3, 5] {
+            for round_trip_ms in [1, 60, 100, 400] {
+                let of_seed = |seed| elections_in_one_term(nodes, round_trip_ms, seed);
+                let quick: usize = (1..=5).map(of_seed).sum();
+                println!("{nodes} nodes, {round_trip_ms} ms: {quick} of 50");
+                assert!(quick >= 45, "too many votes were split");
+            }
+        }
+    }
+
     #[test]
     fn write_latency_follows_the_nearest_quorum_and_distance_causes_no_election() {
         let shown = |is_wide| {

@@ -1,0 +1,63 @@
+//! Elections after the leader's death, which all followers notice at about the same time.
+
+use super::harness::Cluster;
+use crate::raft::{NodeId, RoleName};
+
+/// A cluster whose leader has died, that leader, and the others. The first `lagging` of them lack
+/// the last entry.
+fn without_leader(size: u64, seed: u64, lagging: usize) -> (Cluster, NodeId, Vec<NodeId>) {
+    let mut cluster = Cluster::with(size, |config| config.seed = 10 * seed + config.id);
+    let old = cluster.elect();
+    let others: Vec<NodeId> = (1..=size).filter(|id| *id != old).collect();
+    cluster.propose(old, "last");
+    cluster.settle_for(|it| !others[..lagging].contains(&it.to));
+    cluster.crash(old);
+    (cluster, old, others)
+}
+
+#[test]
+fn followers_that_time_out_together_elect_a_leader_in_one_term() {
+    for size in [3, 5, 7] {
+        let (mut cluster, _, others) = without_leader(size, 1, 0);
+        for id in others {
+            while cluster.node(id).role() == RoleName::Follower {
+                cluster.node(id).tick();
+            }
+        }
+        cluster.settle();
+        let leader = cluster.leader().expect("the vote was split");
+        assert_eq!(cluster.node(leader).term(), 2);
+    }
+}
+
+#[test]
+fn the_longest_log_wins_without_a_timeout_although_it_asked_too_early() {
+    for (size, lagging) in [(3, 1), (5, 2)] {
+        for seed in 0..20 {
+            let (mut cluster, old, others) = without_leader(size, seed, lagging);
+            // Each asks while those with shorter logs still hear the leader.
+            for id in others.into_iter().rev() {
+                cluster.node(id).absent(old);
+                (0..5).for_each(|_| cluster.tick());
+            }
+            cluster.tick();
+            assert!(cluster.leader().is_some(), "{size} nodes, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_cannot_receive_delays_the_others_once() {
+    for seed in 0..20 {
+        let (mut cluster, old, others) = without_leader(5, seed, 0);
+        let deaf = *others.last().unwrap();
+        cluster.cut.extend(others.iter().map(|id| (*id, deaf)));
+        others.iter().for_each(|id| cluster.node(*id).absent(old));
+        for _ in 0..70 {
+            // It asks more often than any timeout expires.
+            (0..5).for_each(|_| cluster.node(deaf).tick());
+            cluster.tick();
+        }
+        assert!(cluster.leader().is_some(), "seed {seed} elects nobody");
+    }
+}
