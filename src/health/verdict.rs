@@ -305,13 +305,17 @@ impl Reports<'_> {
 
     fn is_foreign(&self, status: &Status) -> bool {
         match (lineage(status), lineage(self.reference)) {
-            (0, _) => origin(status) != 0 && origin(status) != origin(self.reference),
-            // A second cluster gets its lineage only after it has waited for all founders.
-            (_, 0) => self
-                .leader()
-                .is_some_and(|it| status.gauge(gauges::FOREIGN_LEADER) == Some(it.id)),
+            (0, _) if origin(status) != 0 && origin(status) != origin(self.reference) => true,
+            // A cluster gets its lineage only after it has waited for all founders.
+            (0, _) | (_, 0) => self.rejects_leader(status),
             (its, ours) => its != ours,
         }
+    }
+
+    /// Whether the node has proof that the leader belongs to a second bootstrap.
+    fn rejects_leader(&self, status: &Status) -> bool {
+        self.leader()
+            .is_some_and(|it| status.gauge(gauges::FOREIGN_LEADER) == Some(it.id))
     }
 
     fn are_founders_unequal(&self) -> bool {
@@ -342,7 +346,8 @@ impl Reports<'_> {
             let follows = it.leader.is_some() && !gauges::is_leaderless(it);
             let has_leader = it.role == RoleName::Leader || follows;
             let is_related = self.is_voter(it.id) || knows_founders(it);
-            is_related && self.is_foreign(it) && lineage(it) != 0 && !has_leader
+            let has_served = lineage(it) != 0 || self.rejects_leader(it);
+            is_related && self.is_foreign(it) && has_served && !has_leader
         };
         let nodes: Vec<&Status> = self.statuses().filter(is_abandoned).collect();
         let is_quorum = |set: &VoterSet| {

@@ -24,6 +24,7 @@ use super::configuration::{Configuration, LoggedConfiguration, Member};
 use super::entry::{Entry, Payload, Write};
 use super::event::{ConfigurationEvent, Event, Fault, Reason};
 use super::follower_reads::FollowerReads;
+use super::founders::Founders;
 use super::log::{Log, NotIssued};
 use super::message::{Envelope, Message, Receiver, Sender};
 use super::outbox::Outbox;
@@ -59,6 +60,7 @@ pub(super) struct Common {
     /// Reads confirmed or failed since the last output.
     pub reads_decided: DecidedReads,
     pub follower_reads: FollowerReads,
+    pub founders: Founders,
     /// Whether this node has let another campaign first, since its term began or it heard a leader.
     pub has_yielded: bool,
     pub snapshots: Snapshots,
@@ -96,6 +98,7 @@ impl Common {
             wrong_folders: BTreeSet::new(),
             reads_decided: DecidedReads::default(),
             follower_reads: FollowerReads::default(),
+            founders: Founders::default(),
             has_yielded: false,
             snapshots: Snapshots::new(snapshot),
             fault: None,

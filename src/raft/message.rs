@@ -24,6 +24,15 @@ pub struct Envelope {
     pub message: Message,
 }
 
+impl Envelope {
+    pub(crate) fn sender(&self) -> MemberId {
+        MemberId {
+            id: self.from,
+            folder: self.from_folder,
+        }
+    }
+}
+
 /// Who sent a message, and how it addressed this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sender {
@@ -63,9 +72,10 @@ impl From<Sender> for Receiver {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
     /// From a node whose election timer ran out, to all voters: would you vote for me in
-    /// `next_term`? Changes no state at the receiver (thesis 9.6).
+    /// `next_term`? Changes neither term nor vote at the receiver (thesis 9.6).
     PreVote {
-        /// The term that the sender would campaign in: its own plus one.
+        /// The term that the sender would campaign in: its own plus one. A founder that only needs
+        /// a response sends 0, which is never granted.
         next_term: Term,
         /// The id of the sender's last entry.
         last: EntryId,

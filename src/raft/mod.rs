@@ -9,6 +9,7 @@ mod entry;
 mod error;
 mod event;
 mod follower_reads;
+mod founders;
 mod leader;
 mod log;
 mod message;

@@ -18,7 +18,7 @@ use super::output::{Capacity, Output, PendingWork};
 use super::role::Role;
 use super::role::follower::Follower;
 use super::snapshot::sender::StoredSnapshot;
-use super::types::{EntryId, HardState, Index, MemberId, NodeId, ReadId, Term, WriteId};
+use super::types::{EntryId, HardState, Index, NodeId, ReadId, Term, WriteId};
 
 /// Messages with a higher term are dropped, so that `term + 1` cannot overflow.
 const MAX_TERM: Term = Term::MAX / 2;
@@ -112,6 +112,7 @@ impl Raft {
     pub fn tick(&mut self) {
         self.role.tick(&mut self.common);
         self.common.follower_reads.tick();
+        self.common.founders.tick();
         self.check();
         self.common.evict_replicated();
     }
@@ -120,11 +121,10 @@ impl Raft {
     pub fn step(&mut self, envelope: Envelope) {
         let Envelope {
             from,
-            from_folder,
             to,
             to_folder,
             term,
-            message,
+            ..
         } = envelope;
         // Misrouted or corrupt. Dropping is safe: senders must tolerate message loss.
         if to != self.common.id() || from == to || term > MAX_TERM {
@@ -135,13 +135,21 @@ impl Raft {
             self.common.wrong_folder(from);
             return;
         }
+        if let Message::PreVoteReply { next_term: 0, .. } = envelope.message {
+            for deferred in self.common.poll_answered(envelope.sender()) {
+                self.receive(deferred);
+            }
+        } else if let Some(envelope) = self.common.verify_sender(envelope, self.role.name()) {
+            self.receive(envelope);
+        }
+    }
+
+    fn receive(&mut self, envelope: Envelope) {
         let sender = Sender {
-            member: MemberId {
-                id: from,
-                folder: from_folder,
-            },
-            names_our_folder: to_folder.is_some(),
+            member: envelope.sender(),
+            names_our_folder: envelope.to_folder.is_some(),
         };
+        let Envelope { term, message, .. } = envelope;
         self.role.receive(&mut self.common, sender, term, message);
         self.check();
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::History;
+use super::second_bootstrap::Call;
 use crate::machine::StateMachine;
 use crate::node::peers::handshake::HandshakeHandler;
 use crate::node::peers::handshake_rules::{HelloVerdict, other_lineage, short};
@@ -100,7 +101,12 @@ fn note_old_cluster<S: StateMachine>(shared: &Shared<S>, report: &MembersReport,
 
 impl History {
     fn note_hello(&self, peer: &PeerHello, raft: &Raft) {
-        self.note_caller(peer.from, peer.folder, peer.lineage, raft);
+        let call = Call {
+            folder: peer.folder,
+            lineage: peer.lineage,
+            is_founder: peer.admitted || Founding::unpack(peer.founding).founders != 0,
+        };
+        self.note_caller(peer.from, call, raft);
         if Founding::unpack(peer.founding).origin != self.checksum() {
             return;
         }

@@ -41,10 +41,12 @@ pub(super) struct History {
     stored_members: Option<Configuration>,
     /// How many requests of a second cluster were ignored. Only the first is logged.
     foreign_requests: AtomicU64,
-    /// The last sender of such a request, if the committed members prove it foreign; otherwise 0.
+    /// The last sender of such a request, if it is proven to be foreign; otherwise 0.
     foreign_leader: AtomicU64,
-    /// The lineage with which each member has last called, and from which data directory.
-    callers: Mutex<BTreeMap<NodeId, (FolderId, u64)>>,
+    /// How each member has last called.
+    callers: Mutex<BTreeMap<NodeId, second_bootstrap::Call>>,
+    /// How many requests in a row came from a leader that the core could not verify.
+    unverified_requests: AtomicU64,
     /// The lineage of a cluster that was founded on this directory's origin; 0 if none was met.
     origin_lineage: AtomicU64,
     /// The data directories of the members that have called with this directory's origin.
@@ -70,6 +72,7 @@ impl History {
             foreign_requests: AtomicU64::new(0),
             foreign_leader: AtomicU64::new(0),
             callers: Mutex::new(BTreeMap::new()),
+            unverified_requests: AtomicU64::new(0),
             origin_lineage: AtomicU64::new(0),
             of_same_origin: Mutex::new(BTreeMap::new()),
             index_offset: AtomicU64::new(0),

@@ -8,7 +8,8 @@
 //! leader that addresses this node by its id alone has another history.
 //!
 //! After a restart, only a snapshot or the `members` file says what is committed, and both may be
-//! missing or old. The log is therefore consulted too.
+//! missing or old. The log is therefore consulted too. If it has no answer either, the core
+//! verifies the leader (`raft/founders.rs`), and this file reports a failure to the operator.
 
 use std::sync::atomic::Ordering;
 
@@ -16,6 +17,19 @@ use super::History;
 use crate::machine::StateMachine;
 use crate::node::shared::Shared;
 use crate::raft::{Configuration, Envelope, FolderId, MemberId, Message, NodeId, Raft};
+use crate::storage::Peers;
+
+/// How many requests of an unverified leader are ignored before that is logged: about five seconds.
+const UNVERIFIED_REQUESTS: u64 = 200;
+
+/// What a member has said in its handshake.
+#[derive(Clone, Copy)]
+pub(super) struct Call {
+    pub folder: FolderId,
+    pub lineage: u64,
+    /// Whether that directory takes or took part in a bootstrap, rather than having joined.
+    pub is_founder: bool,
+}
 
 /// Whether the message is a request from a second cluster, which must not reach the core.
 pub(crate) fn is_from_second_cluster<S: StateMachine>(
@@ -27,17 +41,28 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
     }
     let history = &shared.history;
     let is_foreign = shared.with_raft(|raft| history.is_foreign(raft, envelope));
+    let is_unverified = shared.with_raft(|raft| raft.is_unverified(envelope));
+    if is_unverified && !is_foreign && shared.with_raft(|it| history.is_vouched_for(it, envelope)) {
+        shared.update(|replica| replica.peer_verified(envelope.sender()));
+        return false;
+    }
     // A candidate may also be a founder that started late.
-    let is_candidate = matches!(
-        envelope.message,
-        Message::PreVote { .. } | Message::Vote { .. }
-    );
-    if !is_candidate && shared.with_raft(|raft| history.is_foreign_to_committed(raft, envelope)) {
+    if let Message::PreVote { .. } | Message::Vote { .. } = envelope.message {
+        return is_foreign;
+    }
+    let is_proven = shared.with_raft(|raft| history.is_proven_foreign(raft, envelope));
+    if is_proven {
         history
             .foreign_leader
             .store(envelope.from, Ordering::SeqCst);
     }
-    if is_foreign && !is_candidate && history.foreign_requests.fetch_add(1, Ordering::SeqCst) == 0 {
+    if !is_unverified {
+        history.unverified_requests.store(0, Ordering::SeqCst);
+    }
+    let is_ignored = is_foreign
+        || is_proven
+        || history.unverified_requests.fetch_add(1, Ordering::SeqCst) > UNVERIFIED_REQUESTS;
+    if is_ignored && history.foreign_requests.fetch_add(1, Ordering::SeqCst) == 0 {
         let advice = shared.with_raft(|raft| history.advice(raft, envelope));
         log::error!("{advice}");
     }
@@ -49,10 +74,17 @@ impl History {
         Some(self.foreign_leader.load(Ordering::SeqCst)).filter(|id| *id != 0)
     }
 
+    /// The founders against which the core verifies peers. A restored cluster needs none: it logs
+    /// its members before any command, and the handshake compares origins.
+    pub fn founders(&self, peers: &Peers) -> Vec<MemberId> {
+        let met = peers.known().iter().filter(|_| self.origin.is_none());
+        met.map(|(&id, &folder)| MemberId { id, folder }).collect()
+    }
+
     /// Records a handshake. One node id may call from both clusters, so the last call counts.
-    pub(super) fn note_caller(&self, id: NodeId, folder: FolderId, lineage: u64, raft: &Raft) {
+    pub(super) fn note_caller(&self, id: NodeId, call: Call, raft: &Raft) {
         if raft.configuration().configuration.contact(id).is_some() {
-            self.callers.lock().insert(id, (folder, lineage));
+            self.callers.lock().insert(id, call);
         }
     }
 
@@ -67,13 +99,31 @@ impl History {
         committed.is_some_and(|it| is_foreign_to(it, raft.member(), envelope))
     }
 
+    fn is_proven_foreign(&self, raft: &Raft, envelope: &Envelope) -> bool {
+        self.is_foreign_to_committed(raft, envelope)
+            || raft.is_unverified(envelope) && self.has_quorum_refounded(raft)
+    }
+
+    /// Whether so many voters have called as founders with new directories that no quorum is left.
+    fn has_quorum_refounded(&self, raft: &Raft) -> bool {
+        let callers = self.callers.lock();
+        let has_refounded = |id| {
+            callers.get(&id).is_some_and(|call| {
+                let folder = call.folder;
+                call.is_founder && raft.knows_other_folder(MemberId { id, folder })
+            })
+        };
+        let members = &raft.configuration().configuration;
+        !members.has_quorum(|voter| !has_refounded(voter.id))
+    }
+
     /// What to tell the operator about an ignored leader. The log alone does not prove a second
     /// cluster, and recovering a node that merely lags would discard the later writes.
     fn advice(&self, raft: &Raft, envelope: &Envelope) -> String {
         let from = envelope.from;
-        if self.is_foreign_to_committed(raft, envelope) {
+        if self.is_proven_foreign(raft, envelope) {
             return format!(
-                "node {from} has lost its data and founded another cluster. This node ignores it \
+                "node {from} has started empty and founded another cluster. This node ignores it \
                  and keeps its own data: run kvcli doctor"
             );
         }
@@ -92,13 +142,17 @@ impl History {
     /// may itself have rejoined with a new directory since.
     fn is_vouched_for(&self, raft: &Raft, envelope: &Envelope) -> bool {
         let (newest, callers) = (&raft.configuration().configuration, self.callers.lock());
-        let Some(&(folder, lineage)) = callers.get(&envelope.from) else {
+        let Some(&Call {
+            folder, lineage, ..
+        }) = callers.get(&envelope.from)
+        else {
             return false;
         };
-        let mut named = (callers.iter()).filter(|(id, it)| folder_of(newest, **id) == Some(it.0));
+        let mut named =
+            (callers.iter()).filter(|(id, it)| folder_of(newest, **id) == Some(it.folder));
         folder == envelope.from_folder
             && lineage != 0
-            && (lineage == newest.lineage() || named.any(|(_, it)| it.1 == lineage))
+            && (lineage == newest.lineage() || named.any(|(_, it)| it.lineage == lineage))
     }
 }
 
@@ -197,7 +251,7 @@ mod tests {
         assert!(advice.contains("restart this node"), "{advice}");
         history.stored_members = Some(Configuration::of_voters(1..=5));
         let advice = history.advice(&raft, &request(1, 11));
-        assert!(advice.contains("node 1 has lost its data"), "{advice}");
+        assert!(advice.contains("node 1 has started empty"), "{advice}");
     }
 
     #[test]
@@ -205,7 +259,12 @@ mod tests {
         let is_foreign_after = |calls: &[(NodeId, FolderId, u64)]| {
             let (history, raft) = restarted(&[&[1, 2, 3, 4, 5]]);
             for &(id, folder, lineage) in calls {
-                history.note_caller(id, folder, lineage, &raft);
+                let call = Call {
+                    folder,
+                    lineage,
+                    is_founder: false,
+                };
+                history.note_caller(id, call, &raft);
             }
             history.is_foreign(&raft, &request(1, 11))
         };

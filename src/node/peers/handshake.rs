@@ -7,7 +7,7 @@ use super::handshake_rules::{
     Exclusion, HandshakeConfig, HelloVerdict, OwnMembership, View, WelcomeVerdict, judge, learn,
     let_in, short,
 };
-use super::registry::PeerRegistry;
+use super::registry::{HelloFacts, PeerRegistry};
 use crate::net::Advertised;
 use crate::node::runtime::sync::Mutex;
 use crate::raft::{FolderId, NodeId, Raft};
@@ -113,6 +113,12 @@ impl HandshakeHandler {
                     .lock()
                     .entry(welcome.id)
                     .or_insert(welcome.folder);
+                // An admitted founder must know its witnesses, to notice if they lose their data.
+                let founding = HelloFacts {
+                    logged_here: false,
+                    same_founders: true,
+                };
+                self.registry.meet(welcome.id, welcome.folder, founding);
                 return self.registry.welcomed_by(welcome.id);
             }
             WelcomeVerdict::OtherFolder | WelcomeVerdict::Outside | WelcomeVerdict::Removed => {}

@@ -247,7 +247,12 @@ impl RegistryWriter {
     pub fn step<S: StateMachine>(&mut self, shared: &Shared<S>) -> Result<Written, NodeError> {
         let written = self.write().map_err(NodeError::Storage)?;
         match written {
-            Written::Nothing | Written::Folder => {}
+            Written::Nothing => {}
+            Written::Folder => {
+                for founder in shared.history.founders(&self.peers) {
+                    shared.update(|replica| replica.founder_met(founder));
+                }
+            }
             Written::Admission => {
                 log::info!(
                     "{} others know this node with this data directory: it may vote and \

@@ -43,8 +43,8 @@ use bytes::Bytes;
 use crate::machine::StateMachine;
 use crate::raft::{
     Capacity, Change, ChangeError, Changed, DecidedReads, Entry, EntryId, Envelope, Index, LogRead,
-    MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta, StoredSnapshot,
-    Term, WriteId,
+    MemberId, MemberProgress, NodeId, ProposeError, Raft, ReadError, RoleName, SnapshotMeta,
+    StoredSnapshot, Term, WriteId,
 };
 use crate::wire::client::Doubt;
 use apply_batch::{ApplyBatch, ApplyBudget, ApplyScope, ReadyReads};
@@ -161,6 +161,16 @@ impl<W> Replica<W> {
     /// This node's directory is admitted; see [`Raft::admit`].
     pub fn admit(&mut self) {
         self.raft.admit();
+    }
+
+    /// See [`Raft::founder_met`].
+    pub(crate) fn founder_met(&mut self, founder: MemberId) {
+        self.raft.founder_met(founder);
+    }
+
+    /// See [`Raft::peer_verified`].
+    pub(crate) fn peer_verified(&mut self, peer: MemberId) {
+        self.raft.peer_verified(peer);
     }
 
     /// Records the disk's state. Call before each tick, because stalls are measured in ticks.

@@ -69,7 +69,10 @@ pub fn assemble<S: StateMachine>(
         has_older_founders: storage.is_older(),
         ..core
     };
-    let raft = Raft::restore(core, recovered.hard_state, snapshot, recovered.entries);
+    let mut raft = Raft::restore(core, recovered.hard_state, snapshot, recovered.entries);
+    for founder in history.founders(&storage.peers()?) {
+        raft.founder_met(founder);
+    }
     log::info!(
         "node {} of cluster \"{}\" starts in term {} with a log up to {}",
         config.id,

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::raft::{
     Capacity, ChunkRequest, Config, Configuration, ConfigurationEvent, DecidedReads, Entry,
-    EntryId, Envelope, Event, HardState, NodeId, Output, Payload, Raft, RoleName, SnapshotChunk,
-    SnapshotMeta, StoredSnapshot, Write,
+    EntryId, Envelope, Event, HardState, MemberId, NodeId, Output, Payload, Raft, RoleName,
+    SnapshotChunk, SnapshotMeta, StoredSnapshot, Write,
 };
 
 pub use changing::{envelope, members};
@@ -80,6 +80,8 @@ pub struct Node {
     snapshot: Option<StoredSnapshot>,
     /// The snapshot that is coming in, and how many bytes of it have come.
     incoming: Option<(EntryId, u64)>,
+    /// The founders that its data directory has met, in that order.
+    met: Vec<MemberId>,
 }
 
 pub struct Cluster {
@@ -98,6 +100,7 @@ impl Node {
             library,
             snapshot: None,
             incoming: None,
+            met: Vec::new(),
             raft: Raft::new(config.clone(), HardState::default(), Vec::new()),
             config,
             disk: (HardState::default(), Vec::new()),
@@ -401,7 +404,21 @@ impl Cluster {
             node.applied = node.library.borrow()[&meta.last].clone();
         }
         node.raft = Raft::restore(node.config.clone(), hard_state, snapshot, entries);
+        node.met.iter().for_each(|it| node.raft.founder_met(*it));
         self.down.remove(&id);
+    }
+
+    /// The nodes that are up record each other's data directories, as founders do.
+    pub fn meet(&mut self) {
+        let all = self.nodes.values().map(|node| node.raft.member());
+        let up: Vec<MemberId> = all.filter(|it| !self.down.contains(&it.id)).collect();
+        for one in &up {
+            let node = self.nodes.get_mut(&one.id).expect("a node of the cluster");
+            for other in up.iter().filter(|other| *other != one) {
+                node.met.push(*other);
+                node.raft.founder_met(*other);
+            }
+        }
     }
 
     /// Lets the node take a snapshot of what it has executed.
@@ -423,6 +440,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         node.config.admitted = false;
         node.config.folder += 1000;
+        node.met.clear();
         node.snapshot = None;
         self.restart_with(id, HardState::default(), Vec::new());
     }

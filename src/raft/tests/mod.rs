@@ -16,6 +16,7 @@ mod rejoining;
 mod removed;
 mod repair;
 mod replication;
+mod second_bootstrap;
 mod silent_followers;
 mod slow_links;
 mod snapshots;
