@@ -12,11 +12,12 @@ from xml.etree import ElementTree
 
 from raftkv_bench import builds, cgroup, chart, report, resp
 from raftkv_bench.__main__ import parse
-from raftkv_bench.host import ROOT, BenchError
+from raftkv_bench.host import ROOT
 from raftkv_bench.load import GRPC, REDIS, Load
 from raftkv_bench.run import Options, Run
 from raftkv_bench.suites import SUITES, quota, reads
 from raftkv_bench.writers import Timeline
+from testbed.processes import RunError
 
 
 class Parsing(unittest.TestCase):
@@ -27,7 +28,7 @@ class Parsing(unittest.TestCase):
         text = 'WARNING\n"test","rps","p50_latency_ms","p99_latency_ms"\n"SET","10","0.5","2"'
         expected = {"throughput": 10, "p50_us": 500, "p99_us": 2000}
         self.assertEqual(report.parse_redis_csv(text), expected)
-        self.assertRaises(BenchError, report.parse_redis_csv, '"SET","10"')
+        self.assertRaises(RunError, report.parse_redis_csv, '"SET","10"')
 
     def test_rows_select_their_suites_and_leave_the_results_page_alone(self) -> None:
         options = parse(["--only", "put64,kill,keys"])

@@ -32,6 +32,7 @@ export RAFTKV_CLIENT_REQUESTS=${RAFTKV_CLIENT_REQUESTS:-2000}
 export RAFTKV_CLIENT_OBJECTS=${RAFTKV_CLIENT_OBJECTS:-10000}
 # The suites start programs while gRPC channels are open, and no child process uses those.
 export GRPC_ENABLE_FORK_SUPPORT=0 GRPC_VERBOSITY=${GRPC_VERBOSITY:-ERROR}
+export PYTHONPATH=$ROOT/scripts
 WORK=
 TOOLS=
 

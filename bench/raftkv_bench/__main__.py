@@ -12,8 +12,10 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from testbed.processes import RunError
+
 from . import chart
-from .host import ROOT, BenchError, say
+from .host import ROOT, say
 from .report import replace_section
 from .run import Options, Run
 from .suites import SUITES
@@ -140,7 +142,7 @@ def main() -> int:
         say(name)
         try:
             run_suite(name, options)
-        except (BenchError, OSError) as error:
+        except (RunError, OSError) as error:
             say(f"bench.sh: {name} failed: {error}")
             status = 1
     return status

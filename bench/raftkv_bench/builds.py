@@ -6,7 +6,9 @@ import shutil
 from functools import cache
 from pathlib import Path
 
-from .host import ROOT, BenchError, call, finish, spawn
+from testbed.processes import RunError, call, finish, spawn
+
+from .host import ROOT
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
 PREBUILT = os.environ.get("RAFTKV_BIN_DIR")
@@ -28,7 +30,7 @@ def commit() -> str:
         outputs = (":!bench/RESULTS.md", ":!bench/chart.svg")
         changes = git("status", "--porcelain", "-uno", "--", ".", *outputs)
         return git("rev-parse", "--short", "HEAD") + (" with local changes" if changes else "")
-    except BenchError:
+    except RunError:
         return "unknown"
 
 
@@ -42,7 +44,7 @@ def cargo(tree: Path, target: Path, *args: str) -> Path:
 def checked(directory: Path) -> Path:
     for name in PROGRAMS:
         if not os.access(directory / name, os.X_OK):
-            raise BenchError(f"{directory} has no executable {name}")
+            raise RunError(f"{directory} has no executable {name}")
     return directory.resolve()
 
 
@@ -95,8 +97,8 @@ def version(name: str) -> Path:
         return checked(Path(name))
     try:
         revision = git("rev-parse", "--verify", f"{name}^{{commit}}")
-    except BenchError:
-        raise BenchError(f"{name} is neither a directory nor a git revision") from None
+    except RunError:
+        raise RunError(f"{name} is neither a directory nor a git revision") from None
     return build(revision)
 
 
@@ -104,7 +106,7 @@ def source_of(optimisation: str, tree: Path) -> Path:
     expression = OPTIMISATIONS[optimisation]
     files = [file for file in tree.glob("src/**/*.rs") if expression in file.read_text()]
     if len(files) != 1:
-        raise BenchError(f"expected `{expression}` in one source file, found {len(files)}")
+        raise RunError(f"expected `{expression}` in one source file, found {len(files)}")
     return files[0]
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from .host import Command
+from testbed.processes import Command
 
 MOUNT = Path("/sys/fs/cgroup")
 

@@ -1,62 +1,22 @@
-"""Child processes, loopback ports and Linux's resource counters."""
+"""Background loads, CPU affinity and Linux's resource counters."""
 
 import os
 import platform
 import re
-import socket
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, TypeVar
+
+from testbed.processes import Command, RunError, call, spawn
 
 ROOT = Path(__file__).resolve().parents[2]
-Command = Sequence[object]
-Process = subprocess.Popen[str]
-T = TypeVar("T")
-
-
-class BenchError(Exception):
-    """A measurement could not be made."""
 
 
 def say(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
-
-
-@contextmanager
-def spawn(
-    command: Command,
-    output: IO[str] | int | None = subprocess.PIPE,
-    stdin: IO[str] | int | None = subprocess.DEVNULL,
-    errors: int | None = None,
-) -> Iterator[Process]:
-    """Runs a child until the block ends. The kernel kills it if this process dies first."""
-    words = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
-    # Settings meant for the user's own cluster must not reach the ones under test.
-    env = {k: v for k, v in os.environ.items() if not k.startswith(("RAFTKV_", "ETCD_"))}
-    stderr = output if errors is None else errors
-    child = subprocess.Popen(words, stdin=stdin, stdout=output, stderr=stderr, env=env, text=True)
-    with child:
-        try:
-            yield child
-        finally:
-            child.kill()
-
-
-def finish(child: Process) -> str:
-    """Waits for a child to succeed, and returns its standard output."""
-    output, errors = child.communicate()
-    if child.returncode:
-        raise BenchError(f"{child.args!r} exited with {child.returncode}: {errors or output or ''}")
-    return (output or "").strip()
-
-
-def call(*command: object) -> str:
-    with spawn(command) as child:
-        return finish(child)
 
 
 @contextmanager
@@ -65,35 +25,13 @@ def repeating(line: str, command: Command) -> Iterator[None]:
     with spawn(["yes", line]) as yes, spawn(command, subprocess.DEVNULL, yes.stdout) as child:
         yield
         if child.poll() is not None:
-            raise BenchError(f"the background load `{line}` exited with {child.returncode}")
-
-
-def wait_for(what: str, probe: Callable[[], T | None], seconds: float = 120) -> T:
-    """Retries `probe` until it returns a true value."""
-    deadline, reason = time.monotonic() + seconds, ""
-    while time.monotonic() < deadline:
-        try:
-            if result := probe():
-                return result
-        except (BenchError, OSError) as error:
-            reason = f": {error}"
-        time.sleep(0.02)
-    raise BenchError(f"timed out waiting for {what}{reason}")
+            raise RunError(f"the background load `{line}` exited with {child.returncode}")
 
 
 def elapsed_ms(action: Callable[[], object]) -> float:
     start = time.monotonic()
     action()
     return (time.monotonic() - start) * 1000
-
-
-def free_ports(base: int) -> Iterator[int]:
-    """Yields each free port once, so that a stopped node keeps its port."""
-    for port in range(base, 65536):
-        with suppress(OSError):
-            socket.create_server(("127.0.0.1", port)).close()
-            yield port
-    raise BenchError("no free port is left; lower --ports")
 
 
 @contextmanager

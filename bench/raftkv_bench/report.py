@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import median, quantiles
 
-from .host import BenchError
+from testbed.processes import RunError
 
 Figures = dict[str, float]
 
@@ -70,7 +70,7 @@ def parse_figures(line: str) -> Figures:
 def parse_redis_csv(text: str) -> Figures:
     rows = list(csv.DictReader(line for line in text.splitlines() if line.startswith('"')))
     if not rows:
-        raise BenchError(f"expected the CSV of redis-benchmark 6.2 or later, got {text!r}")
+        raise RunError(f"expected the CSV of redis-benchmark 6.2 or later, got {text!r}")
     latencies = {f"{p}_us": float(rows[0][f"{p}_latency_ms"]) * 1000 for p in ("p50", "p99")}
     return {"throughput": float(rows[0]["rps"]), **latencies}
 

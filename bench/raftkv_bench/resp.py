@@ -7,11 +7,13 @@ from array import array
 from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
 
-from .host import BenchError, wait_for
+from testbed.processes import RunError, wait_for
+from testbed.resp import Connection
+
 from .load import PATIENCE_SECONDS, VALUE_BYTES, Load
 from .report import Figures
 
@@ -26,16 +28,14 @@ def random_set(key: int, size: int) -> bytes:
 
 
 def exchange(port: int, commands: Sequence[bytes]) -> list[bytes]:
-    """Sends encoded commands, and returns their replies of one line each."""
-    with socket.create_connection(("127.0.0.1", port), 120) as peer, peer.makefile("rb") as replies:
-        peer.sendall(b"".join(commands))
-        return [replies.readline() for _ in commands]
+    with closing(Connection(port)) as connection:
+        return connection.exchange(commands)
 
 
 def pipeline(port: int, commands: Sequence[bytes]) -> bool:
     """Sends encoded commands, each of which must answer OK."""
     for reply in set(exchange(port, commands)) - {OK}:
-        raise BenchError(f"unexpected Redis reply: {reply!r}")
+        raise RunError(f"unexpected Redis reply: {reply!r}")
     return True
 
 

@@ -8,6 +8,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TypeVar
 
+from testbed.processes import free_ports
+
 from . import builds, host
 from .load import KEYS, Load
 from .report import Table, wrap
@@ -66,7 +68,7 @@ class Run:
 
     def __init__(self, options: Options, data: Path, on_request: Sequence[str] = ()) -> None:
         self.options, self.data, self.on_request = options, data, on_request
-        self.ports = host.free_ports(options.ports)
+        self.ports = free_ports(options.ports)
         self.tables: list[Table] = []
         self.versions: set[str] = set()
         self.missing: set[str] = set()
@@ -117,7 +119,6 @@ class Run:
         host.say(f"  starting {system.name} with {keys:,} keys")
         self.versions.add(system.version())
         with TemporaryDirectory(dir=self.data) as data, ExitStack() as cleanup:
-            cleanup.callback(system.nodes.clear)
             system.start(Path(data), self.ports, cleanup)
             if keys:
                 system.fill(keys)

@@ -1,6 +1,5 @@
 """Serial writers for each protocol, which record when their writes succeed."""
 
-import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -10,7 +9,9 @@ from itertools import pairwise
 from subprocess import PIPE, STDOUT
 from threading import Event, Thread
 
-from .host import Command, spawn, wait_for
+from testbed.processes import Command, spawn, wait_for
+from testbed.resp import Connection
+
 from .load import PATIENCE_SECONDS
 from .resp import OK
 
@@ -38,14 +39,8 @@ def native(kvcli: Command) -> Iterator[Write]:
 
 @contextmanager
 def redis(port: int) -> Iterator[Write]:
-    peer = socket.create_connection(("127.0.0.1", port), PATIENCE_SECONDS)
-    with peer, peer.makefile("rb") as replies:
-
-        def write() -> bool:
-            peer.sendall(b"SET probe x\r\n")
-            return replies.readline() == OK
-
-        yield write
+    with closing(Connection(port, PATIENCE_SECONDS)) as connection:
+        yield lambda: connection.exchange([b"SET probe x\r\n"]) == [OK]
 
 
 @contextmanager

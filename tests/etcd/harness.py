@@ -3,10 +3,10 @@
 import os
 import queue
 import signal
+import socket
 import subprocess
 import sys
 import threading
-import time
 import traceback
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
@@ -16,23 +16,15 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from grpc_client import TIMEOUT, Client
+from testbed import processes
+from testbed.processes import HOST, Command, Process, Servers, end, environment, member_list, spawn
 
 import grpc
 
-ROOT = Path(__file__).resolve().parents[2]
-HOST = "127.0.0.1"
 NODES = (0, 1, 2)
 ON_ETCD = os.environ.get("RAFTKV_CLIENT_STORE") == "etcd"
-# The caller's settings must not redirect a program to another cluster, or through a proxy.
-ENVIRONMENT = {
-    name: value
-    for name, value in os.environ.items()
-    if not name.startswith(("ETCD", "RAFTKV_", "PATRONI", "PG", "KUBE", "REDISCLI_"))
-    and not name.lower().endswith("_proxy")
-}
 
 T = TypeVar("T")
-Command = Sequence[str | Path]
 
 
 def say(text: str) -> None:
@@ -53,32 +45,16 @@ def contains(text: str, part: str) -> None:
 
 def wait_for(what: str, probe: Callable[[], T | None], seconds: float = TIMEOUT) -> T:
     """Polls until the probe returns a true value. A server may be unreachable meanwhile."""
-    deadline = time.monotonic() + seconds
-    error = None
-    while time.monotonic() < deadline:
-        try:
-            if result := probe():
-                return result
-        except (OSError, grpc.RpcError) as caught:
-            error = caught
-        time.sleep(0.05)
-    raise TimeoutError(f"waited {seconds} s for {what}") from error
+    return processes.wait_for(what, probe, seconds, (OSError, grpc.RpcError))
 
 
 def execute(command: Command, stdin: str = "", fails: bool = False, **variables: Any) -> str:
     """Returns the command's output; with its error output if it is expected to fail."""
-    done = subprocess.run(
-        command,
-        input=stdin,
-        env=ENVIRONMENT | variables,
-        capture_output=True,
-        text=True,
-        timeout=3 * TIMEOUT,
-        check=False,
-    )
-    both = done.stdout + done.stderr
-    assert (done.returncode != 0) == fails, f"{command} exited with {done.returncode}: {both}"
-    return (both if fails else done.stdout).strip()
+    with spawn(command, stdin=subprocess.PIPE, variables=variables) as child:
+        output, errors = child.communicate(stdin, 3 * TIMEOUT)
+    both = output + errors
+    assert (child.returncode != 0) == fails, f"{command} exited with {child.returncode}: {both}"
+    return (both if fails else output).strip()
 
 
 def run_checks(checks: Iterable[Callable[[T], None]], argument: T) -> list[str]:
@@ -94,17 +70,12 @@ def run_checks(checks: Iterable[Callable[[T], None]], argument: T) -> list[str]:
     return failed
 
 
-def end(process: subprocess.Popen[Any]) -> None:
-    process.kill()
-    process.wait()
-
-
 class Background:
     """A running command whose output is read line by line."""
 
     def __init__(self, command: Command) -> None:
         self.process = subprocess.Popen(
-            command, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
+            command, env=environment(), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
         )
         self.lines: queue.Queue[str | None] = queue.Queue()
         threading.Thread(target=self._read, daemon=True).start()
@@ -147,19 +118,9 @@ class Sandbox(ExitStack):
     def port(self) -> int:
         return next(self._ports)
 
-    def spawn(self, name: str, command: Command, **options: Any) -> subprocess.Popen[bytes]:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(
-                command,
-                env=ENVIRONMENT,
-                cwd=self.folder,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                **options,
-            )
-        self.callback(end, process)
-        return process
+    def spawn(self, name: str, command: Command, **options: Any) -> Process:
+        with (self.folder / f"{name}.log").open("a") as log:
+            return self.enter_context(spawn(command, log, cwd=self.folder, **options))
 
     def cluster(self, **settings: Any) -> "Cluster":
         """The store under test. The settings are kvnode's environment variables."""
@@ -173,7 +134,7 @@ class Sandbox(ExitStack):
 
 
 class Cluster(ABC):
-    """Nodes are numbered from 0."""
+    """Nodes are numbered from 0, and their servers from 1."""
 
     def __init__(self, sandbox: Sandbox, size: int) -> None:
         self.sandbox = sandbox
@@ -183,18 +144,36 @@ class Cluster(ABC):
         self.clients = [Client(address) for address in self.addresses]
         for client in self.clients:
             sandbox.callback(client.channel.close)
+        self.folder = sandbox.folder / f"{type(self).__name__.lower()}-{self.ports[0]}"
+        self.folder.mkdir()
+        self.servers = sandbox.enter_context(Servers(self.folder))
+        self.settings: dict[str, str] = {}
 
     @abstractmethod
-    def kill(self, node: int) -> None: ...
+    def server_command(self, node: int) -> Command: ...
 
-    @abstractmethod
-    def restart(self, node: int) -> None: ...
+    def start(self) -> None:
+        for node in range(len(self.ports)):
+            self.restart(node)
 
-    @abstractmethod
-    def pause(self, node: int) -> None: ...
+    def kill(self, node: int) -> None:
+        self.servers.kill(node + 1)
 
-    @abstractmethod
-    def resume(self, node: int) -> None: ...
+    def restart(self, node: int) -> None:
+        """Starts a node that is down, and waits until it listens."""
+
+        def listens() -> bool:
+            with socket.create_connection((HOST, self.ports[node]), TIMEOUT):
+                return True
+
+        self.servers.launch(node + 1, self.server_command(node), **self.settings)
+        self.servers.await_start(listens, TIMEOUT)
+
+    def pause(self, node: int) -> None:
+        self.servers.running[node + 1].send_signal(signal.SIGSTOP)
+
+    def resume(self, node: int) -> None:
+        self.servers.running[node + 1].send_signal(signal.SIGCONT)
 
     def leader(self, among: Sequence[int] = NODES) -> int:
         """Waits until these nodes agree that one of them leads."""
@@ -223,66 +202,51 @@ class Cluster(ABC):
 class Raftkv(Cluster):
     def __init__(self, sandbox: Sandbox, tls: bool = False, **settings: Any) -> None:
         super().__init__(sandbox, 3)
-        self.folder = sandbox.folder / f"raftkv-{self.ports[0]}"
-        self.settings: dict[str, Any] = settings | {"RAFTKV_BIN_DIR": os.environ["RAFTKV_BIN_DIR"]}
-        sandbox.callback(self.script, "stop")
-        self.script("--ports", str(self.ports[0]), *(["--tls"] if tls else []), "start", "3")
-        if not tls:
+        self.binaries = Path(os.environ["RAFTKV_BIN_DIR"])
+        self.settings = settings
+        if tls:
+            certs = self.folder / "certs"
+            execute([self.binaries / "kvcli", "tls", "init", certs, "--hosts", HOST])
+            for name, file in ("CA", "ca"), ("CERT", HOST), ("KEY", f"{HOST}-key"):
+                self.settings[f"RAFTKV_TLS_{name}"] = f"{certs}/{file}.pem"
+        self.start()
+        if tls:
+            self.kvcli("scan", **self.settings)
+        else:
             self.await_nodes()
 
-    def script(self, *words: str, **variables: Any) -> None:
-        command: Command = [ROOT / "scripts/cluster.sh", "--quiet", "--data", self.folder, *words]
-        execute(command, **self.settings, **variables)
+    def kvnode(self, node: int, *words: object) -> Command:
+        members = f"--cluster={member_list(self.addresses)}"
+        return self.servers.kvnode(self.binaries, node + 1, *words, members)
+
+    def server_command(self, node: int) -> Command:
+        return self.kvnode(node)
 
     def kvcli_command(self, *words: str) -> list[str]:
-        program = f"{self.settings['RAFTKV_BIN_DIR']}/kvcli"
+        program = f"{self.binaries}/kvcli"
         return [program, "--cluster", ",".join(self.addresses), "--timeout", f"{TIMEOUT}s", *words]
 
     def kvcli(self, *words: str, **variables: Any) -> str:
         return execute(self.kvcli_command(*words), **variables)
-
-    def kill(self, node: int) -> None:
-        self.script("kill", str(node + 1))
-
-    def restart(self, node: int) -> None:
-        self.script("restart", str(node + 1))
-
-    def pause(self, node: int) -> None:
-        self.script("pause", str(node + 1))
-
-    def resume(self, node: int) -> None:
-        self.script("resume", str(node + 1))
 
 
 class Etcd(Cluster):
     def __init__(self, sandbox: Sandbox, size: int) -> None:
         super().__init__(sandbox, size)
         self.peers = [f"http://{HOST}:{sandbox.port()}" for _ in range(size)]
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
-        for node in range(size):
-            self.restart(node)
+        self.start()
         self.await_nodes()
 
-    def kill(self, node: int) -> None:
-        end(self.processes[node])
-
-    def restart(self, node: int) -> None:
+    def server_command(self, node: int) -> Command:
         name = f"etcd-{self.ports[node]}"
         members = ",".join(f"etcd-{port}={peer}" for port, peer in zip(self.ports, self.peers))
-        command = [
+        return [
             "etcd",
             f"--name={name}",
-            f"--data-dir={name}",
+            f"--data-dir={self.servers.data(node + 1)}",
             f"--listen-client-urls={self.urls[node]}",
             f"--advertise-client-urls={self.urls[node]}",
             f"--listen-peer-urls={self.peers[node]}",
             f"--initial-advertise-peer-urls={self.peers[node]}",
             f"--initial-cluster={members}",
         ]
-        self.processes[node] = self.sandbox.spawn(name, command)
-
-    def pause(self, node: int) -> None:
-        self.processes[node].send_signal(signal.SIGSTOP)
-
-    def resume(self, node: int) -> None:
-        self.processes[node].send_signal(signal.SIGCONT)

@@ -5,10 +5,12 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cached_property
 from itertools import permutations
 
 from grpc_client import pb
 from harness import HOST, NODES, Raftkv, Sandbox, wait_for
+from testbed.processes import Command
 
 import grpc
 
@@ -55,17 +57,13 @@ class Relay:
 class Partitionable(Raftkv):
     """Clients connect directly, so they still reach a node that is cut from its peers."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
-        super().__init__(sandbox)
-        self.relays = {(a, b): Relay(sandbox, self.ports[b]) for a, b in permutations(NODES, 2)}
-        # cluster.sh starts all nodes with the same settings, but each needs its own relays.
-        for node in NODES:
-            self.restart(node)
-        self.await_nodes()
+    @cached_property
+    def relays(self) -> dict[tuple[int, int], Relay]:
+        return {(a, b): Relay(self.sandbox, self.ports[b]) for a, b in permutations(NODES, 2)}
 
-    def restart(self, node: int) -> None:
+    def server_command(self, node: int) -> Command:
         ways = [f"{b + 1}={HOST}:{self.relays[node, b].port}" for b in NODES if b != node]
-        self.script("restart", str(node + 1), RAFTKV_REACH=",".join(ways))
+        return self.kvnode(node, "--reach", ",".join(ways))
 
     def partition_leader(self, meanwhile: Callable[[], object]) -> None:
         """Cuts the leader from its peers, and reconnects it once `meanwhile` has run."""

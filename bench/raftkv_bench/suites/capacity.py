@@ -9,7 +9,9 @@ from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from ..host import BenchError, say
+from testbed.processes import RunError
+
+from ..host import say
 from ..load import COSTED, KEYS, RESP, Load
 from ..report import TOTALS, Figures
 from ..run import Run
@@ -80,7 +82,7 @@ def attempt(system: System, load: Load, seconds: float) -> Figures:
     term = system.term()
     try:
         figures |= system.offer(load, seconds)
-    except (BenchError, OSError) as error:
+    except (RunError, OSError) as error:
         say(f"  the clients could not start: {error}")
         figures["failures"] = load.clients
     return figures | {"elections": max(0, system.term() - term), "crashes": len(system.exited())}

@@ -1,12 +1,14 @@
 """Redis collections: speed, growth with size, and memory."""
 
-import socket
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from itertools import islice
 
+from testbed.processes import RunError, call
+from testbed.resp import Connection
+
 from ..builds import tool
-from ..host import BenchError, call, repeating, say
+from ..host import repeating, say
 from ..load import KEYS
 from ..report import Figures, Table, parse_redis_csv
 from ..run import Run
@@ -89,15 +91,11 @@ def commands(run: Run) -> None:
 def send(system: System, lines: Iterable[str]) -> None:
     """Sends inline commands, 1,000 at a time. Each must have a number or an id as its reply."""
     rest: Iterator[str] = iter(lines)
-    with socket.create_connection(("127.0.0.1", leader_port(system)), 120) as peer:
-        replies = peer.makefile("rb")
+    with closing(Connection(leader_port(system))) as connection:
         while batch := list(islice(rest, 1000)):
-            peer.sendall("".join(line + "\r\n" for line in batch).encode())
-            for _ in batch:
-                if (reply := replies.readline()).startswith(b"$"):
-                    replies.readline()
-                elif not reply.startswith(b":"):
-                    raise BenchError(f"unexpected Redis reply: {reply!r}")
+            for reply in connection.exchange([f"{line}\r\n".encode() for line in batch]):
+                if not reply.startswith((b"$", b":")):
+                    raise RunError(f"unexpected Redis reply: {reply!r}")
 
 
 def growth(run: Run) -> None:

@@ -7,8 +7,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from threading import Event
 
+from testbed.processes import Command, RunError, finish, spawn
+
 from .. import cgroup, host, resp
-from ..host import BenchError, Command, say
+from ..host import say
 from ..report import Figures, Table, parse_fields
 from ..run import Run
 from ..systems.raftkv import Raftkv
@@ -33,7 +35,7 @@ class Limited(Raftkv):
 
     def check(self) -> None:
         for node in self.exited():
-            raise BenchError(f"node {node} exited with {self.nodes[node].returncode}")
+            raise RunError(f"node {node} exited with {self.nodes[node].returncode}")
 
 
 def quota(run: Run) -> None:
@@ -112,7 +114,7 @@ class Trial:
             with peak_memory(cluster, figures):
                 action()
                 cluster.check()
-        except (BenchError, OSError) as error:
+        except (RunError, OSError) as error:
             say(f"  not completed: {error}")
             name, completed = f"{name} (**not completed**)", False
         figures |= {
@@ -146,7 +148,7 @@ class Trial:
             self.retries += len(commands)
             time.sleep(0.02)
         self.timeline.failures += len(commands)
-        raise BenchError(f"writes were refused for {RETRY_SECONDS} s")
+        raise RunError(f"writes were refused for {RETRY_SECONDS} s")
 
     def write_until(self, what: str, reached: Callable[[], bool]) -> None:
         """Keeps writing slowly, so that a pause shows."""
@@ -159,7 +161,7 @@ class Trial:
                     time.sleep(0.01)
                 if answer.result():
                     return
-        raise BenchError(f"timed out waiting for {what}")
+        raise RunError(f"timed out waiting for {what}")
 
     def fill(self) -> None:
         self.cluster.ask("quota", self.cluster.limit * QUOTA_PERCENT // 100)
@@ -167,11 +169,11 @@ class Trial:
             failures = self.timeline.failures
             written = self.write(range(self.keys, self.keys + resp.BATCH), may_be_full=True)
             if self.timeline.failures > failures:
-                raise BenchError("a write failed below the quota")
+                raise RunError("a write failed below the quota")
             self.keys += written
             if written < resp.BATCH:
                 return self.await_followers()
-        raise BenchError("the store outgrew the limit without refusing a write")
+        raise RunError("the store outgrew the limit without refusing a write")
 
     def usage(self) -> Figures:
         fields = parse_fields(self.cluster.ask("quota"))
@@ -202,18 +204,18 @@ class Trial:
         self.write([0])
         with ExitStack() as stack:
             commands = [self.cluster.kvcli("snapshot", node) for node in nodes]
-            children = [stack.enter_context(host.spawn(command)) for command in commands]
+            children = [stack.enter_context(spawn(command)) for command in commands]
             yield
             self.write_until("snapshots", lambda: all(c.poll() is not None for c in children))
             for child in children:
-                host.finish(child)
+                finish(child)
 
     def rejoin(self) -> None:
         before = self.cluster.snapshots_received(self.follower)
         self.cluster.launch(self.follower)
         self.await_followers()
         if self.cluster.snapshots_received(self.follower) == before:
-            raise BenchError("the follower caught up without a snapshot")
+            raise RunError("the follower caught up without a snapshot")
 
     def restart(self) -> None:
         self.cluster.restart_ms()

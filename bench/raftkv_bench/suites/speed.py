@@ -6,8 +6,10 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 
+from testbed.processes import call, spawn, wait_for
+
 from .. import builds
-from ..host import call, pinned, say, spawn, wait_for
+from ..host import pinned, say
 from ..load import BASIC, COORDINATION, COSTED, GRPC, KEYS, REDIS, RESP, Load, counted
 from ..report import parse_figures
 from ..run import SPEED, TAIL, Run

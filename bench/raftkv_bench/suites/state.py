@@ -8,6 +8,8 @@ from itertools import product
 from pathlib import Path
 from subprocess import DEVNULL
 
+from testbed.processes import RunError, finish, spawn
+
 from .. import host
 from ..load import Load
 from ..resp import pipeline
@@ -88,8 +90,8 @@ def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequen
         if busy:
             # Work that the nodes have begun must not spill into the next measurement.
             for line in set(lines):
-                with host.spawn(cluster.kvcli(*line.split()), DEVNULL) as child:
-                    host.finish(child)
+                with spawn(cluster.kvcli(*line.split()), DEVNULL) as child:
+                    finish(child)
 
 
 def verify(run: Run) -> None:
@@ -101,7 +103,7 @@ def verify(run: Run) -> None:
         tasks = [task for pid in cluster.pids() for task in Path(f"/proc/{pid}/task").iterdir()]
         threads = [task for task in tasks if (task / "comm").read_text() == "verify\n"]
         if not threads:
-            raise host.BenchError(f"{cluster.version()} has no replica verification")
+            raise RunError(f"{cluster.version()} has no replica verification")
         for _ in range(run.options.rounds):
             before = sum(map(host.cpu_us, threads))
             duration = host.elapsed_ms(partial(cluster.ask, "verify"))

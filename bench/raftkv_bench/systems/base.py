@@ -8,8 +8,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import mean
 
+from testbed.processes import Command, Process, RunError, Servers, call, finish, spawn, wait_for
+
 from .. import host
-from ..host import BenchError, Command, Process
 from ..load import Load
 from ..report import Figures, parse_figures
 
@@ -27,7 +28,9 @@ class System(ABC):
         self.nodes: dict[int, Process] = {}
 
     def start(self, data: Path, ports: Iterator[int], cleanup: ExitStack) -> None:
-        self.data, self.cleanup = data, cleanup
+        self.data = data
+        self.servers = cleanup.enter_context(Servers(data))
+        self.nodes = self.servers.running
         self.ports: dict[tuple[int, str], int] = defaultdict(lambda: next(ports))
         self.boot()
 
@@ -63,25 +66,19 @@ class System(ABC):
         return f"127.0.0.1:{self.port(node, purpose)}"
 
     def launch(self, node: int, command: Command = ()) -> None:
-        with (self.data / f"{node}.log").open("a") as log:
-            child = host.spawn(command or self.server_command(node), log)
-            self.nodes[node] = self.cleanup.enter_context(child)
+        self.servers.launch(node, command or self.server_command(node))
 
     def boot(self) -> None:
         """Launches all founders and waits for the first successful write."""
         for node in self.founders:
             self.launch(node)
-        host.wait_for(f"{self.name} to start", lambda: self.exited() or self.probe(), 600)
-        for node in self.exited():
-            raise BenchError(f"{self.name} exited: {(self.data / f'{node}.log').read_text()}")
+        self.servers.await_start(self.probe, 600)
 
     def exited(self) -> list[int]:
-        return [node for node, child in self.nodes.items() if child.poll() is not None]
+        return self.servers.exited()
 
     def kill(self, node: int) -> None:
-        child = self.nodes.pop(node)
-        child.kill()
-        child.wait()
+        self.servers.kill(node)
 
     def restart_ms(self) -> float:
         """Returns the time from SIGKILL of all nodes to the first successful write."""
@@ -122,7 +119,7 @@ class System(ABC):
             # 7 % of a core: above an idle debug build, and below a throttled snapshot.
             return used_us() - before < 140_000 * self.size
 
-        host.wait_for("idle nodes", is_idle, 600)
+        wait_for("idle nodes", is_idle, 600)
 
     def memory_mib(self) -> float:
         return mean(int(host.proc_field(f"{pid}/status", "VmRSS")) / 1024 for pid in self.pids())
@@ -138,7 +135,7 @@ class System(ABC):
         figures = self.load(load, seconds)
         after, used = self.counters(), host.children_cpu_us() - began
         if not figures["requests"] or self.exited():
-            raise BenchError(f"{self.name} failed under {load}")
+            raise RunError(f"{self.name} failed under {load}")
         figures.setdefault("generator_us", used / figures["requests"])
         return figures | {key: (after[key] - before[key]) / figures["requests"] for key in after}
 
@@ -170,7 +167,7 @@ class Cluster(System):
         """Replaces a dead node by an empty one at another address, and waits until it votes."""
 
     def leader(self) -> int:
-        return host.wait_for("a leader", lambda: next(filter(self.leads, self.nodes), None))
+        return wait_for("a leader", lambda: next(filter(self.leads, self.nodes), None))
 
     def follower(self) -> int:
         return self.leader() % self.size + 1
@@ -179,21 +176,21 @@ class Cluster(System):
         """Launches a stopped node and waits until it has applied what the leader has now."""
         target = self.applied(self.leader())
         self.launch(node, command)
-        host.wait_for("a follower to catch up", lambda: self.applied(node) >= target)
+        wait_for("a follower to catch up", lambda: self.applied(node) >= target)
 
     def settle(self) -> None:
         target = self.applied(self.leader())
-        host.wait_for("all nodes", lambda: min(map(self.applied, self.nodes)) >= target, 600)
+        wait_for("all nodes", lambda: min(map(self.applied, self.nodes)) >= target, 600)
 
     def leader_first(self) -> str:
         return ",".join(map(self.address, dict.fromkeys([self.leader(), *self.nodes])))
 
     def load(self, load: Load, seconds: float) -> Figures:
-        return parse_figures(host.call(*self.load_command(load, seconds)))
+        return parse_figures(call(*self.load_command(load, seconds)))
 
     def disturb(self, load: Load, seconds: float, action: Callable[[], object]) -> Figures:
         """Runs `action` under load. The load lasts `seconds` from the start of the action."""
-        with host.spawn(self.load_command(load, FAULT_DELAY_SECONDS + seconds)) as child:
+        with spawn(self.load_command(load, FAULT_DELAY_SECONDS + seconds)) as child:
             time.sleep(FAULT_DELAY_SECONDS)
             duration = host.elapsed_ms(action)
-            return parse_figures(host.finish(child)) | {"duration_ms": duration}
+            return parse_figures(finish(child)) | {"duration_ms": duration}

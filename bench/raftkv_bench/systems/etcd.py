@@ -6,8 +6,9 @@ from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
 
+from testbed.processes import Command, RunError, call, wait_for
+
 from ..builds import tool
-from ..host import BenchError, Command, call, wait_for
 from ..load import Load
 from .base import Cluster
 from .raftkv import Raftkv
@@ -53,7 +54,7 @@ class Etcd(Cluster):
             connection.request("POST", f"/v3/{path}", json.dumps(body))
             response = connection.getresponse()
             if response.status != 200:
-                raise BenchError(f"etcd refused {path}: {response.read().decode()}")
+                raise RunError(f"etcd refused {path}: {response.read().decode()}")
             return dict(json.load(response))
 
     def leads(self, node: int) -> bool:

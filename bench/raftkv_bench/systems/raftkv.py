@@ -7,8 +7,9 @@ import shutil
 from datetime import datetime
 from pathlib import Path
 
+from testbed.processes import Command, RunError, call, member_list, spawn, wait_for
+
 from .. import builds
-from ..host import BenchError, Command, call, spawn, wait_for
 from ..load import PATIENCE_SECONDS, Load
 from ..report import Figures, parse_fields, parse_figures
 from .base import Cluster
@@ -31,11 +32,10 @@ class Raftkv(Cluster):
         return "raftkv " + call(self.binaries / "kvnode", "--version").split()[1]
 
     def node_command(self, node: int, *membership: str) -> Command:
-        identity = [f"--id={node}", f"--data={self.data}/{node}"]
-        return [self.binaries / "kvnode", *identity, *membership, *self.flags]
+        return self.servers.kvnode(self.binaries, node, *membership, *self.flags)
 
     def server_command(self, node: int) -> Command:
-        members = ",".join(f"{n}={self.address(n)}" for n in self.founders)
+        members = member_list(map(self.address, self.founders))
         return self.node_command(node, "--cluster", members)
 
     def kvcli(self, *args: object, servers: str = "", timeout: str = "60s") -> Command:
@@ -69,7 +69,7 @@ class Raftkv(Cluster):
         return max((int(self.status(node, "term")) for node in running), default=0)
 
     def log(self, node: int) -> str:
-        return (self.data / f"{node}.log").read_text()
+        return self.servers.log(node).read_text()
 
     def election_times(self) -> list[float]:
         """Returns when nodes won elections, in wall-clock seconds rounded down to 1 ms."""
@@ -118,14 +118,14 @@ class Raftkv(Cluster):
         with spawn(self.kvcli(*arguments, timeout=f"{PATIENCE_SECONDS}s")) as child:
             line, errors = child.communicate()
         if not line:
-            raise BenchError(f"{self.name} failed under {load}: {errors}")
+            raise RunError(f"{self.name} failed under {load}: {errors}")
         # The line rounds to whole requests per second, which is too coarse for large values.
         return parse_figures(line) | {"throughput": json.loads(report.read_text())["throughput"]}
 
     def rejoin(self, node: int, command: Command = ()) -> None:
         """Launches a node with an empty data directory and waits until that directory votes."""
         old = self.describe(node, "member", "list").get("folder")
-        shutil.rmtree(self.data / str(node), ignore_errors=True)
+        shutil.rmtree(self.servers.data(node), ignore_errors=True)
         self.launch(node, command)
 
         def votes() -> bool:

@@ -5,9 +5,10 @@ from contextlib import ExitStack
 from hashlib import sha1
 from typing import Literal
 
+from testbed.processes import Command, RunError, call, finish, spawn
+
 from .. import resp
 from ..builds import tool
-from ..host import BenchError, Command, call, finish, spawn
 from ..load import VALUE_BYTES, Load
 from ..report import Figures, parse_fields, parse_redis_csv
 from .base import System
@@ -32,8 +33,8 @@ def prepare_commands(system: System) -> None:
     push = b"RPUSH list" + (b" " + b"v" * VALUE_BYTES) * 300 + b"\r\n"
     load = f'SCRIPT LOAD "{LIMITER}"\r\n'.encode()
     replies = resp.exchange(system.port(system.leader()), [push, load])
-    if replies != [b":300\r\n", b"$40\r\n"]:
-        raise BenchError(f"unexpected Redis replies: {replies!r}")
+    if replies[0] != b":300\r\n" or not replies[1].startswith(b"$40\r\n"):
+        raise RunError(f"unexpected Redis replies: {replies!r}")
 
 
 class RedisBenchmark:

@@ -295,14 +295,11 @@ def restore_ends_watches_and_keeps_locks(ctl: Etcdctl) -> None:
     cluster.kvcli("backup", str(backup))
     lost = max(client.put(b"restore", b"lost") for _ in range(20))
 
-    cluster.script("stop")
-    members = ",".join(f"{n}={address}" for n, address in enumerate(cluster.addresses, 1))
-    for node in (1, 2, 3):
-        data = cluster.folder / f"node-{node}"
-        shutil.rmtree(data)
-        kvnode = f"{cluster.settings['RAFTKV_BIN_DIR']}/kvnode"
-        execute([kvnode, "restore", backup, "--data", data, f"--id={node}", f"--cluster={members}"])
-    cluster.script("start")
+    for node in range(3):
+        cluster.kill(node)
+        shutil.rmtree(cluster.servers.data(node + 1))
+        execute(cluster.kvnode(node, "restore", backup))
+    cluster.start()
     cluster.await_nodes()
 
     for start in (kept, kept + 1, lost + 1):
