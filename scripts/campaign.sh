@@ -23,7 +23,7 @@ SCHEDULES_A_MINUTE=20000
 # What the simulator runs in a second of two processors, at least.
 SEEDS_A_SECOND=50
 # The last release: its nodes must form one cluster with those of this version.
-LAST_RELEASE=0.3.0
+LAST_RELEASE=0.4.0
 FAILED=()
 export RAFTKV_PROFILE=release
 

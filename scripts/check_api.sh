@@ -5,7 +5,8 @@
 #        scripts/check_api.sh --record VERSION
 #
 #   library     public items, signatures, trait implementations, and the fields and variants of
-#               exhaustive types are as in tests/api/VERSION/library.txt
+#               exhaustive types are as in tests/api/VERSION/library.txt; a new #[doc(hidden)] path,
+#               or one in a hidden module or type, needs the feature unstable
 #   dependents  the release's examples and verify/ (dependents.tar.gz) compile against this library
 #   programs    kvnode and kvcli have the commands, flags, environment variables, routes, JSON keys
 #               and metrics of programs.txt
@@ -29,60 +30,69 @@ document() { # SOURCE_DIR
         --document-hidden-items --cap-lints allow
 }
 
-# Uses the output of the last call of document.
-library() { # record|check RELEASE_DIR
-    api "$1" "$2/library.txt" library "$TARGET/doc/raftkv.json"
+library() { # RELEASE_DIR...
+    document "$ROOT"
+    api check library "$TARGET/doc/raftkv.json" "$@"
 }
 
-dependents() { # RELEASE_DIR
-    # Cargo gives the package of every release the same fingerprint. It notices other sources only
-    # if they have the same paths and newer file times.
-    local package=$TARGET/api/dependents
-    rm -rf "$package"
-    mkdir -p "$package"
-    # The examples become part of the verify package, in a workspace of its own.
-    tar -xzmf "$1/dependents.tar.gz" -C "$package" --transform 's,^verify/,./,'
-    grep -E '^(clap_complete|clap_mangen|hdrhistogram|lz4_flex) =' Cargo.toml >"$package/extra"
-    sed -i -e "s|^raftkv = .*|raftkv = { path = \"$ROOT\" }|" \
-        -e "/^\[dev-dependencies\]/r $package/extra" "$package/Cargo.toml"
+# The releases are the members of one workspace, so that cargo checks the library only once.
+dependents() { # RELEASE_DIR...
+    local workspace=$TARGET/api/dependents release name package
+    rm -rf "$workspace"
+    mkdir -p "$workspace"
+    grep -E '^(clap_complete|clap_mangen|hdrhistogram|lz4_flex) =' Cargo.toml >"$workspace/extra"
+    for release in "$@"; do
+        name=release-${release##*/}
+        package=$workspace/$name
+        mkdir "$package"
+        # The examples become part of the verify package.
+        tar -xzmf "$release/dependents.tar.gz" -C "$package" --transform 's,^verify/,./,'
+        sed -i -e "s|^raftkv = .*|raftkv = { path = \"$ROOT\" }|" \
+            -e "s|^name = \"raftkv-verify\"|name = \"${name//./-}\"|" \
+            -e "/^\[dev-dependencies\]/r $workspace/extra" "$package/Cargo.toml"
+        if [[ -d $package/src ]]; then
+            printf '[lib]\nname = "raftkv_verify"\n' >>"$package/Cargo.toml"
+        else
+            sed -i '/^\[\[test\]\]/,/^$/d' "$package/Cargo.toml"
+        fi
+    done
+    printf '[workspace]\nresolver = "3"\nmembers = ["release-*"]\n' >"$workspace/Cargo.toml"
     # The same profiles and versions let cargo reuse the dependencies that it has checked.
-    { echo '[workspace]' && sed -n '/^\[profile/,$p' Cargo.toml; } >>"$package/Cargo.toml"
-    cp Cargo.lock "$package"
-    cargo check --quiet --all-targets --manifest-path "$package/Cargo.toml"
-    say "$1: its examples and verify/ compile"
+    sed -n '/^\[profile/,$p' Cargo.toml >>"$workspace/Cargo.toml"
+    cp Cargo.lock "$workspace"
+    cargo check --quiet --workspace --all-targets --manifest-path "$workspace/Cargo.toml"
+    say "$*: the dependents compile"
 }
 
-programs() { # RELEASE_DIR
+programs() { # RELEASE_DIR...
     [[ -n ${RAFTKV_BIN_DIR:-} ]] || cargo build --quiet --locked --bins
-    api check "$1/programs.txt" programs "$ROOT" "${RAFTKV_BIN_DIR:-$TARGET/debug}"
+    api check programs "$ROOT" "${RAFTKV_BIN_DIR:-$TARGET/debug}" "$@"
 }
 
 record() { # VERSION
-    local release=tests/api/$1
+    local release=tests/api/$1 files=(examples tests/upgrade/contents.rs verify/Cargo.toml)
     [[ ! -e $release ]] || die "$release exists and is not overwritten"
     extract_release "$1"
     build_release "$1"
     mkdir -p "$release"
     document "$SOURCE"
-    library record "$release"
-    api record "$release/programs.txt" programs "$SOURCE" "$OLDER"
-    git archive -9 --output "$release/dependents.tar.gz" "${SOURCE##*/}" \
-        examples tests/upgrade/contents.rs verify/Cargo.toml verify/src verify/tests
+    api record library "$TARGET/doc/raftkv.json" "$release"
+    api record programs "$SOURCE" "$OLDER" "$release"
+    # A dependent that uses unstable items would freeze them.
+    grep -q '"unstable"' "$SOURCE/verify/Cargo.toml" || files+=(verify/src verify/tests)
+    git archive -9 --output "$release/dependents.tar.gz" "${SOURCE##*/}" "${files[@]}"
 }
 
 check() { # PART...
-    local release part
-    if [[ " $* " == *" library "* ]]; then document "$ROOT"; fi
-    for release in tests/api/*; do
-        [[ -d $release ]] || die "no release is recorded in tests/api; restore it from git"
-        for part in "$@"; do
-            case $part in
-            library) library check "$release" ;;
-            dependents) dependents "$release" ;;
-            programs) programs "$release" ;;
-            *) die 2 "there is no check $part; see --help" ;;
-            esac
-        done
+    local releases=(tests/api/*) part
+    [[ -d ${releases[0]} ]] || die "no release is recorded in tests/api; restore it from git"
+    for part in "$@"; do
+        case $part in
+        library) library "${releases[@]}" ;;
+        dependents) dependents "${releases[@]}" ;;
+        programs) programs "${releases[@]}" ;;
+        *) die 2 "there is no check $part; see --help" ;;
+        esac
     done
 }
 

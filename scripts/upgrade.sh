@@ -3,11 +3,12 @@
 #
 # usage: scripts/upgrade.sh REVISION [SECONDS] [SEED]
 #
-# REVISION is a release (0.1.0 to 0.3.0) or any other commit. Three kvnode processes of it serve
+# REVISION is a release (0.1.0 to 0.4.0) or any other commit. Three kvnode processes of it serve
 # native clients of both versions, and Redis clients. Then each is replaced by one of this version,
 # two of them go back and come again, and between the steps nodes are killed, frozen, and late so
 # that they get a snapshot of the other version. In the end the older version must refuse the
-# folders, all nodes must hold the same state, and what the clients saw must be linearizable.
+# folders if the cluster version was raised, and run on them otherwise. All nodes must hold the same
+# state, and what the clients saw must be linearizable.
 #
 # SECONDS (30) is how long the steps take together, besides the time that the nodes need. SEED
 # decides about the order; without it one is made up. The report goes to standard output. Exit code

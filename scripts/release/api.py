@@ -1,13 +1,14 @@
-"""Records or checks one list of a release's interface. Run by scripts/check_api.sh.
+"""Records or checks the interfaces of releases. Run by scripts/check_api.sh.
 
-usage: api.py record|check LIST library RUSTDOC_JSON
-       api.py record|check LIST programs SOURCE_DIR BINARY_DIR
+usage: api.py record|check library RUSTDOC_JSON RELEASE_DIR...
+       api.py record|check programs SOURCE_DIR BINARY_DIR RELEASE_DIR...
 """
 
 import json
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 import programs
 from library import Library
@@ -18,28 +19,55 @@ def normalized(line: str) -> str:
     return re.sub(r"[\w:]+( \+ [\w:]+)+", lambda it: " + ".join(sorted(it[0].split(" + "))), line)
 
 
-def main() -> None:
-    action, file, part, *inputs = sys.argv[1:]
-    released = set() if action == "record" else set(Path(file).read_text().splitlines())
-    if part == "library":
-        present = set(Library(json.loads(Path(inputs[0]).read_text()), released).facts())
-    else:
-        present = set(programs.facts(*map(Path, inputs)))
-    if action == "record":
-        Path(file).write_text("".join(f"{line}\n" for line in sorted(present)))
-        return
-    if not released:
-        sys.exit(f"{file} is empty; restore it from git")
-    released, present = set(map(normalized, released)), set(map(normalized, present))
+def read(file: Path) -> set[str]:
+    return set(file.read_text().splitlines()) or sys.exit(f"{file} is empty; restore it from git")
+
+
+def record(file: Path, present: set[str]) -> None:
+    file.write_text("".join(f"{line}\n" for line in sorted(present)))
+
+
+def check(file: Path, present: set[str]) -> None:
+    released, present = set(map(normalized, read(file))), set(map(normalized, present))
     lost, added = sorted(released - present), sorted(present - released)
     for line in lost:
         print(f"released, but changed or gone: {line}")
-        for new in added if part == "library" else []:
+        for new in added if file.stem == "library" else []:
             if new.split()[0] == line.split()[0]:
                 print(f"    new: {new}")
     if lost:
         sys.exit(f"{file}: {len(lost)} breaking changes; keep the released form beside the new one")
     print(f"{file}: all {len(released)} entries hold")
+
+
+def check_library(crate: Any, files: list[Path]) -> None:
+    """Also rejects new hidden paths, which the next release would freeze."""
+    for file in sorted(files, key=lambda it: [*map(int, it.parent.name.split("."))]):
+        library = Library(crate, read(file))
+        check(file, set(library.facts()))
+    # The newest release has the paths of all earlier ones.
+    new = sorted(library.hidden - {line.split()[0] for line in read(file)})
+    for path in new:
+        print(f"hidden, but exported: {path}")
+    if new:
+        sys.exit(f"{len(new)} new hidden paths; make them private, or require the feature unstable")
+    print(f"{file}: has all {len(library.hidden)} hidden paths")
+
+
+def main() -> None:
+    action, part, *arguments = sys.argv[1:]
+    paths = [*map(Path, arguments)]
+    if part == "programs":
+        present = set(programs.facts(*paths[:2]))
+        for release in paths[2:]:
+            (record if action == "record" else check)(release / "programs.txt", present)
+        return
+    crate = json.loads(paths[0].read_text())
+    files = [release / "library.txt" for release in paths[1:]]
+    if action == "record":
+        record(files[0], set(Library(crate, set()).facts()))
+    else:
+        check_library(crate, files)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,8 @@ usage: fixtures.py SOURCE_DIR BINARY_DIR OUTPUT_DIR
 
 Writes two clusters, `open` (no users) and `users`. Each has keys, TTLs, leases, history and member
 changes both in its snapshots and in the log behind them. From 0.3.0, a third cluster, `redis`,
-has the Redis data types. tests/upgrade/recorded asserts the contents.
+has the Redis data types, and from 0.4.0 a fourth, `etcd`, has what etcd clients wrote.
+tests/upgrade/recorded asserts the contents.
 
 A .lz4 file is the original length (four bytes, little-endian) and one LZ4 block.
 """
@@ -12,14 +13,17 @@ A .lz4 file is the original length (four bytes, little-endian) and one LZ4 block
 import json
 import sys
 import tempfile
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import etcd_data
 import lz4.block  # type: ignore[import-untyped]
 import redis_data
-from nodes import Nodes, free_address, wait_until
+from nodes import Nodes, free_address
 from recorder import Recorder
 from redis_data import Redis
+from testbed.processes import wait_for
 
 
 def pack(data: bytes, to: Path) -> None:
@@ -43,7 +47,7 @@ def write_keys(nodes: Nodes, prefix: str) -> None:
         "put @expired x --ttl 100ms",
     ]:
         nodes.cli(*line.replace("@", prefix).split())
-    wait_until("expiry", lambda: not nodes.cli("get", f"{prefix}expired", check=False))
+    wait_for("expiry", lambda: not nodes.cli("get", f"{prefix}expired", check=False))
     nodes.cli("lease", "keep", lease, "--once")
 
 
@@ -111,60 +115,96 @@ def record(nodes: Nodes, recorder: Recorder, to: Path, has_users: bool, has_redi
     pack_nodes(nodes, "1245", to)
 
 
-def record_redis(nodes: Nodes, source: Path, to: Path) -> None:
-    """Writes one node with its whole log, three backups, and what clients read of two of them."""
+def start_alone(nodes: Nodes) -> str:
     address = free_address()
     nodes.env.update(RAFTKV_CLUSTER=address, RAFTKV_CLUSTER_NAME="upgrade")
     nodes.start(1, "--cluster", f"1={address}", "--memory-limit", "1GiB")
     nodes.wait_for_transactions()
-    redis = Redis(address)
+    return address
 
-    def back_up(name: str) -> None:
-        nodes.cli("backup", name)
-        pack((nodes.directory / name).read_bytes(), to / name)
 
-    def read(name: str, *prefixes: str) -> None:
-        pack(json.dumps(list(redis_data.contents(redis, list(prefixes)))).encode(), to / name)
+def back_up(nodes: Nodes, to: Path) -> None:
+    nodes.cli("backup", to.name)
+    pack((nodes.directory / to.name).read_bytes(), to)
 
-    redis_data.write_types(redis, "snapshot/")
-    nodes.cli("quota", "100MiB")
-    read("contents-1", "snapshot/")
-    back_up("backup-1")
-    (snapshot,) = nodes.directory.glob("node-1/snapshot-*")
+
+@contextmanager
+def logged_after_snapshot(nodes: Nodes, to: Path) -> Iterator[None]:
+    """Writes node 1 with the snapshot from before the block, so that it has to replay the rest."""
+    (snapshot,) = nodes.data(1).glob("snapshot-*")
     first = snapshot.read_bytes()
-
-    redis_data.write_types(redis, "log/")
-    redis_data.write_every_command(redis, source)
-    write_keys(nodes, "native/")
-    nodes.cli("verify")
-    # The large changes push everything before them out of the history.
-    back_up("backup-2")
-    redis_data.write_large_changes(redis)
-    nodes.cli("quota", "1MiB")
-    redis.expect_error("OOM", "SETRANGE refused 900000 x")
-    redis.expect_error("OOM", "MULTI", "DEL log/hash", "SETRANGE refused 900000 x", "EXEC")
-    nodes.cli("quota", "200MiB")
-    read("contents-3", "snapshot/", "log/")
-    back_up("backup-3")
+    yield
     nodes.close()
-
-    # With only the first snapshot, a node has to replay the rest.
-    for file in nodes.directory.glob("node-1/snapshot-*"):
+    for file in nodes.data(1).glob("snapshot-*"):
         file.unlink()
     snapshot.write_bytes(first)
     pack_nodes(nodes, "1", to)
+
+
+def record_etcd(nodes: Nodes, to: Path) -> None:
+    """Writes one node with its whole log, two backups, and what clients read of each."""
+    etcd = etcd_data.Etcd(start_alone(nodes))
+
+    def write(number: int) -> None:
+        etcd.write(number)
+        pack(json.dumps(list(etcd.contents())).encode(), to / f"contents-{number}")
+        back_up(nodes, to / f"backup-{number}")
+
+    nodes.cli("history", "2MiB")
+    write(1)
+    with logged_after_snapshot(nodes, to):
+        write(2)
+
+
+def record_redis(nodes: Nodes, source: Path, to: Path, is_since_0_4: bool) -> None:
+    """Writes one node with its whole log, three backups, and what clients read of two of them."""
+    redis = Redis(start_alone(nodes))
+
+    def write(prefix: str) -> None:
+        redis_data.write_types(redis, prefix)
+        if is_since_0_4:
+            redis_data.write_types_of_0_4(redis, prefix)
+
+    def read(name: str, *prefixes: str) -> None:
+        contents = redis_data.contents(redis, list(prefixes), is_since_0_4)
+        pack(json.dumps(list(contents)).encode(), to / name)
+
+    nodes.cli("quota", "100MiB")
+    write("snapshot/")
+    read("contents-1", "snapshot/")
+    back_up(nodes, to / "backup-1")
+    with logged_after_snapshot(nodes, to):
+        write("log/")
+        redis_data.write_every_command(redis, source)
+        write_keys(nodes, "native/")
+        nodes.cli("verify")
+        # The large changes push everything before them out of the history.
+        back_up(nodes, to / "backup-2")
+        redis_data.write_large_changes(redis)
+        if is_since_0_4:
+            redis.run("CONFIG SET maxmemory-policy noeviction")
+        nodes.cli("quota", "1MiB")
+        redis.expect_error("OOM", "SETRANGE refused 900000 x")
+        redis.expect_error("OOM", "MULTI", "DEL log/hash", "SETRANGE refused 900000 x", "EXEC")
+        nodes.cli("quota", "200MiB")
+        read("contents-3", "snapshot/", "log/")
+        back_up(nodes, to / "backup-3")
 
 
 def main() -> None:
     source, binaries, output = map(Path, sys.argv[1:])
     recorder = Recorder(source)
     has_redis = (source / "src/kv/redis").exists()
+    is_since_0_4 = (source / "src/kv/etcd").exists()
     for name in "open", "users":
         with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
             record(nodes, recorder, output / name, name == "users", has_redis)
     if has_redis:
         with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
-            record_redis(nodes, source, output / "redis")
+            record_redis(nodes, source, output / "redis", is_since_0_4)
+    if is_since_0_4:
+        with tempfile.TemporaryDirectory() as work, closing(Nodes(binaries, Path(work))) as nodes:
+            record_etcd(nodes, output / "etcd")
     pack(recorder.lines().encode(), output / "frames")
 
 

@@ -5,7 +5,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 TARGET=$(cd "$ROOT" && realpath -m "${CARGO_TARGET_DIR:-target}")
-export PYTHONDONTWRITEBYTECODE=1
+export PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$ROOT/scripts
 
 # Extracts the source of a release, or of any other revision, and sets SOURCE to its directory.
 extract_release() { # VERSION|REVISION
@@ -14,6 +14,7 @@ extract_release() { # VERSION|REVISION
     0.1.0) revision=ead76cd ;;
     0.2.0) revision=030144a ;;
     0.3.0) revision=2980117 ;;
+    0.4.0) revision=ee0ba57 ;;
     esac
     commit=$(git -C "$ROOT" rev-parse --verify --quiet "$revision^{commit}") ||
         die 2 "revision $revision is not in this repository;" \

@@ -23,35 +23,48 @@ def angled(parts: Iterable[str]) -> str:
     return f"<{text}>" if text else ""
 
 
+def is_hidden(item: Any) -> bool:
+    return "doc(hidden)" in str(item["attrs"])
+
+
 class Library:
     def __init__(self, crate: Any, released: set[str]) -> None:
         self.crate = crate
         self.paths: dict[int, list[str]] = defaultdict(list)
-        self.export(crate["root"], "raftkv")
+        # The paths that lead through a #[doc(hidden)] item. `facts` adds those of members.
+        self.hidden: set[str] = set()
+        self.export(crate["root"], "raftkv", False)
         # Items are named by a released public path, so moving one or adding an alias is no change.
         known = {line.split()[0] for line in released}
         self.names = {
             key: min(paths, key=lambda path: (path not in known, len(path), path))
             for key, paths in self.paths.items()
         }
+        self.hidden_owners = {
+            name for key, name in self.names.items() if self.hidden.issuperset(self.paths[key])
+        }
 
     def item(self, key: int) -> Any:
         return self.crate["index"][str(key)]
 
-    def export(self, key: int, path: str) -> None:
+    def export(self, key: int, path: str, hidden: bool) -> None:
         self.paths[key].append(path)
-        if str(key) in self.crate["index"] and "module" in self.item(key)["inner"]:
-            self.export_children(key, "" if key == self.crate["root"] else f"{path}::")
+        if item := self.crate["index"].get(str(key)):
+            hidden |= is_hidden(item)
+            if "module" in item["inner"]:
+                self.export_children(key, "" if key == self.crate["root"] else f"{path}::", hidden)
+        if hidden:
+            self.hidden.add(path)
 
-    def export_children(self, module: int, prefix: str) -> None:
+    def export_children(self, module: int, prefix: str, hidden: bool) -> None:
         for child in map(self.item, self.item(module)["inner"]["module"]["items"]):
             use = child["inner"].get("use")
             if not use:
-                self.export(child["id"], prefix + child["name"])
+                self.export(child["id"], prefix + child["name"], hidden)
             elif use["is_glob"]:
-                self.export_children(use["id"], prefix)
+                self.export_children(use["id"], prefix, hidden or is_hidden(child))
             else:
-                self.export(use["id"], prefix + use["name"])
+                self.export(use["id"], prefix + use["name"], hidden or is_hidden(child))
 
     def path(self, path: Any) -> str:
         full = self.crate["paths"].get(str(path["id"]), {"path": path["path"].split("::")})["path"]
@@ -168,9 +181,13 @@ class Library:
             case _:
                 raise ValueError(f"unknown kind of item: {kind} {name}")
 
-    def members(self, name: str, keys: Iterable[int]) -> Iterator[str]:
+    def members(self, name: str, keys: Iterable[int], hidden: bool = False) -> Iterator[str]:
         for member in map(self.item, keys):
-            yield from self.describe(f"{name}::{member['name']}", member)
+            path = f"{name}::{member['name']}"
+            if hidden or name in self.hidden_owners or is_hidden(member):
+                self.hidden.add(path)
+                self.hidden_owners.add(path)
+            yield from self.describe(path, member)
 
     def parts(self, name: str, item: Any) -> Iterator[str]:
         """The fields of a struct or variant, or the variants of an enum."""
@@ -211,7 +228,8 @@ class Library:
             suffix = "" if target == name else f" for {target}"
             if not it["trait"]:
                 context = f" in {head}{suffix}" if suffix else ""
-                yield from (line + context for line in self.members(name, it["items"]))
+                lines = self.members(name, it["items"], is_hidden(self.item(key)))
+                yield from (line + context for line in lines)
             elif it["trait"]["path"].split("::")[-1] not in UNSTABLE:
                 line = f"{name} {head} {self.path(it['trait'])}{suffix}"
                 yield line

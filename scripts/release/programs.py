@@ -4,7 +4,6 @@ import base64
 import http.client
 import json
 import re
-import socket
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from nodes import PATIENCE_S, Nodes, free_address
+from redis_data import Redis
 
 # Run in this order with -o json. LEASE stands for the id of a lease.
 COMMANDS = """
@@ -96,10 +96,7 @@ def routes(address: str) -> Iterator[str]:
 
 
 def redis_commands(address: str) -> Iterator[str]:
-    host, port = address.split(":")
-    with socket.create_connection((host, int(port)), PATIENCE_S) as connection:
-        connection.sendall(b"COMMAND\r\nQUIT\r\n")
-        reply = connection.makefile().read()
+    reply = Redis(address).call("COMMAND").replace("\r", "")
     yield from (f"command redis {it}" for it in re.findall(r"\*\d+\n\$\d+\n(\S+)\n:", reply))
 
 
@@ -133,5 +130,5 @@ def facts(source: Path, binaries: Path) -> Iterator[str]:
         nodes.add_user("ann", "--write", "a")
         yield from answers(nodes)
         yield from routes(address)
-        first_line = (nodes.directory / "1.log").read_text().splitlines()[0]
+        first_line = nodes.log(1).read_text().splitlines()[0]
         yield from json_keys(json.loads(first_line), "json kvnode log: ")

@@ -4,11 +4,10 @@ import hashlib
 import random
 import re
 import shlex
-import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-from nodes import PATIENCE_S
+from testbed.resp import Connection, encode
 
 DATABASES = 16
 # Above the size at which a collection gets an index and a second leaf.
@@ -45,6 +44,13 @@ LARGE_CHANGES = """
     XREADGROUP GROUP workers ann COUNT 140 STREAMS @large-stream >
     XACK @large-stream workers 110-0; XAUTOCLAIM @large-stream workers bob 0 0 COUNT 10
 """
+# What cluster version 6 adds. `%` stands for a name.
+LIBRARY = "#!lua name=%\nredis.register_function('%', function() return 'in %' end)"
+SINCE_0_4 = """
+    HSET @fields f 1 g 2 h 3; HEXPIRE @fields 3600 FIELDS 1 f; HPEXPIRE @fields 1 FIELDS 1 h
+    HEXPIRE @large-hash 7200 FIELDS 1 element-1; PFADD @sketch x y z; GEOADD @geo 13.4 38.1 x
+    CONFIG SET maxmemory-policy volatile-lfu maxmemory 150mb; GET @ttl; GET @ttl
+"""
 READS = {
     "string": ["STRLEN @", "BITCOUNT @", "GETRANGE @ 0 4095"],
     "list": ["LRANGE @ 0 -1"],
@@ -59,25 +65,11 @@ class Redis:
     """A client that returns replies as RESP2 text, with one character for each byte."""
 
     def __init__(self, address: str) -> None:
-        host, port = address.split(":")
-        self.socket = socket.create_connection((host, int(port)), PATIENCE_S)
-        self.input = self.socket.makefile("rb")
-
-    def read(self) -> str:
-        line = self.input.readline().decode("latin-1")
-        if line[0] == "*":
-            return line + "".join(self.read() for _ in range(int(line[1:])))
-        if line[0] == "$" and int(line[1:]) >= 0:
-            return line + self.input.read(int(line[1:]) + 2).decode("latin-1")
-        return line
+        self.connection = Connection(int(address.split(":")[1]))
 
     def pipeline(self, commands: list[list[str]]) -> list[str]:
-        text = "".join(
-            f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-            for words in commands
-        )
-        self.socket.sendall(text.encode("latin-1"))
-        return [self.read() for _ in commands]
+        encoded = [encode([word.encode("latin-1") for word in words]) for words in commands]
+        return [reply.decode("latin-1") for reply in self.connection.exchange(encoded)]
 
     def call(self, *words: str) -> str:
         return self.pipeline([list(words)])[0]
@@ -121,6 +113,11 @@ def write_types(redis: Redis, prefix: str) -> None:
     redis.run(f"ONCE {session} 1 INCR @once; ONCE {session} 1 INCR @once", prefix)
 
 
+def write_types_of_0_4(redis: Redis, prefix: str) -> None:
+    redis.run(SINCE_0_4, prefix)
+    redis.call("FUNCTION", "LOAD", LIBRARY.replace("%", prefix.strip("/")))
+
+
 def write_every_command(redis: Redis, source: Path) -> None:
     """Runs the release's command templates, valid or not, alone, in MULTI and in scripts."""
     head, *groups = re.split(r"(?m)^\[.*\]$", (source / "tests/redis/collections.txt").read_text())
@@ -130,7 +127,7 @@ def write_every_command(redis: Redis, source: Path) -> None:
     choose = random.Random(0).choice
 
     def words(template: str) -> list[str]:
-        line = re.sub(r"<(\w+)>", lambda it: choose(choices[it[1]]), template.lstrip("+~"))
+        line = re.sub(r"<(\w+)>", lambda it: choose(choices[it[1]]), template.lstrip("+~!"))
         return [word.replace("''", "") for word in line.split()]
 
     script = ["EVAL", "return redis.pcall(unpack(ARGV))", "0"]
@@ -155,7 +152,9 @@ def write_large_changes(redis: Redis) -> None:
     redis.expect_error("ERR", "MULTI", "SET undone x", *["GET bitmap"] * 40, "EXEC")
 
 
-def contents(redis: Redis, prefixes: list[str]) -> Iterator[tuple[list[str], str]]:
+def contents(
+    redis: Redis, prefixes: list[str], is_since_0_4: bool
+) -> Iterator[tuple[list[str], str]]:
     """Commands that read everything, each with its reply."""
 
     def ask(*words: str) -> tuple[list[str], str]:
@@ -165,7 +164,13 @@ def contents(redis: Redis, prefixes: list[str]) -> Iterator[tuple[list[str], str
         yield ask("EVALSHA", hashlib.sha1(f"return 'loaded {prefix}'".encode()).hexdigest(), "0")
         text = SCRIPT.replace("@", prefix)
         yield ask("SCRIPT", "EXISTS", hashlib.sha1(text.encode()).hexdigest())
+        if is_since_0_4:
+            yield ask("FCALL", prefix.strip("/"), "0")
+            yield ask("PFCOUNT", f"{prefix}sketch")
+            yield ask("HTTL", f"{prefix}fields", "FIELDS", "1", "f")
+            yield ask("HTTL", f"{prefix}large-hash", "FIELDS", "1", "element-1")
     yield ask("CONFIG", "GET", "maxmemory")
+    yield ask("CONFIG", "GET", "maxmemory-policy")
     for database in range(DATABASES):
         yield ask("SELECT", str(database))
         yield (keys := ask("KEYS", "*"))
