@@ -9,6 +9,7 @@
 mod clients;
 mod convergence;
 mod disk;
+mod etcd;
 mod history;
 mod judge;
 mod nemesis;
@@ -22,6 +23,7 @@ mod upgrade;
 mod workload;
 
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::thread;
@@ -34,6 +36,7 @@ use raftkv::raft::Index;
 
 use clients::{Caller, ClerkCaller, CliCaller, History};
 use disk::SmallDisk;
+use etcd::EtcdCaller;
 use history::{Line, Writer};
 use nemesis::{Event, Nemesis};
 use plan::Plan;
@@ -117,6 +120,7 @@ pub fn run(options: &Options, interrupted: &AtomicBool) -> Result<RunResult, Str
             .older
             .as_ref()
             .map_or(Ok(true), upgrade::has_transactions)?,
+        etcd_clients: 0..0,
         history,
         keys: Keys::new(),
         notes: Mutex::default(),
@@ -150,6 +154,8 @@ struct Run<'a> {
     options: &'a Options,
     plan: Plan,
     has_transactions: bool,
+    /// The numbers of the etcd clients in the history.
+    etcd_clients: Range<usize>,
     history: History,
     keys: Keys,
     /// The observations of the transaction clients.
@@ -176,6 +182,18 @@ impl Run<'_> {
             let older = CliCaller::new(older.kvcli.clone(), servers, &self.older_cli);
             callers.push(Box::new(older));
         }
+        if self
+            .options
+            .older
+            .as_ref()
+            .map_or(Ok(true), upgrade::has_etcd)?
+        {
+            self.etcd_clients = callers.len()..callers.len() + etcd::CLIENTS;
+        }
+        for client in self.etcd_clients.clone() {
+            let seed = self.options.seed.wrapping_add(client as u64);
+            callers.push(Box::new(EtcdCaller::new(self.testbed.sockets(), seed)));
+        }
         let last_reader = callers.len();
         let (history, keys, plan) = (&self.history, &self.keys, &self.plan);
         let seed = self.options.seed;
@@ -196,6 +214,7 @@ impl Run<'_> {
             programs: (&self.options.programs, self.options.older.as_ref()),
             small_disk: self.small_disk,
             may_exit: None,
+            older_version: None,
             interrupted,
             ran_us: history.now_us(),
             stalled_us: 0,
@@ -314,6 +333,7 @@ impl Run<'_> {
         }
         let redis = self.redis.into_inner();
         redis::write(&self.options.folder, &redis).map_err(|error| error.to_string())?;
+        let etcd = etcd::answers(&lines, &self.etcd_clients);
         let verdict = result
             .and_then(|()| panicked.map_or(Ok(()), |line| Err(line.to_string())))
             .and_then(|()| each_client_was_served(&lines))
@@ -322,13 +342,15 @@ impl Run<'_> {
                 false => Ok(()),
             })
             .and_then(|()| redis::judge(&redis))
-            .and_then(|()| judge::judge(&lines));
+            .and_then(|()| judge::judge(&lines))
+            .and_then(|()| etcd::each_kind_was_answered(&etcd));
         let report = Report {
             options: self.options,
             plan: &self.plan,
             lines: &lines,
             notes: &notes,
             redis: &redis,
+            etcd: &etcd,
             events: &self.events,
             stalled_us: self.stalled_us,
             logs: &logs,

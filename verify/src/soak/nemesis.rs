@@ -47,6 +47,8 @@ pub struct Nemesis<'a> {
     pub small_disk: Option<NodeId>,
     /// The node that is currently allowed to exit.
     pub may_exit: Option<NodeId>,
+    /// The highest cluster version of the older release, once one of its nodes has reported it.
+    pub older_version: Option<u32>,
     /// Set by a signal handler to stop the run.
     pub interrupted: &'a AtomicBool,
     /// When this thread last ran.

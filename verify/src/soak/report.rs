@@ -16,6 +16,7 @@ pub struct Report<'a> {
     pub lines: &'a [Line],
     pub notes: &'a [Note],
     pub redis: &'a [crate::sim::redis::Event],
+    pub etcd: &'a super::etcd::Answers,
     pub events: &'a [Event],
     pub stalled_us: u64,
     pub logs: &'a [String],
@@ -78,6 +79,13 @@ impl Report<'_> {
             "| transactions | {} |",
             transactions::summary(self.notes)
         )?;
+        if !self.etcd.is_empty() {
+            let counts = self
+                .etcd
+                .iter()
+                .map(|(kind, it)| format!("{} of {} {kind}", it.answered, it.sent));
+            writeln!(f, "| etcd | {} |", counts.collect::<Vec<_>>().join(", "))?;
+        }
         writeln!(f, "| Redis | {} |", super::redis::summary(self.redis))
     }
 

@@ -3,6 +3,8 @@
 use super::Programs;
 use super::nemesis::{Nemesis, Verdict, error_text};
 use super::plan::{Fault, Kind};
+use raftkv::kv::{Kv, Limits};
+use raftkv::machine::StateMachine;
 use raftkv::raft::NodeId;
 
 /// The messages with which an older release refuses a data directory: 0.1.0 because of its format,
@@ -26,6 +28,18 @@ pub fn has_transactions(programs: &Programs) -> Verdict<bool> {
     Ok(help.status.success())
 }
 
+/// Whether a release serves the etcd API, which came with 0.4.0.
+pub fn has_etcd(programs: &Programs) -> Verdict<bool> {
+    let output = raftkv::testkit::program(&programs.kvnode)
+        .arg("--version")
+        .output();
+    let output = output.map_err(|error| format!("{}: {error}", programs.kvnode.display()))?;
+    let version = String::from_utf8_lossy(&output.stdout);
+    Ok(![" 0.1.", " 0.2.", " 0.3."]
+        .iter()
+        .any(|it| version.contains(it)))
+}
+
 impl Nemesis<'_> {
     /// Stops a node and restarts it with another release, on the same directory.
     pub fn change_version(&mut self, fault: &Fault) -> Verdict<String> {
@@ -34,7 +48,12 @@ impl Nemesis<'_> {
         };
         let id = fault.choice;
         match fault.kind {
-            Kind::Upgrade => self.replace(id, &current.kvnode, fault),
+            Kind::Upgrade => {
+                if let Some(status) = self.testbed.status(id) {
+                    self.older_version.get_or_insert(status.newest_level);
+                }
+                self.replace(id, &current.kvnode, fault)
+            }
             Kind::Downgrade => self.replace(id, &older.kvnode, fault),
             _ => {
                 self.until("the cluster version was not raised", &|this: &Self| {
@@ -45,6 +64,17 @@ impl Nemesis<'_> {
                             .is_some_and(|it| it.level == it.newest_level)
                     })
                 })?;
+                if self.older_version == Some(Kv::new(Limits::default()).newest_level()) {
+                    // Without a new cluster version, a rollback stays possible.
+                    self.replace(id, &older.kvnode, fault)?;
+                    self.until("the older release did not rejoin", &|this: &Self| {
+                        this.testbed
+                            .status(id)
+                            .is_some_and(|it| it.leader.is_some())
+                    })?;
+                    self.replace(id, &current.kvnode, fault)?;
+                    return Ok(format!("node {id}: accepted, at the same cluster version"));
+                }
                 self.may_exit = Some(id);
                 self.replace(id, &older.kvnode, fault)?;
                 let end = self.testbed.nodes.end(id).map_err(error_text)?;

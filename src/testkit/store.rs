@@ -1,0 +1,45 @@
+//! Calls of the store that otherwise only a node's front ends make.
+
+use bytes::Bytes;
+
+use super::etcd::{Refusal, Request, Response};
+pub use crate::kv::etcd::request::{Field, MAX_DEPTH, MAX_OPS, MAX_REQUEST};
+use crate::kv::history::feed::Notices;
+use crate::kv::redis::request::Numbers;
+use crate::kv::{Kv, SessionId, etcd};
+use crate::machine::StateMachine;
+use crate::resp::binary::Reader;
+use crate::users::Principal;
+
+/// The command for an etcd request. It acknowledges the session's earlier replies.
+pub fn etcd_command(request: &Request, session: SessionId, seq: u64) -> Bytes {
+    let numbers = Numbers {
+        session,
+        seq,
+        lowest_unanswered: seq,
+    };
+    etcd::request::command(numbers, &request.encode())
+}
+
+/// Answers an etcd read with the whole budget, as a node does after [`Refusal::ReadLocally`].
+///
+/// # Errors
+/// The store refuses the read.
+pub fn read_etcd_locally(store: &Kv, request: &Request) -> Result<Response, Refusal> {
+    store.read_etcd(Principal::Nobody, request, 1)
+}
+
+/// The encoded notices of the last command, from which a node wakes and notifies Redis clients.
+pub fn last_notices(store: &Kv) -> Vec<u8> {
+    let (feed, revision) = store.events().into_feed();
+    let mut found = Vec::new();
+    for block in feed.blocks(revision) {
+        let mut rest = Notices(Reader(&block));
+        let mut start = rest.0.0;
+        while rest.next().is_some_and(|it| it.revision < revision) {
+            start = rest.0.0;
+        }
+        found.extend_from_slice(start);
+    }
+    found
+}
