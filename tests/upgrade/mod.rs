@@ -23,6 +23,7 @@ use tempfile::TempDir;
 
 mod contents;
 mod frames;
+mod logs;
 mod names;
 mod recorded;
 
