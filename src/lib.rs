@@ -47,6 +47,7 @@ pub mod kv;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod kvnode;
+mod latency;
 mod lua;
 pub mod machine;
 #[doc(hidden)]

@@ -200,7 +200,12 @@ impl ClerkInner {
     }
 
     fn begin_within(&self, idempotency: Idempotency, within: Duration) -> Call {
-        self.begin_with(idempotency, within, self.options.attempt_timeout)
+        self.begin_with(idempotency, within, self.attempt_timeout())
+    }
+
+    pub(super) fn attempt_timeout(&self) -> Duration {
+        let latency = self.state.lock().routes.latency;
+        latency.adapt(self.options.attempt_timeout)
     }
 
     pub(super) fn begin_with(
@@ -262,6 +267,8 @@ impl ClerkInner {
                 || call.can_be_in_doubt() && state.routes.leader() != Some(server);
             drop(state);
             let ends = stop.or_new_leader(overdue.as_ref().map(|it| it.at(server, needs_election)));
+            let left = call.deadline().saturating_sub(self.now());
+            let ends = ends.with_slack(left.saturating_sub(timeout));
             let mut result = self.transport.call(&address, ask, known, timeout, &ends);
             if let Err(CallError::Lost(why)) = &mut result
                 && why == CANCELLED

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::inner::State;
 use super::transport::{Stop, Transport};
+use crate::latency::MAX_ALLOWANCE;
 use crate::raft::Term;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::routing::Routing;
@@ -166,7 +167,7 @@ impl Overdue {
             let builder = thread::Builder::new().name("leader-probe".into());
             // Without a thread, the attempt ends at its timeout.
             *search = builder
-                .spawn(move || probe.run(&stop))
+                .spawn(move || probe.run(&stop.with_slack(MAX_ALLOWANCE)))
                 .ok()
                 .map(|_| Search {
                     suspect: (self.server, now),

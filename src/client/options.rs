@@ -16,6 +16,8 @@ pub struct Options {
     /// How long a server may take to answer before the next server is asked. If a server lets this
     /// time pass, the later attempts of the call wait twice as long, so that a slow cluster does
     /// not get ever more copies of the same requests.
+    ///
+    /// Choose it for a fast network. It grows with the measured latency, within the deadline.
     pub attempt_timeout: Duration,
     /// The name of the cluster that must answer. Empty means any cluster, but all servers must
     /// belong to the cluster of the first one that answers.

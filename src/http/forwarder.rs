@@ -23,7 +23,7 @@ use crate::users::Principal;
 /// Longer than an election.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long to wait for one node before trying another.
+/// How long to wait for one node before trying another, on a fast network.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The multiplexer's lower server indexes are for the readiness probe and the watches.

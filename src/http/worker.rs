@@ -18,6 +18,7 @@ use super::response::{Response, Status};
 use super::{hosts, keys, metrics, status};
 use crate::client::{Completion, Multiplexer};
 use crate::kv::Query;
+use crate::latency::{MAX_ROUND_TRIP, allowance};
 use crate::net::{ConfirmTimeout, DialAddress, LoginError, NodeContext, Overview, Service};
 use crate::users::{ConnectionIdentity, LOG_IN, Principal};
 use crate::wire::client::Ask;
@@ -230,7 +231,7 @@ impl Worker {
                 let ready = batch.ready;
                 if !ready.is_empty() {
                     last += 1;
-                    self.ask_leader(&overview, last, &mut multiplexer);
+                    self.ask_leader(&overview, last, read_timeout(&ready), &mut multiplexer);
                     waiting.insert(last, (overview, ready));
                 }
             }
@@ -261,7 +262,13 @@ impl Worker {
     }
 
     /// Sends the readiness read to the leader, or to this node if no leader is known.
-    fn ask_leader(&self, overview: &Overview, tag: usize, multiplexer: &mut Multiplexer) {
+    fn ask_leader(
+        &self,
+        overview: &Overview,
+        tag: usize,
+        timeout: Duration,
+        multiplexer: &mut Multiplexer,
+    ) {
         let status = &overview.status;
         let mut members = status.members.iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
@@ -275,7 +282,7 @@ impl Worker {
             Principal::Node
         };
         let ask = Ask::Query(principal.with_header(&codec::to_bytes(&query)));
-        multiplexer.ask(0, (0, address), tag, (ask, 0), PROBE_TIMEOUT);
+        multiplexer.ask(0, (0, address), tag, (ask, 0), timeout);
     }
 }
 
@@ -397,6 +404,17 @@ impl Batch<'_> {
             Ok((op, request)) => forwarder.begin(principal, now, op, request, exchange),
             Err(why) => exchange.refuse(Status::BadRequest, &why),
         }
+    }
+}
+
+/// The timeout of the read for these probes. A leader that has just confirmed this node's state is
+/// not silent, but it may be distant.
+fn read_timeout(probes: &[(Verbosity, Exchange)]) -> Duration {
+    let mut confirmations = probes.iter().map(|(_, exchange)| &exchange.is_current);
+    if confirmations.any(|it| matches!(it, Some(Ok(_)))) {
+        allowance(MAX_ROUND_TRIP)
+    } else {
+        PROBE_TIMEOUT
     }
 }
 

@@ -76,7 +76,8 @@ pub trait Service: Send {
     fn flush(&mut self);
 }
 
-/// How long a node tries to [confirm](Service::confirm) that its state is current.
+/// How long a node tries to [confirm](Service::confirm) that its state is current. A given time
+/// is raised if reads at the leader have been taking nearly as long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConfirmTimeout {

@@ -26,7 +26,7 @@ use crate::wire::client::{Ask, Request};
 /// know whether its write was applied.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How long to wait for one node before trying another.
+/// How long to wait for one node before trying another, on a fast network.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The requests in flight for all clients of one front end.

@@ -43,6 +43,11 @@ impl Stream {
         &self.socket
     }
 
+    /// Whether there is a TLS session, and the server has answered its handshake.
+    pub fn is_secured(&self) -> bool {
+        (self.tls.as_ref()).is_some_and(|tls| !tls.lock().session.is_opening())
+    }
+
     /// What has to be written to the socket so that these bytes arrive. The results must be written
     /// in the order of the calls, and completely.
     pub fn seal<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {

@@ -7,6 +7,7 @@ use crate::source::{File, Finding, line_of};
 const ARROWS: &[(&str, &[&str])] = &[
     ("dial", &[]),
     ("input", &[]),
+    ("latency", &[]),
     ("raft", &[]),
     ("wire", &["raft"]),
     ("health", &["raft", "wire"]),
@@ -25,13 +26,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("grpc", &["net"]),
     (
         "client",
-        &["dial", "resp", "kv", "wire", "raft", "tls", "users"],
+        &[
+            "dial", "latency", "resp", "kv", "wire", "raft", "tls", "users",
+        ],
     ),
     (
         "node",
         &[
             "health", "net", "storage", "kv", "machine", "wire", "raft", "tls", "users", "input",
-            "dial", "audit",
+            "dial", "latency", "audit",
         ],
     ),
     // The names are what the status of a node is made of.
@@ -58,6 +61,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "audit",
             "resp",
             "input",
+            "latency",
             "client",
             "net",
             "kv",
@@ -98,6 +102,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "resp",
             "dial",
             "input",
+            "latency",
             "client",
             "kv",
             "wire",

@@ -132,8 +132,8 @@ pub(crate) fn call(
 
 /// The answer, and whether its member list was refused because it is that of another cluster.
 fn exchange(shared: &ClerkInner, address: &str, ask: &Ask) -> Result<(Answer, bool), CallError> {
-    let timeout = shared.options.attempt_timeout.min(shared.options.deadline);
-    let stop = shared.stop();
+    let timeout = shared.attempt_timeout().min(shared.options.deadline);
+    let stop = shared.stop().with_slack(shared.options.deadline - timeout);
     let known = shared.state.lock().routes.known();
     let answered = shared.transport.call(address, ask, known, timeout, &stop)?;
     let is_other_cluster = answered

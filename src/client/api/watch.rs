@@ -21,7 +21,7 @@ use crate::wire::codec;
 /// The timeout of a poll. After an empty one the watcher moves on: the server may be partitioned.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The minimum timeout of a poll, which must allow for a round trip.
+/// The minimum timeout of a poll.
 const SHORTEST: Duration = Duration::from_millis(50);
 
 /// A watcher gives servers that seem overloaded this multiple of the deadline. Giving up would not
@@ -178,6 +178,7 @@ impl Watcher {
     }
 
     /// Waits for the next change, at most for `timeout`, unless a response is still arriving then.
+    /// A distant server adds its round trips.
     ///
     /// # Errors
     /// [`Ended`].
@@ -342,7 +343,8 @@ impl Watcher {
             Refusal::Server(EndpointError { server, word })
         };
         let transport = &self.shared.transport;
-        let result = transport.call(&address, &ask, known, timeout, stop);
+        let stop = stop.clone().with_slack(self.shared.options.deadline);
+        let result = transport.call(&address, &ask, known, timeout, &stop);
         let answered = result.map_err(|error| {
             word(match error {
                 CallError::NotSent(why) => AttemptError::NotSent(why),

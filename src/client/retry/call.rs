@@ -574,6 +574,7 @@ impl Call {
         reply: Reply,
         routes: &mut Routes,
     ) -> AttemptOutcome {
+        routes.latency.record(now.saturating_sub(self.asked_at));
         if !self.is_anywhere() {
             routes.leads(server);
         }

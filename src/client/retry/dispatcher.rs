@@ -22,6 +22,7 @@ use crate::client::transport::{Answered, CallError, LARGE_REQUEST};
 use crate::kv::redis::request::{Numbers, Request};
 use crate::kv::redis::response;
 use crate::kv::{Op, Query, Reply, SessionId};
+use crate::latency::{MAX_ROUND_TRIP, allowance};
 use crate::raft::Index;
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask, Doubt};
@@ -76,7 +77,7 @@ pub struct Dispatcher<T> {
     routes: Routes,
     timeout: Duration,
     attempt_timeout: Duration,
-    /// Whether deadlines grow with `large_bytes`.
+    /// Whether deadlines grow with `large_bytes`, and all timeouts with the latency.
     is_patient: bool,
     /// The server that reads are sent to first, even if it is a follower.
     reader: Option<usize>,
@@ -212,8 +213,8 @@ impl<T> Dispatcher<T> {
         }
     }
 
-    /// Lets each request exceed the timeout by the time that the large writes in flight need. For
-    /// forwarding, where the client has a timeout of its own.
+    /// Lets each request exceed the timeout by the time that the large writes in flight need, and
+    /// adapts the timeouts to the latency. For forwarding, where the client has its own timeout.
     pub(crate) fn patient(mut self) -> Self {
         self.is_patient = true;
         self
@@ -349,9 +350,7 @@ impl<T> Dispatcher<T> {
         let own = work.large_bytes();
         self.large_bytes += own;
         let ahead = self.large_bytes + if own > 0 { FROM_OTHER_NODES } else { 0 };
-        let extra = transfer_time(ahead) * u32::from(self.is_patient);
-        let within = self.timeout.saturating_add(extra);
-        let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
+        let mut call = self.new_call(idempotency, now, ahead);
         if let (Some(server), Work::Other(Ask::Query(_))) = (self.reader, &work)
             && now >= self.reader_paused_until
         {
@@ -366,6 +365,19 @@ impl<T> Dispatcher<T> {
             .entry(id)
             .and_modify(|it| it.large_bytes = own);
         self.advance(now, id);
+    }
+
+    /// Creates the call of a request that may wait for `ahead` bytes of large writes.
+    fn new_call(&self, idempotency: Idempotency, now: Duration, ahead: usize) -> Call {
+        if !self.is_patient {
+            return Call::new(idempotency, now, self.timeout, self.attempt_timeout);
+        }
+        // Assuming a distant leader at first delays no failover: a forwarder reroutes its attempts.
+        let measured = self.routes.latency.allowance();
+        let attempt = measured.unwrap_or(allowance(MAX_ROUND_TRIP));
+        let within = self.timeout.max(2 * attempt);
+        let within = within.saturating_add(transfer_time(ahead));
+        Call::new(idempotency, now, within, self.attempt_timeout.max(attempt))
     }
 
     /// The next thing to do, if any.
@@ -563,12 +575,7 @@ impl<T> Dispatcher<T> {
         let Some(ask) = self.clients[client].sessions.begin_open() else {
             return self.complete(context, Ok(Reply::Done));
         };
-        let call = Call::new(
-            Idempotency::Harmless,
-            now,
-            self.timeout,
-            self.attempt_timeout,
-        );
+        let call = self.new_call(Idempotency::Harmless, now, 0);
         let id = self.add(client, call, Work::Open(ask), context);
         self.clients[client].opener = id;
         self.advance(now, id);

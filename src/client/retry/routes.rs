@@ -21,6 +21,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::poison::KnownGood;
 use crate::client::error::Error;
+use crate::latency::Latency;
 use crate::raft::Index;
 use crate::wire::members::MemberList;
 
@@ -59,6 +60,8 @@ pub struct Routes {
     random: ChaCha8Rng,
     /// The scripts and expensive reads that these servers have survived.
     pub(super) known_good: KnownGood,
+    /// How long the attempts took that brought a reply.
+    pub(crate) latency: Latency,
 }
 
 impl Routes {
@@ -103,6 +106,7 @@ impl Routes {
             failed_readers: BTreeMap::new(),
             random: ChaCha8Rng::seed_from_u64(seed),
             known_good: KnownGood::default(),
+            latency: Latency::default(),
         })
     }
 

@@ -85,9 +85,10 @@ fn a_request_reported_as_not_sent_is_not_sent_after_a_late_handshake() {
         "the server has not greeted: {result:?}"
     );
     go.send(()).unwrap();
-    // If the multiplexer kept the connection, it would now send the request after the greeting.
+    // The handshake goes on, and the next request uses its connection.
+    multiplexer.ask(0, (0, &server.address), 8, (query("next"), 0), LONG);
     let request = loop {
-        assert!(multiplexer.now() < deadline, "the connection stays open");
+        assert!(multiplexer.now() < deadline, "no request arrives");
         // An idle multiplexer waits for the whole time.
         let soon = multiplexer.now() + timeout;
         multiplexer.wait(soon, &mut some).unwrap();
@@ -95,5 +96,10 @@ fn a_request_reported_as_not_sent_is_not_sent_after_a_late_handshake() {
             break request;
         }
     };
-    assert_eq!(request, None, "a request that was \"not sent\" has left");
+    let ask = request.map(|it| it.ask);
+    assert_eq!(
+        ask,
+        Some(query("next")),
+        "a request that was \"not sent\" has left"
+    );
 }

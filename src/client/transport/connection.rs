@@ -22,8 +22,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::frames::{Frames, is_timeout};
-use super::{Answered, CallError, Stop, is_large};
+use super::{Answered, CallError, Deadline, Stop, is_large};
 use crate::client::cause::{CANCELLED, TIMED_OUT};
+use crate::latency::RoundTrip;
 use crate::raft::Index;
 use crate::tls::Stream;
 use crate::wire::client::{Ask, Request, Response};
@@ -67,6 +68,7 @@ struct Inbox {
     waiting: BTreeMap<u64, Slot>,
     /// When bytes last arrived. Before any have arrived: when the connection was opened.
     heard: Instant,
+    round_trip: RoundTrip,
     /// Whether those bytes ended within a response.
     is_receiving: bool,
     /// The read buffer; `None` while a thread holds it and is the reader.
@@ -98,6 +100,7 @@ impl Connection {
                 last_id: 0,
                 waiting: BTreeMap::new(),
                 heard: Instant::now(),
+                round_trip: RoundTrip::default(),
                 is_receiving: false,
                 reader: Some(frames),
                 broken: None,
@@ -105,13 +108,19 @@ impl Connection {
         }
     }
 
-    /// Sends a request and waits for its answer, until `until` or until `stop` is set. `known` is
+    /// Sets the round trip that the handshake has measured.
+    pub(super) fn with_round_trip(mut self, round_trip: RoundTrip) -> Self {
+        self.inbox.get_mut().round_trip = round_trip;
+        self
+    }
+
+    /// Sends a request and waits for its answer, until the deadline or `stop` is set. `known` is
     /// the index of the newest member list that this client has.
     pub(crate) fn call(
         &self,
         ask: &Ask,
         known: Index,
-        until: Instant,
+        deadline: Deadline,
         stop: &Stop,
     ) -> Result<Answered, CallError> {
         if self.speaks == Version::V3
@@ -120,7 +129,9 @@ impl Connection {
             return Ok(answer.into());
         }
         let id = self.register(is_large(ask)).map_err(CallError::NotSent)?;
-        let bytes = request(self.speaks, id, ask, known, until);
+        let bytes = request(self.speaks, id, ask, known, deadline.at);
+        let allowance = self.inbox.lock().round_trip.allowance();
+        let until = deadline.extended(allowance).at;
         match bytes.and_then(|bytes| self.send(&bytes, until, stop)) {
             Ok(()) => self
                 .wait(id, matches!(ask, Ask::Watch(_)), until, stop)
@@ -235,6 +246,7 @@ impl Connection {
                 .expect("a slot is removed by its owner only");
             slot.listening = true;
             if let Some(answer) = slot.answer.take() {
+                inbox.round_trip.record(sent.elapsed());
                 inbox.leave(id);
                 return Ok(answer);
             }

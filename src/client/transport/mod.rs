@@ -8,7 +8,7 @@ pub(crate) mod tcp;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::leader_probe::{CHECK_INTERVAL, Overdue};
 use crate::raft::Index;
@@ -95,6 +95,8 @@ pub struct Stop {
     other: Option<Box<Stop>>,
     /// Ends an attempt once another server leads.
     overdue: Option<Overdue>,
+    /// By how much the transport may exceed the timeout for a distant server.
+    slack: Duration,
 }
 
 // 0.2.0 released this type with both auto traits, which the probe's locks would remove.
@@ -114,6 +116,7 @@ impl Stop {
             since: epoch.load(Ordering::SeqCst),
             other: None,
             overdue: None,
+            slack: Duration::ZERO,
         }
     }
 
@@ -132,6 +135,10 @@ impl Stop {
         }
     }
 
+    pub(super) fn with_slack(self, slack: Duration) -> Self {
+        Stop { slack, ..self }
+    }
+
     /// How long to wait at most before the next check.
     fn interval(&self) -> Duration {
         match &self.overdue {
@@ -145,6 +152,35 @@ impl Stop {
         self.epoch.load(Ordering::SeqCst) != self.since
             || (self.overdue.as_ref()).is_some_and(|it| it.new_leader().is_some())
             || self.other.as_ref().is_some_and(|other| other.is_set())
+    }
+}
+
+/// When a blocking attempt times out.
+#[derive(Clone, Copy)]
+pub(crate) struct Deadline {
+    at: Instant,
+    /// How much later it may still become.
+    slack: Duration,
+}
+
+impl Deadline {
+    pub(crate) fn after(timeout: Duration, stop: &Stop) -> Self {
+        Self {
+            at: Instant::now() + timeout,
+            slack: stop.slack,
+        }
+    }
+
+    fn extended(self, by: Duration) -> Self {
+        let by = by.min(self.slack);
+        Self {
+            at: self.at + by,
+            slack: self.slack - by,
+        }
+    }
+
+    fn left(self) -> Duration {
+        self.at.saturating_duration_since(Instant::now())
     }
 }
 

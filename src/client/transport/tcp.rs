@@ -11,10 +11,11 @@ use parking_lot::{Condvar, Mutex};
 
 use super::connection::{Connection, SLICE};
 use super::frames::{Frames, describe_error};
-use super::{Answered, CallError, Stop, Transport};
+use super::{Answered, CallError, Deadline, Stop, Transport};
 use crate::client::cause::{ConnectionFailure, HANDSHAKE_TIMED_OUT};
 use crate::client::retry::routes::MAX_SERVERS;
 use crate::dial;
+use crate::latency::{MAX_ROUND_TRIP, RoundTrip};
 use crate::raft::Index;
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask};
@@ -26,7 +27,7 @@ use crate::wire::versioned::Version;
 
 /// The longest time to connect to one address. A cancelled call may go on for as long, because
 /// connecting cannot be interrupted.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = MAX_ROUND_TRIP;
 
 /// A connect with less time than this may fail for that reason alone, so the previous error is
 /// reported instead.
@@ -71,6 +72,32 @@ struct ServerLink {
     state: Mutex<ServerLinkState>,
     /// Notified when a thread has finished dialling, with success or without.
     dialled: Condvar,
+    /// What the latest dial has measured so far.
+    round_trip: Mutex<RoundTrip>,
+}
+
+/// One thread's wait for a connection, which it or another thread dials.
+struct Wait<'a> {
+    link: &'a ServerLink,
+    deadline: Deadline,
+    stop: &'a Stop,
+}
+
+impl Wait<'_> {
+    /// Grows when the dial finds the server distant.
+    fn left(&self) -> Duration {
+        let allowance = self.link.round_trip.lock().allowance();
+        self.deadline.extended(allowance).left()
+    }
+
+    fn is_over(&self) -> bool {
+        self.left().is_zero() || self.stop.is_set()
+    }
+
+    /// How long to block before the next check.
+    fn slice(&self) -> Duration {
+        self.left().min(self.stop.interval())
+    }
 }
 
 #[derive(Default)]
@@ -174,13 +201,8 @@ impl Tcp {
 
     /// Returns the connection to a server. If there is none, this thread opens one, or waits for
     /// the thread that is opening one.
-    fn connection(
-        &self,
-        link: &ServerLink,
-        server: &str,
-        until: Instant,
-        stop: &Stop,
-    ) -> Result<Arc<Connection>, Failure> {
+    fn connection(&self, server: &str, wait: &Wait) -> Result<Arc<Connection>, Failure> {
+        let link = wait.link;
         let mut state = link.state.lock();
         let failures = state.failures;
         loop {
@@ -190,21 +212,21 @@ impl Tcp {
             if !state.dialling {
                 break;
             }
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || stop.is_set() {
+            if wait.is_over() {
                 return Err(Failure::other("still connecting"));
             }
-            link.dialled.wait_for(&mut state, left.min(stop.interval()));
+            link.dialled.wait_for(&mut state, wait.slice());
             if state.failures != failures {
                 return Err(state.last_failure.clone());
             }
         }
         state.dialling = true;
         state.connection = None;
+        *link.round_trip.lock() = RoundTrip::default();
         let mut route = state.route;
         drop(state);
-        let is_brief = until.saturating_duration_since(Instant::now()) < BRIEF;
-        let dialled = self.dial(server, &mut route, until, stop);
+        let is_brief = wait.left() < BRIEF;
+        let dialled = self.dial(server, &mut route, wait);
         state = link.state.lock();
         state.route = route;
         state.dialling = false;
@@ -227,24 +249,18 @@ impl Tcp {
     }
 
     /// Connects directly or through a gateway, and updates `route`. On error, no request was sent.
-    fn dial(
-        &self,
-        server: &str,
-        route: &mut Route,
-        until: Instant,
-        stop: &Stop,
-    ) -> Result<Connection, Failure> {
+    fn dial(&self, server: &str, route: &mut Route, wait: &Wait) -> Result<Connection, Failure> {
         let first = *route;
         let is_reached = |it: &Dialled| it.as_ref().err().is_none_or(|why| why.is_denied);
         let mut tunnel = None;
         if first == Route::TunnelFirst {
-            tunnel = self.dial_tunnel(server, until, stop);
+            tunnel = self.dial_tunnel(server, wait);
         }
         if let Some(result) = tunnel.take_if(|it| is_reached(it)) {
             return result;
         }
         let began = Instant::now();
-        let mut direct = self.dial_via(server, None, until, stop);
+        let mut direct = self.dial_via(server, None, wait);
         if is_reached(&direct) {
             *route = Route::Direct;
             let mut gateways = self.gateways.lock();
@@ -257,7 +273,7 @@ impl Tcp {
             if began.elapsed() >= BRIEF {
                 *route = Route::TunnelFirst;
             }
-            tunnel = self.dial_tunnel(server, until, stop);
+            tunnel = self.dial_tunnel(server, wait);
         }
         match (tunnel, &mut direct) {
             (Some(result), _) if is_reached(&result) => return result,
@@ -269,17 +285,17 @@ impl Tcp {
 
     /// Tries the gateways in turn. `None` if none has a connection to the server either. An error
     /// other than a denial is a clause to add to that of the direct attempt.
-    fn dial_tunnel(&self, server: &str, until: Instant, stop: &Stop) -> Option<Dialled> {
+    fn dial_tunnel(&self, server: &str, wait: &Wait) -> Option<Dialled> {
         let gateways = self.gateways.lock().clone();
         let others = gateways.iter().filter(|it| *it != server);
-        for gateway in others.take_while(|_| Instant::now() < until) {
-            let why = match self.dial_via(server, Some(gateway), until, stop) {
+        for gateway in others.take_while(|_| !wait.left().is_zero()) {
+            let why = match self.dial_via(server, Some(gateway), wait) {
                 Err(failure) if !failure.is_denied => failure.why,
                 result => return Some(result),
             };
             // A silent gateway takes all the time, so the next attempt starts with another.
             self.gateways.lock().sort_by_key(|it| it == gateway);
-            if Instant::now() >= until {
+            if wait.left().is_zero() {
                 return Some(Err(format!("; through {gateway}: {why}").into()));
             }
         }
@@ -291,12 +307,14 @@ impl Tcp {
         &self,
         server: &str,
         gateway: Option<&str>,
-        until: Instant,
-        stop: &Stop,
+        wait: &Wait,
     ) -> Result<Connection, Failure> {
         let handshake = |speaks, is_reserved| {
+            let began = Instant::now();
+            let until = began + wait.left();
             let socket = open(server, gateway, until).map_err(|error| describe_error(&error))?;
-            self.handshake(socket, server, (speaks, is_reserved), until, stop)
+            *wait.link.round_trip.lock() = RoundTrip::connected_in(began.elapsed());
+            self.handshake(socket, server, (speaks, is_reserved), wait)
         };
         let mut result = handshake(Version::Present, false)?;
         if matches!(&result, Err(HandshakeError::Refused(why)) if v3::is_refusal(why)) {
@@ -321,8 +339,7 @@ impl Tcp {
         socket: TcpStream,
         server: &str,
         (speaks, is_reserved): (Version, bool),
-        until: Instant,
-        stop: &Stop,
+        wait: &Wait,
     ) -> Result<Result<Connection, HandshakeError>, Failure> {
         let session = self.tls.as_ref().map(|tls| tls.call(server));
         let stream = Stream::new(socket, session.transpose()?.flatten());
@@ -331,20 +348,23 @@ impl Tcp {
             hello[..RESERVED.len()].copy_from_slice(&RESERVED);
         }
         stream.say(&hello).map_err(|error| describe_error(&error))?;
+        let sent = Instant::now();
         let mut frames = Frames::new();
         let welcome: Welcome = loop {
             let no_server = |why| format!("not a compatible raftkv server: {why}");
             if let Some(welcome) = frames.next(MAX_HELLO).map_err(no_server)? {
                 break welcome;
             }
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() || stop.is_set() {
+            if wait.is_over() {
                 return Err(Failure::other(HANDSHAKE_TIMED_OUT));
             }
-            frames.read(&stream, left.min(stop.interval()))?;
+            if frames.read(&stream, wait.slice())? > 0 || stream.is_secured() {
+                wait.link.round_trip.lock().record(sent.elapsed());
+            }
         };
         let accepted = welcome.validate(&mut self.cluster.lock());
-        Ok(accepted.map(|()| Connection::new(stream, frames, speaks)))
+        let round_trip = *wait.link.round_trip.lock();
+        Ok(accepted.map(|()| Connection::new(stream, frames, speaks).with_round_trip(round_trip)))
     }
 }
 
@@ -357,10 +377,17 @@ impl Transport for Tcp {
         timeout: Duration,
         stop: &Stop,
     ) -> Result<Answered, CallError> {
-        let until = Instant::now() + timeout;
-        let link = self.link(server);
-        match self.connection(&link, server, until, stop) {
-            Ok(connection) => connection.call(ask, known, until, stop),
+        let began = Instant::now();
+        let wait = Wait {
+            link: &self.link(server),
+            deadline: Deadline::after(timeout, stop),
+            stop,
+        };
+        match self.connection(server, &wait) {
+            Ok(connection) => {
+                // The server gets its full time, however long the handshake took.
+                connection.call(ask, known, wait.deadline.extended(began.elapsed()), stop)
+            }
             Err(failure) if failure.is_denied => Ok(Answer::Denied(failure.why).into()),
             Err(failure) => Err(CallError::NotSent(failure.why)),
         }

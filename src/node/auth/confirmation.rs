@@ -21,7 +21,7 @@ use crate::raft::NodeId;
 const MAX_WAITING: usize = 65_536 + 4096;
 
 /// How long [`ConfirmTimeout::Brief`] is. Clients and health checks give a node one second.
-const BRIEF: Duration = Duration::from_millis(600);
+pub(super) const BRIEF: Duration = Duration::from_millis(600);
 
 /// Why a node cannot confirm that its state is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,6 +82,8 @@ struct Queue {
     last_ticket: u64,
     /// The uptime at which the last confirmed request arrived.
     current_at: Option<Duration>,
+    /// The least timeout of a request that is not [brief](ConfirmTimeout::Brief).
+    allowance: Duration,
 }
 
 struct Waiting {
@@ -95,11 +97,18 @@ struct Waiting {
 
 impl Waiting {
     /// Why the request fails now, if it does.
-    fn failure(&self, now: Duration, leader: Result<NodeId, Stale>) -> Option<Stale> {
+    fn failure(
+        &self,
+        now: Duration,
+        leader: Result<NodeId, Stale>,
+        allowance: Duration,
+    ) -> Option<Stale> {
         let limit = match (self.patience, leader) {
             (ConfirmTimeout::Brief, Ok(_)) => BRIEF,
             (ConfirmTimeout::WhileLed(limit), Ok(_))
-            | (ConfirmTimeout::AcrossElections(limit), Ok(_) | Err(Stale::NoLeader)) => limit,
+            | (ConfirmTimeout::AcrossElections(limit), Ok(_) | Err(Stale::NoLeader)) => {
+                limit.max(allowance)
+            }
             (_, Err(stale)) => return Some(stale),
         };
         let late = self.revision.map_or(Stale::NoAnswer, |_| Stale::Lagging);
@@ -142,7 +151,7 @@ impl Confirmations {
             revision: None,
             then,
         };
-        if let Some(stale) = request.failure(arrived, leader) {
+        if let Some(stale) = request.failure(arrived, leader, Duration::ZERO) {
             return (request.then)(Err(stale));
         }
         let refused = self.change(|queue| {
@@ -162,6 +171,11 @@ impl Confirmations {
             Some((request, stale)) => (request.then)(Err(stale)),
             None => self.wake(),
         }
+    }
+
+    /// Sets the [allowance](crate::latency) for the reads at the leader.
+    pub fn allow(&self, allowance: Duration) {
+        self.queue.lock().allowance = allowance;
     }
 
     /// The ticket of the newest request, if that still needs a read.
@@ -200,7 +214,7 @@ impl Confirmations {
         let mut failed = Vec::new();
         self.change(|queue| {
             for request in std::mem::take(&mut queue.waiting) {
-                match request.failure(now, leader) {
+                match request.failure(now, leader, queue.allowance) {
                     Some(stale) => failed.push((request, stale)),
                     None => queue.waiting.push_back(request),
                 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::confirmation::{LeaderRead, Stale};
+use crate::latency::{Latency, MAX_ALLOWANCE};
 use crate::machine::StateMachine;
 use crate::net::ConfirmTimeout;
 use crate::node::NodeError;
@@ -24,9 +25,12 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) fn run<S: StateMachine>(shared: &Shared<S>, mut link: Link) -> Result<(), NodeError> {
     let (nudger, nudged) = sync::nudges();
     *shared.confirmations.nudger.lock() = Some(nudger);
+    let mut latency = Latency::default();
+    // The latency is unknown, so requests wait for the end of the first read.
+    shared.confirmations.allow(MAX_ALLOWANCE);
     while !shared.is_stopping() {
         match begin_confirmation(shared) {
-            Some(read) => match ask(shared, &mut link, &read) {
+            Some(read) => match timed_ask(shared, &mut link, &read, &mut latency) {
                 Ok(answer) if finish_confirmation(shared, &read, &answer) => {}
                 // A cluster that version 0.1.0 leads has no users.
                 Err(why) if v3::is_refusal(&why) => leader_has(shared, &read, 0),
@@ -42,13 +46,31 @@ pub(crate) fn run<S: StateMachine>(shared: &Shared<S>, mut link: Link) -> Result
     Ok(())
 }
 
+/// Sends a read, and adapts the timeouts of reads and of waiting requests to its latency.
+fn timed_ask<S: StateMachine>(
+    shared: &Shared<S>,
+    link: &mut Link,
+    read: &LeaderRead,
+    latency: &mut Latency,
+) -> Result<Answer, String> {
+    let timeout = latency.adapt(shared.config.timing.election.max(MIN_TIMEOUT));
+    let began = shared.uptime();
+    let answer = ask(shared, link, read, timeout);
+    if matches!(answer, Ok(Answer::Reply(_))) {
+        latency.record(shared.uptime().saturating_sub(began));
+    }
+    let allowance = latency.allowance().unwrap_or_default();
+    shared.confirmations.allow(allowance);
+    answer
+}
+
 fn ask<S: StateMachine>(
     shared: &Shared<S>,
     link: &mut Link,
     read: &LeaderRead,
+    timeout: Duration,
 ) -> Result<Answer, String> {
     let query = read.query.clone();
-    let timeout = shared.config.timing.election.max(MIN_TIMEOUT);
     if read.leader == shared.config.id {
         let (waiter, outcome) = channel();
         shared.update_and_send(|replica| replica.query(query, shared.deadline(timeout), waiter));

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 
-use super::confirmation::Stale;
+use super::confirmation::{BRIEF, Stale};
 use super::login_queue::{LoginQueue, Queued};
 use super::{access, confirmer};
-use crate::audit::Record;
+use crate::audit::{NATIVE, Record};
 use crate::machine::StateMachine;
 use crate::net::{ConfirmTimeout, LoginCallback, LoginClient, LoginError};
 use crate::node::NodeError;
@@ -120,7 +120,13 @@ impl Logins {
             (login.user, login.password) = (String::new(), "too long".into());
         }
         let (came, logins) = (sync::now(), self.clone());
-        confirmer::confirm(shared, ConfirmTimeout::Brief, move |confirmed| {
+        // A native client's handshake would time out while a near node asks a distant leader.
+        let timeout = if client.protocol() == NATIVE {
+            ConfirmTimeout::Brief
+        } else {
+            ConfirmTimeout::WhileLed(BRIEF)
+        };
+        confirmer::confirm(shared, timeout, move |confirmed| {
             let mut attempt = Attempt {
                 login,
                 client,

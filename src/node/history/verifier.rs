@@ -17,6 +17,7 @@ use ring::digest::{Context, SHA256};
 
 use super::digests::Results;
 use super::handshake::check_claimant;
+use crate::latency::FIRST_BYTES;
 use crate::machine::StateMachine;
 use crate::node::NodeError;
 use crate::node::runtime::sync;
@@ -28,7 +29,7 @@ use crate::wire::client::{Answer, Ask, Status};
 use crate::wire::replica::{StateDigest, gauge};
 
 /// How long a member may take to send its status.
-const TIMEOUT: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = FIRST_BYTES;
 
 /// The pause between two polls of the members that have no digest yet.
 const POLL: Duration = Duration::from_millis(250);

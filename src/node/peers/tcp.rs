@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::registry::PeerRegistry;
 use crate::dial;
+use crate::latency::{FIRST_BYTES, RoundTrip};
 use crate::net::{Advertised, Peers};
 use crate::node::runtime::sync::{AtomicU64, thread};
 use crate::node::{ProbeCallback, Transport};
@@ -121,9 +122,10 @@ impl Link {
     pub fn ask(&mut self, address: &str, ask: &Ask, timeout: Duration) -> Result<Answer, String> {
         let mut conn = match self.conn.take().filter(|conn| conn.address == address) {
             Some(conn) => conn,
-            None => self.connect(address, timeout)?,
+            None => self.connect(address, timeout.max(FIRST_BYTES))?,
         };
-        conn.deadline = Instant::now() + timeout;
+        conn.began = Instant::now();
+        conn.timeout = timeout;
         let mut bytes = Vec::new();
         frame::put(&request(ask, timeout), &mut bytes);
         conn.write(&bytes)?;
@@ -200,7 +202,9 @@ struct Connection {
     stream: Stream,
     address: String,
     timeout: Duration,
-    deadline: Instant,
+    /// When the current exchange began.
+    began: Instant,
+    round_trip: RoundTrip,
     /// Bytes read and not decoded yet.
     read: Vec<u8>,
 }
@@ -213,14 +217,15 @@ impl Connection {
         timeout: Duration,
     ) -> Result<Self, String> {
         let session = tls.map(|tls| tls.call(address)).transpose()?.flatten();
-        let deadline = Instant::now() + timeout;
-        let socket = dial::connect(address, deadline, timeout);
+        let began = Instant::now();
+        let socket = dial::connect(address, began + timeout, timeout);
         let socket = socket.map_err(|error| format!("no answer from {address}: {error}"))?;
         Ok(Self {
             stream: Stream::new(socket, session),
             address: address.to_string(),
             timeout,
-            deadline,
+            began,
+            round_trip: RoundTrip::connected_in(began.elapsed()),
             read: Vec::new(),
         })
     }
@@ -266,12 +271,14 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(self.broken(&error)),
             }
+            self.round_trip.record(self.began.elapsed());
         }
     }
 
     /// The time that is left; an error if it is up.
     fn left(&self) -> Result<Duration, String> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
+        let timeout = self.timeout + self.round_trip.allowance();
+        let left = timeout.saturating_sub(self.began.elapsed());
         if left.is_zero() {
             Err(self.late())
         } else {

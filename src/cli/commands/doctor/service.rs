@@ -9,9 +9,10 @@ use super::{Finding, Severity, finding};
 use crate::cli::commands::status::{Node, Report};
 use crate::cli::resp::{Client, Reply};
 use crate::client::Options;
+use crate::latency::MAX_ROUND_TRIP;
 
-/// Longer than an election.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than an election, and than the five round trips of a read at a busy, distant follower.
+const TIMEOUT: Duration = MAX_ROUND_TRIP.saturating_mul(6);
 
 pub(super) fn findings(report: &Report, options: &Options) -> Vec<Finding> {
     if !report.has_quorum() || report.leader.is_none() || report.health.state.is_data_loss() {
@@ -79,7 +80,7 @@ mod tests {
             ("not Redis\r\n", None),
             ("+PONG\r\n-CLUSTERDOWN x\r\n", Some("CLUSTERDOWN x")),
             ("+PONG\r\n-LOADING x\r\n", Some("LOADING x")),
-            ("+PONG\r\n", Some("no answer in 2s")),
+            ("+PONG\r\n", Some("no answer in 3s")),
         ] {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let address = listener.local_addr().unwrap().to_string();

@@ -84,6 +84,51 @@ fn a_write_opens_a_session_and_is_retried_with_the_same_sequence_number() {
     };
 }
 
+/// Runs a write at a leader that takes `latency` for each reply. Returns the attempts' timeouts.
+fn timeouts_of_write(
+    dispatcher: &mut Dispatcher<&'static str>,
+    now: &mut Duration,
+    latency: Duration,
+) -> Vec<u128> {
+    dispatcher.begin(*now, write("x"), "write");
+    let mut timeouts = Vec::new();
+    while let Some(Step::Ask(attempt)) = dispatcher.step() {
+        timeouts.push(attempt.timeout.as_millis());
+        *now += latency.min(attempt.timeout);
+        let result = match numbered(&attempt) {
+            _ if attempt.timeout < latency => Err(CallError::Lost("timed out".into())),
+            Some(_) => Ok(reply(Reply::Appended(1))),
+            None => Ok(reply(Reply::Opened(40))),
+        };
+        dispatcher.heard(*now, (attempt.errand, attempt.server), result);
+    }
+    assert!(dispatcher.is_idle());
+    timeouts
+}
+
+#[test]
+fn a_forwarder_sends_each_write_once_to_a_distant_leader() {
+    let mut dispatcher = dispatcher().patient();
+    let mut now = Duration::ZERO;
+    let mut write = |ms| timeouts_of_write(&mut dispatcher, &mut now, Duration::from_millis(ms));
+    assert_eq!(write(800), [2000, 2000], "the session, and the write");
+    assert_eq!(write(1600), [3200]);
+    assert_eq!(write(800), [3200]);
+}
+
+#[test]
+fn a_forwarder_keeps_its_timeout_on_a_fast_network_until_all_replies_are_slow() {
+    let mut dispatcher = dispatcher().patient();
+    let mut now = Duration::ZERO;
+    let mut write = |ms| timeouts_of_write(&mut dispatcher, &mut now, Duration::from_millis(ms));
+    assert_eq!(write(2), [2000, 2000]);
+    for _ in 0..4 {
+        assert_eq!(write(800), [500, 1000]);
+    }
+    assert_eq!(write(2), [3200]);
+    assert_eq!(write(2), [500]);
+}
+
 #[test]
 fn writes_beyond_the_session_window_open_another_session() {
     let mut dispatcher = dispatcher();

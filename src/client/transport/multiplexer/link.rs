@@ -3,7 +3,7 @@
 //! Requests are held back until the handshake completes. So one that fails before then was
 //! certainly not executed.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::cause::{CLOSED, HANDSHAKE_TIMED_OUT, SUPERSEDED, TIMED_OUT};
 use crate::client::transport::{Answered, CallError, Completion, is_large};
+use crate::latency::{FIRST_BYTES, MAX_ROUND_TRIP, RoundTrip};
 use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
@@ -21,10 +22,8 @@ use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_
 use crate::wire::versioned::Version;
 use crate::wire::{codec, frame};
 
-/// The timeout for connecting and the handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same with a login: a node delays its answer to a wrong password.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// What a login adds to the handshake: a node confirms its users, and delays a refusal.
+const LOGIN_TIME: Duration = Duration::from_secs(1);
 
 /// A connection is closed if a request's time is up, the request has waited for at least this long,
 /// and the server has not sent a byte since the request was handed in. The server or the network to
@@ -40,14 +39,18 @@ const OVERHEAD: usize = 64;
 pub(super) struct Link {
     server: usize,
     stream: TcpStream,
+    /// When the link began to connect.
+    opened: Duration,
+    /// Its allowance is added to every deadline.
+    round_trip: RoundTrip,
     /// The deadline of the handshake.
     handshake_deadline: Duration,
     /// Whether the handshake has succeeded.
     established: bool,
     /// The TLS session. It buffers requests until they are encrypted into `out`.
     session: Option<Session>,
-    /// Encoded requests that wait for the handshake.
-    held: Vec<u8>,
+    /// Encoded requests that wait for the handshake, by their ids.
+    held: BTreeMap<u64, Vec<u8>>,
     /// The bytes to write to the socket, of which the first `written` have been written.
     out: Vec<u8>,
     written: usize,
@@ -88,14 +91,16 @@ impl Link {
         let mut link = Link {
             server,
             stream: connect().map_err(|error: std::io::Error| error.kind().to_string())?,
+            opened: now,
+            round_trip: RoundTrip::default(),
             handshake_deadline: now
                 + match caller {
-                    Caller::User(_) => LOGIN_TIMEOUT,
-                    _ => HANDSHAKE_TIMEOUT,
+                    Caller::User(_) => FIRST_BYTES + LOGIN_TIME,
+                    _ => FIRST_BYTES,
                 },
             established: false,
             session,
-            held: Vec::new(),
+            held: BTreeMap::new(),
             out: Vec::new(),
             written: 0,
             rest: Vec::new(),
@@ -153,7 +158,7 @@ impl Link {
         let out = if self.established {
             self.queue()
         } else {
-            &mut self.held
+            self.held.entry(id).or_default()
         };
         let was_empty = out.is_empty();
         frame::put(&Request::new(id, ask, known, timeout), out);
@@ -211,6 +216,10 @@ impl Link {
                 Ok(0) => return Err(CLOSED.into()),
                 Ok(count) => {
                     self.heard = clock.elapsed();
+                    if !self.established {
+                        self.round_trip
+                            .record(self.heard.saturating_sub(self.opened));
+                    }
                     let opened = match &mut self.session {
                         None => self.take(&scratch[..count], cluster, completions),
                         Some(session) => {
@@ -293,6 +302,8 @@ impl Link {
             }
             // A late answer to a request that timed out is dropped.
             if let Some(waiting) = self.waiting.remove(&id) {
+                self.round_trip
+                    .record(self.heard.saturating_sub(waiting.sent));
                 completions.push(Completion {
                     tag: waiting.tag,
                     server: self.server,
@@ -323,8 +334,13 @@ impl Link {
             return Err(error.to_string());
         }
         self.established = true;
-        let mut held = std::mem::take(&mut self.held);
-        self.queue().append(&mut held);
+        for mut request in std::mem::take(&mut self.held).into_values() {
+            self.queue().append(&mut request);
+        }
+        // The server gets its full time, however long the handshake took.
+        for waiting in self.waiting.values_mut() {
+            waiting.until += self.heard.saturating_sub(waiting.sent);
+        }
         Ok(())
     }
 
@@ -334,17 +350,26 @@ impl Link {
         now: Duration,
         completions: &mut Vec<Completion>,
     ) -> Option<&'static str> {
+        let allowance = self.round_trip.allowance();
         if !self.established {
-            // A held request would still be sent after a late handshake. Closing the connection
-            // guarantees that "not sent" stays true.
-            let late = now >= self.handshake_deadline
-                || self.waiting.values().any(|waiting| now >= waiting.until);
+            // The handshake outlives these requests, so that their retries find a connection.
+            for (id, waiting) in self.waiting.extract_if(|_, it| now >= it.until + allowance) {
+                self.held.remove(&id);
+                completions.push(Completion {
+                    tag: waiting.tag,
+                    server: self.server,
+                    at: now,
+                    result: Err(CallError::NotSent(HANDSHAKE_TIMED_OUT.into())),
+                });
+            }
+            let late = now >= self.handshake_deadline + allowance
+                || now >= self.opened + MAX_ROUND_TRIP && self.stream.peer_addr().is_err();
             return late.then_some(HANDSHAKE_TIMED_OUT);
         }
         let (heard, server) = (self.heard, self.server);
         let (mut silent, mut timed_out_sent) = (false, Duration::MAX);
         self.waiting.retain(|_, waiting| {
-            if now < waiting.until {
+            if now < waiting.until + allowance {
                 return true;
             }
             timed_out_sent = timed_out_sent.min(waiting.sent);

@@ -140,7 +140,8 @@ impl Multiplexer {
 
     /// Queues a request for the next [`wait`](Self::wait). `known` is the index of the client's
     /// member list. Connecting to a host name may block for DNS. If the server index had another
-    /// address before, the connections to that one are closed.
+    /// address before, the connections to that one are closed. `timeout` is the server's time: the
+    /// wait for a distant server is longer.
     pub fn ask(
         &mut self,
         lane: usize,
