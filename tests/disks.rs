@@ -2,8 +2,6 @@
 //! told. And clocks that jump: the time of day comes from the disk, and nothing depends on it.
 
 use std::hash::{BuildHasher, RandomState};
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -15,14 +13,12 @@ use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
 use raftkv::node::{Handle, Timing};
 use raftkv::raft::NodeId;
-use raftkv::storage::{Disk, DiskFile, SimDisk};
+use raftkv::storage::{Disk, SimDisk};
 use raftkv::testkit::{Access, Cluster, HookedDisk};
 use raftkv::wire::client::Ask;
 
-/// Longer than anything in these tests takes, on a busy machine too.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// An election timeout for tests in which a busy machine must not replace the leader.
-const STEADY: Duration = Duration::from_secs(1);
+use crate::common::{PATIENCE, STEADY, steady};
+
 /// The value of a put: so large that some tens of them fill what a disk has left.
 static VALUE: [u8; 100_000] = [b'v'; 100_000];
 /// Puts that write more than the first megabytes of a segment, after which the log begins to make
@@ -340,7 +336,7 @@ fn with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads() {
         .put("key", "in doubt")
         .expect_err("one disk is no majority");
     // A write counts as stalled after four election timeouts.
-    let long_ms = 6 * STEADY.as_millis() as u64;
+    let long_ms = 5 * STEADY.as_millis() as u64;
     let hangs = |cluster: &Cluster| cluster.node(leader).status().disk.write_ms > long_ms;
     assert!(cluster.wait_until(PATIENCE, hangs));
     let status = cluster.node(leader).status();
@@ -460,48 +456,6 @@ fn a_snapshot_with_a_flipped_bit_is_set_aside_and_replaced_without_writes() {
     assert_eq!(got.as_deref(), Some(&VALUE[..]));
 }
 
-/// A disk with a clock that a test sets. A node gets the time of day from nowhere else:
-/// `tests/tidy` sees to that.
-struct Clocked(SimDisk, Arc<AtomicU64>);
-
-impl Disk for Clocked {
-    fn folder(&self) -> &Path {
-        self.0.folder()
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.0.list()
-    }
-
-    fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.0.create(name)
-    }
-
-    fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.0.open(name)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.remove(name)
-    }
-
-    fn sync_dir(&self) -> io::Result<()> {
-        self.0.sync_dir()
-    }
-
-    fn unique_id(&self) -> u64 {
-        self.0.unique_id()
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.1.load(Ordering::SeqCst)
-    }
-}
-
 const HOUR_MS: u64 = 3_600_000;
 
 #[test]
@@ -512,8 +466,13 @@ fn clocks_that_jump_by_hours_at_any_of_the_nodes_change_nothing() {
     let cluster = Cluster::start_on(
         3,
         || Kv::new(Limits::default()),
-        |config| config.timing.election = STEADY,
-        move |id, disk| Arc::new(Clocked(disk, clocks[id as usize - 1].clone())),
+        steady,
+        move |id, disk| {
+            let clock = clocks[id as usize - 1].clone();
+            Arc::new(HookedDisk::with_clock(disk, move || {
+                clock.load(Ordering::SeqCst)
+            }))
+        },
     );
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "0").expect("all is well");

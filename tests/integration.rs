@@ -8,6 +8,7 @@ mod http;
 mod memory;
 mod node;
 mod processes;
+mod protocols;
 mod redis;
 mod snapshots;
 mod traps;

@@ -10,8 +10,7 @@ use raftkv::testkit::Cluster;
 use raftkv::wire::client::{Answer, Ask};
 use raftkv::wire::codec;
 
-/// Longer than anything here takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::common::PATIENCE;
 
 /// What a node answers to a question about all keys.
 fn ask(cluster: &Cluster<Kv>, id: NodeId, from: Position, timeout: Duration) -> Answer {
@@ -125,7 +124,7 @@ fn an_isolated_node_delivers_no_changes_and_turns_its_watchers_away() {
             matches!(answer, Answer::NotLeader(_)),
             "a node that is cut off says {answer:?}"
         );
-        assert!(begun.elapsed() < PATIENCE / 2, "the client hangs");
+        assert!(begun.elapsed() < PATIENCE / 4, "the client hangs");
     });
     let answer = ask(&cluster, leader, from, PATIENCE);
     assert!(matches!(answer, Answer::NotLeader(_)), "{answer:?}");
@@ -179,7 +178,7 @@ fn a_waiting_watch_gets_a_new_position_when_its_own_is_compacted() {
         }
         poll.join().unwrap()
     });
-    assert!(began.elapsed() < PATIENCE / 2, "it waited for its timeout");
+    assert!(began.elapsed() < PATIENCE / 4, "it waited for its timeout");
     let Answer::Reply(reply) = answer else {
         panic!("{answer:?}");
     };

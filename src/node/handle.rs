@@ -28,7 +28,7 @@ use crate::wire::client::{Answer, Ask, Doubt, Status};
 use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
 
-#[cfg(feature = "shuttle")]
+#[cfg(any(feature = "shuttle", feature = "unstable"))]
 use super::replica::Replica;
 
 /// A running node. Dropping it stops the node.
@@ -180,7 +180,7 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// Lets one tick pass, for a test in which time stands still.
-    #[cfg(feature = "shuttle")]
+    #[cfg(any(feature = "shuttle", feature = "unstable"))]
     pub fn tick(&self) {
         self.shared.update_and_send(Replica::tick);
     }

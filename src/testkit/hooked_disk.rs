@@ -28,6 +28,7 @@ pub struct HookedDisk {
     disk: SimDisk,
     hook: Hook,
     lean: bool,
+    clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
 }
 
 struct HookedFile {
@@ -40,8 +41,22 @@ struct HookedFile {
 impl HookedDisk {
     /// Calls `hook` before each access to a file of `disk`.
     pub fn new(disk: SimDisk, hook: impl Fn(&str, Access) + Send + Sync + 'static) -> Self {
-        let (hook, lean) = (Arc::new(hook), false);
-        Self { disk, hook, lean }
+        Self {
+            disk,
+            hook: Arc::new(hook),
+            lean: false,
+            clock: None,
+        }
+    }
+
+    /// A disk whose Unix time in milliseconds comes from `clock`. A node reads the time of day from
+    /// its disk.
+    #[cfg(feature = "unstable")]
+    pub fn with_clock(disk: SimDisk, clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        Self {
+            clock: Some(Box::new(clock)),
+            ..Self::new(disk, |_, _| {})
+        }
     }
 
     /// Skips preallocation, which would dominate a test that starts thousands of nodes.
@@ -99,7 +114,10 @@ impl Disk for HookedDisk {
     }
 
     fn now_ms(&self) -> u64 {
-        self.disk.now_ms()
+        match &self.clock {
+            Some(clock) => clock(),
+            None => self.disk.now_ms(),
+        }
     }
 }
 

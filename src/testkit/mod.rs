@@ -38,6 +38,8 @@ mod proxy;
 mod recorder;
 mod redis;
 mod redis_request;
+#[cfg(feature = "unstable")]
+pub mod resp;
 #[cfg(all(feature = "unstable", feature = "cli"))]
 pub mod store;
 mod transport;

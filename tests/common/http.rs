@@ -1,14 +1,10 @@
 //! A client that speaks HTTP by hand, and may speak it wrongly.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-
-/// Longer than anything takes here: a test that waits this long has failed.
-pub const PATIENCE: Duration = Duration::from_secs(20);
 
 pub struct Client(BufReader<TcpStream>);
 
@@ -50,12 +46,12 @@ impl Answer {
 
 impl Client {
     pub fn connect(address: SocketAddr) -> Self {
-        Self::over(TcpStream::connect(address).unwrap())
+        Self(BufReader::new(super::connect(address)))
     }
 
-    pub fn over(socket: TcpStream) -> Self {
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self(BufReader::new(socket))
+    /// Says that nothing more will be sent.
+    pub fn finish(&self) {
+        self.0.get_ref().shutdown(Shutdown::Write).unwrap();
     }
 
     pub fn write(&mut self, bytes: &[u8]) {
@@ -66,7 +62,7 @@ impl Client {
     pub fn ask(&mut self, host: SocketAddr, what: &str, headers: &[&str], body: &str) {
         let mut text = format!("{what} HTTP/1.1\r\nhost: {host}\r\n");
         headers.iter().for_each(|it| text += &format!("{it}\r\n"));
-        if what.starts_with("PUT") {
+        if what.starts_with("PUT") || !body.is_empty() {
             text += &format!("content-length: {}\r\n", body.len());
         }
         self.write(format!("{text}\r\n{body}").as_bytes());
@@ -84,6 +80,14 @@ impl Client {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
         serde_json::from_str(&line).unwrap()
+    }
+
+    /// The next chunk of a chunked body. The last one is empty.
+    pub fn chunk(&mut self) -> Vec<u8> {
+        let mut bytes = vec![0; usize::from_str_radix(&self.line(), 16).unwrap()];
+        self.0.read_exact(&mut bytes).unwrap();
+        assert_eq!(self.line(), "");
+        bytes
     }
 
     /// The next answer.

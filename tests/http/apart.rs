@@ -1,34 +1,32 @@
 //! HTTP at an address of its own.
 
-use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use raftkv::client::{Clerk, Options};
 use raftkv::kv::{Kv, Limits};
-use raftkv::node::{Node, StartError};
+use raftkv::node::{Config, Node, StartError};
 use raftkv::testkit::free_addresses;
 
-use super::Nodes;
-use crate::common::http::{Client, PATIENCE, get};
+use crate::common::http::{Client, get};
+use crate::common::native::clerk_at;
+use crate::common::{Nodes, PATIENCE};
 
 fn clerk(address: SocketAddr) -> Clerk {
-    let options = Options {
-        deadline: PATIENCE,
-        ..Options::default()
-    };
-    Clerk::with_options([address.to_string()], options).unwrap()
+    clerk_at(vec![address.to_string()], PATIENCE)
 }
 
 /// What a Redis client is told at this address.
 fn redis(address: SocketAddr, words: &str) -> String {
-    let mut socket = TcpStream::connect(address).unwrap();
-    socket.write_all(words.as_bytes()).unwrap();
-    Client::over(socket).line()
+    let mut client = Client::connect(address);
+    client.write(words.as_bytes());
+    client.line()
 }
 
 #[test]
 fn the_admin_address_serves_its_routes_exclusively() {
     let nodes = Nodes::start_with(1, |config| {
+        // As in a program that embeds a node, which has no etcd front end.
+        config.hosts = vec![raftkv::http::host, raftkv::redis::host];
         config.admin_listen = Some("127.0.0.1:0".into());
     });
     let (all, admin) = (nodes.address(0), nodes.admin(0));
@@ -69,7 +67,8 @@ fn an_address_in_use_is_reported_before_anything_is_written() {
     ];
     for (admin, says) in cases {
         let folder = tempfile::tempdir().unwrap();
-        let mut config = super::config(1, [(1, own.to_string())], folder.path());
+        let mut config = Config::new(1, [(1, own.to_string())], folder.path());
+        config.hosts = vec![raftkv::http::host];
         config.admin_listen = Some(admin.to_string());
         let error = match Node::start(config, Kv::new(Limits::default())) {
             Err(error @ (StartError::Net(_) | StartError::Config(_))) => error.to_string(),

@@ -1,34 +1,21 @@
 //! Keys in the databases 1 to 15.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Instant;
+use std::net::SocketAddr;
 
 use raftkv::client::Clerk;
 use raftkv::kv::Quota;
 use serde_json::{Value, json};
 
-use super::Nodes;
 use super::keys::change_while_the_leader_is_killed;
 use super::users::add_users;
-use crate::common::http::{PATIENCE, ask, get, login};
+use crate::common::http::{ask, get, login};
+use crate::common::{Nodes, resp, wait_until};
 
-/// Starts a cluster, and waits for the cluster version that these writes need.
-fn start(size: usize) -> Nodes {
-    let (nodes, deadline) = (Nodes::start(size), Instant::now() + PATIENCE);
-    while ask(nodes.address(0), "DELETE /keys/k?db=1", &[], "").status != 404 {
-        assert!(Instant::now() < deadline, "the cluster version stays low");
-    }
-    nodes
-}
-
-/// Sends inline commands, and returns the first lines of the replies.
-fn redis(at: SocketAddr, commands: &str, lines: usize) -> Vec<String> {
-    let mut socket = TcpStream::connect(at).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.write_all(commands.as_bytes()).unwrap();
-    let replies = BufReader::new(socket).lines().take(lines);
-    replies.map(Result::unwrap).collect()
+/// Sends inline commands, and returns their replies.
+fn redis(at: SocketAddr, commands: &str) -> String {
+    let mut client = resp::Client::connect(at);
+    client.write(commands.as_bytes());
+    commands.lines().map(|_| client.answer()).collect()
 }
 
 fn json_at(at: SocketAddr, path: &str) -> Value {
@@ -37,7 +24,7 @@ fn json_at(at: SocketAddr, path: &str) -> Value {
 
 #[test]
 fn each_database_has_its_own_keys_versions_and_preconditions() {
-    let nodes = start(1);
+    let nodes = Nodes::start(1);
     let at = nodes.address(0);
     let put = |db: u8, headers: &[&str], value: &str| {
         ask(at, &format!("PUT /keys/k?db={db}"), headers, value)
@@ -45,7 +32,7 @@ fn each_database_has_its_own_keys_versions_and_preconditions() {
     for db in 0..16 {
         assert_eq!(put(db, &["if-none-match: *"], &db.to_string()).status, 204);
     }
-    assert_eq!(redis(at, "SELECT 15\r\nGET k\r\n", 3), ["+OK", "$2", "15"]);
+    assert_eq!(redis(at, "SELECT 15\r\nGET k\r\n"), "+OK\r\n$2\r\n15\r\n");
     let seen = get(at, "/keys/k?db=3");
     let unchanged = format!("if-match: {}", seen.header("etag").unwrap());
     assert_eq!(put(4, &[&unchanged], "x").status, 412);
@@ -62,23 +49,23 @@ fn each_database_has_its_own_keys_versions_and_preconditions() {
 
 #[test]
 fn a_key_in_another_database_expires() {
-    let nodes = start(1);
-    let (at, deadline) = (nodes.address(0), Instant::now() + PATIENCE);
+    let nodes = Nodes::start(1);
+    let at = nodes.address(0);
     assert_eq!(ask(at, "PUT /keys/k?db=2&ttl=20ms", &[], "v").status, 204);
-    while get(at, "/keys/k?db=2").status != 404 {
-        assert!(Instant::now() < deadline, "the key does not expire");
-    }
+    wait_until("the key does not expire", || {
+        get(at, "/keys/k?db=2").status == 404
+    });
 }
 
 #[test]
 fn a_list_has_types_and_ttls_and_its_links_stay_in_the_database() {
-    let nodes = start(1);
+    let nodes = Nodes::start(1);
     let at = nodes.address(0);
     for db in [0, 7] {
         let commands = format!(
             "SELECT {db}\r\nSET .. v{db} EX 3600\r\nHSET h{db} f v\r\nRPUSH q{db} a b c\r\n"
         );
-        assert_eq!(redis(at, &commands, 4), ["+OK", "+OK", ":1", ":3"]);
+        assert_eq!(redis(at, &commands), "+OK\r\n+OK\r\n:1\r\n:3\r\n");
     }
     for db in [0, 7] {
         let first = json_at(at, &format!("/keys?limit=2&db={db}"));
@@ -102,7 +89,7 @@ fn a_list_has_types_and_ttls_and_its_links_stay_in_the_database() {
 
 #[test]
 fn leases_watches_and_invalid_numbers_are_refused_and_never_reach_database_0() {
-    let nodes = start(1);
+    let nodes = Nodes::start(1);
     let at = nodes.address(0);
     for (request, why) in [
         ("PUT /keys/k?db=3&lease=7", "only in database 0"),
@@ -122,7 +109,7 @@ fn leases_watches_and_invalid_numbers_are_refused_and_never_reach_database_0() {
 
 #[test]
 fn permissions_apply_in_every_database() {
-    let nodes = start(1);
+    let nodes = Nodes::start(1);
     add_users(&nodes);
     for (user, request, status) in [
         ("ann", "PUT /keys/a/1?db=3", 204),
@@ -142,7 +129,7 @@ fn permissions_apply_in_every_database() {
 
 #[test]
 fn the_quota_refuses_puts_in_another_database_but_not_deletes() {
-    let nodes = start(1);
+    let nodes = Nodes::start(1);
     let at = nodes.address(0);
     let clerk = Clerk::connect([at.to_string()]).unwrap();
     clerk.set_quota(Quota::Bytes(1 << 20)).unwrap();
@@ -155,5 +142,5 @@ fn the_quota_refuses_puts_in_another_database_but_not_deletes() {
 
 #[test]
 fn a_write_to_another_database_is_applied_once_while_the_leader_is_killed() {
-    change_while_the_leader_is_killed(&start(3), "PUT /keys/k?db=3");
+    change_while_the_leader_is_killed(&Nodes::start(3), "PUT /keys/k?db=3");
 }

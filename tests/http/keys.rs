@@ -4,7 +4,7 @@ use raftkv::client::Clerk;
 use raftkv::kv::{Life, Op, Reply, Step, Transaction};
 use serde_json::Value;
 
-use super::Nodes;
+use crate::common::Nodes;
 use crate::common::http::{Answer, Client, ask, get};
 
 fn put(nodes: &Nodes, key: &str, condition: &str, value: &str) -> Answer {
@@ -195,11 +195,7 @@ fn each_change_is_made_once_while_the_leader_is_killed() {
 }
 
 pub fn change_while_the_leader_is_killed(nodes: &Nodes, request: &str) {
-    let leads = |place: &usize| {
-        let status = get(nodes.address(*place), "/status").text();
-        serde_json::from_str::<Value>(&status).unwrap()["role"] == "leader"
-    };
-    let leader = (0..3).find(leads).expect("a node leads");
+    let leader = nodes.leader();
     let at = nodes.address((leader + 1) % 3);
     let mut client = Client::connect(at);
     let mut condition = "if-none-match: *".to_string();

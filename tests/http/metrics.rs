@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Nodes;
-use crate::common::http::{PATIENCE, get};
+use crate::common::http::get;
+use crate::common::{Nodes, PATIENCE, wait_for, wait_until};
 use raftkv::client::{Clerk, Options};
 
 /// The samples by their names and labels. Fails on any line that is not of the format.
@@ -38,14 +38,10 @@ fn client_requests_show_in_the_leaders_metrics() {
     }
     // The time of a sync is noted after the answer has left.
     let syncs = "raftkv_stage_duration_seconds_count{stage=\"sync\"}";
-    let deadline = std::time::Instant::now() + PATIENCE;
-    let after = loop {
-        let after = scrape(&nodes, leader);
-        if after[syncs] - before[syncs] >= 10.0 {
-            break after;
-        }
-        assert!(std::time::Instant::now() < deadline, "{after:?}");
-    };
+    let after = wait_for(|| match scrape(&nodes, leader) {
+        after if after[syncs] - before[syncs] >= 10.0 => Ok(after),
+        after => Err(format!("{after:?}")),
+    });
     let grown = |name: &str| after[name] - before[name];
     assert_eq!(
         grown("raftkv_requests_total{kind=\"write\",outcome=\"ok\"}"),
@@ -79,13 +75,12 @@ fn a_snapshot_and_its_duration_show_in_the_metrics() {
         0.0
     );
     assert!(nodes.nodes[0].take_snapshot(), "there is something new");
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while scrape(&nodes, 0)["raftkv_snapshots_total{from=\"taken\"}"] < 1.0 {
-        assert!(std::time::Instant::now() < deadline, "no snapshot");
-    }
+    wait_until("no snapshot", || {
+        scrape(&nodes, 0)["raftkv_snapshots_total{from=\"taken\"}"] >= 1.0
+    });
     let numbers = scrape(&nodes, 0);
     assert_eq!(numbers["raftkv_snapshot_duration_seconds_count"], 1.0);
-    assert!(numbers["raftkv_snapshot_duration_seconds_sum"] < PATIENCE.as_secs_f64());
+    assert!(numbers["raftkv_snapshot_duration_seconds_sum"] < 20.0);
 }
 
 #[test]

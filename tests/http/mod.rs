@@ -10,81 +10,10 @@ mod prometheus;
 mod users;
 mod watch;
 
-use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
-use std::time::Duration;
-
-use crate::common::http::{Client, get};
-use raftkv::kv::{Kv, Limits};
-use raftkv::node::{Config, Handle, Node};
-use raftkv::testkit::free_addresses;
 use serde_json::Value;
-use tempfile::TempDir;
 
-/// Nodes that receive clients of HTTP and of Redis.
-struct Nodes {
-    nodes: Vec<Handle<Kv>>,
-    _folder: TempDir,
-}
-
-/// A node that receives clients of HTTP and of Redis.
-fn config(id: u64, members: impl IntoIterator<Item = (u64, String)>, data: &Path) -> Config {
-    let mut config = Config::new(id, members, data);
-    config.hosts = vec![raftkv::http::host, raftkv::redis::host];
-    config
-}
-
-impl Nodes {
-    /// Founds a cluster, and waits until all nodes are ready.
-    fn start(size: usize) -> Self {
-        Self::start_with(size, |_| {})
-    }
-
-    /// As [`start`](Self::start), for a test in which a busy machine must not replace the leader.
-    fn steady(size: usize) -> Self {
-        Self::start_with(size, |config| {
-            config.timing.election = Duration::from_secs(2)
-        })
-    }
-
-    /// As [`start`](Self::start), with other settings.
-    fn start_with(size: usize, change: impl Fn(&mut Config)) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let addresses = free_addresses(size).unwrap();
-        let members = || (1..).zip(addresses.iter().map(SocketAddr::to_string));
-        let start = |id: u64| {
-            let data = folder.path().join(id.to_string());
-            let mut config = config(id, members(), &data);
-            change(&mut config);
-            Node::start(config, Kv::new(Limits::default())).unwrap()
-        };
-        let nodes = Self {
-            nodes: (1..=size as u64).map(start).collect(),
-            _folder: folder,
-        };
-        for node in 0..size {
-            let deadline = std::time::Instant::now() + crate::common::http::PATIENCE;
-            while get(nodes.admin(node), "/readyz").status != 200 {
-                assert!(
-                    std::time::Instant::now() < deadline,
-                    "node {node} is not ready"
-                );
-            }
-        }
-        nodes
-    }
-
-    fn address(&self, place: usize) -> SocketAddr {
-        self.nodes[place].address().unwrap()
-    }
-
-    /// Where a node serves HTTP.
-    fn admin(&self, place: usize) -> SocketAddr {
-        let node = &self.nodes[place];
-        node.admin_address().or(node.address()).unwrap()
-    }
-}
+use crate::common::Nodes;
+use crate::common::http::{Client, get};
 
 #[test]
 fn every_node_serves_its_health_checks_status_and_page() {
@@ -228,10 +157,9 @@ fn an_incomplete_request_times_out() {
 #[test]
 fn an_inline_redis_get_is_not_mistaken_for_http() {
     let nodes = Nodes::start(1);
-    let mut socket = TcpStream::connect(nodes.address(0)).unwrap();
-    socket.write_all(b"GE").unwrap();
-    socket.write_all(b"T HTTP/1.1\r\n").unwrap();
-    let mut client = Client::over(socket);
+    let mut client = Client::connect(nodes.address(0));
+    client.write(b"GE");
+    client.write(b"T HTTP/1.1\r\n");
     assert_eq!(client.line(), "$-1");
 }
 

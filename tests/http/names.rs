@@ -1,7 +1,7 @@
 //! By which names a node is asked: a page of another site can have the site's name point at a node,
 //! and the reader's browser takes the node for a part of that site.
 
-use super::Nodes;
+use crate::common::Nodes;
 use crate::common::http::{Answer, Client};
 
 fn ask(nodes: &Nodes, path: &str, host: &str) -> Answer {

@@ -1,12 +1,9 @@
 //! Previews of keys of any type.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-
 use serde_json::{Value, json};
 
-use super::Nodes;
 use super::users::add_users;
+use crate::common::Nodes;
 use crate::common::http::{ask, get, login};
 
 #[test]
@@ -15,10 +12,12 @@ fn a_preview_has_the_type_the_length_and_a_bounded_part() {
     let at = nodes.address(0);
     let long = "€".repeat(1000);
     let commands = format!("RPUSH q <b> \"\\xff\" {long} last\r\nSELECT 3\r\nHSET h f v\r\n");
-    let mut redis = TcpStream::connect(at).unwrap();
-    redis.write_all(commands.as_bytes()).unwrap();
-    let replies = BufReader::new(redis).lines().take(3).map(Result::unwrap);
-    assert_eq!(replies.collect::<Vec<_>>(), [":4", "+OK", ":1"]);
+    let mut redis = nodes.client(0);
+    redis.write(commands.as_bytes());
+    assert_eq!(
+        [(); 3].map(|()| redis.answer()).concat(),
+        ":4\r\n+OK\r\n:1\r\n"
+    );
     let preview = |path| serde_json::from_str::<Value>(&get(at, path).text()).unwrap();
 
     let list = preview("/keys/q?preview&limit=3");

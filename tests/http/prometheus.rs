@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
 
-use super::Nodes;
-use crate::common::http::{PATIENCE, get};
+use crate::common::http::get;
+use crate::common::{Nodes, wait_for};
 use raftkv::testkit::free_addresses;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/prometheus");
@@ -128,18 +127,15 @@ fn prometheus_logs_in_at_each_node_and_identifies_the_leader() {
         .stderr(Stdio::null())
         .spawn();
     let _running = Running(program.expect("this test needs prometheus: apt-get install it"));
-    let deadline = Instant::now() + PATIENCE;
     for (question, answer) in [
         ("sum(up)", "{} => 3 @"),
         ("sum(raftkv_is_leader)", "{} => 1 @"),
     ] {
         // Until it listens and has scraped all nodes, it knows less, or nothing.
-        loop {
-            let said = promtool(&["query", "instant", &format!("http://{at}"), question], "");
-            if said.as_ref().is_ok_and(|said| said.starts_with(answer)) {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{question}: {said:?}");
-        }
+        let query = ["query", "instant", &format!("http://{at}"), question];
+        wait_for(|| match promtool(&query, "") {
+            Ok(said) if said.starts_with(answer) => Ok(()),
+            said => Err(format!("{question}: {said:?}")),
+        });
     }
 }

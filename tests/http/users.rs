@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::Nodes;
 use crate::common;
+use crate::common::Nodes;
 use crate::common::http::{Answer, ask, get, login};
 
 /// Adds an administrator, "ann", who may write what begins with `a/`, and "eve", who may read it.

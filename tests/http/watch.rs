@@ -6,8 +6,8 @@ use raftkv::client::Clerk;
 use raftkv::testkit::free_addresses;
 use serde_json::{Value, json};
 
-use super::Nodes;
 use crate::common;
+use crate::common::Nodes;
 use crate::common::http::{Client, ask, get, login};
 
 /// Opens a stream. Returns it with the revision at which it starts.

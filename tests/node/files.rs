@@ -9,8 +9,9 @@ use raftkv::raft::{EntryId, Index, Message};
 use raftkv::storage::RealDisk;
 use tempfile::TempDir;
 
-use super::probe::{Probe, config, entry, execute, follower, from_leader, leader, wait_for};
+use super::probe::{Probe, config, entry, execute, follower, from_leader, leader};
 use super::snapshots::{deliver, snapshot_of};
+use crate::common::{PATIENCE, wait_for, wait_until};
 
 const MIB: usize = 1 << 20;
 
@@ -35,14 +36,12 @@ fn oldest_segment(folder: &Path) -> Option<String> {
 }
 
 fn wait_for_short_log(node: &Handle<Probe>) {
-    let log_bytes = || node.status().log_bytes;
-    wait_for(
-        || {
-            let bytes = log_bytes();
-            format!("the log is not cut behind snapshots: it still has {bytes} bytes")
-        },
-        || log_bytes() < MOST,
-    );
+    wait_for(|| match node.status().log_bytes {
+        ..MOST => Ok(()),
+        bytes => Err(format!(
+            "the log is not cut behind snapshots: it still has {bytes} bytes"
+        )),
+    });
 }
 
 /// A node with twice as many commands as fill a segment, and a snapshot after each half of them.
@@ -57,7 +56,7 @@ fn node_with_two_snapshots_of_its_own(folder: &TempDir) -> Handle<Probe> {
             let status = node.status();
             status.snapshot_index >= status.commit && !status.snapshot_pending
         };
-        wait_for(|| "no snapshot is taken".to_string(), taken);
+        wait_until("no snapshot is taken", taken);
     }
     node
 }
@@ -87,8 +86,7 @@ fn the_log_is_compacted_after_received_snapshots() {
     }
     for index in [MANY + 1, 2 * MANY] {
         deliver(&node, &snapshot_of(index));
-        let installed =
-            node.wait_until(super::probe::PATIENCE, |raft| raft.applied_index() == index);
+        let installed = node.wait_until(PATIENCE, |raft| raft.applied_index() == index);
         assert!(installed, "the snapshot up to {index} is not installed");
     }
     wait_for_short_log(&node);
@@ -100,8 +98,8 @@ fn compacted_segment_files_are_removed() {
     let first = "log-00000000000000000001";
     let node = node_with_two_snapshots_of_its_own(&folder);
     wait_for_short_log(&node);
-    wait_for(
-        || format!("the log was cut, but the file {first} stays"),
+    wait_until(
+        &format!("the log was cut, but the file {first} stays"),
         || oldest_segment(folder.path()).is_some_and(|oldest| oldest.as_str() > first),
     );
 }

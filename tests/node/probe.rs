@@ -5,15 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam::channel::after;
 use parking_lot::{Condvar, Mutex};
 use raftkv::machine::{At, Gate, StateMachine};
 use raftkv::node::{Config, Handle, Node, Outcome, Pending, Transport};
 use raftkv::raft::{Entry, EntryId, Envelope, Index, Message, Payload, RoleName};
 use raftkv::storage::Disk;
 
-/// How long a node may take for whatever a test waits for: far longer than it ever needs.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+use crate::common::PATIENCE;
 
 type Step = Arc<dyn Fn(At) + Send + Sync>;
 
@@ -174,14 +172,5 @@ pub fn entry(index: Index, bytes: usize) -> Entry {
         id: EntryId { term: 1, index },
         time_ms: 0,
         payload: Payload::Command(vec![7; bytes].into()),
-    }
-}
-
-/// Looks again and again until the condition holds. `what` says what is wrong if it never does.
-pub fn wait_for(what: impl Fn() -> String, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "{}", what());
-        let _ = after(Duration::from_millis(2)).recv();
     }
 }

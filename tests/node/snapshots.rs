@@ -16,7 +16,8 @@ use raftkv::raft::{
 use raftkv::storage::{Disk, Identity, Options, SimDisk, Storage};
 use raftkv::testkit::{Access, HookedDisk};
 
-use super::probe::{PATIENCE, Probe, config, entry, follower, from_leader, wait_for};
+use super::probe::{Probe, config, entry, follower, from_leader};
+use crate::common::{PATIENCE, wait_until};
 
 /// The message with the whole file of a snapshot up to this index of the first term.
 pub fn snapshot_of(index: Index) -> Envelope {
@@ -77,10 +78,7 @@ fn a_snapshot_being_installed_is_kept_despite_newer_ones() {
     let (node, sent) = follower(Probe::new(|_| ()), Arc::new(disk));
     deliver(&node, &snapshot_of(10));
     // The token stays in the channel until the end of the test.
-    wait_for(
-        || "the snapshot is not taken over".to_string(),
-        || !begun.is_empty(),
-    );
+    wait_until("the snapshot is not taken over", || !begun.is_empty());
     for index in [20, 30] {
         deliver(&node, &snapshot_of(index));
         sent.wait_for_accepted(index);
@@ -117,7 +115,7 @@ fn an_installed_snapshot_is_removed_once_two_newer_ones_exist() {
             let status = node.status();
             status.snapshot_index == index && !status.snapshot_pending
         };
-        wait_for(|| format!("no snapshot up to {index} is taken"), taken);
+        wait_until(&format!("no snapshot up to {index} is taken"), taken);
     }
     let mut names = disk.list().unwrap();
     names.retain(|name| name.starts_with("snapshot-"));

@@ -9,7 +9,8 @@ use raftkv::node::{End, Handle, Outcome};
 use raftkv::storage::SimDisk;
 use raftkv::wire::client::Doubt;
 
-use super::probe::{PATIENCE, Probe, config, execute, leader, start, wait_for};
+use super::probe::{Probe, config, execute, leader, start};
+use crate::common::{PATIENCE, wait_until};
 
 fn open_session(node: &Handle<Kv>) -> SessionId {
     match execute(node, Command::OpenSession.to_bytes()) {
@@ -47,17 +48,14 @@ fn a_session_expires_by_the_clock_of_a_running_leader() {
         let sessions = gauges.iter().find(|(name, _)| name == "sessions");
         sessions.map(|(_, sessions)| *sessions)
     };
-    wait_for(
-        || "the session that nobody uses does not expire".to_string(),
-        || {
-            seq += 1;
-            // On a very slow machine the other one may expire, too.
-            if put(others, seq) != Reply::Done {
-                (others, seq) = (open_session(&node), 0);
-            }
-            number_of_sessions() == Some(1)
-        },
-    );
+    wait_until("the session that nobody uses does not expire", || {
+        seq += 1;
+        // On a very slow machine the other one may expire, too.
+        if put(others, seq) != Reply::Done {
+            (others, seq) = (open_session(&node), 0);
+        }
+        number_of_sessions() == Some(1)
+    });
     assert_eq!(put(unused, 1), Reply::NoSession(unused));
 }
 

@@ -5,11 +5,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
 
 use raftkv::testkit::{Process, free_addresses};
 
-use super::cluster::{Cluster, PATIENCE, kvnode};
+use crate::common::processes::{Cluster, kvnode};
+use crate::common::{PATIENCE, connect, wait_for};
 
 const SET: &str = "SET k v\r\n";
 const PUT: &str = "PUT /keys/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\nv";
@@ -23,13 +23,10 @@ fn await_reply(address: SocketAddr, request: &str, expected: &str) {
         socket.write_all(request.as_bytes())?;
         BufReader::new(socket).read_line(&mut line).map(|_| line)
     };
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match ask() {
-            Ok(line) if line.trim_end() == expected => return,
-            reply => assert!(Instant::now() < deadline, "{reply:?}"),
-        }
-    }
+    wait_for(|| match ask() {
+        Ok(line) if line.trim_end() == expected => Ok(()),
+        reply => Err(format!("{reply:?}")),
+    });
 }
 
 fn await_service(address: SocketAddr) {
@@ -109,8 +106,7 @@ fn requests_are_forwarded_through_the_addresses_in_reach() {
 fn sentinel_clients_are_notified_of_a_new_leader_and_a_dead_node() {
     let mut cluster = Cluster::start_settled(3);
     let old = cluster.leader();
-    let mut socket = TcpStream::connect(cluster.address(old % 3 + 1)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut socket = connect(cluster.address(old % 3 + 1));
     socket.write_all(b"SUBSCRIBE +switch-master\r\n").unwrap();
     let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
     lines.find(|line| line == ":1").unwrap();

@@ -7,7 +7,7 @@ use std::fs;
 use std::process::{Command, Output};
 use std::thread;
 
-use super::cluster::{Cluster, kvcli, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 fn said(command: &mut Command) -> String {
     let output = command.output().unwrap();

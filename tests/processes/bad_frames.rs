@@ -11,9 +11,9 @@ use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::frame::{self, MAX_PAYLOAD};
 use raftkv::wire::handshake::{Caller, MAGIC, MAX_HELLO, PeerHello, Standing, VERSION, Welcome};
 
-use super::cluster::{Cluster, text};
 use super::load::Load;
-use super::raw::{Raw, frame_of, hello, opening, request};
+use crate::common::native::{Raw, frame_of, hello, opening, request};
+use crate::common::processes::{Cluster, text};
 
 /// What is sent, and what the line in the log says about it.
 type Case = (Vec<u8>, &'static str);

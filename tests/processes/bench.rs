@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use super::cluster::{Cluster, kvcli, text};
+use crate::common::processes::{Cluster, kvcli, text};
 
 #[test]
 fn a_benchmark_reports_as_text_json_and_svg() {

@@ -1,61 +1,46 @@
 //! Redis collections and databases in `kvcli export`, `import`, `restore`, `show` and `scan`.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
 use raftkv::testkit::{Process, free_addresses};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, kvcli, text};
 use super::migration::{check, import};
+use crate::common::processes::{Cluster, kvcli, text};
+use crate::common::resp::{Client, elements, encoded};
 
 /// The keys that [`fill`] writes to each of the databases 0 and 3.
 const KEYS: usize = 11;
 
 /// A Redis client that returns a reply as its words, with bytes escaped.
-struct Redis(BufReader<TcpStream>);
+struct Redis(Client);
 
 impl Redis {
-    fn at(address: impl ToSocketAddrs) -> Self {
-        Self(BufReader::new(TcpStream::connect(address).unwrap()))
+    fn at(address: SocketAddr) -> Self {
+        Self(Client::connect(address))
     }
 
     /// Waits for cluster version 5.
     fn of(cluster: &Cluster) -> Self {
         let is_upgraded = || cluster.run(&["show", "k"]).stdout == b"(missing)\n";
         cluster.await_that("cluster version 5", is_upgraded);
-        Self::at(&cluster.clerk().servers()[0])
+        Self::at(cluster.address(1))
     }
 
     fn call(&mut self, words: &[&[u8]]) -> Vec<String> {
-        let mut out = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-        }
-        self.0.get_mut().write_all(&out).unwrap();
-        self.read()
+        self.0.write(&encoded(words));
+        let reply = self.0.read().unwrap();
+        let words = elements(&reply).map(|it| {
+            assert!(!it.line.starts_with('-'), "Redis replies {}", it.line);
+            it.content().escape_ascii().to_string()
+        });
+        words.collect()
     }
 
     fn run(&mut self, command: &str) -> Vec<String> {
         self.call(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>())
-    }
-
-    fn read(&mut self) -> Vec<String> {
-        let mut line = String::new();
-        self.0.read_line(&mut line).unwrap();
-        let (kind, rest) = line.trim_end().split_at(1);
-        match (kind, rest.parse::<usize>()) {
-            ("-", _) => panic!("Redis replies {rest}"),
-            ("*", Ok(count)) => (0..count).flat_map(|_| self.read()).collect(),
-            ("$", Ok(len)) => {
-                let mut bytes = vec![0; len + 2];
-                self.0.read_exact(&mut bytes).unwrap();
-                vec![bytes[..len].escape_ascii().to_string()]
-            }
-            _ => vec![rest.into()],
-        }
     }
 }
 

@@ -9,9 +9,9 @@ pub mod terminal;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Output, Stdio};
-use std::time::Instant;
 
-use super::cluster::{Cluster, PATIENCE, STEADY, text};
+use crate::common::processes::{Cluster, text};
+use crate::common::wait_for;
 
 /// Exit codes of `kvcli`.
 const DONE: Option<i32> = Some(0);
@@ -140,9 +140,8 @@ fn oversized_input_is_refused_with_its_size_and_the_limit() {
 fn verbose_status_shows_the_stage_latencies_of_a_running_cluster() {
     let cluster = Cluster::start(3);
     let clerk = cluster.clerk();
-    let deadline = Instant::now() + PATIENCE;
     // Some is noted only after the answer has left, and followers execute later.
-    loop {
+    wait_for(|| {
         clerk.put("key", "value").unwrap();
         clerk.get("key").unwrap();
         let output = cluster.run(&["-o", "table", "status", "-v"]);
@@ -152,10 +151,10 @@ fn verbose_status_shows_the_stage_latencies_of_a_running_cluster() {
         let everywhere = ["queue", "write", "sync", "apply"].map(rows);
         let at_the_leader = ["round", "heartbeat", "reply"].map(rows);
         if everywhere == [3; 4] && at_the_leader.iter().all(|rows| *rows >= 1) {
-            return;
+            return Ok(());
         }
-        assert!(Instant::now() < deadline, "{table}");
-    }
+        Err(table.to_string())
+    });
 }
 
 #[test]
@@ -192,7 +191,7 @@ fn status_works_without_a_quorum_and_marks_unreachable_nodes() {
 #[test]
 fn a_write_that_nobody_confirmed_is_reported_as_unknown() {
     // Slow elections: the leader must still lead when the write arrives.
-    let cluster = Cluster::start_with(3, &STEADY);
+    let cluster = Cluster::steady(3, &[]);
     let leader = cluster.leader();
     let mut child = piped(&cluster, &["--timeout", "8s"]);
     let mut commands = child.stdin.take().unwrap();
@@ -243,7 +242,7 @@ fn without_disk_latency(report: &str) -> String {
 
 #[test]
 fn the_doctor_names_the_node_that_is_gone_and_then_the_lost_majority() {
-    let mut cluster = Cluster::start_with(3, &STEADY);
+    let mut cluster = Cluster::steady(3, &[]);
     cluster.settle();
     let doctor = |cluster: &Cluster| cluster.run(&["-o", "table", "doctor"]);
     let output = doctor(&cluster);

@@ -16,8 +16,9 @@ use crossbeam::channel::after;
 use raftkv::client::Clerk;
 use rustix::process::{Resource, getrlimit};
 
-use super::cluster::{Cluster, PATIENCE};
 use super::tls;
+use crate::common::PATIENCE;
+use crate::common::processes::Cluster;
 
 /// How many connections the flood keeps open.
 const STRANGERS: usize = 10_000;
@@ -140,10 +141,10 @@ fn print(what: &str, measured: &Measured) {
 
 #[test]
 fn ten_thousand_unauthenticated_connections_do_not_block_clients() {
+    let (cluster, folder) = tls::start(1, &[]);
     // A connection has one end here and one at the node.
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     assert!(files > STRANGERS as u64 + 500, "raise the limit: ulimit -n");
-    let (cluster, folder) = tls::start(1, &[]);
     let clerk = || tls::clerk(&cluster, &folder);
     let served = clerk();
     served.put("k", "v").unwrap();

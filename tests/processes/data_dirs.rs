@@ -8,8 +8,8 @@ use std::path::Path;
 
 use raftkv::testkit::{End, free_addresses};
 
-use super::cluster::{Cluster, kvnode};
 use super::settings::{refusal, sentence};
+use crate::common::processes::{Cluster, kvnode};
 
 const SEGMENT: &str = "log-00000000000000000001";
 

@@ -9,8 +9,8 @@ use std::process::Command;
 use raftkv::testkit::{Process, free_addresses, program};
 use tempfile::tempdir;
 
-use super::cluster::{Cluster, kvcli, kvnode, text};
 use super::settings::{refusal, sentence};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 fn free() -> String {
     free_addresses(1).unwrap()[0].to_string()

@@ -2,8 +2,8 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use super::cluster::Cluster;
 use super::load::Load;
+use crate::common::processes::Cluster;
 
 /// A number below `bound`, another one in each run: where in its work a node is hit must differ.
 /// It is printed for a failure's report. A seed would not repeat the timing of real processes.

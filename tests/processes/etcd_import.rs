@@ -10,8 +10,8 @@ use raftkv::kv::Expiry;
 use raftkv::testkit::{Process, free_addresses};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, text};
 use super::migration::check;
+use crate::common::processes::{Cluster, text};
 
 struct Request {
     method: String,

@@ -7,7 +7,7 @@ mod embedded;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use super::cluster::text;
+use crate::common::processes::text;
 
 /// What separates the answers of two commands.
 const SEPARATOR: char = '\u{1}';

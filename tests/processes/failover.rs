@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftkv::client::{Clerk, Options};
 use raftkv::raft::NodeId;
 
-use super::cluster::{Cluster, STEADY};
+use crate::common::processes::Cluster;
 
 fn status(cluster: &Cluster, id: NodeId) -> raftkv::wire::client::Status {
     let address = cluster.address(id).to_string();
@@ -30,7 +30,7 @@ fn a_clerk_leaves_a_frozen_leader_before_its_attempt_times_out() {
 
 #[test]
 fn followers_answer_reads_and_see_every_acknowledged_write() {
-    let cluster = Cluster::start_with(3, &STEADY);
+    let cluster = Cluster::steady(3, &[]);
     cluster.settle();
     let (writer, reader) = (cluster.clerk(), cluster.clerk().with_follower_reads());
     for number in 0..300 {
@@ -51,7 +51,7 @@ fn followers_answer_reads_and_see_every_acknowledged_write() {
 
 #[test]
 fn the_log_stays_bounded_in_memory_while_a_follower_is_down() {
-    let mut cluster = Cluster::start_with(3, &STEADY);
+    let mut cluster = Cluster::steady(3, &[]);
     cluster.settle();
     let leader = cluster.leader();
     let follower = leader % 3 + 1;
@@ -73,7 +73,7 @@ fn the_log_stays_bounded_in_memory_while_a_follower_is_down() {
 #[test]
 fn a_follower_frees_a_large_state_before_it_installs_a_snapshot() {
     const STORE_MIB: u64 = 240;
-    let mut cluster = Cluster::start_with(3, &[&STEADY[..], &["--memory-limit", "1GiB"]].concat());
+    let mut cluster = Cluster::steady(3, &["--memory-limit", "1GiB"]);
     cluster.settle();
     let (clerk, leader) = (cluster.clerk(), cluster.leader());
     let follower = leader % 3 + 1;

@@ -13,8 +13,10 @@ use raftkv::raft::RoleName;
 use raftkv::testkit::{Process, free_addresses, program};
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::cluster::{Cluster, PATIENCE, text};
-use super::point_in_time::{Redis, listed, offline};
+use super::point_in_time::{listed, offline};
+use crate::common::PATIENCE;
+use crate::common::processes::{Cluster, text};
+use crate::common::resp::encoded;
 
 const DIED: &str = "this node died while applying entry ";
 
@@ -144,10 +146,13 @@ fn a_node_names_the_entry_on_which_it_died_and_no_other() {
 #[test]
 fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
     let mut cluster = Cluster::start(1);
-    let mut redis = Redis::of(&cluster, 1);
-    assert_eq!(redis.ask("SET kept value"), "+OK");
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.ask("SET kept value"), "+OK\r\n");
     for key in 0..30 {
-        assert_eq!(redis.ask(&format!("SETRANGE k{key} 8000000 x")), ":8000001");
+        assert_eq!(
+            redis.ask(&format!("SETRANGE k{key} 8000000 x")),
+            ":8000001\r\n"
+        );
     }
     cluster.kill([1]).unwrap();
     cluster.run_under(
@@ -183,11 +188,11 @@ fn a_node_that_runs_out_of_memory_on_an_entry_is_recovered_before_it() {
     assert!(done.status.success(), "{done:?}");
     cluster.run_under(1, &[]);
     cluster.restart([1]).unwrap();
-    let mut redis = Redis::of(&cluster, 1);
-    assert_eq!(redis.ask("EXISTS kept"), ":1");
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.ask("EXISTS kept"), ":1\r\n");
     assert_eq!(
         redis.ask(&format!("EXISTS {key}")),
-        ":0",
+        ":0\r\n",
         "the fatal entry was applied"
     );
     assert_eq!(report(&cluster.node(1).lines()), None);
@@ -204,33 +209,36 @@ fn cpu_ticks(pid: u32) -> u64 {
 fn a_script_whose_leader_dies_while_running_it_does_not_reach_the_next_leader() {
     let mut cluster = Cluster::start_with(3, &["--script-time-limit", "3000"]);
     cluster.settle();
-    let mut clients = [1, 2, 3].map(|id| Redis::of(&cluster, id));
+    let mut clients = [1, 2, 3].map(|id| cluster.redis(id));
     let leader = cluster.leader();
     let redis = &mut clients[leader as usize % 3];
     let pid = cluster.node(leader).pid();
     let idle = cpu_ticks(pid);
-    redis.send(r#"EVAL "redis.call('INCR', 'runs') while true do end" 0"#);
+    let script = "redis.call('INCR', 'runs') while true do end";
+    redis.write(&encoded(&["EVAL", script, "0"]));
     cluster.await_that("the script runs", || cpu_ticks(pid) > idle + 10);
     cluster.kill([leader]).unwrap();
-    let reply = redis.reply();
+    let reply = redis.answer();
     assert!(
         reply.starts_with("-ERR the leader died"),
         "the script reached the next leader: {reply}"
     );
-    assert!(reply.ends_with("was not executed"), "{reply}");
-    assert_eq!(redis.ask("INCR runs"), ":1");
+    assert!(reply.ends_with("was not executed\r\n"), "{reply}");
+    assert_eq!(redis.ask("INCR runs"), ":1\r\n");
 }
 
 #[test]
 fn a_blocking_read_whose_leader_dies_with_it_gets_no_error() {
     let mut cluster = Cluster::start_settled(3);
     let leader = cluster.leader();
-    let [mut reader, mut other] = [(); 2].map(|()| Redis::of(&cluster, leader % 3 + 1));
+    let [mut reader, mut other] = [(); 2].map(|()| cluster.redis(leader % 3 + 1));
     cluster.node(leader).signal("STOP").unwrap();
     reader.send("XREAD BLOCK 1 STREAMS stream $");
     // The second reply comes after the round of the event loop that forwards the read.
-    assert_eq!([other.ask("PING"), other.ask("PING")], ["+PONG"; 2]);
+    assert_eq!([other.ask("PING"), other.ask("PING")], ["+PONG\r\n"; 2]);
     cluster.kill([leader]).unwrap();
-    let reply = reader.reply();
-    assert!(reply.is_empty() || reply == "*-1", "{reply}");
+    match reader.try_answer() {
+        Ok(reply) => assert_eq!(reply, "*-1\r\n"),
+        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof),
+    }
 }

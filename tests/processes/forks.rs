@@ -6,8 +6,9 @@ use raftkv::client::{Ended, Error};
 use raftkv::kv::{Command, Op, Reply, Revision, Watch};
 use raftkv::wire::client::{Answer, Ask, Response};
 
-use super::cluster::{Cluster, PATIENCE, kvnode};
-use super::raw::Raw;
+use crate::common::PATIENCE;
+use crate::common::native::Raw;
+use crate::common::processes::{Cluster, kvnode};
 
 fn token(cluster: &Cluster) -> Revision {
     let clerk = cluster.clerk();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use raftkv::client::Kind;
 use raftkv::testkit::{Cable, Quality};
 
-use super::cluster::Cluster;
+use crate::common::processes::Cluster;
 
 #[test]
 fn founders_with_different_data_form_no_cluster_and_report_their_origins() {

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, PATIENCE};
+use crate::common::PATIENCE;
+use crate::common::processes::Cluster;
 
 /// A file system in a file, where the system lets this program mount one and freeze it.
 struct Freezable(PathBuf);

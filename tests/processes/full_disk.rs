@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use raftkv::client::{Clerk, Error};
 use raftkv::raft::NodeId;
 
-use super::cluster::{Cluster, PATIENCE, text};
+use crate::common::processes::{Cluster, text};
+use crate::common::{PATIENCE, wait_until};
 
 /// In blocks of 1024 bytes: more than the first megabyte that a log is given, less than two.
 const LIMIT: &str = "1500";
@@ -144,12 +145,9 @@ fn a_leader_with_a_full_file_system_is_replaced_without_client_errors() {
 
     std::fs::remove_file(filler).unwrap();
     let began = Instant::now();
-    while no_space(&cluster, &clerk, full).is_some() {
-        assert!(
-            began.elapsed() < PATIENCE,
-            "it does not see that there is space"
-        );
-    }
+    wait_until("it does not see that there is space", || {
+        no_space(&cluster, &clerk, full).is_none()
+    });
     println!("it had space again after {:?}", began.elapsed());
     for number in 0..30 {
         let kept = clerk.get(format!("first-{number}")).unwrap();

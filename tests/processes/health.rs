@@ -2,15 +2,14 @@
 //! restarted with unchanged options, as a supervisor does.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::Output;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use raftkv::raft::NodeId;
 use serde_json::Value;
 
-use super::cluster::{Cluster, PATIENCE, kvcli, kvnode, text};
+use crate::common::http;
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 const PASSWORD: &str = "a password";
 
@@ -28,16 +27,8 @@ fn run(cluster: &Cluster, words: &str) -> Output {
 fn get(cluster: &Cluster, id: NodeId, path: &str) -> String {
     let address = cluster.address(id);
     let login = BASE64_STANDARD.encode(format!("admin:{PASSWORD}"));
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {address}\r\nauthorization: Basic {login}\r\n\
-         connection: close\r\n\r\n"
-    );
-    let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap();
-    response.split_once("\r\n\r\n").unwrap().1.to_string()
+    let login = format!("authorization: Basic {login}");
+    http::ask(address, &format!("GET {path}"), &[&login], "").text()
 }
 
 /// Waits until the `health` of a node's `/status`, which the page shows, has this summary.

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use raftkv::testkit::signal;
 
-use super::cluster::{Cluster, text};
+use crate::common::processes::{Cluster, text};
 
 /// Starts `kvcli` with these words, and waits for the first line that it prints, or that its
 /// program does.

@@ -11,10 +11,10 @@ use raftkv::raft::{Entry, EntryId, Envelope, HardState, Message, Payload, Write}
 use raftkv::storage::{Inspection, Options, ReadOnlyDisk, RealDisk, Storage, inspect};
 use raftkv::wire::handshake::{Caller, PeerHello, Welcome};
 
-use super::cluster::{Cluster, kvnode, text};
 use super::data_dirs::{contents, stopped};
-use super::raw::{Raw, frame_of, hello, opening};
 use super::settings::{refusal, sentence};
+use crate::common::native::{Raw, frame_of, hello, opening};
+use crate::common::processes::{Cluster, kvnode, text};
 
 const BAD: &[u8] = b"\xffno command";
 

@@ -6,8 +6,9 @@ use raftkv::raft::RoleName;
 use raftkv::testkit::{Cable, Quality};
 use raftkv::wire::client::{Answer, Ask, Doubt, Response};
 
-use super::cluster::{Cluster, PATIENCE, clerk_at};
-use super::raw::Raw;
+use crate::common::PATIENCE;
+use crate::common::native::{Raw, clerk_at};
+use crate::common::processes::Cluster;
 
 /// A cluster whose node 1 leads, at the far end of the cable. Its elections are so slow that it
 /// goes on to believe that it leads long after the others have elected another leader.

@@ -7,7 +7,7 @@ use raftkv::raft::NodeId;
 use raftkv::testkit::{Process, free_addresses};
 use tempfile::TempDir;
 
-use super::cluster::{Cluster, kvnode, text};
+use crate::common::processes::{Cluster, kvnode, text};
 
 /// Starts a node that is told neither who founds the cluster nor whom to join.
 fn start_alone(id: NodeId, data: &std::path::Path, options: &[&str]) -> Process {

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use raftkv::client::Clerk;
 
-use super::cluster::{Cluster, PATIENCE, clerk_at};
+use crate::common::PATIENCE;
+use crate::common::native::clerk_at;
+use crate::common::processes::Cluster;
 
 /// A gap between acknowledgements from which the cluster counts as stuck. A stalled disk and the
 /// election that it causes take several seconds. The benchmarks measure the usual gaps.

@@ -7,8 +7,8 @@ use raftkv::client::Kind;
 use raftkv::raft::{Configuration, MemberRole, NodeId};
 use raftkv::testkit::{Process, free_addresses};
 
-use super::cluster::{Cluster, kvnode, text};
 use super::load::{LONGEST_GAP, Load};
+use crate::common::processes::{Cluster, kvnode, text};
 
 fn voters(configuration: &Configuration) -> BTreeSet<NodeId> {
     let members = configuration.members().iter();

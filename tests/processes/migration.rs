@@ -10,7 +10,7 @@ use std::time::Duration;
 use raftkv::kv::{Expiry, Life};
 use raftkv::testkit::{Process, free_addresses};
 
-use super::cluster::{Cluster, kvcli, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

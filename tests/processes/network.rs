@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use raftkv::raft::{NodeId, RoleName, Term};
 use raftkv::testkit::{Cable, Counts, Process, Quality};
-use raftkv::wire::client::Status;
 
-use super::cluster::{Cluster, PATIENCE, clerk_at, text};
 use super::load::{LONGEST_GAP, Load};
+use crate::common::PATIENCE;
+use crate::common::native::clerk_at;
+use crate::common::processes::{Cluster, text};
 
 type Cables = BTreeMap<(NodeId, NodeId), Cable>;
 
@@ -37,11 +38,6 @@ fn counts(cables: &Cables) -> Counts {
         total.lost += counts.lost;
     }
     total
-}
-
-fn status(cluster: &Cluster, id: NodeId) -> Status {
-    let clerk = cluster.clerk();
-    clerk.status_of(&cluster.address(id).to_string()).unwrap()
 }
 
 /// The highest term of the nodes that are up.
@@ -164,7 +160,7 @@ fn another_takes_over(swallowed: impl Fn(NodeId, (NodeId, NodeId)) -> bool, why:
     }
     cluster.node(old).line(why);
     load.await_more(50);
-    assert_ne!(status(&cluster, old).role, RoleName::Leader);
+    assert_ne!(cluster.status(old).role, RoleName::Leader);
     assert_ne!(cluster.leader(), old);
     set_all(&cables, Quality::default());
     load.await_more(50);

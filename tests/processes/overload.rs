@@ -9,30 +9,20 @@ use raftkv::client::Clerk;
 use raftkv::kv::{Life, Query, Step, Transaction};
 use raftkv::raft::{NodeId, RoleName};
 use raftkv::testkit::Quality;
-use raftkv::wire::client::{Answer, Ask, Request, Response, Status};
+use raftkv::wire::client::{Answer, Ask, Request, Response};
 
-use super::cluster::{Cluster, PATIENCE, text};
-use super::raw::{Raw, frame_of, request};
+use crate::common::native::{Raw, frame_of, request};
+use crate::common::processes::{Cluster, text};
+use crate::common::{PATIENCE, connect, wait_for};
 
 const MIB: usize = 1 << 20;
 
-fn status(cluster: &Cluster, id: NodeId) -> Status {
-    let clerk = cluster.clerk();
-    let mut status = None;
-    cluster.await_that("a status", || {
-        status = clerk.status_of(&cluster.address(id).to_string()).ok();
-        status.is_some()
-    });
-    status.unwrap()
-}
-
 fn gauge(cluster: &Cluster, id: NodeId, name: &str) -> u64 {
-    status(cluster, id).gauge(name).unwrap()
+    cluster.status(id).gauge(name).unwrap()
 }
 
 fn send(cluster: &Cluster, id: NodeId, bytes: &[u8]) -> BufReader<TcpStream> {
-    let mut socket = TcpStream::connect(cluster.address(id)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut socket = connect(cluster.address(id));
     socket.write_all(bytes).unwrap();
     BufReader::new(socket)
 }
@@ -96,8 +86,8 @@ fn short_commands_that_make_large_values_meet_the_quota_of_the_smallest_node() {
     assert!(cluster.run(&["delete", "--prefix", "k"]).status.success());
     clerk.put("small", "1").unwrap();
     assert_eq!(cluster.run(&["quota", "64"]).status.code(), Some(2));
-    let applied = status(&cluster, cluster.leader()).applied;
-    cluster.await_that("the small node", || status(&cluster, 3).applied >= applied);
+    let applied = cluster.status(cluster.leader()).applied;
+    cluster.await_that("the small node", || cluster.status(3).applied >= applied);
 }
 
 fn encoded(words: &[&[u8]]) -> Vec<u8> {
@@ -137,7 +127,7 @@ fn reads_that_wait_for_a_quorum_take_bounded_memory() {
     let cluster = Cluster::start_as(3, |cluster| cluster.give(1, &["--election-ms", "60s"]));
     cluster.await_that("the transfer", || {
         cluster.run(&["transfer", "1"]);
-        cluster.clerk().put("k", "v").is_ok() && status(&cluster, 1).role == RoleName::Leader
+        cluster.clerk().put("k", "v").is_ok() && cluster.status(1).role == RoleName::Leader
     });
     let mut client = Raw::open(cluster.address(1));
     (2..=3).for_each(|id| cluster.node(id).signal("STOP").unwrap());
@@ -189,10 +179,10 @@ fn a_large_value_crosses_a_slow_link_once_and_without_an_election() {
     };
     from_leader().for_each(|(_, cable)| cable.set(slow));
     clerk.put("small", "2").unwrap();
-    let before = status(&cluster, leader);
+    let before = cluster.status(leader);
     // Its attempts time out while the entry is still on its way.
     clerk.put("large", vec![7; 2 * MIB]).unwrap();
-    let after = status(&cluster, leader);
+    let after = cluster.status(leader);
     assert_eq!(
         (after.term, after.last_index),
         (before.term, before.last_index + 1)
@@ -210,7 +200,7 @@ fn many_clients_with_large_values_all_succeed_within_a_small_memory() {
     });
     cluster.settle();
     cluster.clerk().put("k", "").unwrap();
-    let term = status(&cluster, cluster.leader()).term;
+    let term = cluster.status(cluster.leader()).term;
     let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 4 * MIB);
     let set = [head.as_bytes(), &vec![7; 4 * MIB], b"\r\n"].concat();
     thread::scope(|scope| {
@@ -220,7 +210,7 @@ fn many_clients_with_large_values_all_succeed_within_a_small_memory() {
         }
     });
     let logs = [1, 2, 3].map(|id| std::fs::read_to_string(cluster.log(id)).unwrap());
-    let terms = [1, 2, 3].map(|id| status(&cluster, id).term);
+    let terms = [1, 2, 3].map(|id| cluster.status(id).term);
     assert_eq!(terms, [term; 3], "{}", logs.join("\n"));
 }
 
@@ -258,10 +248,8 @@ fn a_restart_of_a_quiet_cluster_does_not_rewind_ttls() {
             ..Transaction::default()
         })
         .unwrap();
-    let written = status(&cluster, 1).commit;
-    cluster.await_that("three seconds", || {
-        status(&cluster, 1).commit >= written + 3
-    });
+    let written = cluster.status(1).commit;
+    cluster.await_that("three seconds", || cluster.status(1).commit >= written + 3);
     cluster.kill([1]).unwrap();
     cluster.restart([1]).unwrap();
     assert!(left_ms(&clerk) <= TTL_MS - 3000);
@@ -275,22 +263,11 @@ fn a_node_whose_stderr_is_not_read_still_serves_and_stops() {
     // Blocks once the pipe is full, until `_unread` is dropped.
     thread::spawn(move || pipe.write_all(&vec![b'\n'; 4 * MIB]));
     let mut command = cluster.command(1);
-    let mut node = command
-        .env("RUST_LOG", "debug")
-        .stderr(stderr)
-        .spawn()
-        .unwrap();
-    let served = cluster.clerk().put("k", "v");
+    let node = command.env("RUST_LOG", "debug").stderr(stderr).spawn();
+    let mut node = scopeguard::guard(node.unwrap(), |mut node| drop(node.kill()));
+    cluster.clerk().put("k", "v").unwrap();
     raftkv::testkit::signal(node.id(), "TERM").unwrap();
-    let deadline = std::time::Instant::now() + PATIENCE;
-    while node.try_wait().unwrap().is_none() && std::time::Instant::now() < deadline {
-        crossbeam::channel::after(Duration::from_millis(20))
-            .recv()
-            .unwrap();
-    }
-    node.kill().unwrap();
-    assert!(node.wait().unwrap().success());
-    served.unwrap();
+    assert!(wait_for(|| node.try_wait().unwrap().ok_or("the node does not stop")).success());
     cluster.restart([1]).unwrap();
     assert_eq!(cluster.clerk().get("k").unwrap().unwrap(), "v");
 }

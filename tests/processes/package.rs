@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use super::cluster::text;
+use crate::common::processes::text;
 
 fn run(command: &mut Command) -> Output {
     let output = command.output().unwrap();

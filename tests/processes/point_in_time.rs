@@ -1,44 +1,11 @@
 //! `kvnode inspect` lists the log, and `backup` and `recover` stop before one of its entries.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use raftkv::raft::NodeId;
-
-use super::cluster::{Cluster, PATIENCE, kvcli, kvnode, text};
 use super::data_dirs::contents;
-
-/// A Redis client that sends inline commands, and reads one line of each reply.
-pub struct Redis(BufReader<TcpStream>);
-
-impl Redis {
-    pub fn of(cluster: &Cluster, id: NodeId) -> Self {
-        let stream = TcpStream::connect(cluster.address(id)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut redis = Self(BufReader::new(stream));
-        cluster.await_that("cluster version 5", || redis.ask("LPUSHX none x") == ":0");
-        redis
-    }
-
-    pub fn send(&mut self, command: &str) {
-        let line = format!("{command}\r\n");
-        self.0.get_mut().write_all(line.as_bytes()).unwrap();
-    }
-
-    pub fn reply(&mut self) -> String {
-        let mut line = String::new();
-        self.0.read_line(&mut line).unwrap();
-        line.trim_end().into()
-    }
-
-    pub fn ask(&mut self, command: &str) -> String {
-        self.send(command);
-        self.reply()
-    }
-}
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 pub fn offline(command: &str, data: &Path, words: &[&str]) -> Output {
     let mut kvnode = kvnode();
@@ -91,13 +58,13 @@ fn now_ms() -> i64 {
 #[test]
 fn the_log_is_listed_with_users_and_commands_and_without_values() {
     let cluster = Cluster::start(1);
-    let mut redis = Redis::of(&cluster, 1);
+    let mut redis = cluster.redis(1);
     let mut add = cluster.cli();
     add.args(["user", "add", "root", "--admin"]);
     let added = add.env("RAFTKV_NEW_PASSWORD", "secret-password").output();
     assert!(added.unwrap().status.success());
     cluster.await_that("the login", || {
-        redis.ask("AUTH root secret-password") == "+OK"
+        redis.ask("AUTH root secret-password") == "+OK\r\n"
     });
     for command in [
         "SELECT 3",
@@ -107,7 +74,8 @@ fn the_log_is_listed_with_users_and_commands_and_without_values() {
         "FLUSHALL",
         "EXEC",
     ] {
-        assert!(!redis.ask(command).starts_with('-'), "{command}");
+        redis.write(format!("{command}\r\n").as_bytes());
+        assert!(!redis.answer().starts_with('-'), "{command}");
     }
     let log = listed(&cluster, &["--entries"]);
     assert!(!log.contains("secret") && !log.contains("argon"), "{log}");
@@ -134,14 +102,14 @@ fn the_log_is_listed_with_users_and_commands_and_without_values() {
 #[test]
 fn a_flushall_is_undone_from_the_older_snapshot_and_a_wrong_point_changes_nothing() {
     let mut cluster = Cluster::start(1);
-    let mut redis = Redis::of(&cluster, 1);
-    assert_eq!(redis.ask("SET a 1"), "+OK");
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.ask("SET a 1"), "+OK\r\n");
     snapshot(&cluster);
-    assert_eq!(redis.ask("SET b 2"), "+OK");
+    assert_eq!(redis.ask("SET b 2"), "+OK\r\n");
     let written = now_ms();
     cluster.await_that("the next millisecond", || now_ms() > written);
-    assert_eq!(redis.ask("FLUSHALL"), "+OK");
-    assert_eq!(redis.ask("SET c 3"), "+OK");
+    assert_eq!(redis.ask("FLUSHALL"), "+OK\r\n");
+    assert_eq!(redis.ask("SET c 3"), "+OK\r\n");
     snapshot(&cluster);
     assert_eq!(listed(&cluster, &[]).matches("\nsnapshot ").count(), 2);
     let (index, time) = find(&cluster, "flushall");

@@ -12,8 +12,8 @@ use raftkv::raft::{Entry, EntryId, NodeId, Payload};
 use raftkv::storage::{Identity, Options, RealDisk, Storage};
 use raftkv::wire::replica::gauge;
 
-use super::cluster::{Cluster, text};
 use super::inadmissible::append_as_node_2;
+use crate::common::processes::{Cluster, text};
 
 /// Changes one value in a node's snapshot, under valid checksums, as bad memory would.
 fn corrupt(cluster: &mut Cluster, id: NodeId) {
@@ -176,7 +176,7 @@ fn the_periodic_comparison_finds_a_diverged_replica_which_is_rebuilt() {
 #[test]
 fn a_rolled_back_directory_never_votes_again() {
     // Only the leader that holds the acknowledgement can notice, so it has to stay in office.
-    let mut cluster = Cluster::start_with(3, &["--election-ms", "2000"]);
+    let mut cluster = Cluster::steady(3, &[]);
     cluster.settle();
     let leader = cluster.leader();
     let id = leader % 3 + 1;

@@ -1,7 +1,7 @@
 //! The examples for a terminal in docs/recipes.md, executed from the page.
 
-use super::cluster::Cluster;
 use super::examples;
+use crate::common::processes::Cluster;
 
 #[test]
 fn the_recipes_work_as_documented() {

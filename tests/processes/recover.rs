@@ -1,9 +1,10 @@
 //! A majority is lost for good, and `kvnode recover` makes a cluster of one of what has survived.
 
+use std::fs;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::time::Duration;
-use std::{fs, path::PathBuf};
 
 use bytes::Bytes;
 use raftkv::client::{Clerk, Kind};
@@ -12,9 +13,10 @@ use raftkv::raft::NodeId;
 use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::codec;
 
-use super::cluster::{Cluster, PATIENCE, clerk_at, kvcli, kvnode, text};
 use super::data_dirs::contents;
-use super::raw::Raw;
+use crate::common::PATIENCE;
+use crate::common::native::{Raw, clerk_at};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 fn recover(cluster: &Cluster, id: NodeId, words: &[&str], answer: &str) -> Output {
     let mut command = kvnode();

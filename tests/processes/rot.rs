@@ -4,7 +4,8 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::time::Instant;
 
-use super::cluster::{Cluster, PATIENCE};
+use crate::common::PATIENCE;
+use crate::common::processes::Cluster;
 
 const SEGMENT: &str = "log-00000000000000000001";
 /// A byte of the first record.

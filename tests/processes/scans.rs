@@ -6,8 +6,8 @@ use raftkv::client::Clerk;
 use raftkv::kv::Scan;
 use raftkv::raft::Term;
 
-use super::cluster::Cluster;
 use super::load::{LONGEST_GAP, Load};
+use crate::common::processes::Cluster;
 
 /// How many clients scan at once.
 const SCANS: usize = 40;

@@ -1,59 +1,21 @@
 //! Scripts that are meant to hurt a node, or its other users.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use raftkv::raft::NodeId;
 use raftkv::testkit::Process;
 
-use super::cluster::{Cluster, PATIENCE};
+use crate::common::add_users;
+use crate::common::processes::Cluster;
+use crate::common::resp::{Client, encoded};
 
-use crate::common;
-
-/// A Redis client for replies of one line.
-struct Redis(BufReader<TcpStream>);
-
-impl Redis {
-    fn at(cluster: &Cluster, id: NodeId) -> Self {
-        let socket = TcpStream::connect(cluster.address(id)).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self(BufReader::new(socket))
-    }
-
-    /// Waits until the cluster has collections, and node 1 runs scripts.
-    fn ready(cluster: &Cluster) -> Self {
-        let mut redis = Self::at(cluster, 1);
-        cluster.await_that("scripts", || {
-            redis.call(&["LLEN", "k"]) == ":0" && redis.eval("return 1") == ":1"
-        });
-        redis
-    }
-
-    fn call(&mut self, words: &[&str]) -> String {
-        self.send(words);
-        self.read()
-    }
-
-    fn send(&mut self, words: &[&str]) {
-        let mut out = format!("*{}\r\n", words.len());
-        for word in words {
-            out += &format!("${}\r\n{word}\r\n", word.len());
-        }
-        self.0.get_mut().write_all(out.as_bytes()).unwrap();
-    }
-
-    fn read(&mut self) -> String {
-        let mut line = String::new();
-        self.0.read_line(&mut line).unwrap();
-        line.trim_end().into()
-    }
-
-    fn eval(&mut self, script: &str) -> String {
-        self.call(&["EVAL", script, "0"])
-    }
+/// Waits until the cluster has collections, and node 1 runs scripts.
+fn ready(cluster: &Cluster) -> Client {
+    let mut redis = cluster.redis(1);
+    redis.wait_for("EVAL return(1) 0", ":1\r\n");
+    redis
 }
 
 /// A sum of 900 terms on each of so many levels of parentheses.
@@ -65,7 +27,7 @@ fn nested_sums(levels: usize) -> String {
 #[test]
 fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
     let cluster = Cluster::start(1);
-    let mut redis = Redis::ready(&cluster);
+    let mut redis = ready(&cluster);
     let before = cluster.peak_mib(1);
     let joins: String = (0..60_000).map(|it| format!("t=a..a..'{it}' ")).collect();
     // The last statement is refused, but only after the others have been compiled.
@@ -77,7 +39,9 @@ fn scripts_that_exhaust_the_compiler_are_refused_without_harming_the_node() {
             assert!(reply.starts_with("-ERR Error compiling"), "{reply}");
         }
         let next = format!("return {}", text.len());
-        cluster.await_that("the next script", || redis.eval(&next).starts_with(':'));
+        cluster.await_that("the next script", || {
+            redis.eval(&next, "0").starts_with(':')
+        });
     }
     let grown = cluster.peak_mib(1) - before;
     assert!(grown < 32, "compiling took {grown} MiB of the node");
@@ -96,7 +60,7 @@ fn scripts_compile_in_a_child_process_after_the_executable_was_replaced() {
     fs::remove_file(&program).unwrap();
     fs::write(&program, "another release").unwrap();
 
-    let mut redis = Redis::ready(&cluster);
+    let mut redis = ready(&cluster);
     let node = cluster.node(1).pid().to_string();
     let children = || -> Vec<u32> {
         let child = |entry: fs::DirEntry| {
@@ -118,14 +82,14 @@ fn scripts_compile_in_a_child_process_after_the_executable_was_replaced() {
     let first = children();
     assert_eq!(first.len(), 1, "the compiler is no process of its own");
     raftkv::testkit::signal(first[0], "KILL").unwrap();
-    cluster.await_that("a new compiler", || redis.eval("return 2") == ":2");
+    cluster.await_that("a new compiler", || redis.eval("return 2", "0") == ":2\r\n");
     assert!(children().len() == 1 && children() != first);
 }
 
 #[test]
 fn conversions_do_not_copy_beyond_the_memory_limit() {
     let cluster = Cluster::start_with(1, &["--script-time-limit", "2000"]);
-    let mut redis = Redis::ready(&cluster);
+    let mut redis = ready(&cluster);
     let before = cluster.peak_mib(1);
     for script in [
         "return cjson.encode(('\\1'):rep(40e6))",
@@ -133,7 +97,7 @@ fn conversions_do_not_copy_beyond_the_memory_limit() {
         "pcall(error, ('\\255'):rep(60e6), 0) error('done')",
         "local t = {false} for i = 1, 30 do t = {t, t} end return t",
     ] {
-        let reply = redis.eval(script);
+        let reply = redis.eval(script, "0");
         assert!(reply.starts_with("-ERR"), "{script}: {reply}");
         let grown = cluster.peak_mib(1) - before;
         assert!(grown < 256, "{script} took {grown} MiB");
@@ -152,16 +116,19 @@ fn under_a_limit_on_address_space_a_full_store_still_runs_the_largest_script() {
     let mut cluster = under_ulimit(768);
     cluster.give(1, &["--script-time-limit", "2000"]);
     cluster.restart([1]).unwrap();
-    let mut redis = Redis::ready(&cluster);
+    let mut redis = ready(&cluster);
     let mut grow = |key: u32| redis.call(&["SETRANGE", &key.to_string(), "4000000", "x"]);
     let refusal = (0..100).map(&mut grow).find(|it| !it.starts_with(':'));
     assert!(refusal.unwrap().starts_with("-OOM"));
-    let reply = redis.eval("local t = {} for i = 1, 99 do t[i] = ('x'):rep(9e6 + i) end");
+    let reply = redis.eval(
+        "local t = {} for i = 1, 99 do t[i] = ('x'):rep(9e6 + i) end",
+        "0",
+    );
     assert!(reply.contains("exceeds its"), "{reply}");
 
     let mut cluster = under_ulimit(1536);
     cluster.restart([1]).unwrap();
-    assert_eq!(Redis::ready(&cluster).eval("return 2"), ":2");
+    assert_eq!(ready(&cluster).eval("return 2", "0"), ":2\r\n");
 }
 
 #[test]
@@ -169,17 +136,17 @@ fn a_small_node_gives_scripts_less_memory() {
     let mut cluster = Cluster::not_started(1);
     cluster.run_under(1, &["bash", "-c", "ulimit -d 131072; exec \"$0\" \"$@\""]);
     cluster.restart([1]).unwrap();
-    let mut redis = Redis::ready(&cluster);
-    let reply = redis.eval("return #('x'):rep(120e6)");
+    let mut redis = ready(&cluster);
+    let reply = redis.eval("return #('x'):rep(120e6)", "0");
     assert!(reply.contains("exceeds its memory limit"), "{reply}");
     let square = "local a, b = {}, {} for i = 1, 1400 do a[i], b[i] = 1, a end return b";
-    let reply = redis.eval(square);
+    let reply = redis.eval(square, "0");
     assert!(
         reply.contains("exceeds"),
         "{}",
         &reply[..reply.len().min(99)]
     );
-    assert_eq!(redis.eval("return #('x'):rep(1e6)"), ":1000000");
+    assert_eq!(redis.eval("return #('x'):rep(1e6)", "0"), ":1000000\r\n");
 }
 
 #[test]
@@ -194,18 +161,18 @@ fn too_little_address_space_is_refused_at_the_start() {
 fn endless_scripts_of_one_user_fail_no_command_of_another() {
     const ENDLESS: &str = "while true do end";
     let cluster = Cluster::start_with(3, &["--script-time-limit", "500"]);
-    Redis::ready(&cluster);
-    common::add_users(cluster.address(1));
+    ready(&cluster);
+    add_users(cluster.address(1));
     let logged_in = |id, user: &str| {
-        let mut redis = Redis::at(&cluster, id);
-        assert_eq!(redis.call(&["AUTH", user, &format!("{user}'s")]), "+OK");
+        let mut redis = Client::connect(cluster.address(id));
+        assert_eq!(redis.call(&["AUTH", user, &format!("{user}'s")]), "+OK\r\n");
         redis
     };
     let guests: Vec<_> = (0..18).map(|it| logged_in(it % 3 + 1, "eve")).collect();
     let others: Vec<_> = (1..=3).map(|id| logged_in(id, "ann")).collect();
     let (has_begun, is_over) = (AtomicBool::new(false), AtomicBool::new(false));
     thread::scope(|scope| {
-        let sockets: Vec<_> = guests.iter().map(|it| it.0.get_ref().try_clone()).collect();
+        let sockets: Vec<_> = guests.iter().map(|it| it.socket().try_clone()).collect();
         let _end = scopeguard::guard((), |()| {
             is_over.store(true, Ordering::SeqCst);
             let close = |it: TcpStream| drop(it.shutdown(std::net::Shutdown::Read));
@@ -213,22 +180,21 @@ fn endless_scripts_of_one_user_fail_no_command_of_another() {
         });
         for (id, mut guest) in (1..=3).cycle().zip(guests) {
             // Scripts that reach a node together would share one request.
-            guest.send(&["EVAL", ENDLESS, "0"]);
-            Redis::at(&cluster, id).call(&["PING"]);
+            guest.write(&encoded(&["EVAL", ENDLESS, "0"]));
+            Client::connect(cluster.address(id)).call(&["PING"]);
             let (has_begun, is_over) = (&has_begun, &is_over);
             scope.spawn(move || {
-                guest.read();
-                has_begun.store(true, Ordering::SeqCst);
-                while !is_over.load(Ordering::SeqCst) {
-                    guest.eval(ENDLESS);
+                while guest.read().is_ok() && !is_over.load(Ordering::SeqCst) {
+                    has_begun.store(true, Ordering::SeqCst);
+                    guest.write(&encoded(&["EVAL", ENDLESS, "0"]));
                 }
             });
         }
         cluster.await_that("an endless script", || has_begun.load(Ordering::SeqCst));
         for (round, mut other) in (1..).zip(others) {
-            let reply = other.eval("return redis.call('INCR', 'a/n')");
-            assert_eq!(reply, format!(":{}", 2 * round - 1));
-            assert_eq!(other.call(&["INCR", "a/n"]), format!(":{}", 2 * round));
+            let reply = other.eval("return redis.call('INCR', 'a/n')", "0");
+            assert_eq!(reply, format!(":{}\r\n", 2 * round - 1));
+            assert_eq!(other.call(&["INCR", "a/n"]), format!(":{}\r\n", 2 * round));
         }
     });
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use raftkv::raft::NodeId;
 use raftkv::testkit::{Cable, free_addresses};
 
-use super::cluster::{Cluster, kvnode, text};
 use super::settings::refusal;
+use crate::common::processes::{Cluster, kvnode, text};
 
 const SECRET: &str = "kM0xJbO4Zr5dQm1cY7s0Wv3u8nTf2hLq";
 

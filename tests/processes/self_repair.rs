@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raftkv::client::Kind;
 use raftkv::raft::NodeId;
 
-use super::cluster::{Cluster, PATIENCE, kvnode, text};
 use super::data_dirs::contents;
+use crate::common::processes::{Cluster, kvnode, text};
+use crate::common::wait_for;
 
 /// Where the records of a segment and the pieces of a snapshot begin.
 const BLOCK: usize = 4096;
@@ -86,17 +87,16 @@ fn votes(cluster: &Cluster, id: NodeId) {
         .filter_map(|line| line.strip_prefix("folder     "))
         .next()
         .unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    loop {
+    wait_for(|| {
         let output = cluster.run(&["-o", "raw", "member", "list"]);
         let listed = text(&output.stdout);
         // While a change of voters is in progress, the former directory is listed, too.
         let is_stable = !listed.contains("becomes=");
         if is_stable && listed.contains(folder) && listed.matches("role=voter").count() == 3 {
-            return;
+            return Ok(());
         }
-        assert!(Instant::now() < deadline, "{output:?}");
-    }
+        Err(format!("{output:?}"))
+    });
 }
 
 /// Stops a node, damages its directory, and starts it again.

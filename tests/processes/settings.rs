@@ -5,7 +5,7 @@ use std::process::Command;
 
 use raftkv::testkit::{End, Process, free_addresses};
 
-use super::cluster::{kvcli, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 /// Runs `kvnode` to its end.
 pub fn refusal(command: &mut Command) -> End {
@@ -209,7 +209,7 @@ fn kvcli_reports_an_unreachable_cluster() {
 
 #[test]
 fn kvcli_takes_urls_and_names_its_equivalent_of_other_stores_commands() {
-    let cluster = super::cluster::Cluster::start(1);
+    let cluster = Cluster::start(1);
     cluster.clerk().put("a/1", "v").unwrap();
     let url = format!(" http://{}/ ,", cluster.address(1));
     let run = |url: &str, words: &[&str]| {

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use raftkv::testkit::End;
 
-use super::cluster::{Cluster, kvnode};
 use super::settings::{refusal, sentence};
+use crate::common::processes::{Cluster, kvnode};
 
 /// What `kvnode` prints with the settings of this file, and these options and variables.
 fn printed(file: &Path, options: &[&str], variables: &[(&str, &str)]) -> String {

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use raftkv::kv::{Query, Reply};
 use raftkv::wire::client::{Answer, Ask, Response};
 
-use super::cluster::{Cluster, STEADY};
 use super::load::{LONGEST_GAP, Load};
-use super::raw::Raw;
+use crate::common::native::Raw;
+use crate::common::processes::Cluster;
 
 /// A key that only grows, and what every reader of it must see.
 #[derive(Default)]
@@ -98,7 +98,7 @@ fn a_leader_that_was_frozen_wakes_up_without_a_stale_answer() {
 
 #[test]
 fn a_stopping_leader_transfers_leadership_first_without_client_errors() {
-    let mut cluster = Cluster::start_with(3, &STEADY);
+    let mut cluster = Cluster::steady(3, &[]);
     let load = Load::start(&cluster, 4);
     load.await_more(100);
     let leader = cluster.leader();

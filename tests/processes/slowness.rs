@@ -9,8 +9,8 @@ use raftkv::kv::Query;
 use raftkv::testkit::End;
 use raftkv::wire::client::{Answer, Ask, Doubt, Response};
 
-use super::cluster::{Cluster, STEADY, text};
-use super::raw::Raw;
+use crate::common::native::Raw;
+use crate::common::processes::{Cluster, text};
 
 #[test]
 #[ignore = "needs strace"]
@@ -39,7 +39,7 @@ fn a_slow_disk_and_the_requests_that_wait_for_it_are_named_with_their_times() {
 /// The follower stands still for a moment, and then for longer than a client waits.
 #[test]
 fn a_request_that_waits_for_other_nodes_is_named() {
-    let cluster = Cluster::start_with(2, &[["--slow-request", "100"], STEADY].concat());
+    let cluster = Cluster::steady(2, &["--slow-request", "100"]);
     cluster.settle();
     let leader = cluster.leader();
     let follower = cluster.node(3 - leader);

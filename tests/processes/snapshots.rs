@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 
 use raftkv::testkit::{Process, free_addresses};
 
-use super::cluster::{Cluster, kvcli, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 /// Writes so many keys, as one client that has gone when this returns.
 fn fill(cluster: &Cluster, keys: u32) {

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use raftkv::raft::NodeId;
 
-use super::cluster::Cluster;
+use crate::common::processes::Cluster;
 
 /// The calls that change files and names, make them durable, and carry bytes over sockets.
 const CALLS: &str = "openat,open,creat,mkdir,mkdirat,rename,renameat,renameat2,unlink,unlinkat,\

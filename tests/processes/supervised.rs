@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use raftkv::testkit::{Process, free_addresses};
 
-use super::cluster::{PATIENCE, kvnode};
+use crate::common::PATIENCE;
+use crate::common::processes::kvnode;
 
 /// The next message that has this line.
 fn await_line(socket: &UnixDatagram, line: &str) -> String {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use super::cluster::Cluster;
 use super::durable::{Broken, Rule, Trace, judge};
 use super::load::Load;
 use super::strace;
+use crate::common::processes::Cluster;
 use raftkv::raft::{Message, NodeId};
 
 /// Where the calls of a node are written down.

@@ -13,8 +13,9 @@ use raftkv::testkit::free_addresses;
 use raftkv::tls::{Authority, Credentials, Pair, Settings};
 use raftkv::wire::handshake::Caller;
 
-use super::cluster::{Cluster, PATIENCE, kvcli, kvnode, text};
-use super::raw::{hello, opening};
+use crate::common::PATIENCE;
+use crate::common::native::{hello, opening};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 /// Makes the certificates for the nodes of a cluster, in its directory.
 fn certificates(cluster: &Cluster, name: &str) -> PathBuf {

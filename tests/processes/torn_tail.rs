@@ -4,7 +4,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use super::cluster::Cluster;
+use crate::common::processes::Cluster;
 
 const SEGMENT: &str = "log-00000000000000000001";
 const FILES: [&str; 3] = ["identity", "vote", SEGMENT];

@@ -2,15 +2,17 @@
 //! client's connections to the other members, or the client never reaches the leader.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 
 use raftkv::kv::Watch;
 use raftkv::testkit::free_addresses;
 use raftkv::wire::frame;
 use raftkv::wire::handshake::MAGIC;
 
-use super::cluster::{Cluster, PATIENCE, clerk_at, text};
 use super::tls;
+use crate::common::native::clerk_at;
+use crate::common::processes::{Cluster, text};
+use crate::common::{PATIENCE, connect};
 
 /// Nothing listens at the members' addresses. The nodes reach each other with `--reach`.
 fn hide(cluster: &mut Cluster) {
@@ -105,8 +107,7 @@ fn a_tunnel_leads_only_to_members_and_carries_only_the_native_protocol() {
     for (target, first) in refused {
         let mut bytes = b"raftkv\0T".to_vec();
         frame::put_with(&mut bytes, |out| out.extend(target.to_string().bytes()));
-        let mut socket = TcpStream::connect(cluster.address(1)).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut socket = connect(cluster.address(1));
         socket.write_all(&[&bytes, first].concat()).unwrap();
         assert_eq!(socket.read(&mut [0]).unwrap(), 0, "{target}: {first:?}");
     }

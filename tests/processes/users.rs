@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use raftkv::client::{Clerk, Options};
 use raftkv::raft::NodeId;
 
-use super::cluster::{Cluster, text};
+use crate::common::processes::{Cluster, text};
 
 /// `kvcli` as this user, whose password is `NAME's`.
 fn as_user(mut command: Command, user: &str) -> Command {

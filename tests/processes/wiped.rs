@@ -8,7 +8,7 @@ use raftkv::client::Kind;
 use raftkv::raft::{Configuration, MemberRole};
 use raftkv::testkit::Quality;
 
-use super::cluster::Cluster;
+use crate::common::processes::Cluster;
 
 /// Three nodes that have met each other.
 fn acquainted() -> Cluster {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use raftkv::client::Clerk;
 
-use super::node::Nodes;
 use crate::common;
+use crate::common::Nodes;
 use crate::common::resp::Client;
 
 const OK: &str = "+OK\r\n";

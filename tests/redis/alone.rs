@@ -4,7 +4,7 @@ use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisNode;
 
-use crate::common::resp::{encoded, words};
+use crate::common::resp::{elements, encoded, words};
 
 pub struct Alone(pub RedisNode);
 
@@ -26,13 +26,13 @@ impl Alone {
             self.0.send(0, &encoded(&words(line)));
         }
         self.0.run();
-        let replies = String::from_utf8(self.0.receive(0).unwrap()).unwrap();
-        let lines = replies.lines().filter_map(|line| match line {
-            "$-1" | "*-1" => Some("nil"),
-            _ if line.starts_with(['$', '*']) => None,
-            _ => Some(line.trim_start_matches([':', '+'])),
+        let replies = self.0.receive(0).unwrap();
+        let words = elements(&replies).map(|it| match &it.line[..1] {
+            _ if it.is_null() => "nil".into(),
+            "$" | ":" | "+" => it.text(),
+            _ => it.line,
         });
-        lines.collect::<Vec<_>>().join(" ")
+        words.collect::<Vec<_>>().join(" ")
     }
 
     pub fn gauge(&self, name: &str) -> u64 {

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
-use super::node::Nodes;
-use crate::common::resp::{Client, PATIENCE};
+use crate::common::resp::Client;
+use crate::common::{Nodes, wait_until};
 
 /// Sends a blocking command, and waits until the node has this many blocked clients.
 fn block(nodes: &Nodes, place: usize, line: &str, blocked: usize) -> Client {
@@ -130,15 +130,12 @@ fn race_waits_and_writes(nodes: &Nodes, seed: u64) {
     }
     // One more element at a time, because a later write would make up for a missed one.
     while let Some((keys, _)) = waiters.first() {
-        let (key, deadline) = (
-            keys.split(' ').next().unwrap().to_string(),
-            Instant::now() + PATIENCE,
-        );
-        while waiters.iter().any(|(keys, thread)| {
-            !thread.is_finished() && writer.ask(&format!("EXISTS {keys}")) != ":0\r\n"
-        }) {
-            assert!(Instant::now() < deadline, "seed {seed}: a wake-up is lost");
-        }
+        let key = keys.split(' ').next().unwrap().to_string();
+        wait_until(&format!("seed {seed}: a wake-up is lost"), || {
+            waiters.iter().all(|(keys, thread)| {
+                thread.is_finished() || writer.ask(&format!("EXISTS {keys}")) == ":0\r\n"
+            })
+        });
         for (keys, thread) in waiters.extract_if(.., |(_, thread)| thread.is_finished()) {
             let answer = thread.join().unwrap();
             assert!(

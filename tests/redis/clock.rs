@@ -1,19 +1,16 @@
 //! The cluster's clock, while the wall clocks of the nodes differ.
 
-use std::io;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use raftkv::kv::{Kv, Limits, Maintenance, Reply};
 use raftkv::machine::{At, StateMachine};
-use raftkv::node::{Config, Handle, Node};
-use raftkv::storage::{Disk, DiskFile, SimDisk};
-use raftkv::testkit::{RedisNode, RedisRequest, free_addresses};
+use raftkv::node::{Config, Node};
+use raftkv::storage::SimDisk;
+use raftkv::testkit::{HookedDisk, RedisNode, RedisRequest};
 
-use crate::common::resp::{Client, PATIENCE};
+use crate::common::{Nodes, wait_until};
 
 const HOUR: i64 = 3_600_000;
 /// How far a time may be off on a busy machine. Every skew here is much larger.
@@ -24,96 +21,21 @@ fn now_ms() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 + 24 * HOUR
 }
 
-/// A node reads its wall clock from its disk.
-struct Skewed(SimDisk, Arc<AtomicI64>);
-
-impl Disk for Skewed {
-    fn folder(&self) -> &Path {
-        self.0.folder()
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.0.list()
-    }
-
-    fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.0.create(name)
-    }
-
-    fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.0.open(name)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.remove(name)
-    }
-
-    fn sync_dir(&self) -> io::Result<()> {
-        self.0.sync_dir()
-    }
-
-    fn unique_id(&self) -> u64 {
-        self.0.unique_id()
-    }
-
-    fn now_ms(&self) -> u64 {
-        (now_ms() + self.1.load(Ordering::SeqCst)) as u64
-    }
-}
-
-struct Cluster {
-    nodes: Vec<Handle<Kv>>,
-    skews: [Arc<AtomicI64>; 3],
-}
-
-impl Cluster {
-    fn start(skews: [i64; 3]) -> Self {
-        let (skews, addresses) = (
-            skews.map(|it| Arc::new(it.into())),
-            free_addresses(3).unwrap(),
-        );
-        let start = |(id, skew): (u64, &Arc<AtomicI64>)| {
-            let members = (1..).zip(addresses.iter().map(SocketAddr::to_string));
-            let mut config = Config::new(id, members, "unused");
-            config.hosts = vec![raftkv::redis::host];
-            let disk = Arc::new(Skewed(SimDisk::new(id), skew.clone()));
-            Node::start_with(config, Kv::new(Limits::default()), |_| Ok(disk)).unwrap()
-        };
-        let nodes: Vec<_> = (1..).zip(&skews).map(start).collect();
-        let has_clock = |kv: &Kv| kv.resources().unwrap().unix_offset_ms.is_some();
-        until("no clock", || {
-            nodes.iter().all(|it| it.with_machine(has_clock))
-        });
-        Self { nodes, skews }
-    }
-
-    fn client(&self, place: usize) -> Client {
-        Client::connect(self.nodes[place].address().unwrap())
-    }
-
-    fn make_leader(&self, place: usize) {
-        let transfer = format!("RAFT TRANSFER {}", place + 1);
-        until("the leader does not change", || {
-            let mut clients = (0..3).map(|place| self.client(place));
-            let leader = clients.position(|mut it| it.ask("ROLE").contains("master"));
-            if let Some(leader) = leader.filter(|leader| *leader != place) {
-                self.client(leader).ask(&transfer);
-            }
-            leader == Some(place)
-        });
-    }
-}
-
-fn until(failure: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "{failure}");
-        std::thread::park_timeout(PATIENCE / 2000);
-    }
+/// Three nodes whose wall clocks are off by so many milliseconds, which the test can change.
+fn skewed(skews: [i64; 3]) -> (Nodes, [Arc<AtomicI64>; 3]) {
+    let skews = skews.map(|it| Arc::new(AtomicI64::new(it)));
+    let start = |config: Config| {
+        let skew = skews[config.id as usize - 1].clone();
+        let clock = move || (now_ms() + skew.load(Ordering::SeqCst)) as u64;
+        let disk = Arc::new(HookedDisk::with_clock(SimDisk::new(config.id), clock));
+        Node::start_with(config, Kv::new(Limits::default()), |_| Ok(disk))
+    };
+    let cluster = Nodes::start_as(3, |_| {}, start);
+    let has_clock = |kv: &Kv| kv.resources().unwrap().unix_offset_ms.is_some();
+    wait_until("no clock", || {
+        cluster.nodes.iter().all(|it| it.with_machine(has_clock))
+    });
+    (cluster, skews)
 }
 
 /// The numbers in a reply, with the two parts of a stream id as two.
@@ -130,7 +52,7 @@ fn time_us(reply: &str) -> i64 {
 
 #[test]
 fn one_wrong_clock_changes_no_time_even_at_the_leader() {
-    let cluster = Cluster::start([HOUR, 0, -HOUR]);
+    let (cluster, _) = skewed([HOUR, 0, -HOUR]);
     let mut last = 0;
     for leader in [0, 2, 1] {
         cluster.make_leader(leader);
@@ -157,19 +79,19 @@ fn one_wrong_clock_changes_no_time_even_at_the_leader() {
         }
     }
     let skew = || cluster.nodes[1].status().gauge("clock_skew_ms").unwrap() as i64;
-    until("no skew is reported", || (skew() - HOUR).abs() < SLACK);
+    wait_until("no skew is reported", || (skew() - HOUR).abs() < SLACK);
 }
 
 #[test]
 fn the_clock_follows_a_majority_forward_and_back() {
-    let cluster = Cluster::start([0; 3]);
+    let (cluster, skews) = skewed([0; 3]);
     let mut client = cluster.client(2);
     client.ask("SET key x EX 600");
     for skew in [HOUR, 0] {
-        for clock in &cluster.skews[..2] {
+        for clock in &skews[..2] {
             clock.store(skew, Ordering::SeqCst);
         }
-        until("the clock does not follow the majority", || {
+        wait_until("the clock does not follow the majority", || {
             (time_us(&client.ask("TIME")) / 1000 - now_ms() - skew).abs() < SLACK
         });
         assert_eq!(client.ask("EXISTS key"), ":1\r\n");

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::node::Nodes;
 use super::oracle::{Redis, answers};
+use crate::common::Nodes;
 use crate::common::resp::Client;
 
 const TEMPLATES: &str = include_str!("collections.txt");

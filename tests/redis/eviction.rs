@@ -5,8 +5,8 @@ use raftkv::kv::{Command, Life, Query, Quota};
 use raftkv::machine::StateMachine;
 
 use super::alone::Alone;
-use super::node::Nodes;
 use crate::common;
+use crate::common::Nodes;
 use crate::common::resp::encoded;
 
 const QUOTA: u64 = 256 << 10;

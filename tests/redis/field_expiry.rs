@@ -3,7 +3,7 @@
 use raftkv::machine::StateMachine;
 
 use super::alone::Alone;
-use super::node::Nodes;
+use crate::common::Nodes;
 
 /// Adds `count` numbered fields to a hash, which expire after `ttl_ms`.
 fn fill(node: &mut Alone, key: &str, count: usize, ttl_ms: u64) {

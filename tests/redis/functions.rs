@@ -6,9 +6,9 @@ use raftkv::kv::{Kv, Limits, Quota};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisNode;
 
-use super::node::Nodes;
 use super::oracle::Redis;
 use crate::common;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 const LIBRARY: &str = "#!lua name=shop

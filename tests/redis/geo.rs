@@ -2,9 +2,8 @@
 
 use proptest::prelude::*;
 
-use super::node::Nodes;
 use super::socketless::Socketless;
-use crate::common::add_users;
+use crate::common::{Nodes, add_users};
 
 const MAX_LATITUDE: f64 = 85.051_128_78;
 

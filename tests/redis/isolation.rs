@@ -5,9 +5,8 @@ use raftkv::client::Clerk;
 use raftkv::kv::{Op, Quota, Reply};
 use raftkv::users::{Change, Grant, Right};
 
-use super::node::Nodes;
-use crate::common::add_users;
 use crate::common::resp::{Client, encoded, words};
+use crate::common::{Nodes, add_users};
 
 /// Sends the commands in one write, so that they share a request.
 fn batch(client: &mut Client, lines: &[impl AsRef<str>]) -> Vec<String> {

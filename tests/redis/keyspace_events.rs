@@ -1,13 +1,9 @@
 //! Keyspace events before and after `notify-keyspace-events` is set.
 
-use std::process::{Command, Stdio};
-use std::time::Instant;
-
-use raftkv::testkit::free_addresses;
-
-use super::node::Nodes;
 use super::oracle::Redis;
-use crate::common::resp::{Client, PATIENCE};
+use crate::common::Nodes;
+use crate::common::processes::Cluster;
+use crate::common::resp::Client;
 
 /// Each kind of change, on each type.
 const COMMANDS: &str = "SET a 1; SET a 2 EX 100; INCR a; DECRBY a 2; INCRBYFLOAT a 1; APPEND a 1; \
@@ -73,20 +69,8 @@ fn events_name_the_effect_until_the_setting_is_set() {
 
 #[test]
 fn a_flag_sets_the_setting_at_the_start() {
-    let (folder, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
-    let process = Command::new(env!("CARGO_BIN_EXE_kvnode"))
-        .args(["--id", "1", "--cluster", &format!("1={address}")])
-        .args(["--notify-keyspace-events", "Ex", "--data"])
-        .arg(folder.path().join("data"))
-        .stderr(Stdio::null())
-        .spawn();
-    let _process = scopeguard::guard(process.unwrap(), |mut process| {
-        let _ = process.kill();
-        let _ = process.wait();
-    });
-    let deadline = Instant::now() + PATIENCE;
-    while std::net::TcpStream::connect(address).is_err() {
-        assert!(Instant::now() < deadline, "the node does not listen");
-    }
-    Client::connect(address).wait_for("CONFIG GET notify-keyspace-events", "\nxE\r");
+    let cluster = Cluster::start_with(1, &["--notify-keyspace-events", "Ex"]);
+    cluster
+        .redis(1)
+        .wait_for("CONFIG GET notify-keyspace-events", "\nxE\r");
 }

@@ -7,13 +7,11 @@ use std::time::Duration;
 use raftkv::client::Clerk;
 use raftkv::kv::{Kv, Limits, Op, Quota};
 use raftkv::machine::StateMachine;
-use raftkv::node::Timing;
 use raftkv::testkit::RedisNode;
 use raftkv::users::{Change, hash};
 
-use super::node::Nodes;
-use crate::common::add_users;
-use crate::common::resp::{Client, PATIENCE, encoded, words};
+use crate::common::resp::{Client, bulk, encoded, words};
+use crate::common::{Nodes, add_users, connect};
 
 const MIB: usize = 1 << 20;
 
@@ -34,10 +32,6 @@ fn text(number: usize, len: usize) -> String {
     format!("{number:06}{}", "x".repeat(len - 6))
 }
 
-fn bulk(text: &str) -> String {
-    format!("${}\r\n{text}\r\n", text.len())
-}
-
 #[track_caller]
 fn assert_same(reply: &str, expected: &str) {
     let start: String = reply.chars().take(200).collect();
@@ -46,11 +40,7 @@ fn assert_same(reply: &str, expected: &str) {
 
 /// Three nodes, and the place of a follower.
 fn cluster() -> (Nodes, usize) {
-    let timing = Timing {
-        election: Duration::from_secs(2),
-        ..Timing::default()
-    };
-    let nodes = Nodes::with_timing(3, timing);
+    let nodes = Nodes::steady(3);
     let follower = (nodes.leader() + 1) % 3;
     (nodes, follower)
 }
@@ -183,7 +173,7 @@ fn a_large_write_succeeds_after_the_session_of_its_node_has_ended() {
         max_sessions: 1,
         ..Limits::default()
     };
-    let nodes = Nodes::with(1, Timing::default(), || Kv::new(limits.clone()));
+    let nodes = Nodes::of_store(|| Kv::new(limits.clone()));
     let mut client = nodes.client(0);
     assert_eq!(client.ask("SET n 0"), "+OK\r\n");
     // The new session evicts that of the node.
@@ -264,8 +254,7 @@ fn a_blocked_client_with_many_keys_holds_up_no_large_request() {
     worker.write(&command("BLPOP", keys.chain(["0".into()])));
     client.wait_for("INFO clients", "blocked_clients:1\r");
     // This is read only while no other request has a permit.
-    let mut socket = TcpStream::connect(nodes.address(0)).unwrap();
-    socket.set_write_timeout(Some(PATIENCE)).unwrap();
+    let mut socket = connect(nodes.address(0));
     let request = command("EXISTS", vec![text(0, 4000); 6000]);
     socket.write_all(&request).expect("the request is read");
 }
@@ -300,9 +289,7 @@ fn a_client_can_send_a_long_pipeline_before_it_reads_large_replies() {
         "GET a\r\n".repeat(60),
         format!("MGET{}\r\n", " a".repeat(60)),
     ] {
-        let mut socket = TcpStream::connect(nodes.address(0)).unwrap();
-        socket.set_write_timeout(Some(PATIENCE)).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut socket = connect(nodes.address(0));
         let pipeline = [reads.as_bytes(), &rest[..]].concat();
         socket.write_all(&pipeline).expect("the pipeline is read");
         let lines = BufReader::new(socket).lines().map(Result::unwrap);

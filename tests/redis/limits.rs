@@ -3,9 +3,7 @@
 use std::iter::repeat_n;
 use std::time::Duration;
 
-use raftkv::node::Timing;
-
-use super::node::Nodes;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 /// Sends the words of `start`, followed by `rest`.
@@ -51,11 +49,8 @@ const FORMS: &[&str] = &[
 /// or more, and checks that the leader replies and stays in office.
 fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
     // Linear work takes tenths of a second in a debug build, and longer on a busy machine.
-    let timing = Timing {
-        election: Duration::from_secs(election_secs),
-        ..Timing::default()
-    };
-    let nodes = Nodes::with_timing(3, timing);
+    let election = Duration::from_secs(election_secs);
+    let nodes = Nodes::start_with(3, |config| config.timing.election = election);
     let leader = nodes.leader();
     let term = || {
         let info = nodes.client(leader).ask("INFO raft");

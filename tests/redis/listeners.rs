@@ -7,24 +7,23 @@ use std::time::Duration;
 
 use raftkv::client::{Clerk, Ended, Options};
 use raftkv::kv::{Changed, Kv, Limits, Watch};
-use raftkv::node::Timing;
 
-use super::node::Nodes;
 use crate::common;
-use crate::common::resp::{Client, PATIENCE, encoded};
+use crate::common::resp::{Client, encoded};
+use crate::common::{Nodes, PATIENCE, wait_until};
 
 fn node_with_history(history_bytes: usize) -> Nodes {
     let limits = Limits {
         history_bytes,
         ..Limits::default()
     };
-    Nodes::with(1, Timing::default(), || Kv::new(limits.clone()))
+    Nodes::of_store(|| Kv::new(limits.clone()))
 }
 
 /// Its listeners may take 32 MiB, and its client buffers 64 MiB.
 fn small_node() -> Nodes {
     let store = || Kv::new(Limits::default()).with_memory_limit(Some(256 << 20));
-    Nodes::with(1, Timing::default(), store)
+    Nodes::of_store(store)
 }
 
 fn clerk(nodes: &Nodes) -> Clerk {
@@ -223,13 +222,7 @@ fn kvcli_keeps_its_place_while_its_program_runs() {
             .iter()
             .any(|(name, count)| name == "watches" && *count > 0)
     };
-    let await_poll = || {
-        let deadline = std::time::Instant::now() + PATIENCE;
-        while !is_polling() {
-            assert!(std::time::Instant::now() < deadline, "kvcli does not poll");
-            thread::yield_now();
-        }
-    };
+    let await_poll = || wait_until("kvcli does not poll", is_polling);
     await_poll();
     clerk.put("flag", "new").unwrap();
     for _ in 0..10 {

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raftkv::kv::{Kv, Limits};
-use raftkv::node::Timing;
 
-use super::node::Nodes;
 use super::oracle::Redis;
+use crate::common::Nodes;
 use crate::common::resp::Client;
 
 /// The calls of each form. `LUA_CALLS` in the environment sets another number.
@@ -218,7 +217,7 @@ fn bulk_strings(reply: &str) -> Vec<&str> {
 #[ignore = "needs redis-server"]
 fn lua_library_functions_match_redis() {
     let store = || Kv::new(Limits::default()).with_script_time_limit(Some(Duration::from_secs(3)));
-    let (redis, nodes) = (Redis::start(), Nodes::with(1, Timing::default(), store));
+    let (redis, nodes) = (Redis::start(), Nodes::of_store(store));
     let mut clients = [Client::connect(redis.address), nodes.client(0)];
     let count = std::env::var("LUA_CALLS").map_or(CALLS, |it| it.parse().unwrap());
     let (mut generator, mut differences) = (Generator(1), Vec::new());

@@ -19,7 +19,6 @@ mod legacy;
 mod limits;
 mod listeners;
 mod lua_library;
-mod node;
 mod observing;
 mod once;
 mod oracle;

@@ -1,8 +1,8 @@
 //! What tools ask about clients and their requests. A real `redis-server` says what the answers
 //! are.
 
-use super::node::Nodes;
 use super::oracle::Redis;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 /// The answers without what differs from run to run: moments, times and ports.

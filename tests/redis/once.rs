@@ -3,19 +3,16 @@
 //! its answer.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use raftkv::client::Clerk;
 use raftkv::raft::{NodeId, RoleName};
-use raftkv::testkit::{Cable, ProcessCluster, Quality};
+use raftkv::testkit::{Cable, Quality};
 
-use super::node::Nodes;
-use crate::common::resp::{Client, PATIENCE};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_kvnode");
+use crate::common::resp::{Client, bulk};
+use crate::common::{Nodes, processes, wait_until};
 
 /// The node that the clients are connected to. It never leads for long, and nothing happens to it.
 const DOOR: NodeId = 1;
@@ -27,7 +24,7 @@ const CLIENTS: usize = 8;
 const AFTER: u64 = 100;
 
 struct Cluster {
-    nodes: ProcessCluster,
+    nodes: processes::Cluster,
     cables: BTreeMap<(NodeId, NodeId), Cable>,
     clerk: Clerk,
 }
@@ -41,30 +38,21 @@ enum Fault {
 
 impl Cluster {
     fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut nodes = ProcessCluster::new(PROGRAM, folder, 3).unwrap();
-        let cables = nodes.link_all().unwrap();
-        let all = nodes.ids();
-        nodes.launch(all).unwrap();
+        let mut cables = BTreeMap::new();
+        let nodes = processes::Cluster::start_as(3, |it| cables = it.link_all().unwrap());
+        nodes.redis(DOOR);
         let clerk = Clerk::connect(nodes.addresses()).unwrap();
-        let cluster = Self {
+        Self {
             nodes,
             cables,
             clerk,
-        };
-        let door = cluster.nodes.address(DOOR);
-        wait("the node listens", || TcpStream::connect(door).is_ok());
-        let mut client = Client::connect(door);
-        wait("every command may be used", || {
-            client.ask("INCRBY ready 0") == ":0\r\n"
-        });
-        cluster
+        }
     }
 
     /// The node that leads. It is another one than that of the clients.
     fn leader(&self) -> NodeId {
         let mut leader = DOOR;
-        wait("another node leads", || {
+        wait_until("no other node leads", || {
             let statuses = self.clerk.status().into_iter();
             let mut statuses = statuses.filter_map(|server| server.result.ok());
             let leads = statuses.find(|status| status.role == RoleName::Leader);
@@ -102,19 +90,6 @@ impl Cluster {
     }
 }
 
-fn wait(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "it takes too long until {what}");
-        thread::park_timeout(Duration::from_millis(10));
-    }
-}
-
-/// The answer to a `GET` that finds this text.
-fn text(text: &str) -> String {
-    format!("${}\r\n{text}\r\n", text.len())
-}
-
 /// Counts and appends until it is told to stop. Returns how often it did.
 fn write(address: SocketAddr, name: usize, answered: &AtomicU64, ends: &AtomicBool) -> u64 {
     let mut client = Client::connect(address);
@@ -134,7 +109,7 @@ fn write(address: SocketAddr, name: usize, answered: &AtomicU64, ends: &AtomicBo
         assert!(len.starts_with(':'), "{len}");
         let (half, odd) = (count / 2, if count % 2 == 1 { ".5" } else { "" });
         let sum = client.ask(&format!("INCRBYFLOAT sum{name} 0.5"));
-        assert_eq!(sum, text(&format!("{half}{odd}")));
+        assert_eq!(sum, bulk(&format!("{half}{odd}")));
         // Executed again, it would not find the key.
         let next = count + 1;
         let moved = client.ask(&format!("RENAME at{name}/{count} at{name}/{next}"));
@@ -159,8 +134,8 @@ fn each_write_of_a_plain_client_is_executed_once_despite_leader_failures() {
             let leader = cluster.leader();
             cluster.strike(fault, leader);
             let before = answered.load(Ordering::SeqCst);
-            wait(
-                &format!("writes are answered although the leader is {fault:?}"),
+            wait_until(
+                &format!("writes are not answered while the leader is {fault:?}"),
                 || answered.load(Ordering::SeqCst) >= before + AFTER,
             );
             cluster.heal(fault, leader);
@@ -173,10 +148,10 @@ fn each_write_of_a_plain_client_is_executed_once_despite_leader_failures() {
     });
     let mut client = Client::connect(address);
     let all: u64 = counts.iter().sum();
-    assert_eq!(client.ask("GET all"), text(&all.to_string()));
+    assert_eq!(client.ask("GET all"), bulk(&all.to_string()));
     for (name, count) in counts.into_iter().enumerate() {
         let numbers: String = (1..=count).map(|number| format!("{number};")).collect();
-        assert_eq!(client.ask(&format!("GET text{name}")), text(&numbers));
+        assert_eq!(client.ask(&format!("GET text{name}")), bulk(&numbers));
     }
 }
 
@@ -187,7 +162,7 @@ fn a_client_that_repeats_a_numbered_write_at_another_node_gets_the_same_answer()
     let opened = first.ask("ONCE OPEN");
     let client = opened.trim_start_matches(':').trim_end();
     for (number, (command, answer)) in (1..).zip([
-        ("INCRBYFLOAT a 0.5", text("0.5")),
+        ("INCRBYFLOAT a 0.5", bulk("0.5")),
         ("SETRANGE a 3 !", ":4\r\n".into()),
         ("COPY a b", ":1\r\n".into()),
         ("EXPIRE a 100 NX", ":1\r\n".into()),

@@ -12,8 +12,8 @@ use proptest::test_runner::{Config, TestRunner};
 use raftkv::testkit::free_addresses;
 use tempfile::TempDir;
 
-use super::node::Nodes;
-use crate::common::resp::{Client, PATIENCE, encoded, words};
+use crate::common::resp::{Client, encoded, words};
+use crate::common::{Nodes, PATIENCE, wait_for};
 
 /// A `redis-server`, which ends with this value.
 pub struct Redis {
@@ -41,13 +41,7 @@ impl Redis {
             address,
             _folder: folder,
         };
-        let deadline = std::time::Instant::now() + PATIENCE;
-        while std::net::TcpStream::connect(address).is_err() {
-            assert!(
-                std::time::Instant::now() < deadline,
-                "redis-server does not listen"
-            );
-        }
+        wait_for(|| std::net::TcpStream::connect(address));
         redis
     }
 }

@@ -1,18 +1,13 @@
 //! What clients see while there is no quorum, with both kinds of outage errors.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
 use std::thread;
 
-use raftkv::kv::{Kv, Limits};
 use raftkv::net::ServerFactory;
-use raftkv::node::{Config, Handle, Node};
 use raftkv::redis::{Options, OutageErrors, host, host_with};
-use raftkv::testkit::free_addresses;
-use tempfile::TempDir;
 
-use crate::common::add_users;
-use crate::common::resp::{Client, PATIENCE};
+use crate::common::resp::Client;
+use crate::common::{Nodes, PATIENCE, add_users};
 
 const STANDALONE: ServerFactory = |node| {
     let options = Options::default().with_outage_errors(OutageErrors::Standalone);
@@ -20,53 +15,26 @@ const STANDALONE: ServerFactory = |node| {
 };
 
 /// Two nodes, so that there is no quorum without either.
-struct Cluster {
-    nodes: Vec<Handle<Kv>>,
-    addresses: Vec<SocketAddr>,
-    host: ServerFactory,
-    directory: TempDir,
+fn start(host: ServerFactory) -> Nodes {
+    let cluster = Nodes::start_with(2, |config| config.hosts = vec![host]);
+    for place in 0..2 {
+        cluster.client(place).wait_for("LPUSHX ready x", ":0");
+    }
+    cluster
 }
 
-impl Cluster {
-    fn start(host: ServerFactory) -> Self {
-        let mut cluster = Self {
-            nodes: Vec::new(),
-            addresses: free_addresses(2).unwrap(),
-            host,
-            directory: tempfile::tempdir().unwrap(),
-        };
-        cluster.start_next();
-        cluster.start_next();
-        for address in &cluster.addresses {
-            Client::connect(*address).wait_for("LPUSHX ready x", ":0");
-        }
-        cluster
-    }
+/// Stops the second node, and waits until the first has noticed.
+fn lose_quorum(cluster: &Nodes) {
+    cluster.nodes[1].shutdown();
+    cluster.nodes[1].wait().unwrap();
+    assert!(cluster.nodes[0].wait_until(PATIENCE, |raft| raft.leader().is_none()));
+}
 
-    fn start_next(&mut self) {
-        let id = self.nodes.len() as u64 + 1;
-        let members = (1..).zip(self.addresses.iter().map(SocketAddr::to_string));
-        let mut config = Config::new(id, members, self.directory.path().join(id.to_string()));
-        config.hosts = vec![self.host];
-        let node = Node::start(config, Kv::new(Limits::default()));
-        self.nodes.push(node.unwrap());
-    }
-
-    /// Stops the second node, and waits until the first has noticed.
-    fn lose_quorum(&mut self) {
-        let second = self.nodes.pop().unwrap();
-        second.shutdown();
-        second.wait().unwrap();
-        let has_noticed = self.nodes[0].wait_until(PATIENCE, |raft| raft.leader().is_none());
-        assert!(has_noticed);
-    }
-
-    /// A client of the first node that has sent these commands.
-    fn send(&self, lines: &[&str]) -> Client {
-        let mut client = Client::connect(self.addresses[0]);
-        client.write(format!("{}\r\n", lines.join("\r\n")).as_bytes());
-        client
-    }
+/// A client of the first node that has sent these commands.
+fn send(cluster: &Nodes, lines: &[&str]) -> Client {
+    let mut client = cluster.client(0);
+    client.write(format!("{}\r\n", lines.join("\r\n")).as_bytes());
+    client
 }
 
 /// The first words of the next replies.
@@ -82,18 +50,21 @@ fn is_closed(client: &mut Client) -> bool {
 
 #[test]
 fn blocked_clients_wait_through_an_outage_and_keep_their_timeouts() {
-    let mut cluster = Cluster::start(host);
-    let mut other = cluster.send(&["XGROUP CREATE stream group $ MKSTREAM"]);
+    let mut cluster = start(host);
+    let mut other = send(&cluster, &["XGROUP CREATE stream group $ MKSTREAM"]);
     other.answer();
-    let mut first = cluster.send(&["BLPOP jobs 0"]);
+    let mut first = send(&cluster, &["BLPOP jobs 0"]);
     other.wait_for("INFO clients", "blocked_clients:1\r");
-    let mut subscriber = cluster.send(&["SUBSCRIBE news"]);
+    let mut subscriber = send(&cluster, &["SUBSCRIBE news"]);
     subscriber.answer();
-    cluster.lose_quorum();
+    lose_quorum(&cluster);
 
-    let mut second = cluster.send(&["BLMOVE jobs taken LEFT LEFT 0"]);
-    let mut consumer = cluster.send(&["XREADGROUP GROUP group c BLOCK 0 STREAMS stream >"]);
-    let mut plain = cluster.send(&["GET a"]);
+    let mut second = send(&cluster, &["BLMOVE jobs taken LEFT LEFT 0"]);
+    let mut consumer = send(
+        &cluster,
+        &["XREADGROUP GROUP group c BLOCK 0 STREAMS stream >"],
+    );
+    let mut plain = send(&cluster, &["GET a"]);
     for line in ["BZPOPMIN set 0.05", "XREAD BLOCK 50 STREAMS stream $"] {
         assert_eq!(other.ask(line), "*-1\r\n", "{line}");
     }
@@ -102,7 +73,7 @@ fn blocked_clients_wait_through_an_outage_and_keep_their_timeouts() {
     assert!(is_closed(&mut subscriber));
     other.wait_for("INFO clients", "blocked_clients:3\r");
 
-    cluster.start_next();
+    cluster.restart(1);
     other.wait_for("DBSIZE", ":");
     other.ask("RPUSH jobs one two");
     other.ask("XADD stream * field three");
@@ -113,14 +84,14 @@ fn blocked_clients_wait_through_an_outage_and_keep_their_timeouts() {
 
 #[test]
 fn standalone_errors_are_loading_except_in_cluster_mode_and_for_once() {
-    let mut cluster = Cluster::start(STANDALONE);
-    let session = cluster.send(&["ONCE OPEN"]).answer();
+    let cluster = start(STANDALONE);
+    let session = send(&cluster, &["ONCE OPEN"]).answer();
     let once = format!("ONCE {} 1 INCR a", session[1..].trim_end());
-    let mut cluster_aware = cluster.send(&["CLUSTER SLOTS"]);
+    let mut cluster_aware = send(&cluster, &["CLUSTER SLOTS"]);
     cluster_aware.answer();
     let script = "EVAL \"return redis.error_reply('UNKNOWN job')\" 0";
-    assert_eq!(cluster.send(&[script]).answer(), "-UNKNOWN job\r\n");
-    cluster.lose_quorum();
+    assert_eq!(send(&cluster, &[script]).answer(), "-UNKNOWN job\r\n");
+    lose_quorum(&cluster);
 
     cluster_aware.send("GET a");
     let cases: [(&[&str], &[&str]); 11] = [
@@ -139,7 +110,7 @@ fn standalone_errors_are_loading_except_in_cluster_mode_and_for_once() {
         (&["ONCE OPEN"], &["-CLUSTERDOWN"]),
         (&[&once], &["-CLUSTERDOWN"]),
     ];
-    let clients = cases.map(|(lines, _)| cluster.send(lines));
+    let clients = cases.map(|(lines, _)| send(&cluster, lines));
     for (mut client, (lines, expected)) in clients.into_iter().zip(cases) {
         assert_eq!(codes(&mut client, expected.len()), expected, "{lines:?}");
     }
@@ -148,11 +119,11 @@ fn standalone_errors_are_loading_except_in_cluster_mode_and_for_once() {
 
 #[test]
 fn a_login_that_a_node_without_a_leader_cannot_verify_gets_loading() {
-    let mut cluster = Cluster::start(STANDALONE);
-    drop(add_users(cluster.addresses[0]));
-    cluster.lose_quorum();
+    let cluster = start(STANDALONE);
+    drop(add_users(cluster.address(0)));
+    lose_quorum(&cluster);
     let logins = ["AUTH new password", "HELLO 3 AUTH new password"];
-    for mut client in logins.map(|line| cluster.send(&[line])) {
+    for mut client in logins.map(|line| send(&cluster, &[line])) {
         assert_eq!(codes(&mut client, 1), ["-LOADING"]);
     }
 }
@@ -161,14 +132,11 @@ fn a_login_that_a_node_without_a_leader_cannot_verify_gets_loading() {
 /// committed. `None` stands for a closed connection.
 fn replies_in_doubt(host: ServerFactory, lines: [&str; 2]) -> [Option<String>; 2] {
     for _ in 0..5 {
-        let mut cluster = Cluster::start(host);
-        if cluster.nodes[0].status().leader == Some(2) {
-            cluster.nodes.reverse();
-            cluster.addresses.reverse();
-        }
+        let cluster = start(host);
+        cluster.make_leader(0);
         // This opens the node's session. Without one, no command is sent, and none is in doubt.
-        Client::connect(cluster.addresses[0]).wait_for("RPUSH warm x", ":1\r\n");
-        let mut clients = lines.map(|_| cluster.send(&["PING"]));
+        cluster.client(0).wait_for("RPUSH warm x", ":1\r\n");
+        let mut clients = lines.map(|_| send(&cluster, &["PING"]));
         for client in &mut clients {
             client.answer();
         }
@@ -207,13 +175,10 @@ fn an_unknown_outcome_closes_a_standalone_client_and_every_blocking_one() {
 /// The write whose outcome is unknown only prepares the transaction.
 #[test]
 fn a_long_transaction_that_loses_its_quorum_gets_loading() {
-    let mut cluster = Cluster::start(STANDALONE);
-    if cluster.nodes[0].status().leader == Some(2) {
-        cluster.nodes.reverse();
-        cluster.addresses.reverse();
-    }
+    let cluster = start(STANDALONE);
+    cluster.make_leader(0);
     let lines = [vec!["MULTI"], vec!["GET a"; 10_001]].concat();
-    let mut client = cluster.send(&lines);
+    let mut client = send(&cluster, &lines);
     assert_eq!(codes(&mut client, lines.len()).last().unwrap(), "+QUEUED");
     let reply = cluster.nodes[1].with_raft(|_| client.ask("EXEC"));
     assert!(reply.starts_with("-LOADING"), "{reply}");

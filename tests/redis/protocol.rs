@@ -1,9 +1,7 @@
 //! What clients send that is no command, or not all of one, and what they are told.
 
-use std::time::Instant;
-
-use super::node::Nodes;
-use crate::common::resp::{Client, PATIENCE, encoded, words};
+use crate::common::Nodes;
+use crate::common::resp::{Client, encoded, words};
 
 #[test]
 fn a_protocol_error_gets_the_redis_reply_and_closes_the_connection() {
@@ -43,7 +41,7 @@ fn a_protocol_error_gets_the_redis_reply_and_closes_the_connection() {
 
 #[test]
 fn a_browser_cannot_be_made_to_send_commands() {
-    let nodes = Nodes::start(1);
+    let nodes = Nodes::start_with(1, |config| config.hosts = vec![raftkv::redis::host]);
     let mut client = nodes.client(0);
     client.write(b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET a 1\r\n");
     assert_eq!(client.rest(), "-ERR this is not HTTP\r\n");
@@ -171,10 +169,7 @@ fn a_client_that_stops_sending_gets_all_replies_and_then_eof() {
 
 /// Waits until the node has carried out all that it will of the commands of other clients.
 fn until_alone(client: &mut Client) {
-    let deadline = Instant::now() + PATIENCE;
-    while !client.ask("INFO clients").contains("connected_clients:1\r") {
-        assert!(Instant::now() < deadline, "another client stays");
-    }
+    client.wait_for("INFO clients", "connected_clients:1\r");
 }
 
 /// The answer does not fit into the kernel's buffers. A node that closed the connection as soon as

@@ -1,6 +1,6 @@
 //! `PUBLISH` across the cluster.
 
-use super::node::Nodes;
+use crate::common::Nodes;
 
 #[test]
 fn subscribers_at_all_nodes_get_messages_once_and_in_order_with_writes() {

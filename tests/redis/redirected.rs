@@ -1,12 +1,9 @@
 //! Clients that can find the leader themselves are sent there.
 
-use std::time::Instant;
-
 use raftkv::client::Clerk;
 use raftkv::wire::members::ChangeRequest;
 
-use super::node::Nodes;
-use crate::common::resp::PATIENCE;
+use crate::common::{Nodes, wait_until};
 
 #[test]
 fn a_cluster_client_is_redirected_to_the_leader_but_can_read_at_any_node() {
@@ -51,14 +48,11 @@ fn equal_commands_of_a_pipeline_are_all_sent_to_the_leader() {
 fn a_node_that_has_become_the_leader_sends_no_client_to_the_former_one() {
     let nodes = Nodes::steady(3);
     let next = (nodes.leader() + 1) % 3;
-    let (mut admin, mut client) = (nodes.client(nodes.leader()), nodes.client(next));
+    let mut client = nodes.client(next);
     assert_eq!(client.ask("SET hello 1"), "+OK\r\n");
     assert!(client.ask("CLUSTER SLOTS").starts_with('*'));
-    let deadline = Instant::now() + PATIENCE;
-    while !client.ask("ROLE").contains("master") {
-        let answer = admin.ask(&format!("RAFT TRANSFER {}", next + 1));
-        assert!(Instant::now() < deadline, "{answer}");
-    }
+    nodes.make_leader(next);
+    client.wait_for("ROLE", "master");
     assert_eq!(client.ask("GET hello"), "$1\r\n1\r\n");
 }
 
@@ -74,8 +68,7 @@ fn a_removed_node_sends_no_client_to_a_leader_that_it_does_not_hear() {
     let clerk = Clerk::connect([nodes.address(leader).to_string()]).unwrap();
     let remove = ChangeRequest::Remove(removed as u64 + 1);
     clerk.change_members(remove, false).unwrap();
-    let deadline = Instant::now() + PATIENCE;
-    while client.ask("GET hello") != "$1\r\n1\r\n" {
-        assert!(Instant::now() < deadline, "the client is still sent away");
-    }
+    wait_until("the client is still sent away", || {
+        client.ask("GET hello") == "$1\r\n1\r\n"
+    });
 }

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::node::Nodes;
-use crate::common::resp::Client;
+use crate::common::Nodes;
+use crate::common::resp::{Client, strings};
 
 /// The next cursor, and the keys.
 fn page(client: &mut Client, cursor: &str) -> (String, Vec<String>) {
     let answer = client.ask(&format!("SCAN {cursor} MATCH key-* COUNT 11"));
-    // Before the cursor come two lengths, before the keys their number, before each key its length.
-    let mut lines = answer.lines().skip(2).map(ToString::to_string);
-    let cursor = lines.next().expect("there is a cursor");
-    (cursor, lines.skip(2).step_by(2).collect())
+    let mut strings = strings(&answer);
+    (strings.remove(0), strings)
 }
 
 fn fill(client: &mut Client) -> BTreeSet<String> {

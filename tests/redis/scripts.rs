@@ -2,10 +2,9 @@
 #![cfg(feature = "lua")]
 
 use raftkv::kv::{Kv, Limits};
-use raftkv::node::Timing;
 
-use super::node::Nodes;
 use super::oracle::Redis;
+use crate::common::Nodes;
 use crate::common::resp::Client;
 
 /// Each is called with the keys `a` and `list`, and the arguments `7` and `x`.
@@ -278,7 +277,7 @@ fn eval_evicts_neither_a_loaded_script_nor_one_that_is_in_use() {
 #[test]
 fn scripting_can_be_turned_off() {
     let store = || Kv::new(Limits::default()).with_script_time_limit(None);
-    let nodes = Nodes::with(1, Timing::default(), store);
+    let nodes = Nodes::of_store(store);
     let answer = nodes.client(0).eval("return 1", "0");
     assert!(answer.contains("scripting is turned off"), "{answer}");
 }

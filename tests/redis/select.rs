@@ -1,8 +1,7 @@
 //! A client that ignores a refused `SELECT` must not reach database 0.
 
-use super::node::Nodes;
-use crate::common::add_users;
 use crate::common::resp::Client;
+use crate::common::{Nodes, add_users};
 
 #[track_caller]
 fn assert_refused(answer: &str) {

@@ -1,22 +1,12 @@
 //! The commands about the server: `ACL`, `COMMAND`, `CONFIG`, `SAVE`, and those that are left out.
 
-use super::node::Nodes;
 use super::oracle::Redis;
-use crate::common::add_users;
-use crate::common::resp::{Client, encoded};
+use crate::common::resp::{Client, encoded, strings};
+use crate::common::{Nodes, add_users, wait_until};
 
 /// The strings and numbers of a reply, separated by spaces.
 pub fn flat(client: &mut Client, command: &str) -> String {
-    let reply = client.ask(command);
-    let (mut lines, mut words) = (reply.lines(), Vec::new());
-    while let Some(line) = lines.next() {
-        match line.split_at(1) {
-            ("*", _) | ("$", "-1") => {}
-            ("$", _) => words.extend(lines.next()),
-            (_, rest) => words.push(rest),
-        }
-    }
-    words.join(" ")
+    strings(&client.ask(command)).join(" ")
 }
 
 fn logged_in(nodes: &Nodes, user: &str) -> Client {
@@ -190,11 +180,10 @@ fn save_writes_a_snapshot_before_it_replies() {
     );
     // Scripts wait for LASTSAVE to change, also if no key has.
     let first = client.ask("LASTSAVE");
-    let deadline = std::time::Instant::now() + crate::common::resp::PATIENCE;
-    while client.ask("LASTSAVE") == first {
+    wait_until("LASTSAVE does not change", || {
         assert_eq!(client.ask("SAVE"), "+OK\r\n");
-        assert!(std::time::Instant::now() < deadline);
-    }
+        client.ask("LASTSAVE") != first
+    });
 }
 
 #[test]

@@ -1,9 +1,7 @@
 //! What Redis 7.2 and 7.4 have added to older commands. Cluster version 5 keeps the replies of 7.0.
 
-use std::time::Instant;
-
 use super::socketless::Socketless;
-use crate::common::resp::PATIENCE;
+use crate::common::wait_until;
 
 const SETUP: &[&str] = &[
     "ZADD z 19.99 a 20 b",
@@ -115,10 +113,9 @@ fn only_a_delivery_makes_a_consumer_active() {
     assert_eq!(read(&[]).1, -1);
     let (delivered, active) = read(&["XADD s 5-0 f 5"]);
     assert_eq!(active, delivered);
-    let deadline = Instant::now() + PATIENCE;
-    while read(&[]).0 == delivered {
-        assert!(Instant::now() < deadline, "the consumer was not seen again");
-    }
+    wait_until("the consumer was not seen again", || {
+        read(&[]).0 != delivered
+    });
     assert_eq!(read(&[]).1, delivered);
 }
 

@@ -3,7 +3,7 @@
 use raftkv::kv::Limits;
 use raftkv::testkit::RedisNode;
 
-use crate::common::resp::{encoded, words};
+use crate::common::resp::{elements, encoded, words};
 
 pub struct Socketless(RedisNode);
 
@@ -31,10 +31,11 @@ impl Socketless {
     /// The reply as words, without the lengths of strings and arrays.
     pub fn ask(&mut self, line: &str) -> String {
         let reply = self.call(&words(line));
-        let reply = String::from_utf8_lossy(&reply);
-        let is_length = |line: &&str| line.starts_with(['$', '*']) && !line.ends_with("-1");
-        let lines: Vec<&str> = reply.lines().filter(|line| !is_length(line)).collect();
-        lines.join(" ")
+        let words = elements(&reply).map(|it| match it.string {
+            Some(_) => it.text(),
+            None => it.line,
+        });
+        words.collect::<Vec<_>>().join(" ")
     }
 
     /// Sends commands that must succeed.

@@ -6,7 +6,7 @@ use raftkv::kv::{Kv, Limits, Query, Quota, Reply};
 use raftkv::machine::{At, StateMachine};
 use raftkv::testkit::RedisNode;
 
-use super::node::Nodes;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 /// Each type, as `{n}` elements.
@@ -326,9 +326,7 @@ fn an_element_is_limited_like_a_value() {
         max_value_bytes: 1000,
         ..Limits::default()
     };
-    let nodes = Nodes::with(1, raftkv::node::Timing::default(), || {
-        Kv::new(limits.clone())
-    });
+    let nodes = Nodes::of_store(|| Kv::new(limits.clone()));
     let (mut client, long) = (nodes.client(0), "x".repeat(1001));
     assert!(
         client

@@ -1,8 +1,8 @@
 //! What `INFO`, `LATENCY` and `MEMORY` report.
 
-use super::node::Nodes;
 use super::oracle::Redis;
 use super::server::flat;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 fn field(client: &mut Client, name: &str) -> u64 {

@@ -2,8 +2,8 @@
 
 use std::io::ErrorKind;
 
-use super::node::Nodes;
 use super::oracle::Redis;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 /// Commands that change keys, or do not. In Redis, too, each change here is one event.

@@ -1,7 +1,7 @@
 //! Client-side caching: which invalidations a client gets, and where.
 
-use super::node::Nodes;
 use crate::common;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 const OK: &str = "+OK\r\n";

@@ -4,8 +4,8 @@ use raftkv::client::Clerk;
 use raftkv::kv::{Op, Reply};
 use raftkv::users::Change;
 
-use super::node::Nodes;
 use crate::common;
+use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
 
 const STRANGER: &str = "-NOAUTH Authentication required.\r\n";

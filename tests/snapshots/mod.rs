@@ -20,13 +20,12 @@ use raftkv::testkit::{Cluster, Link};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
+use crate::common::{PATIENCE, wait_until};
+
 /// Small enough for a handful of writes to make a snapshot due.
 const LOG_BYTES: u64 = 8 << 10;
 
 const MS: Duration = Duration::from_millis(1);
-
-/// Longer than anything here takes, on a busy machine too.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A snapshot holds the latest changes, too, and the next one is due when the log has grown by as
 /// much as the last one has: these tests want many small ones.
@@ -164,18 +163,10 @@ fn alone(disk: &SimDisk) -> Handle<Kv> {
     let leads = node.wait_until(PATIENCE, |raft| raft.role() == RoleName::Leader);
     assert!(leads, "alone it is elected");
     // Later nothing comes into the log but what the test writes.
-    until("the newest level is in force", || {
+    wait_until("the newest cluster version is not in force", || {
         node.status().level == node.status().newest_level
     });
     node
-}
-
-fn until(what: &str, holds: impl Fn() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < end, "not in time: {what}");
-        thread::yield_now();
-    }
 }
 
 struct Nowhere;
@@ -214,7 +205,7 @@ fn work(node: &Handle<Kv>, session: &mut u64, seqs: std::ops::Range<u64>) -> u64
     }
     let digest = node.with_machine(Kv::digest);
     assert!(node.take_snapshot());
-    until("the snapshot has all", || {
+    wait_until("the snapshot lacks entries", || {
         let status = node.status();
         !status.snapshot_pending && status.snapshot_index == status.applied
     });

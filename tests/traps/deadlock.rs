@@ -14,7 +14,8 @@ use raftkv::raft::NodeId;
 use raftkv::testkit::Cluster;
 use raftkv::wire::client::{Doubt, Status};
 
-use super::support::{LONG, others, steady, wait_for_leader_among, within};
+use super::support::{others, steady_cluster, wait_for_leader_among, within};
+use crate::common::PATIENCE;
 
 /// A barrier that blocks all state machines while it is closed.
 #[derive(Clone)]
@@ -117,7 +118,7 @@ fn slow_cluster() -> (Cluster<Slow>, Door) {
         door: inside.clone(),
         count: 0,
     };
-    (Cluster::start_with(3, machine, steady), door)
+    (steady_cluster(3, machine), door)
 }
 
 /// What a node says of itself. From a thread of its own, so that a node that says nothing fails the
@@ -126,7 +127,7 @@ fn status(cluster: &Cluster<Slow>, id: NodeId) -> Status {
     let node = cluster.node(id);
     let (sender, receiver) = bounded(1);
     thread::spawn(move || drop(sender.send(node.status())));
-    let status = receiver.recv_timeout(LONG);
+    let status = receiver.recv_timeout(PATIENCE);
     status.unwrap_or_else(|_| panic!("node {id} does not tell its status"))
 }
 
@@ -177,7 +178,7 @@ fn a_stuck_state_machine_blocks_only_its_replies() {
 
     door.open();
     cluster.wait_for_agreement();
-    let count = cluster.node(leader).query("", LONG);
+    let count = cluster.node(leader).query("", PATIENCE);
     assert_eq!(count, Outcome::Reply(taken as u64));
 }
 
@@ -185,18 +186,18 @@ fn a_stuck_state_machine_blocks_only_its_replies() {
 fn elections_continue_while_all_state_machines_are_stuck() {
     let (cluster, door) = slow_cluster();
     let old = cluster.wait_for_leader();
-    let before = cluster.node(old).start("before", LONG).ok().unwrap();
+    let before = cluster.node(old).start("before", PATIENCE).ok().unwrap();
     cluster.isolate(old);
     let rest = others(&cluster, old);
     let next = wait_for_leader_among(&cluster, &rest);
-    let after = cluster.node(next).start("after", LONG).ok().unwrap();
+    let after = cluster.node(next).start("after", PATIENCE).ok().unwrap();
     cluster.heal();
     cluster.wait_for("all to follow the new leader", |cluster| {
         let follows = |id| status(cluster, id).leader == Some(next);
         cluster.ids().all(follows).then_some(())
     });
     door.open();
-    assert!(matches!(after.wait(LONG), Outcome::Reply(_)));
-    assert!(!matches!(before.wait(LONG), Outcome::Reply(2..)));
+    assert!(matches!(after.wait(PATIENCE), Outcome::Reply(_)));
+    assert!(!matches!(before.wait(PATIENCE), Outcome::Reply(2..)));
     cluster.wait_for_agreement();
 }

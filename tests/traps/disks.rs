@@ -6,7 +6,8 @@ use raftkv::node::{NodeError, Outcome};
 use raftkv::storage::Disk;
 use raftkv::storage::Outcome::Lost;
 
-use super::support::{LONG, others, recorders, wait_for_leader_among};
+use super::support::{others, recorders, wait_for_leader_among};
+use crate::common::PATIENCE;
 
 /// Each operation of the disk fails once: the write of a record, and its sync. Of the leader and of
 /// a follower.
@@ -25,13 +26,20 @@ fn a_node_stops_without_retrying_after_a_failed_write_or_sync_and_others_continu
             let durable = disk.crash_with(Lost);
             durable.contents("members").is_some()
         };
-        assert!(cluster.wait_until(LONG, is_noted), "no members are noted");
+        assert!(
+            cluster.wait_until(PATIENCE, is_noted),
+            "no members are noted"
+        );
         disk.fail_at(disk.operations() + failing);
         // Two others may commit it.
-        let pending = cluster.node(leader).start("written", LONG).ok().unwrap();
+        let pending = cluster
+            .node(leader)
+            .start("written", PATIENCE)
+            .ok()
+            .unwrap();
         let end = thread::scope(|scope| {
             let ended = scope.spawn(|| node.wait());
-            if !cluster.wait_until(LONG, |_| ended.is_finished()) {
+            if !cluster.wait_until(PATIENCE, |_| ended.is_finished()) {
                 // Else the wait would never end.
                 node.shutdown();
             }
@@ -42,13 +50,13 @@ fn a_node_stops_without_retrying_after_a_failed_write_or_sync_and_others_continu
 
         let up = others(&cluster, victim);
         let next = wait_for_leader_among(&cluster, &up);
-        let more = cluster.node(next).start("more", LONG).ok().unwrap();
-        assert!(matches!(more.wait(LONG), Outcome::Reply(_)));
+        let more = cluster.node(next).start("more", PATIENCE).ok().unwrap();
+        assert!(matches!(more.wait(PATIENCE), Outcome::Reply(_)));
         assert_eq!(disk.operations(), after, "it went on writing");
         assert!(disk.list().is_ok(), "the disk can be read");
 
         // What was acknowledged is there, and the node comes back with what its disk holds.
-        if let Outcome::Reply(executed) = pending.wait(LONG) {
+        if let Outcome::Reply(executed) = pending.wait(PATIENCE) {
             assert!(journal.executed().contains(&executed));
         }
         cluster.crash(victim);

@@ -10,8 +10,9 @@ use raftkv::testkit::{Cluster, Executed, Recorder};
 use raftkv::wire::client::{Answer, Ask, Doubt};
 
 use super::support::{
-    LONG, hold_back_commits, others, recorders, steady_stores, wait_for_leader_among, within,
+    hold_back_commits, others, recorders, steady_stores, wait_for_leader_among, within,
 };
+use crate::common::PATIENCE;
 
 const SHORT: Duration = Duration::from_millis(400);
 
@@ -27,7 +28,7 @@ fn start(node: &Handle<Recorder>, count: usize, timeout: Duration) -> Commands {
 fn assert_all_end(commands: Commands, deadline: Duration, doubt: &[Doubt]) {
     within(deadline, || {
         for command in commands {
-            match command.wait(LONG) {
+            match command.wait(PATIENCE) {
                 Outcome::Ended(End::Unknown(why)) if doubt.contains(&why) => {}
                 other => panic!("{other:?} instead of {doubt:?}"),
             }
@@ -41,11 +42,11 @@ fn a_request_ends_when_another_leader_overwrites_its_entry() {
     let old = cluster.wait_for_leader();
     let rest = others(&cluster, old);
     cluster.isolate(old);
-    let lost = start(&cluster.node(old), 20, LONG);
+    let lost = start(&cluster.node(old), 20, PATIENCE);
     let first = lost[0].id().index;
     let next = wait_for_leader_among(&cluster, &rest);
-    let other = cluster.node(next).start("other", LONG).ok().unwrap();
-    assert!(matches!(other.wait(LONG), Outcome::Reply(_)));
+    let other = cluster.node(next).start("other", PATIENCE).ok().unwrap();
+    assert!(matches!(other.wait(PATIENCE), Outcome::Reply(_)));
     cluster.heal();
     // Long before the twenty seconds that they asked for.
     assert_all_end(lost, Duration::from_secs(2), &[Doubt::LeadershipLost]);
@@ -60,7 +61,7 @@ fn a_request_ends_when_its_node_steps_down() {
     let leader = cluster.wait_for_leader();
     hold_back_commits(&cluster);
     let node = cluster.node(leader);
-    let lost = start(&node, 20, LONG);
+    let lost = start(&node, 20, PATIENCE);
     let term = node.status().term + 1;
     let from = others(&cluster, leader)[0];
     let mut from_folder = 0;
@@ -120,13 +121,13 @@ fn requests_end_when_their_node_stops_and_later_ones_end_at_once() {
     let leader = cluster.wait_for_leader();
     hold_back_commits(&cluster);
     let node = cluster.node(leader);
-    let lost = start(&node, 20, LONG);
+    let lost = start(&node, 20, PATIENCE);
     cluster.crash(leader);
     assert_all_end(lost, Duration::ZERO, &[Doubt::ShuttingDown]);
 
     let end = Outcome::Ended(End::Unknown(Doubt::ShuttingDown));
-    assert_eq!(node.start("late", LONG).err(), Some(end.clone()));
-    assert_eq!(within(Duration::ZERO, || node.query("", LONG)), end);
+    assert_eq!(node.start("late", PATIENCE).err(), Some(end.clone()));
+    assert_eq!(within(Duration::ZERO, || node.query("", PATIENCE)), end);
 }
 
 /// What a Clerk says of a write and a get in a cluster that cannot serve them, each with a

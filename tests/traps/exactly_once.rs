@@ -11,9 +11,10 @@ use raftkv::node::{Handle, Outcome};
 use raftkv::testkit::{ClientLink, Cluster, Unreliable};
 
 use super::support::{
-    LONG, append, execute, get, hold_back_commits, open_session, others, steady_stores, submit,
+    append, execute, get, hold_back_commits, open_session, others, steady_stores, submit,
     wait_for_leader_among,
 };
+use crate::common::PATIENCE;
 
 /// A cluster, its leader's handle, and a session.
 fn with_session() -> (Cluster, Arc<Handle<Kv>>, SessionId) {
@@ -28,7 +29,7 @@ fn leader(cluster: &Cluster) -> Arc<Handle<Kv>> {
 }
 
 fn value(node: &Handle<Kv>) -> Option<Bytes> {
-    match node.query(get("key"), LONG) {
+    match node.query(get("key"), PATIENCE) {
         Outcome::Reply(Reply::Value(value)) => value,
         other => panic!("{other:?} instead of a value"),
     }
@@ -40,14 +41,14 @@ fn a_duplicate_that_arrives_while_the_first_copy_is_in_the_log_takes_no_effect()
     let command = execute(session, 1, 1, append("key", "once"));
     hold_back_commits(&cluster);
     let copies: Vec<_> = (0..3)
-        .map(|_| leader.start(command.clone(), LONG).ok().unwrap())
+        .map(|_| leader.start(command.clone(), PATIENCE).ok().unwrap())
         .collect();
     // All of them are in the log now, and none is executed.
     assert!(copies.is_sorted_by(|a, b| a.id().index < b.id().index));
     assert_eq!(leader.with_machine(|m| gauge(m, "keys")), 0);
     cluster.network().clear_filter();
     for copy in copies {
-        assert_eq!(copy.wait(LONG), Outcome::Reply(Reply::Appended(4)));
+        assert_eq!(copy.wait(PATIENCE), Outcome::Reply(Reply::Appended(4)));
     }
     assert_eq!(value(&leader).as_deref(), Some(&b"once"[..]));
 }
@@ -132,7 +133,7 @@ fn a_write_whose_leader_crashed_before_replying_takes_effect_once() {
     let (cluster, old, session) = with_session();
     let command = execute(session, 1, 1, append("key", "once"));
     hold_back_commits(&cluster);
-    let pending = old.start(command.clone(), LONG).ok().unwrap();
+    let pending = old.start(command.clone(), PATIENCE).ok().unwrap();
     let index = pending.id().index;
     let id = old.status().id;
     let rest = others(&cluster, id);
@@ -141,7 +142,7 @@ fn a_write_whose_leader_crashed_before_replying_takes_effect_once() {
         rest.iter().all(holds).then_some(())
     });
     cluster.crash(id);
-    assert!(matches!(pending.wait(LONG), Outcome::Ended(_)));
+    assert!(matches!(pending.wait(PATIENCE), Outcome::Ended(_)));
     cluster.network().clear_filter();
     // The first copy is in the new leader's log, and the second comes behind it.
     assert_eq!(submit(&leader(&cluster), &command), Reply::Appended(4));

@@ -10,16 +10,21 @@ use raftkv::raft::{NodeId, RoleName};
 use raftkv::testkit::{Cluster, Link};
 
 use super::support::{
-    LONG, get, hold_back_commits, others, recorders, steady_stores, wait_for_leader_among,
+    get, hold_back_commits, others, recorders, steady_stores, wait_for_leader_among,
 };
+use crate::common::PATIENCE;
 
 #[test]
 fn every_node_executes_what_one_node_received() {
     let (cluster, journal) = recorders(5);
     let leader = cluster.wait_for_leader();
-    let pending = cluster.node(leader).start("command", LONG).ok().unwrap();
+    let pending = cluster
+        .node(leader)
+        .start("command", PATIENCE)
+        .ok()
+        .unwrap();
     let executed = (pending.id().index, Bytes::from("command"));
-    assert_eq!(pending.wait(LONG), Outcome::Reply(executed.clone()));
+    assert_eq!(pending.wait(PATIENCE), Outcome::Reply(executed.clone()));
     cluster.wait_for_agreement();
     for id in cluster.ids() {
         let of_this = cluster.node(id).with_machine(|m| m.executed().to_vec());
@@ -34,7 +39,11 @@ fn nothing_is_executed_before_it_is_committed() {
     let leader = cluster.wait_for_leader();
     cluster.wait_for_agreement();
     hold_back_commits(&cluster);
-    let pending = cluster.node(leader).start("command", LONG).ok().unwrap();
+    let pending = cluster
+        .node(leader)
+        .start("command", PATIENCE)
+        .ok()
+        .unwrap();
     let index = pending.id().index;
     cluster.wait_for("every log to hold the command", |cluster| {
         let holds = |id| cluster.node(id).status().last_index >= index;
@@ -45,7 +54,7 @@ fn nothing_is_executed_before_it_is_committed() {
     assert!(!cluster.wait_until(Duration::from_millis(500), executed));
 
     cluster.network().clear_filter();
-    assert!(matches!(pending.wait(LONG), Outcome::Reply((at, _)) if at == index));
+    assert!(matches!(pending.wait(PATIENCE), Outcome::Reply((at, _)) if at == index));
     cluster.wait_for_agreement();
 }
 
@@ -100,7 +109,7 @@ fn a_follower_does_not_answer_a_get_from_its_own_state() {
     cluster.wait_for_agreement();
     let followers = others(&cluster, leader);
     for id in &followers {
-        let outcome = cluster.node(*id).query(get("key"), LONG);
+        let outcome = cluster.node(*id).query(get("key"), PATIENCE);
         assert!(is_refusal(&outcome), "node {id}: {outcome:?}");
     }
     cluster.isolate(followers[0]);

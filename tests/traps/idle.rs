@@ -1,19 +1,12 @@
 //! An idle cluster must not burn CPU time.
 #![cfg(target_os = "linux")]
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use raftkv::client::Clerk;
-use raftkv::kv::{Kv, Limits};
-use raftkv::node::{Config, Handle, Node};
-use raftkv::raft::NodeId;
-use raftkv::testkit::free_addresses;
 
-use super::support::LONG;
+use crate::common::{Nodes, PATIENCE};
 
 /// Set in the process that holds the nodes and nothing else.
 const ALONE: &str = "RAFTKV_TEST_IDLE_ALONE";
@@ -46,13 +39,13 @@ fn three_idle_nodes_use_little_cpu() {
 }
 
 fn measure() {
-    let folder = tempfile::tempdir().unwrap();
-    let nodes = three_nodes(folder.path());
+    let cluster = Nodes::steady(3);
+    let nodes = &cluster.nodes;
     let addresses = nodes.iter().filter_map(|node| node.address());
     let clerk = Clerk::connect(addresses.map(|address| address.to_string())).unwrap();
     // A leader has been elected, and there is a connection that is idle as well.
     clerk.put("key", "value").unwrap();
-    assert!(nodes[0].wait_until(LONG, |raft| raft.leader().is_some()));
+    assert!(nodes[0].wait_until(PATIENCE, |raft| raft.leader().is_some()));
 
     let before = processor_seconds();
     let leader_changes = |raft: &raftkv::raft::Raft| raft.leader().is_none();
@@ -60,19 +53,6 @@ fn measure() {
     assert!(!changed, "the leader was lost, so they were not idle");
     let share = (processor_seconds() - before) / WATCHED.as_secs_f64();
     assert!(share < LIMIT, "{:.1} % of a core", share * 100.0);
-}
-
-fn three_nodes(folder: &Path) -> Vec<Handle<Kv>> {
-    let addresses = free_addresses(3).unwrap();
-    let addresses = addresses.iter().map(SocketAddr::to_string);
-    let members: BTreeMap<NodeId, String> = (1..).zip(addresses).collect();
-    let start = |id: &NodeId| {
-        let mut config = Config::new(*id, members.clone(), folder.join(id.to_string()));
-        // A busy machine must not cause an election. The idle work does not depend on this.
-        config.timing.election = Duration::from_secs(1);
-        Node::start(config, Kv::new(Limits::default())).unwrap()
-    };
-    members.keys().map(start).collect()
 }
 
 /// The user and system CPU time that this process has used.

@@ -8,7 +8,8 @@ use raftkv::raft::{
 use raftkv::testkit::{Cluster, Executed, Recorder};
 use raftkv::wire::client::Doubt;
 
-use super::support::{LONG, others, recorders, wait_for_leader_among};
+use super::support::{others, recorders, wait_for_leader_among};
+use crate::common::PATIENCE;
 
 type Named = (String, Pending<Executed>);
 
@@ -16,7 +17,7 @@ fn start(cluster: &Cluster<Recorder>, id: u64, name: &str) -> Vec<Named> {
     let node = cluster.node(id);
     let start = |n| {
         let command = format!("{name} {n}");
-        let pending = node.start(command.clone(), LONG);
+        let pending = node.start(command.clone(), PATIENCE);
         (command, pending.ok().unwrap())
     };
     (0..20).map(start).collect()
@@ -27,7 +28,7 @@ fn assert_replies(commands: Vec<Named>) {
     for (command, pending) in commands {
         let index = pending.id().index;
         let expected = Outcome::Reply((index, command.into()));
-        assert_eq!(pending.wait(LONG), expected);
+        assert_eq!(pending.wait(PATIENCE), expected);
     }
 }
 
@@ -36,7 +37,7 @@ fn assert_replies(commands: Vec<Named>) {
 fn assert_ends(commands: Vec<Named>, doubt: Doubt) {
     let expected = Outcome::Ended(End::Unknown(doubt));
     for (command, pending) in commands {
-        assert_eq!(pending.wait(LONG), expected, "{command}");
+        assert_eq!(pending.wait(PATIENCE), expected, "{command}");
     }
 }
 

@@ -5,28 +5,32 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raftkv::kv::{Command, Kv, Limits, Op, Query, Reply, SessionId};
 use raftkv::machine::StateMachine;
-use raftkv::node::{Config, Handle, Outcome};
+use raftkv::node::{Handle, Outcome};
 use raftkv::raft::{Message, NodeId};
 use raftkv::testkit::{Cluster, Journal, Recorder};
 
-/// Longer than anything here takes on a slow machine, unless it never ends.
-pub const LONG: Duration = Duration::from_secs(20);
-
-/// Lengthens the election timeout, so that a busy machine does not replace the leader.
-pub fn steady(config: &mut Config) {
-    config.timing.election = Duration::from_secs(1);
-}
+use crate::common::{PATIENCE, hasten_first_election, steady};
 
 /// Three stores with a [`steady`] leader.
 pub fn steady_stores() -> Cluster {
-    Cluster::start_with(3, || Kv::new(Limits::default()), steady)
+    steady_cluster(3, || Kv::new(Limits::default()))
+}
+
+/// A cluster with a [`steady`] leader.
+pub fn steady_cluster<S: StateMachine>(
+    size: u64,
+    machine: impl Fn() -> S + Send + Sync + 'static,
+) -> Cluster<S> {
+    let cluster = Cluster::start_with(size, machine, steady);
+    hasten_first_election(&cluster.node(size));
+    cluster
 }
 
 /// A cluster of recorders, and their journal.
 pub fn recorders(size: u64) -> (Cluster<Recorder>, Journal) {
     let journal = Journal::default();
     let machines = journal.clone();
-    let cluster = Cluster::start_with(size, move || machines.machine(), steady);
+    let cluster = steady_cluster(size, move || machines.machine());
     (cluster, journal)
 }
 
@@ -78,9 +82,9 @@ pub fn append(key: &str, value: &str) -> Op {
 
 /// Submits a command to one node and returns the reply.
 pub fn submit(node: &Handle<Kv>, command: &Bytes) -> Reply {
-    let pending = node.start(command.clone(), LONG);
+    let pending = node.start(command.clone(), PATIENCE);
     let pending = pending.unwrap_or_else(|end| panic!("refused: {end:?}"));
-    match pending.wait(LONG) {
+    match pending.wait(PATIENCE) {
         Outcome::Reply(reply) => reply,
         other => panic!("{other:?} instead of a reply"),
     }

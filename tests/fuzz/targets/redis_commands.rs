@@ -9,15 +9,14 @@
 //! - the commands between `MULTI` and `EXEC` have the answers that they have without these;
 //! - the log of the store makes the same store again.
 
-mod resp;
 mod script;
 
 use bytes::Bytes;
 use raftkv::kv::{Expiry, Kv, Limits, Query, Reply, Step, Transaction};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisNode;
+use raftkv::testkit::resp::{Element, Version, read_reply};
 
-use self::resp::{Form, all, items};
 use self::script::{Act, Said, Script};
 use super::depth::reached;
 
@@ -145,7 +144,7 @@ fn replay(node: &RedisNode) {
 fn one_by_one(script: &Script<'_>) -> (Client, Vec<Vec<u8>>) {
     let mut client = Client::new();
     let mut judge = Judge {
-        form: Some(Form::Two),
+        form: Version::Two,
         is_choosy: false,
         is_numbered: false,
         cursor: "0".into(),
@@ -180,7 +179,7 @@ fn one_by_one(script: &Script<'_>) -> (Client, Vec<Vec<u8>>) {
 /// What a client may expect of the next answer.
 struct Judge {
     /// The version of the protocol, if that is known.
-    form: Option<Form>,
+    form: Version,
     /// Whether the client has said which answers it wants.
     is_choosy: bool,
     /// Whether the client has numbered a write itself.
@@ -193,11 +192,11 @@ impl Judge {
     fn judge(&mut self, said: &Said<'_>, answer: &[u8]) {
         match (said.name(), answer.first()) {
             ("hello", Some(b'-')) => {}
-            ("hello", Some(b'%')) => self.form = Some(Form::Three),
-            ("hello", Some(b'*')) => self.form = Some(Form::Two),
+            ("hello", Some(b'%')) => self.form = Version::Three,
+            ("hello", Some(b'*')) => self.form = Version::Two,
             // In a transaction it is not told before its end.
-            ("hello", _) => self.form = None,
-            ("reset", Some(b'+')) => self.form = Some(Form::Two),
+            ("hello", _) => self.form = Version::Any,
+            ("reset", Some(b'+')) => self.form = Version::Two,
             ("client", _) if said.has(1, "reply") => self.is_choosy = true,
             _ => {}
         }
@@ -240,7 +239,7 @@ impl Judge {
                 self.cursor = lines.split("\\r\\n").nth(1).unwrap_or("0").into();
             }
             ("subscribe", _) if !answer.starts_with(b"-") => reached("a client subscribes"),
-            _ if self.form == Some(Form::Three) => reached("the newer protocol is spoken"),
+            _ if self.form == Version::Three => reached("the newer protocol is spoken"),
             _ => {}
         }
     }
@@ -381,4 +380,23 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
     .map(|text| text.as_bytes().to_vec())
     .to_vec()
+}
+
+/// Splits replies. Panics unless each is valid in this version of the protocol.
+fn all(mut bytes: &[u8], version: Version) -> Vec<&[u8]> {
+    let mut values = Vec::new();
+    while !bytes.is_empty() {
+        let whole = bytes;
+        let value = read_reply(&mut bytes, version);
+        let value = value.unwrap_or_else(|error| panic!("{error}: {}", whole.escape_ascii()));
+        assert!(value[0] != b'=' || value.windows(5).any(|it| it == b"\ntxt:"));
+        values.push(&whole[..value.len()]);
+    }
+    values
+}
+
+/// The items of an array; `None` for any other reply.
+fn items(mut value: &[u8]) -> Option<Vec<&[u8]>> {
+    let head = Element::read(&mut value, Version::Any).ok()?;
+    (head.line.starts_with('*') && !head.is_null()).then(|| all(value, Version::Any))
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 
 use super::{parsed, refused, said};
-use crate::processes::cluster::{Cluster, kvcli, kvnode, text};
+use crate::common::processes::{Cluster, kvcli, kvnode, text};
 use crate::processes::data_dirs::{contents, stopped};
 
 fn backup(cluster: &Cluster, file: &Path) -> Command {

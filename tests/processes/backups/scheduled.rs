@@ -1,8 +1,6 @@
 //! Backups that a node writes by itself, with `--backup-dir`.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -10,7 +8,8 @@ use raftkv::raft::NodeId;
 use raftkv::wire::replica::gauge;
 
 use super::{refused, said};
-use crate::processes::cluster::{Cluster, kvcli, text};
+use crate::common::http;
+use crate::common::processes::{Cluster, kvcli, text};
 
 const OFTEN: [&str; 4] = ["--backup-interval", "1s", "--backup-keep", "2"];
 
@@ -54,13 +53,7 @@ fn reported(cluster: &Cluster, id: NodeId, name: &str) -> Option<u64> {
 }
 
 fn age_metric(cluster: &Cluster) -> f64 {
-    let (mut stream, mut page) = (
-        TcpStream::connect(cluster.address(1)).unwrap(),
-        String::new(),
-    );
-    let request = "GET /metrics HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n";
-    stream.write_all(request.as_bytes()).unwrap();
-    stream.read_to_string(&mut page).unwrap();
+    let page = http::get(cluster.address(1), "/metrics").text();
     let (_, rest) = page
         .split_once("\nraftkv_backup_age_seconds ")
         .expect(&page);

@@ -2,7 +2,7 @@
 
 use super::terminal::Terminal;
 use super::{DONE, NO, USAGE, fed};
-use crate::processes::cluster::{Cluster, text};
+use crate::common::processes::{Cluster, text};
 
 /// Starts one node and waits for cluster version 6, which writes to other databases need. Sets `k`
 /// in database 0, so that a test notices a command that runs in the wrong database.

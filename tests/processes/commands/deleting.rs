@@ -2,7 +2,7 @@
 
 use super::terminal::Terminal;
 use super::{DONE, NO};
-use crate::processes::cluster::Cluster;
+use crate::common::processes::Cluster;
 
 const QUESTION: &str = "[y/N] ";
 

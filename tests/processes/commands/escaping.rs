@@ -2,7 +2,7 @@
 
 use super::terminal::Terminal;
 use super::{DONE, fed};
-use crate::processes::cluster::{Cluster, text};
+use crate::common::processes::{Cluster, text};
 
 #[test]
 fn control_characters_in_an_import_file_are_escaped_on_standard_error() {

@@ -4,7 +4,7 @@ use raftkv::kv::{Life, MAX_STEPS};
 
 use super::terminal::Terminal;
 use super::{DONE, NO};
-use crate::processes::cluster::{Cluster, text};
+use crate::common::processes::{Cluster, text};
 use crate::processes::migration::{check, import};
 
 #[test]

@@ -7,7 +7,8 @@ use std::thread;
 use crossbeam::channel::{Receiver, bounded};
 use raftkv::testkit::program;
 
-use crate::processes::cluster::{Cluster, PATIENCE};
+use crate::common::PATIENCE;
+use crate::common::processes::Cluster;
 
 pub struct Terminal {
     script: Child,

@@ -10,7 +10,8 @@ use crossbeam::channel::after;
 use raftkv::testkit::signal;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::processes::cluster::{Cluster, PATIENCE, text};
+use crate::common::PATIENCE;
+use crate::common::processes::{Cluster, text};
 use crate::processes::commands::terminal::Terminal;
 
 /// Starts a child that ignores signals and a daemon in another session, and records all ids.

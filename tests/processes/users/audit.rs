@@ -11,8 +11,8 @@ use raftkv::wire::handshake::{Caller, Welcome};
 
 use super::stale::{http, resp};
 use super::{add, assert_done, assert_no, run, start};
-use crate::processes::cluster::{Cluster, text};
-use crate::processes::raw::{Raw, hello, opening};
+use crate::common::native::{Raw, hello, opening};
+use crate::common::processes::{Cluster, text};
 
 fn log(cluster: &Cluster, id: NodeId) -> String {
     fs::read_to_string(cluster.log(id)).unwrap()

@@ -7,8 +7,8 @@ use raftkv::wire::handshake::{Caller, Welcome};
 
 use super::stale::{http, resp};
 use super::start;
-use crate::processes::cluster::Cluster;
-use crate::processes::raw::{Raw, hello, opening};
+use crate::common::native::{Raw, hello, opening};
+use crate::common::processes::Cluster;
 
 fn send_auth(cluster: &Cluster, user: &str, password: &str) -> resp::Client {
     let mut client = resp::Client::connect(cluster.address(1));

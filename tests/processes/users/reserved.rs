@@ -11,8 +11,8 @@ use raftkv::wire::handshake::{Caller, Welcome};
 
 use super::stale::{http, resp};
 use super::{add, as_user, assert_done, run};
-use crate::processes::cluster::{Cluster, text};
-use crate::processes::raw::{Raw, hello, opening};
+use crate::common::native::{Raw, hello, opening};
+use crate::common::processes::{Cluster, text};
 use crate::processes::tls;
 
 /// The client limit that follows from [`limit_files`].

@@ -2,7 +2,7 @@
 
 use super::stale::resp::Client;
 use super::{add, assert_done};
-use crate::processes::cluster::Cluster;
+use crate::common::processes::Cluster;
 
 const NO_AUTH: &str = "-NOAUTH Authentication required.\r\n";
 const LOOKUP: &str = "SENTINEL get-master-addr-by-name mymaster";

@@ -15,8 +15,9 @@ use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::handshake::{Caller, Welcome};
 
 use super::{add, as_user, assert_done, run, start};
-use crate::processes::cluster::{Cluster, kvnode, text};
-use crate::processes::raw::{Raw, hello, opening};
+use crate::common::PATIENCE;
+use crate::common::native::{Raw, hello, opening};
+use crate::common::processes::{Cluster, kvnode, text};
 
 fn login(user: &str) -> Login {
     Login {
@@ -154,7 +155,7 @@ fn without_a_quorum_or_a_snapshot_users_get_diagnostics_and_recover_later() {
     assert_error(&client.ask("EXEC"), "-CLUSTERDOWN");
     let options = Options {
         login: Some(login("ann")),
-        deadline: resp::PATIENCE,
+        deadline: PATIENCE,
         ..Options::default()
     };
     let clerk = Clerk::with_options(cluster.addresses(), options).unwrap();

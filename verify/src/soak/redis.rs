@@ -228,8 +228,8 @@ impl Client<'_> {
     }
 }
 
-fn call(connection: &mut BufReader<TcpStream>, words: &[impl AsRef<str>]) -> io::Result<Resp> {
-    (connection.get_mut()).write_all(Resp::command(words).as_bytes())?;
+fn call(connection: &mut BufReader<TcpStream>, words: &[impl AsRef<[u8]>]) -> io::Result<Resp> {
+    (connection.get_mut()).write_all(&raftkv::testkit::resp::encoded(words))?;
     Resp::read(connection)
 }
 

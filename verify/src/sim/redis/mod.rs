@@ -4,12 +4,11 @@
 //! Below cluster version 5 there are only strings, so the soak test also keeps lists in strings.
 
 mod check;
-mod resp;
 
 use serde::{Deserialize, Serialize};
 
 pub use check::check;
-pub use resp::Resp;
+pub use raftkv::testkit::resp::Resp;
 
 /// The list that is pushed to and popped from.
 pub const QUEUE: &str = "queue";

@@ -1,7 +1,5 @@
 //! A machine and its node: starts the node, steps its tasks and delivers their output.
 
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +8,8 @@ use raftkv::machine::StateMachine;
 use raftkv::node::steps::{self, Intake, Parts, Shared, Task, Verifier, Written};
 use raftkv::node::{ApplyBudgets, Config, NodeError, StartError};
 use raftkv::raft::{Envelope, Message, NodeId};
-use raftkv::storage::{
-    self, Disk, DiskFile, Identity, QuarantineCause, SimDisk, Storage, StorageError,
-};
+use raftkv::storage::{self, Identity, QuarantineCause, SimDisk, Storage, StorageError};
+use raftkv::testkit::HookedDisk;
 use raftkv::users::Principal;
 use raftkv::wire::client::Ask;
 
@@ -165,7 +162,9 @@ impl Site {
 
     fn assemble(&mut self, n: usize) -> Result<Process, StartError> {
         let (config, identity) = (self.config(n), identity(n));
-        let disk = Arc::new(WithWallClock(data_directory(&self.servers[n].disk)));
+        let disk = data_directory(&self.servers[n].disk);
+        // Forks take their revisions from the time of day, so it follows virtual time.
+        let disk = Arc::new(HookedDisk::with_clock(disk, clock::unix_ms));
         let (storage, recovered) = Storage::open(disk, &identity, STORAGE)?;
         let outbox = Arc::new(Outbox::default());
         let founders: Vec<NodeId> = config.members.keys().copied().collect();
@@ -360,46 +359,5 @@ impl Site {
         self.power_off(n);
         self.after(100 * MS, Event::Start(n));
         Ok(())
-    }
-}
-
-/// A simulated disk whose time of day follows virtual time. Forks take their revisions from it.
-struct WithWallClock(SimDisk);
-
-impl Disk for WithWallClock {
-    fn now_ms(&self) -> u64 {
-        clock::unix_ms()
-    }
-
-    fn folder(&self) -> &Path {
-        self.0.folder()
-    }
-
-    fn list(&self) -> io::Result<Vec<String>> {
-        self.0.list()
-    }
-
-    fn create(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.0.create(name)
-    }
-
-    fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        self.0.open(name)
-    }
-
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.0.rename(from, to)
-    }
-
-    fn remove(&self, name: &str) -> io::Result<()> {
-        self.0.remove(name)
-    }
-
-    fn sync_dir(&self) -> io::Result<()> {
-        self.0.sync_dir()
-    }
-
-    fn unique_id(&self) -> u64 {
-        self.0.unique_id()
     }
 }

@@ -3,24 +3,17 @@
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crossbeam::channel::after;
-use raftkv::client::{Clerk, Options};
+use raftkv::client::Clerk;
 use raftkv::raft::{Configuration, FolderId, Member, NodeId};
 use raftkv::testkit::{ProcessCluster, program};
-use raftkv::wire::client::{Answer, Ask, Response};
+use raftkv::wire::client::{Answer, Ask, Response, Status};
 use raftkv::wire::members::MembersReport;
 use tempfile::TempDir;
 
-use super::raw::Raw;
-
-/// How long anything may take for which a test waits. Far longer than it ever needs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Options for a test that needs its leader to stay. By default, a leader is replaced after 250 ms
-/// without a CPU, or after a sync of one second.
-pub const STEADY: [&str; 2] = ["--election-ms", "2000"];
+use super::native::{Raw, clerk_at};
+use super::{PATIENCE, STEADY, raise_file_limit, resp, wait_for, wait_until};
 
 pub struct Cluster(ProcessCluster);
 
@@ -45,6 +38,12 @@ impl Cluster {
         })
     }
 
+    /// As [`start_with`](Self::start_with), with the [`STEADY`] election timeout.
+    pub fn steady(size: u64, options: &[&str]) -> Self {
+        let election = STEADY.as_millis().to_string();
+        Self::start_with(size, &[options, &["--election-ms", &election]].concat())
+    }
+
     /// Starts a cluster that is prepared first.
     pub fn start_as(size: u64, prepare: impl FnOnce(&mut Self)) -> Self {
         let mut cluster = Self::not_started(size);
@@ -55,6 +54,7 @@ impl Cluster {
 
     /// A cluster of which no node runs yet.
     pub fn not_started(size: u64) -> Self {
+        raise_file_limit();
         let (kvnode, folder) = (env!("CARGO_BIN_EXE_kvnode"), TempDir::new().unwrap());
         Self(ProcessCluster::new(kvnode, folder, size).unwrap())
     }
@@ -71,14 +71,26 @@ impl Cluster {
 
     /// The leader, once there is one that a quorum confirms.
     pub fn leader(&self) -> NodeId {
-        let (clerk, mut status) = (self.clerk(), None);
+        let clerk = self.clerk();
         // A status request has only one attempt.
-        self.await_that("the leader reports its status", || {
+        let status = wait_for(|| {
             clerk.get("any").unwrap();
-            status = clerk.status_of(&clerk.leader().unwrap()).ok();
-            status.is_some()
+            clerk.status_of(&clerk.leader().unwrap())
         });
-        status.unwrap().id
+        status.id
+    }
+
+    /// A node's status, once it answers.
+    pub fn status(&self, id: NodeId) -> Status {
+        let clerk = self.clerk();
+        wait_for(|| clerk.status_of(&self.address(id).to_string()))
+    }
+
+    /// A Redis client of a node, once the cluster version allows collections.
+    pub fn redis(&self, id: NodeId) -> resp::Client {
+        let mut client = resp::Client::connect(self.address(id));
+        client.wait_for("LPUSHX none x", ":0\r\n");
+        client
     }
 
     /// Sends SIGSTOP to a node, and waits until all its threads have stopped.
@@ -132,30 +144,16 @@ impl Cluster {
 
     /// Waits until this holds of what a node knows of the members.
     pub fn await_report(&self, id: NodeId, holds: impl Fn(&MembersReport) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            let report = self.members(id);
-            if holds(&report) {
-                return;
-            }
-            let late = Instant::now() >= deadline;
-            assert!(!late, "node {id}: {report:#?}\n{}", self.last_words());
-            let _ = after(Duration::from_millis(10)).recv();
-        }
+        wait_for(|| match self.members(id) {
+            report if holds(&report) => Ok(()),
+            report => Err(format!("node {id}: {report:#?}")),
+        });
     }
 
-    /// Waits until a condition holds.
+    /// As [`wait_until`], where `what` describes the condition.
     #[track_caller]
-    pub fn await_that(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        let deadline = Instant::now() + PATIENCE;
-        while !holds() {
-            assert!(
-                Instant::now() < deadline,
-                "never: {what}\n{}",
-                self.last_words()
-            );
-            let _ = after(Duration::from_millis(20)).recv();
-        }
+    pub fn await_that(&self, what: &str, holds: impl FnMut() -> bool) {
+        wait_until(&format!("never: {what}"), holds);
     }
 
     /// Writes a backup with `kvcli backup`.
@@ -197,18 +195,6 @@ impl Cluster {
     /// What `kvcli doctor` prints.
     pub fn doctor(&self) -> String {
         text(&self.run(&["--timeout", "2s", "doctor"]).stdout).to_string()
-    }
-
-    /// The end of each node's log, for a test that fails.
-    fn last_words(&self) -> String {
-        let mut words = String::new();
-        for id in self.ids() {
-            let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
-            let lines: Vec<_> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(30)..].join("\n");
-            words += &format!("node {id}:\n{last}\n");
-        }
-        words
     }
 
     /// Waits until the leader has not heard a node for far longer than two election timeouts.
@@ -260,6 +246,21 @@ impl Cluster {
     }
 }
 
+/// Shows the end of each node's log if the test fails.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        for id in self.ids() {
+            let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            let last = lines[lines.len().saturating_sub(30)..].join("\n");
+            eprintln!("node {id}:\n{last}");
+        }
+    }
+}
+
 impl Deref for Cluster {
     type Target = ProcessCluster;
 
@@ -272,15 +273,6 @@ impl DerefMut for Cluster {
     fn deref_mut(&mut self) -> &mut ProcessCluster {
         &mut self.0
     }
-}
-
-/// A client of the nodes at these addresses.
-pub fn clerk_at(addresses: Vec<String>, deadline: Duration) -> Clerk {
-    let options = Options {
-        deadline,
-        ..Options::default()
-    };
-    Clerk::with_options(addresses, options).unwrap()
 }
 
 /// Text of a program's output.

@@ -1,15 +1,24 @@
-//! A connection that speaks the protocol by hand, and may speak it wrongly.
+//! Clients of the native protocol: a Clerk, and a connection that may break the protocol.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::time::Duration;
 
+use raftkv::client::{Clerk, Options};
 use raftkv::wire::client::{Ask, Request};
 use raftkv::wire::handshake::{Caller, Hello, MAGIC, VERSION, Welcome};
 use raftkv::wire::{codec, frame};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::cluster::PATIENCE;
+/// A client of the nodes at these addresses.
+pub fn clerk_at(addresses: Vec<String>, deadline: Duration) -> Clerk {
+    let options = Options {
+        deadline,
+        ..Options::default()
+    };
+    Clerk::with_options(addresses, options).unwrap()
+}
 
 pub struct Raw(TcpStream);
 
@@ -44,9 +53,7 @@ pub fn request(ask: Ask) -> Request {
 
 impl Raw {
     pub fn connect(address: SocketAddr) -> Self {
-        let socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self(socket)
+        Self(super::connect(address))
     }
 
     /// A client that has been welcomed.
@@ -89,11 +96,9 @@ impl Raw {
     }
 
     /// Waits until the other side has closed the connection. Returns what it said before.
+    #[track_caller]
     pub fn rest(&mut self) -> Vec<u8> {
-        let mut rest = Vec::new();
-        // Closing while there is unread input resets the connection, which is as good.
-        let _ = self.0.read_to_end(&mut rest);
-        rest
+        super::read_until_closed(&mut self.0)
     }
 
     /// This end of the connection, as the log of the other end names it.

@@ -1,0 +1,94 @@
+//! A gRPC client for unary calls. It ignores flow control, so its requests must fit the node's
+//! windows, and its responses 64 KiB in all.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+use prost::encoding::encode_varint;
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+const MAX_FRAME: usize = 16 << 10;
+
+pub struct Client {
+    socket: TcpStream,
+    token: String,
+    next_stream: u32,
+}
+
+/// A protobuf field that holds bytes or a message.
+pub fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    let mut field = Vec::new();
+    encode_varint(u64::from(number) << 3 | 2, &mut field);
+    encode_varint(bytes.len() as u64, &mut field);
+    [&field, bytes].concat()
+}
+
+/// A literal HPACK header.
+fn header(name: &str, value: &str) -> Vec<u8> {
+    assert!(value.len() < 127, "the length needs more than a byte");
+    let string = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
+    [vec![0], string(name), string(value)].concat()
+}
+
+impl Client {
+    /// An empty token is not sent.
+    pub fn connect(address: SocketAddr, token: &str) -> Self {
+        let mut socket = super::connect(address);
+        socket
+            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            .unwrap();
+        let mut client = Self {
+            socket,
+            token: token.into(),
+            next_stream: 1,
+        };
+        client.frame(SETTINGS, 0, 0, b"");
+        client
+    }
+
+    fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+        let len = (payload.len() as u32).to_be_bytes();
+        let frame = [&len[1..], &[kind, flags], &stream.to_be_bytes(), payload];
+        self.socket.write_all(&frame.concat()).unwrap();
+    }
+
+    /// Calls an etcd method, such as `KV/Put`. Returns the response, or the escaped trailers.
+    pub fn call(&mut self, method: &str, request: &[u8]) -> Result<Vec<u8>, String> {
+        let stream = self.next_stream;
+        self.next_stream += 2;
+        // The indexes of `:method: POST` and `:scheme: http`.
+        let mut block = vec![0x83, 0x86];
+        block.extend(header(":path", &format!("/etcdserverpb.{method}")));
+        block.extend(header("content-type", "application/grpc"));
+        if !self.token.is_empty() {
+            block.extend(header("token", &self.token));
+        }
+        self.frame(HEADERS, END_HEADERS, stream, &block);
+        let message = [&[0][..], &(request.len() as u32).to_be_bytes(), request].concat();
+        for piece in message.chunks(MAX_FRAME) {
+            self.frame(DATA, 0, stream, piece);
+        }
+        self.frame(DATA, END_STREAM, stream, b"");
+        let mut response = Vec::new();
+        loop {
+            let mut head = [0; 9];
+            self.socket.read_exact(&mut head).unwrap();
+            let [_, high, low, kind, flags, ..] = head;
+            let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
+            self.socket.read_exact(&mut payload).unwrap();
+            match kind {
+                DATA => response.extend(payload),
+                HEADERS if flags & END_STREAM == 0 => {}
+                HEADERS if payload == header("grpc-status", "0") => {
+                    return Ok(response.split_off(5));
+                }
+                HEADERS => return Err(payload.escape_ascii().to_string()),
+                _ => {}
+            }
+        }
+    }
+}
