@@ -17,7 +17,7 @@ use raftkv::storage::{Disk, SimDisk};
 use raftkv::testkit::{Access, Cluster, HookedDisk};
 use raftkv::wire::client::Ask;
 
-use crate::common::{PATIENCE, STEADY, steady};
+use crate::common::{PATIENCE, STEADY, hasten_first_election, steady, wait_until};
 
 /// The value of a put: so large that some tens of them fill what a disk has left.
 static VALUE: [u8; 100_000] = [b'v'; 100_000];
@@ -254,6 +254,7 @@ fn with_hanging_disks(election: Duration) -> (Cluster, Release) {
             }))
         },
     );
+    hasten_first_election(&cluster.node(1));
     (cluster, release)
 }
 
@@ -308,19 +309,15 @@ fn a_hung_follower_disk_slows_no_client_and_shows_in_the_status() {
     let hung = leader % 3 + 1;
     release.0.set(&[hung]);
     let shows = |cluster: &Cluster| cluster.node(hung).status().disk.write_ms > 500;
-    let began = Instant::now();
-    let mut times = Vec::new();
-    while times.len() < 20 || !shows(&cluster) {
-        let asked = Instant::now();
-        clerk.put("key", "meanwhile").expect("two disks are enough");
-        times.push(asked.elapsed());
-        assert!(began.elapsed() < PATIENCE, "the status does not show it");
-    }
+    // The disk never returns, so a put that waited for it would fail. The latency of each put is
+    // checked in `verify/tests/virtual/availability.rs`.
+    wait_until("the status does not show it", || {
+        for _ in 0..20 {
+            clerk.put("key", "meanwhile").expect("two disks are enough");
+        }
+        shows(&cluster)
+    });
     assert_eq!(cluster.leader(), Some(leader));
-    // A busy machine delays some puts. Waiting for the hung disk would delay all of them.
-    times.sort_unstable();
-    let usual = times[times.len() / 2];
-    assert!(usual < Duration::from_millis(250), "{usual:?}");
 }
 
 #[test]

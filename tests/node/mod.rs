@@ -2,10 +2,11 @@
 //! the files of its log and its snapshots, and with a state machine that takes long.
 //!
 //! A whole cluster hides most of it: an election that comes too early, a file that is never
-//! removed or a request that waits too long costs something, but breaks no promise. Each test here
-//! is the check for a mutant in `verify/canaries`.
+//! removed or a request that waits too long costs something, but breaks no promise. Most tests here
+//! are the check for a mutant in `verify/canaries`.
 
 mod files;
+mod long_work;
 mod probe;
 mod slowness;
 mod snapshots;

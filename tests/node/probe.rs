@@ -17,18 +17,43 @@ type Step = Arc<dyn Fn(At) + Send + Sync>;
 
 /// Calls a function of the test for each command, and answers with the cluster time of it.
 #[derive(Clone)]
-pub struct Probe<const QUICK: bool = false>(Step);
+pub struct Probe<const QUICK: bool = false> {
+    step: Step,
+    /// Called to evaluate [`SCRIPT`] and to answer [`SCAN`].
+    long_work: Arc<dyn Fn() + Send + Sync>,
+}
+
+/// A command that the leader evaluates.
+pub const SCRIPT: &[u8] = b"script";
+/// A query with a large answer.
+pub const SCAN: &[u8] = b"scan";
+/// The answer to [`SCAN`].
+const LARGE: u64 = u64::MAX;
 
 impl Probe {
     pub fn new(step: impl Fn(At) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(step))
+        Self {
+            step: Arc::new(step),
+            long_work: Arc::new(|| {}),
+        }
     }
 }
 
 impl Probe<true> {
+    /// A quick one, as the store is, whose scripts and scans call `work`.
+    pub fn with_long_work(work: impl Fn() + Send + Sync + 'static) -> Self {
+        Self {
+            step: Arc::new(|_| {}),
+            long_work: Arc::new(work),
+        }
+    }
+
     /// One that says of itself that it is quick.
     pub fn quick(step: impl Fn(At) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(step))
+        Self {
+            step: Arc::new(step),
+            long_work: Arc::new(|| {}),
+        }
     }
 }
 
@@ -48,12 +73,37 @@ impl<const QUICK: bool> StateMachine for Probe<QUICK> {
     }
 
     fn apply(&mut self, at: At, _: &Bytes) -> u64 {
-        (self.0)(at);
+        (self.step)(at);
         at.time_ms
     }
 
-    fn query(&self, _: u64, _: &Bytes) -> u64 {
-        0
+    fn needs_evaluation(command: &[u8]) -> bool {
+        command == SCRIPT
+    }
+
+    fn evaluate(&self, _: At, _: &Bytes) -> Bytes {
+        (self.long_work)();
+        "effects".into()
+    }
+
+    fn copy(&self) -> Option<Self> {
+        Some(self.clone())
+    }
+
+    fn query(&self, _: u64, query: &Bytes) -> u64 {
+        if query != SCAN {
+            return 0;
+        }
+        (self.long_work)();
+        LARGE
+    }
+
+    fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<u64> {
+        (query != SCAN || Self::weight(&LARGE) <= room).then(|| self.query(now_ms, query))
+    }
+
+    fn weight(reply: &u64) -> usize {
+        if *reply == LARGE { 1 << 20 } else { 8 }
     }
 
     fn encode_reply(reply: &u64, out: &mut Vec<u8>) {

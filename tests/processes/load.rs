@@ -1,21 +1,24 @@
 //! Clients that append without a pause, and know what must be there in the end.
 
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use raftkv::client::Clerk;
 
-use crate::common::PATIENCE;
 use crate::common::native::clerk_at;
 use crate::common::processes::Cluster;
+use crate::common::{PATIENCE, wait_until};
 
-/// A gap between acknowledgements from which the cluster counts as stuck. A stalled disk and the
-/// election that it causes take several seconds. The benchmarks measure the usual gaps.
-pub const LONGEST_GAP: Duration = Duration::from_secs(15);
+/// Stalls are measured in rounds of a thread that pauses for this long and then syncs a file. A
+/// machine that withholds its disk or its CPUs from the nodes delays that thread as well.
+const ROUND: Duration = Duration::from_millis(50);
+/// Three seconds on an idle machine. `verify/tests/virtual/availability.rs` has tighter limits.
+const STALL_ROUNDS: u64 = 60;
 
 /// Each client appends the numbers from 1 on to a key of its own, the next one when the last one
 /// is acknowledged.
@@ -27,8 +30,9 @@ pub struct Load {
 #[derive(Default)]
 struct SharedLoad {
     enough: AtomicBool,
-    acknowledged: Mutex<Vec<Instant>>,
-    changed: Condvar,
+    round: AtomicU64,
+    /// The round of each acknowledgement.
+    acknowledged: Mutex<Vec<u64>>,
 }
 
 impl Load {
@@ -44,6 +48,8 @@ impl Load {
 
     fn start_with(clients: usize, clerk: impl Fn() -> Clerk) -> Self {
         let shared = Arc::new(SharedLoad::default());
+        let clock = shared.clone();
+        thread::spawn(move || clock.count_rounds());
         let clients = (0..clients)
             .map(|client| {
                 let (clerk, shared) = (clerk(), shared.clone());
@@ -55,34 +61,48 @@ impl Load {
 
     /// Waits until so many more writes are acknowledged.
     pub fn await_more(&self, writes: usize) {
-        let deadline = Instant::now() + PATIENCE;
-        let mut acknowledged = self.shared.acknowledged.lock();
-        let enough = acknowledged.len() + writes;
-        while acknowledged.len() < enough {
-            let late = self.shared.changed.wait_until(&mut acknowledged, deadline);
-            assert!(!late.timed_out(), "{} of {enough}", acknowledged.len());
-        }
+        let count = || self.shared.acknowledged.lock().len();
+        let enough = count() + writes;
+        wait_until("too few writes are acknowledged", || count() >= enough);
     }
 
     /// Lets each client end the write at hand. Returns what they have acknowledged.
-    pub fn stop(self) -> Expected {
+    pub fn stop(mut self) -> Expected {
         self.shared.enough.store(true, Ordering::SeqCst);
-        let clients = self.clients.into_iter();
+        let clients = self.clients.drain(..);
         let written = clients.map(|client| client.join().unwrap()).collect();
-        let times = std::mem::take(&mut *self.shared.acknowledged.lock());
-        Expected { written, times }
+        let rounds = std::mem::take(&mut *self.shared.acknowledged.lock());
+        Expected { written, rounds }
+    }
+}
+
+/// The threads of a failed test must not burden the other tests.
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.shared.enough.store(true, Ordering::SeqCst);
     }
 }
 
 impl SharedLoad {
+    fn count_rounds(&self) {
+        let file = tempfile::tempfile().unwrap();
+        while !self.enough.load(Ordering::SeqCst) {
+            thread::park_timeout(ROUND);
+            file.write_all_at(b"x", 0).unwrap();
+            file.sync_all().unwrap();
+            self.round.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
     fn append(&self, clerk: &Clerk, key: &str) -> u64 {
         let mut number = 0;
         while !self.enough.load(Ordering::SeqCst) {
             number += 1;
             let result = clerk.append(key, format!("{number};"));
             result.unwrap_or_else(|error| panic!("{number} of {key}: {error}"));
-            self.acknowledged.lock().push(Instant::now());
-            self.changed.notify_all();
+            self.acknowledged
+                .lock()
+                .push(self.round.load(Ordering::SeqCst));
         }
         number
     }
@@ -96,8 +116,8 @@ fn key(client: usize) -> String {
 pub struct Expected {
     /// How many numbers each client has appended; all are acknowledged.
     written: Vec<u64>,
-    /// When.
-    times: Vec<Instant>,
+    /// The round of each acknowledgement.
+    rounds: Vec<u64>,
 }
 
 impl Expected {
@@ -110,14 +130,12 @@ impl Expected {
         }
     }
 
-    /// The longest time in which nothing was acknowledged.
-    pub fn longest_gap(&self) -> Duration {
-        let pairs = self.times.windows(2).map(|pair| pair[1] - pair[0]);
-        pairs.max().unwrap_or_default()
-    }
-
-    /// How many writes were acknowledged.
-    pub fn count(&self) -> usize {
-        self.times.len()
+    /// Acknowledgements never paused for [`STALL_ROUNDS`].
+    #[track_caller]
+    pub fn check_no_stall(&self) {
+        let gaps = self.rounds.windows(2).map(|pair| pair[1] - pair[0]);
+        let gap = gaps.max().unwrap();
+        println!("{} writes, longest gap {gap} rounds", self.rounds.len());
+        assert!(gap < STALL_ROUNDS, "writes stalled for {gap} rounds");
     }
 }

@@ -7,7 +7,7 @@ use raftkv::client::Kind;
 use raftkv::raft::{Configuration, MemberRole, NodeId};
 use raftkv::testkit::{Process, free_addresses};
 
-use super::load::{LONGEST_GAP, Load};
+use super::load::Load;
 use crate::common::processes::{Cluster, kvnode, text};
 
 fn voters(configuration: &Configuration) -> BTreeSet<NodeId> {
@@ -38,12 +38,10 @@ fn leave(cluster: &mut Cluster, id: NodeId) {
     assert!(cluster.stop(id).unwrap().status.success());
 }
 
-fn check(load: Load, cluster: &Cluster, what: &str) {
+fn check(load: Load, cluster: &Cluster) {
     let expected = load.stop();
     expected.check(&cluster.clerk());
-    let (gap, count) = (expected.longest_gap(), expected.count());
-    println!("{what}: {count} writes, the longest gap {gap:?}");
-    assert!(gap < LONGEST_GAP, "{what}: {gap:?}");
+    expected.check_no_stall();
 }
 
 /// Of five nodes L, X, Y, Z and C, L leads. L, X and C hold a write, and only L knows that C does.
@@ -112,7 +110,7 @@ fn three_machines_are_replaced_one_after_the_other_under_load() {
         cluster.change(&["replace", &place]);
         load.await_more(100);
     }
-    check(load, &cluster, "three machines replaced");
+    check(load, &cluster);
 }
 
 /// The clients know the first three addresses only, and no node is left there in the end.
@@ -132,7 +130,7 @@ fn clients_follow_when_every_node_that_they_knew_is_gone() {
     }
     await_voters(&cluster, 4, &[4, 5, 6]);
     load.await_more(100);
-    check(load, &cluster, "1, 2, 3 became 4, 5, 6");
+    check(load, &cluster);
     // `kvcli` finds the rest by way of the one that it is given.
     let mut cli = cluster.cli_by(&[5]);
     let output = cli.args(["get", "key-0"]).output().unwrap();
@@ -155,7 +153,7 @@ fn a_cluster_grows_from_one_node_to_nine_and_shrinks_again_under_load() {
         load.await_more(20);
     }
     await_voters(&cluster, 9, &[9]);
-    check(load, &cluster, "1 to 9 to 1");
+    check(load, &cluster);
 }
 
 /// A second node with the id of a live one is an operator's mistake.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftkv::raft::{NodeId, RoleName, Term};
 use raftkv::testkit::{Cable, Counts, Process, Quality};
 
-use super::load::{LONGEST_GAP, Load};
+use super::load::Load;
 use crate::common::PATIENCE;
 use crate::common::native::clerk_at;
 use crate::common::processes::{Cluster, text};
@@ -108,20 +108,15 @@ fn writes_are_executed_once_despite_corrupted_or_lost_client_traffic() {
     load.stop().check(&cluster.clerk());
 }
 
+/// `verify/tests/virtual/availability.rs` checks that such delays cause no election.
 #[test]
-fn delays_of_75_ms_with_jitter_cause_no_elections() {
+fn writes_are_executed_once_over_links_with_delay_and_jitter() {
     let (cluster, cables) = cabled(3, &[]);
     let load = Load::start(&cluster, 4);
     load.await_more(50);
     let (mean, jitter) = (Duration::from_millis(75), Duration::from_millis(50));
     set_all(&cables, Quality::delayed(mean, jitter));
-    // A busy machine causes an election in some rounds. The delays would cause one in each.
-    let is_quiet = |_| {
-        let before = term(&cluster);
-        load.await_more(60);
-        term(&cluster) == before
-    };
-    assert!((0..4).any(is_quiet), "an election in every round");
+    load.await_more(60);
     load.stop().check(&cluster.clerk());
 }
 
@@ -212,8 +207,7 @@ fn a_snapshot_over_a_slow_link_does_not_disrupt_the_cluster() {
     assert_eq!(term(&cluster), before, "an election");
     let expected = load.stop();
     expected.check(&cluster.clerk());
-    let gap = expected.longest_gap();
-    assert!(gap < LONGEST_GAP, "{gap:?}");
+    expected.check_no_stall();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use raftkv::kv::{Query, Reply};
 use raftkv::wire::client::{Answer, Ask, Response};
 
-use super::load::{LONGEST_GAP, Load};
+use super::load::Load;
 use crate::common::native::Raw;
 use crate::common::processes::Cluster;
 
@@ -115,9 +115,7 @@ fn a_stopping_leader_transfers_leadership_first_without_client_errors() {
             .any(|line| line.contains("asked this node to take over"))
     });
     assert_eq!(took_over.count(), 1, "{:#?}", end.lines);
-    let gap = expected.longest_gap();
-    println!("{} writes, longest gap {gap:?}", expected.count());
-    assert!(gap < LONGEST_GAP, "{gap:?}");
+    expected.check_no_stall();
 }
 
 #[test]

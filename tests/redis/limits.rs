@@ -4,7 +4,7 @@ use std::iter::repeat_n;
 use std::time::Duration;
 
 use crate::common::Nodes;
-use crate::common::resp::{Client, encoded, words};
+use crate::common::resp::{Client, bulk, encoded, words};
 
 /// Sends the words of `start`, followed by `rest`.
 fn ask(client: &mut Client, start: &str, rest: impl Iterator<Item = String>) -> String {
@@ -105,7 +105,26 @@ fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
 }
 
 #[test]
-fn every_command_is_answered_with_the_most_keys() {
+fn commands_are_executed_with_the_most_keys_and_refused_with_one_more() {
+    const MOST: usize = 1 << 20;
+    let nodes = Nodes::steady(1);
+    let mut client = nodes.client(0);
+    client.ask("SET z last");
+    let mut ask = |name: &str, count: usize| {
+        let absent = bulk("k").repeat(count - 1);
+        client.write(format!("*{}\r\n{}{absent}{}", count + 1, bulk(name), bulk("z")).as_bytes());
+        client.answer()
+    };
+    let values = format!("*{MOST}\r\n{}{}", "$-1\r\n".repeat(MOST - 1), bulk("last"));
+    for (name, expected) in [("MGET", &*values), ("EXISTS", ":1\r\n"), ("DEL", ":1\r\n")] {
+        assert_refused(&ask(name, MOST + 1), "at most 1048576 keys");
+        let reply = ask(name, MOST);
+        assert!(reply == expected, "{name}: {reply:.200}");
+    }
+}
+
+#[test]
+fn every_command_is_answered_with_thousands_of_keys() {
     send_every_command(2, &[(1024, 0), (10_000, 0), (20_000, 0)]);
 }
 

@@ -202,7 +202,7 @@ impl Generator {
 }
 
 /// On a busy machine, compiling may exceed its time limit.
-fn eval(client: &mut Client, script: &str) -> String {
+pub fn eval(client: &mut Client, script: &str) -> String {
     let mut replies = (0..20).map(|_| client.eval(script, "0"));
     let reply = replies.find(|it| !it.contains("too long to compile"));
     reply.expect("the script compiles")

@@ -4,10 +4,11 @@ use std::io::ErrorKind;
 use std::thread;
 
 use raftkv::net::ServerFactory;
+use raftkv::node::Config;
 use raftkv::redis::{Options, OutageErrors, host, host_with};
 
 use crate::common::resp::Client;
-use crate::common::{Nodes, PATIENCE, add_users};
+use crate::common::{Nodes, PATIENCE, add_users, steady};
 
 const STANDALONE: ServerFactory = |node| {
     let options = Options::default().with_outage_errors(OutageErrors::Standalone);
@@ -16,7 +17,14 @@ const STANDALONE: ServerFactory = |node| {
 
 /// Two nodes, so that there is no quorum without either.
 fn start(host: ServerFactory) -> Nodes {
-    let cluster = Nodes::start_with(2, |config| config.hosts = vec![host]);
+    start_with(host, |_| {})
+}
+
+fn start_with(host: ServerFactory, adjust: fn(&mut Config)) -> Nodes {
+    let cluster = Nodes::start_with(2, |config| {
+        config.hosts = vec![host];
+        adjust(config);
+    });
     for place in 0..2 {
         cluster.client(place).wait_for("LPUSHX ready x", ":0");
     }
@@ -131,31 +139,24 @@ fn a_login_that_a_node_without_a_leader_cannot_verify_gets_loading() {
 /// Sends each command to a leader whose follower is frozen, so that the command is logged but not
 /// committed. `None` stands for a closed connection.
 fn replies_in_doubt(host: ServerFactory, lines: [&str; 2]) -> [Option<String>; 2] {
-    for _ in 0..5 {
-        let cluster = start(host);
-        cluster.make_leader(0);
-        // This opens the node's session. Without one, no command is sent, and none is in doubt.
-        cluster.client(0).wait_for("RPUSH warm x", ":1\r\n");
-        let mut clients = lines.map(|_| send(&cluster, &["PING"]));
-        for client in &mut clients {
-            client.answer();
-        }
-        let replies = cluster.nodes[1].with_raft(|_| {
-            for (client, line) in clients.iter_mut().zip(lines) {
-                client.send(line);
-            }
-            clients.map(|mut client| match client.try_answer() {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => panic!("no reply"),
-                reply => reply.ok(),
-            })
-        });
-        // On a busy machine, the leader may step down before it has read the commands.
-        let is_too_late = |reply: &String| reply.contains("not executed") || reply == "*-1\r\n";
-        if !replies.iter().flatten().any(is_too_late) {
-            return replies;
-        }
+    // The leader must not step down before it has read the commands.
+    let cluster = start_with(host, steady);
+    cluster.make_leader(0);
+    // This opens the node's session. Without one, no command is sent, and none is in doubt.
+    cluster.client(0).wait_for("RPUSH warm x", ":1\r\n");
+    let mut clients = lines.map(|_| send(&cluster, &["PING"]));
+    for client in &mut clients {
+        client.answer();
     }
-    panic!("the commands never reached a leader");
+    cluster.nodes[1].with_raft(|_| {
+        for (client, line) in clients.iter_mut().zip(lines) {
+            client.send(line);
+        }
+        clients.map(|mut client| match client.try_answer() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => panic!("no reply"),
+            reply => reply.ok(),
+        })
+    })
 }
 
 #[test]

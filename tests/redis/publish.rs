@@ -1,6 +1,14 @@
 //! `PUBLISH` across the cluster.
 
-use crate::common::Nodes;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raftkv::kv::{Kv, Limits};
+use raftkv::node::Node;
+use raftkv::storage::SimDisk;
+use raftkv::testkit::{Access, HookedDisk};
+
+use crate::common::{Nodes, steady};
 
 #[test]
 fn subscribers_at_all_nodes_get_messages_once_and_in_order_with_writes() {
@@ -68,31 +76,33 @@ fn a_script_that_is_stopped_publishes_nothing() {
 }
 
 /// Celery subscribes to a task's result, and sends the task on another connection at once.
-///
-/// Two connections have no common order, so on a busy machine the message can still come first. If
-/// each subscription waited for the one before it, the message would always come first.
 #[test]
 fn a_subscription_does_not_wait_for_the_confirmations_before_it() {
-    let nodes = Nodes::start(3);
-    let mut client = nodes.client(0);
-    client.ask("SET leader elected");
-    let mut receives_the_result = || {
-        let mut subscriber = nodes.client(0);
-        for number in 0..100 {
-            subscriber.send(&format!("SUBSCRIBE task{number}"));
-            subscriber.send(&format!("UNSUBSCRIBE task{number}"));
-        }
-        subscriber.send("SUBSCRIBE result");
-        for line in ["LPUSH tasks task", "BRPOP tasks 0", "PUBLISH result done"] {
-            client.ask(line);
-        }
-        for _ in 0..201 {
-            assert!(subscriber.answer().contains("subscribe"));
-        }
-        client.ask("PUBLISH result later");
-        subscriber.answer().contains("done")
-    };
-    assert!((0..20).any(|_| receives_the_result()));
+    let syncs = Arc::new(Mutex::new(()));
+    let nodes = Nodes::start_as(1, steady, |config| {
+        let syncs = syncs.clone();
+        let disk = HookedDisk::new(SimDisk::new(1), move |_, access| {
+            if access == Access::Sync {
+                drop(syncs.lock());
+            }
+        });
+        Node::start_with(config, Kv::new(Limits::default()), |_| Ok(Arc::new(disk)))
+    });
+    let [mut client, mut subscriber] = [0, 0].map(|place| nodes.client(place));
+    // A confirmation needs a commit, and nothing is committed while this is held.
+    let held = syncs.lock();
+    for number in 0..100 {
+        subscriber.send(&format!("SUBSCRIBE task{number}"));
+        subscriber.send(&format!("UNSUBSCRIBE task{number}"));
+    }
+    subscriber.send("SUBSCRIBE result other");
+    client.wait_for("CLIENT LIST", " sub=2 ");
+    client.send("PUBLISH result done");
+    drop(held);
+    for _ in 0..202 {
+        assert!(subscriber.answer().contains("subscribe"));
+    }
+    assert!(subscriber.answer().ends_with("done\r\n"));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 use raftkv::kv::{Kv, Limits};
 
+use super::lua_library::eval;
 use super::oracle::Redis;
 use crate::common::Nodes;
 use crate::common::resp::Client;
@@ -159,37 +160,28 @@ fn random_writes_of_a_script_are_the_same_at_the_next_leader() {
     );
 }
 
+/// `node::long_work` shows that the length of a script does not matter.
 #[test]
 fn a_script_beyond_a_limit_changes_nothing_and_causes_no_election() {
-    let nodes = Nodes::start(3);
+    let nodes = Nodes::steady(3);
     let mut client = nodes.client(0);
-    let term = |client: &mut Client| {
-        let info = client.ask("INFO raft");
-        info.lines()
-            .find(|line| line.starts_with("raft_term:"))
-            .unwrap()
-            .to_string()
-    };
-    // A busy machine causes an election in some rounds. A script would cause one in each.
-    let is_quiet = |_| {
-        let before = term(&mut client);
-        for excess in [
-            "while true do pcall(function() while true do end end) end",
-            "string.find(string.rep('a', 5000), string.rep('a-', 30) .. 'b')",
-            "local t = {} for i = 1, 99 do pcall(function() t[i] = ('x'):rep(2^26) .. i end) end",
-            "local t = {} t[1] = t return t",
-            "local s = string.rep('x', 2^20) for i = 1, 100 do redis.pcall('RPUSH', 'l', s) end",
-        ] {
-            let answer = client.eval(&format!("redis.call('SET', 'a', 1) {excess}"), "0");
-            assert!(
-                answer.contains("changed nothing"),
-                "{excess}: {answer:.200}"
-            );
-            assert_eq!(client.ask("DBSIZE"), ":0\r\n");
-        }
-        term(&mut client) == before
-    };
-    assert!((0..3).any(is_quiet), "an election in every round");
+    let term = || nodes.nodes[0].status().term;
+    let before = term();
+    for excess in [
+        "while true do pcall(function() while true do end end) end",
+        "string.find(string.rep('a', 5000), string.rep('a-', 30) .. 'b')",
+        "local t = {} for i = 1, 99 do pcall(function() t[i] = ('x'):rep(2^26) .. i end) end",
+        "local t = {} t[1] = t return t",
+        "local s = string.rep('x', 2^20) for i = 1, 100 do redis.pcall('RPUSH', 'l', s) end",
+    ] {
+        let answer = client.eval(&format!("redis.call('SET', 'a', 1) {excess}"), "0");
+        assert!(
+            answer.contains("changed nothing"),
+            "{excess}: {answer:.200}"
+        );
+        assert_eq!(client.ask("DBSIZE"), ":0\r\n");
+    }
+    assert_eq!(term(), before, "there was an election");
 }
 
 #[test]
@@ -265,9 +257,8 @@ fn eval_evicts_neither_a_loaded_script_nor_one_that_is_in_use() {
     }
     let comment = "x".repeat(1_000_000);
     for round in 0..20 {
-        // On a busy machine, compiling may exceed its time limit.
         let script = format!("--{round}{comment}");
-        assert!((0..20).any(|_| client.eval(&script, "0") == "$-1\r\n"));
+        assert_eq!(eval(&mut client, &script), "$-1\r\n");
         assert_eq!(client.ask(&format!("EVALSHA {used} 0")), ":2\r\n");
     }
     let found = client.ask(&format!("SCRIPT EXISTS {loaded} {used} {idle}"));

@@ -3,6 +3,7 @@
 use super::oracle::Redis;
 use super::server::flat;
 use crate::common::Nodes;
+use crate::common::processes::Cluster;
 use crate::common::resp::{Client, encoded, words};
 
 fn field(client: &mut Client, name: &str) -> u64 {
@@ -145,20 +146,20 @@ fn expired_keys_and_the_mean_ttl_are_reported() {
 #[test]
 fn other_clients_are_served_during_a_pipeline_of_slow_commands_with_short_replies() {
     const COMMANDS: usize = 2000;
-    let nodes = Nodes::start(1);
-    let (mut busy, mut other) = (nodes.client(0), nodes.client(0));
-    let mut sees_part_of_a_pipeline = || {
-        other.ask("CONFIG RESETSTAT");
-        busy.write(&b"LASTSAVE\r\n".repeat(COMMANDS));
-        busy.answer();
-        let statistics = other.ask("INFO commandstats");
-        for _ in 1..COMMANDS {
-            busy.answer();
-        }
-        assert!(statistics.contains("cmdstat_lastsave:"), "{statistics}");
-        !statistics.contains(&format!("cmdstat_lastsave:calls={COMMANDS},"))
-    };
-    assert!((0..20).any(|_| sees_part_of_a_pipeline()));
+    let cluster = Cluster::start(1);
+    let [mut other, mut busy] = [1, 1].map(|id| cluster.redis(id));
+    // The node finds both requests when it resumes, the pipeline first.
+    cluster.freeze(1);
+    busy.write(&b"LASTSAVE\r\n".repeat(COMMANDS));
+    other.send("INFO commandstats");
+    cluster.node(1).signal("CONT").unwrap();
+    let statistics = other.answer();
+    assert!(statistics.contains("cmdstat_lastsave:"), "{statistics}");
+    let all = format!("cmdstat_lastsave:calls={COMMANDS},");
+    assert!(!statistics.contains(&all), "{statistics}");
+    for _ in 0..COMMANDS {
+        assert!(busy.answer().starts_with(':'));
+    }
 }
 
 #[test]

@@ -108,7 +108,7 @@ pub fn get(key: &str) -> Bytes {
 pub fn within<T>(deadline: Duration, act: impl FnOnce() -> T) -> T {
     let started = Instant::now();
     let result = act();
-    let (took, most) = (started.elapsed(), deadline + Duration::from_secs(6));
+    let (took, most) = (started.elapsed(), deadline + Duration::from_secs(3));
     assert!(
         took < most,
         "took {took:?} where {deadline:?} was the deadline"

@@ -17,6 +17,7 @@
 //! `RAFTKV_LAB_SEEDS=n` runs `n` seeds of each test instead of five, `RAFTKV_LAB_SEED=s` runs seed
 //! `s` alone and prints its trace.
 
+mod availability;
 mod repeatable;
 mod seeds;
 

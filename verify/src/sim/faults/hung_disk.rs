@@ -40,7 +40,7 @@ impl World {
     }
 
     /// Blocks a node's disk I/O. Returns false if the node is down.
-    fn hold_disk(&mut self, n: usize) -> bool {
+    pub(crate) fn hold_disk(&mut self, n: usize) -> bool {
         let running = self.nodes[n].running.as_mut();
         running.is_some_and(|running| {
             running.held_by_disk.get_or_insert_default();

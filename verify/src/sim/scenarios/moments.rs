@@ -15,7 +15,7 @@ use crate::sim::world::World;
 use crate::sim::world::plan::{Plan, Snapshots};
 use crate::sim::world::random::Random;
 use crate::sim::world::trace::trace;
-use crate::sim::{Failure, Options, Time, Trace, caught};
+use crate::sim::{Failure, Options, Record, Time, Trace, caught};
 use raftkv::raft::{Member, MemberRole, NodeId};
 use raftkv::wire::members::ChangeRequest;
 
@@ -126,6 +126,37 @@ impl Trial {
     /// # Errors
     /// The check that failed.
     pub fn play(self, trace: Trace) -> Result<Vec<(u64, u64)>, Failure> {
+        let mut world = self.world(trace);
+        caught(|| {
+            let made = world.try_change(self)?;
+            world.until_settled()?;
+            Ok(made)
+        })
+    }
+
+    /// Runs the trial and a second more. Returns the latency of the slowest operation that began
+    /// after the cluster's first reply.
+    ///
+    /// # Errors
+    /// The check that failed.
+    pub fn slowest_operation(self) -> Result<Time, Failure> {
+        let mut world = self.world(Trace::Off);
+        world.try_change(self)?;
+        let end = world.now + SECOND;
+        while world.now < end {
+            world.next()?;
+        }
+        world.until_settled()?;
+        let ended = |record: &Record| record.end.as_ref().map_or(Time::MAX, |(at, _)| *at);
+        let first = world.history.iter().map(ended).min();
+        let later = world.history.iter().filter(|it| Some(it.called) >= first);
+        Ok(later
+            .map(|it| ended(it) - it.called)
+            .max()
+            .unwrap_or(Time::MAX))
+    }
+
+    fn world(self, trace: Trace) -> World {
         let options = Options {
             seed: self.seed,
             trace,
@@ -134,7 +165,7 @@ impl Trial {
         let mut world = World::of(options, self.plan(), Random::new(self.seed));
         // The trial's crash is the only fault.
         world.in_fault_phase = false;
-        caught(|| world.try_change(self))
+        world
     }
 
     fn plan(self) -> Plan {
@@ -182,7 +213,7 @@ impl CrashCounter {
 }
 
 impl World {
-    /// Bootstraps a cluster, makes the change, and waits for convergence.
+    /// Bootstraps a cluster and makes the change.
     fn try_change(&mut self, trial: Trial) -> Result<Vec<(u64, u64)>, Failure> {
         trace!(self, "{trial}");
         self.live_nodes = (0..self.nodes.len()).collect();
@@ -201,9 +232,7 @@ impl World {
         self.count = Some(CrashCounter::begin(&self.nodes, trial.crash));
         self.ask_until(&request, |world| world.is_changed(trial.changed, n))?;
         let count = self.count.take();
-        let made = count.map_or(Vec::new(), |count| count.made(&self.nodes));
-        self.until_settled()?;
-        Ok(made)
+        Ok(count.map_or(Vec::new(), |count| count.made(&self.nodes)))
     }
 
     /// Chooses the node to change, and the request.

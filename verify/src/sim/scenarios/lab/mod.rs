@@ -10,6 +10,7 @@
 
 mod clients;
 pub mod distances;
+mod disturbances;
 mod network;
 mod servers;
 mod snapshots;
