@@ -6,6 +6,8 @@ use bytes::Bytes;
 use raftkv::kv::{Command, Kv, Limits, Op, Reply};
 use raftkv::machine::{At, StateMachine};
 
+use crate::common::in_own_process;
+
 const CLIENTS: u64 = 100_000;
 
 /// As in the course.
@@ -24,10 +26,10 @@ const MOST_BESIDE: u64 = 250;
 /// How many keys are put to find that out.
 const KEYS: u64 = 200_000;
 
-/// The memory that this process has, in bytes, as the system counts it.
+/// The memory of this process in bytes, without its code, which the kernel may evict at any time.
 fn resident() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+    let line = status.lines().find(|line| line.starts_with("RssAnon:"));
     let kib = line.and_then(|line| line.split_whitespace().nth(1));
     kib.unwrap().parse::<u64>().unwrap() << 10
 }
@@ -37,6 +39,11 @@ fn resident() -> u64 {
 /// may be left.
 #[test]
 fn a_hundred_thousand_clients_leave_little_more_than_their_sessions() {
+    let test = "memory::a_hundred_thousand_clients_leave_little_more_than_their_sessions";
+    in_own_process(test, measure_clients);
+}
+
+fn measure_clients() {
     let mut store = Kv::new(Limits {
         max_sessions: 2 * CLIENTS as usize,
         ..Limits::default()

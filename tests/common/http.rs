@@ -62,7 +62,7 @@ impl Client {
     pub fn ask(&mut self, host: SocketAddr, what: &str, headers: &[&str], body: &str) {
         let mut text = format!("{what} HTTP/1.1\r\nhost: {host}\r\n");
         headers.iter().for_each(|it| text += &format!("{it}\r\n"));
-        if what.starts_with("PUT") || !body.is_empty() {
+        if what.starts_with("PUT") || what.starts_with("POST /v3/") {
             text += &format!("content-length: {}\r\n", body.len());
         }
         self.write(format!("{text}\r\n{body}").as_bytes());

@@ -18,6 +18,7 @@ mod users;
 use std::fmt::Display;
 use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use raftkv::node::Config;
@@ -82,6 +83,22 @@ fn read_until_closed(socket: &mut impl Read) -> Vec<u8> {
         );
     }
     rest
+}
+
+/// Runs `body` in a process of its own, for the test of this name that measures its process.
+pub fn in_own_process(test: &str, body: impl FnOnce()) {
+    const VARIABLE: &str = "RAFTKV_TEST_ALONE";
+    if std::env::var_os(VARIABLE).is_some() {
+        return body();
+    }
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child
+        .args(["--exact", test, "--nocapture"])
+        .env(VARIABLE, "1");
+    let output = child.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    println!("{text}");
+    assert!(output.status.success() && text.contains("1 passed"));
 }
 
 /// Raises the soft limit on open files, as `kvnode` does. All tests that run at once share it, and

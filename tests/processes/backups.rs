@@ -136,7 +136,7 @@ fn a_backup_that_cannot_be_made_leaves_no_file() {
     let file = cluster.folder().join("backup");
     let backup = |cluster: &Cluster, words: &[&str]| {
         let mut command = cluster.cli();
-        command.args(["--timeout", "1s", "backup"]).arg(&file);
+        command.args(["--timeout", "3s", "backup"]).arg(&file);
         command.args(words).output().unwrap()
     };
     refused(

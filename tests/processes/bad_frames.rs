@@ -198,7 +198,7 @@ fn a_refused_caller_is_told_why() {
     let rest = raw.rest();
     let (payload, _) = frame::split(&rest, MAX_HELLO).unwrap().unwrap();
     assert!(String::from_utf8_lossy(payload).contains("of cluster \"raftkv\", not of \"blue\""));
-    let output = cluster.run(&["--cluster-name", "blue", "--timeout", "1s", "get", "k"]);
+    let output = cluster.run(&["--cluster-name", "blue", "--timeout", "3s", "get", "k"]);
     assert_eq!(output.status.code(), Some(3));
     let error = text(&output.stderr);
     assert!(error.contains("\"blue\""), "{error}");

@@ -14,7 +14,10 @@ pub fn refusal(command: &mut Command) -> End {
 
 /// The single sentence with which `kvnode` ended.
 pub fn sentence(end: &End) -> &str {
-    match &end.lines[..] {
+    // This warning describes the test machine.
+    let is_about_files = |line: &&String| line.contains("files open, so the node serves at most");
+    let lines: Vec<_> = end.lines.iter().skip_while(is_about_files).collect();
+    match &lines[..] {
         [line] if line.starts_with("kvnode: ") => line,
         lines => panic!("not one sentence: {lines:#?}"),
     }

@@ -1,15 +1,11 @@
 //! An idle cluster must not burn CPU time.
 #![cfg(target_os = "linux")]
 
-use std::process::Command;
 use std::time::Duration;
 
 use raftkv::client::Clerk;
 
-use crate::common::{Nodes, PATIENCE};
-
-/// Set in the process that holds the nodes and nothing else.
-const ALONE: &str = "RAFTKV_TEST_IDLE_ALONE";
+use crate::common::{Nodes, PATIENCE, in_own_process};
 
 /// The kernel's unit of CPU time.
 const CLOCK_TICKS_PER_SECOND: f64 = 100.0;
@@ -23,19 +19,7 @@ const LIMIT: f64 = if cfg!(debug_assertions) { 0.25 } else { 0.03 };
 /// In a process of its own, whose CPU time is the nodes' alone.
 #[test]
 fn three_idle_nodes_use_little_cpu() {
-    if std::env::var_os(ALONE).is_some() {
-        return measure();
-    }
-    let this = "traps::idle::three_idle_nodes_use_little_cpu";
-    let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", this, "--nocapture"])
-        .env(ALONE, "1")
-        .output()
-        .unwrap();
-    let output = String::from_utf8_lossy(&child.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&child.stderr);
-    assert!(child.status.success(), "{output}{errors}");
-    assert!(output.contains("1 passed"), "{output}{errors}");
+    in_own_process("traps::idle::three_idle_nodes_use_little_cpu", measure);
 }
 
 fn measure() {
