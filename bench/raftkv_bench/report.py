@@ -19,7 +19,7 @@ the loads and columns.
 """
 
 # A median would hide a single bad round in these columns.
-TOTALS = ("failures", "elections", "unrecovered", "crashes", "retries")
+TOTALS = ("failures", "elections", "unrecovered", "crashes", "retries", "slow_rounds")
 COLUMNS = {
     "after_election_ms": "resumed after the election, ms",
     "cpu_ms": "CPU per node, ms",
@@ -46,6 +46,7 @@ COLUMNS = {
     "quota_percent": "quota, % of limit",
     "restart_ms": "restart, ms",
     "serving_cpu_us": "serving node CPU, µs",
+    "slow_rounds": "rounds of 100 ms or more",
     "snapshot_kib": "size, KiB",
     "snapshot_ms": "snapshot, ms",
     "snapshots": "snapshots installed",

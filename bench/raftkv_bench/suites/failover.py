@@ -35,7 +35,7 @@ def failover(run: Run) -> None:
     Short timeouts, for one data centre, are a heartbeat of 20 ms and an election timeout of 100 ms.
     """
     protocols = run.table(
-        *(*PAUSE[:2], "after_election_ms", *PAUSE[2:]),
+        *(*PAUSE[:2], "slow_rounds", "after_election_ms", *PAUSE[2:]),
         caption="raftkv by protocol. All but the native client stay connected to a follower. The "
         "election ends before the new leader's first commit, so the delay after that is shorter.",
         subject="client",
@@ -119,6 +119,7 @@ def all_protocols(
     for name, each in timelines.items():
         gap, end = max(timeline.longest_pause(since, until) for timeline in each)
         figures: Figures = {"gap_ms": gap, "max_gap_ms": gap, "unrecovered": end == until}
+        figures["slow_rounds"] = gap >= 100
         if end > elected:
             figures["after_election_ms"] = (end - elected) * 1000
         table.add(row, name, figures | {"failures": sum(timeline.failures for timeline in each)})
