@@ -7,6 +7,7 @@
 #        scripts/canaries.sh --unit        those that unit tests notice, which share one build
 #        scripts/canaries.sh --sim         those that the simulator notices
 #        scripts/canaries.sh --slow        those that tests of whole nodes and processes notice
+#        scripts/canaries.sh --changed [N] one for each of the N (3) files that were changed last
 #        scripts/canaries.sh --list [GROUP]  their names, and the command that must notice each
 #        scripts/canaries.sh --table       a Markdown table of them all
 #
@@ -21,6 +22,9 @@
 # compile what it changes. A change that no longer fits its place line by line is merged, as git
 # does with a commit on an older tree; if that leaves a conflict, the canary does not apply.
 #
+# With --in-place as the first argument, each change is made in this tree and then taken back. That
+# reuses the build of the tests. Do not edit or build the tree meanwhile.
+#
 # Exit code 0 only if all were noticed. What a check prints is kept in target/canaries/NAME.log.
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
@@ -31,6 +35,9 @@ WORK=${CARGO_TARGET_DIR:-$ROOT/target}/canaries
 TREE=$WORK/tree
 # The copy as git sees it: a repository of its own, which borrows the objects of this one.
 COPY=$WORK/copy.git
+BUILD=$WORK/target
+# The patch that is applied to this tree itself, if any.
+PLANTED=
 # Of the core, the storage and the sessions. Each check takes seconds, and its build a minute.
 QUICK=(
     two_votes_in_a_term
@@ -64,6 +71,20 @@ names_of() { # GROUP
         esac
         if [[ $1 == all || $1 == "$group" ]]; then printf '%s\n' "$name"; fi
     done
+}
+
+# Prints a mutant for each of the files that were changed last. Those that need an optimised build
+# are left out, because it takes minutes.
+names_of_changed() { # COUNT
+    local file patch
+    local -A of_file=() chosen=()
+    while IFS=: read -r patch file; do
+        grep -q '^check: .*--profile' "$patch" || of_file[${file#+++ b/}]=${patch##*/}
+    done < <(grep -H '^+++ b/' "$PATCHES"/*.patch | LC_ALL=C sort)
+    while ((${#chosen[@]} < $1)) && read -r file; do
+        if [[ -n $file && -v of_file[$file] ]]; then chosen[${of_file[$file]%.patch}]=; fi
+    done < <(git -C "$ROOT" diff --name-only HEAD && git -C "$ROOT" log --format= --name-only)
+    printf '%s\n' "${!chosen[@]}" | sort
 }
 
 print_table() {
@@ -115,12 +136,21 @@ know_copy() {
 }
 
 apply() { # NAME
+    if [[ $TREE == "$ROOT" ]]; then
+        git -C "$ROOT" apply "$PATCHES/$1.patch" && PLANTED=$PATCHES/$1.patch
+        return
+    fi
     copy_git apply "$PATCHES/$1.patch" || copy_git apply --3way "$PATCHES/$1.patch"
 }
 
 # Takes a change back. Only the files that it changed are written, so only they are built again.
 take_back() {
-    copy_git read-tree --reset -u "$CLEAN"
+    if [[ $TREE != "$ROOT" ]]; then
+        copy_git read-tree --reset -u "$CLEAN"
+    elif [[ -n $PLANTED ]]; then
+        git -C "$ROOT" apply --reverse "$PLANTED"
+        PLANTED=
+    fi
 }
 
 # Runs the check of a canary on the changed copy. Sets RESULT.
@@ -134,7 +164,7 @@ try() { # NAME
         RESULT="does not apply"
         take_back
     else
-        if (cd "$TREE" && CARGO_TARGET_DIR=$WORK/target timeout "$MOST_SECONDS" \
+        if (cd "$TREE" && CARGO_TARGET_DIR=$BUILD timeout "$MOST_SECONDS" \
             bash -c "$check") >"$log" 2>&1; then
             RESULT="NOT NOTICED"
         elif grep --quiet --fixed-strings -e "$sentence" "$log"; then
@@ -153,9 +183,13 @@ run() { # NAME...
     mkdir -p "$WORK"
     exec 9>"$WORK/lock"
     flock --nonblock 9 || die "another run uses $WORK; wait for its end"
-    copy_tree
-    know_copy
-    CLEAN=$(copy_git write-tree)
+    if [[ $TREE == "$ROOT" ]]; then
+        trap take_back EXIT
+    else
+        copy_tree
+        know_copy
+        CLEAN=$(copy_git write-tree)
+    fi
     for name in "$@"; do
         began=$(now_ms)
         try "$name"
@@ -174,6 +208,10 @@ run() { # NAME...
 
 main() {
     local name names=()
+    if [[ ${1:-} == --in-place ]]; then
+        TREE=$ROOT BUILD=${WORK%/*}
+        shift
+    fi
     case ${1:-} in
     -h | --help)
         print_help
@@ -190,6 +228,10 @@ main() {
         return
         ;;
     --quick | --unit | --sim | --slow) mapfile -t names < <(names_of "${1#--}") ;;
+    --changed)
+        need_number N "${2:-3}" 1 1000
+        mapfile -t names < <(names_of_changed "$((10#${2:-3}))")
+        ;;
     -*) die 2 "there is no '$1'; see --help" ;;
     '') mapfile -t names < <(names_of all) ;;
     *) names=("$@") ;;
