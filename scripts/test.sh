@@ -9,7 +9,7 @@
 #        scripts/test.sh ARGUMENT...  the tests that these arguments of cargo test select
 #
 # A test marked #[ignore = "needs PROGRAM..."] runs if this machine has what it needs. Otherwise the
-# summary names it as skipped. All steps run even if one fails; the exit code is then 1.
+# summary names it as skipped. All stages run even if one fails; the exit code is then 1.
 #
 #   RAFTKV_MAY_SKIP      if set, the only needs that may be missing: any other skip is a failure
 #   RAFTKV_KILL_SECONDS  how long nodes are killed (10; with --long 20)
@@ -19,6 +19,8 @@
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+# shellcheck source=scripts/stages.sh
+source "$ROOT/scripts/stages.sh"
 
 export RAFTKV_SIM_SECONDS=${RAFTKV_SIM_SECONDS:-60}
 SOAK_SECONDS=${RAFTKV_SOAK_SECONDS:-30}
@@ -26,7 +28,7 @@ SOAK_SECONDS=${RAFTKV_SOAK_SECONDS:-30}
 SOAK_SEED=1
 # Cargo builds the programs for the tests, with all assertions.
 PROGRAMS=${CARGO_TARGET_DIR:-$ROOT/target}/debug
-# Ends a test program that hangs. The slowest needs three minutes on two cores.
+# Ends a test program that hangs. The slowest needs five minutes on two cores.
 TIME_LIMIT='timeout --foreground --verbose 20m'
 FAILED=()
 # For each test that cannot run here, what it lacks.
@@ -37,21 +39,8 @@ count() { # passed | failed
     local number sum=0
     while read -r number; do
         sum=$((sum + number))
-    done < <(sed -nE "s/^test result: .* ([0-9]+) $1;.*/\1/p" "$WORK/log")
+    done < <(sed -nE "s/^test result: .* ([0-9]+) $1;.*/\1/p" "$WORK"/log*)
     printf '%s' "$sum"
-}
-
-step() { # NAME COMMAND...
-    local name=$1 start
-    shift
-    start=$(now_ms)
-    say "--- $name"
-    if "$@"; then
-        say "--- $name: ok ($((($(now_ms) - start) / 1000)) s)"
-    else
-        say "--- $name: FAILED"
-        FAILED+=("$name")
-    fi
 }
 
 # Whether this machine meets a need: a program, or the privilege to mount or freeze a file system.
@@ -86,7 +75,11 @@ find_skipped() {
         sed -nE '/ignore/{N; s/.*"needs (.*)"\]\n *fn (\w+).*/\2 \1/p}')
 }
 
-cargo_test() { cargo test --locked --no-fail-fast "$@" | tee -a "$WORK/log"; }
+# One log for each job, so that the lines of two stages do not mix.
+cargo_test() {
+    local log=$WORK/log.$BASHPID
+    cargo test --locked --no-fail-fast "$@" | tee -a "$log"
+}
 
 # Most of these tests wait more than they compute, so several run on each CPU.
 runnable_tests() { # ARGUMENT...
@@ -115,33 +108,48 @@ soak() {
     rm -rf -- "$directory"
 }
 
-# With --workspace, cargo resolves the same features as for the other tests and reuses the library.
-course() { cargo_test --workspace --test virtual "$@"; }
+# With --workspace, cargo resolves the same features for verify/ and reuses the library.
+build() { cargo test --locked --workspace --no-run; }
 
-short_steps() {
-    step "cargo test" runnable_tests -- "${LONG[@]/#/--skip=}"
-    step "course" course
-    step "kill and restart" kill_nodes 10
+short_tests() { runnable_tests "$@" -- "${LONG[@]/#/--skip=}"; } # TARGET...
+
+# The stages that mostly compute. They run beside those that mostly wait.
+short_computing() {
+    stage "unit tests" short_tests --lib
+    stage "fuzzing and style" short_tests --test fuzz --test tidy
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$(nproc)} stage "course" \
+        cargo_test --workspace --test virtual
 }
 
-long_steps() {
-    step "long tests" runnable_tests --tests -- "${LONG[@]}"
-    step "simulator and course" cargo_test --profile verify --package raftkv-verify
+short_stages() {
+    in_background short_computing
+    stage "integration tests" short_tests --test integration
+    stage "documentation tests" short_tests --doc
+    stage "kill and restart" kill_nodes 10
+    await_background
+}
+
+# The stages with an optimised build come last, so that CI can build it beside the others.
+long_stages() {
+    in_background stage "long unit tests" runnable_tests --lib -- "${LONG[@]}"
+    stage "long integration tests" runnable_tests --test integration -- "${LONG[@]}"
+    await_background
+    stage "kill and restart while members change" kill_nodes 20 --members
+    stage "soak" soak
+    stage "simulator, budget and course" \
+        cargo_test --profile verify --package raftkv-verify --lib --test '*'
     # Optimised, a schedule takes 0.25 ms instead of 6: far more is saved than the build costs.
-    step "schedules" cargo_test --profile verify --no-default-features --features shuttle \
+    stage "schedules" cargo_test --profile verify --no-default-features --features shuttle \
         --test schedules
-    step "build of the programs" course --no-run
-    step "kill and restart while members change" kill_nodes 20 --members
-    step "soak" soak
 }
 
 summarize() {
     local name
-    say
+    report_stages || FAILED+=("a stage")
     for name in "${!SKIPPED[@]}"; do
         printf 'skipped, needs%s: %s\n' "${SKIPPED[$name]}" "$name"
     done | sort >&2
-    sed -nE 's/^test (.*) \.\.\. FAILED$/failed: \1/p' "$WORK/log" >&2
+    sed -nE 's/^test (.*) \.\.\. FAILED$/failed: \1/p' "$WORK"/log* >&2
     say "$(count passed) tests passed, $(count failed) failed, ${#SKIPPED[@]} skipped ($SECONDS s)"
     (($(count passed) > 0)) || FAILED+=("no test was run")
     if ((${#FAILED[@]})); then
@@ -159,13 +167,14 @@ need_number RAFTKV_SIM_SECONDS "$RAFTKV_SIM_SECONDS" 0 86400
 need_number RAFTKV_KILL_SECONDS "${RAFTKV_KILL_SECONDS:-5}" 5 86400
 need_number RAFTKV_SOAK_SECONDS "$SOAK_SECONDS" 5 86400
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftkv-test.XXXXXX")
-trap 'rm -rf -- "$WORK"' EXIT
+trap 'stop_background; rm -rf -- "$WORK"' EXIT
+touch "$WORK/log"
 cd "$ROOT"
 mapfile -t LONG < <(grep '^[^#]' tests/long.txt)
 find_skipped
 case $* in
-'') short_steps ;;
---long) long_steps ;;
-*) step "cargo test" runnable_tests "$@" ;;
+'') stage "build" build && if stages_passed; then short_stages; fi ;;
+--long) stage "build" build && if stages_passed; then long_stages; fi ;;
+*) stage "cargo test" runnable_tests "$@" ;;
 esac
 summarize
