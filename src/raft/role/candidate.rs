@@ -9,8 +9,8 @@ use super::transition::Transition;
 use crate::raft::common::Common;
 use crate::raft::configuration::VoteResult;
 use crate::raft::event::Reason;
-use crate::raft::message::{Message, Receiver, Sender};
-use crate::raft::types::{MemberId, NodeId, Term};
+use crate::raft::message::{Message, Sender};
+use crate::raft::types::{MemberId, Term};
 
 /// The tally and election timer of one round of votes or pre-votes.
 #[derive(Debug)]
@@ -57,25 +57,27 @@ pub(crate) struct PreCandidate {
 impl PreCandidate {
     /// Asks all voters whether they would vote for this node in the next term.
     pub fn start(common: &mut Common, leader_is_absent: bool) -> Self {
-        for voter in common.other_voters() {
-            Self::ask(common, voter.id);
-        }
         let mut election = Election::new(common);
         election.answers.insert(common.me(), true);
-        Self {
+        let candidate = Self {
             election,
             leader_is_absent,
-        }
+        };
+        candidate.ask(common);
+        candidate
     }
 
-    /// Requests one voter's pre-vote.
-    pub fn ask(common: &mut Common, voter: NodeId) {
+    /// Requests the pre-votes that have not been granted yet.
+    pub fn ask(&self, common: &mut Common) {
         let request = Message::PreVote {
             next_term: common.term() + 1,
             last: common.log.last(),
         };
-        if let Some(to) = common.configuration().contact(voter).map(Receiver::from) {
-            common.send_request(to, request);
+        for voter in common.other_voters() {
+            let mut answers = self.election.answers.iter();
+            if !answers.any(|(from, granted)| from.id == voter.id && *granted) {
+                common.send_request((&voter).into(), request.clone());
+            }
         }
     }
 

@@ -90,7 +90,7 @@ impl Follower {
         self.postponed = common.random_timeout();
     }
 
-    /// Starts a pre-vote at the next tick, unless a leader is heard first.
+    /// Starts a pre-vote at the next tick, unless it is postponed or a leader is heard first.
     pub fn expire_timeout(&mut self) {
         self.elapsed = self.timeout;
     }
@@ -98,6 +98,7 @@ impl Follower {
     /// Granting a vote resets the election timer (paper figure 2).
     pub fn voted(&mut self) {
         self.elapsed = 0;
+        self.postponed = self.timeout;
     }
 
     /// A completed write resets the timer, so that a slow disk does not look like a dead leader.

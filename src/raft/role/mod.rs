@@ -247,8 +247,8 @@ impl Role {
                 common.has_yielded = true;
                 follower.postpone_campaign(common);
             }
-            // The rival may have refused this node's request while it still heard the leader.
-            Role::PreCandidate(_) if is_behind => PreCandidate::ask(common, rival.id),
+            // Voters may have refused this node's request while they still heard the leader.
+            Role::PreCandidate(candidate) if is_behind => candidate.ask(common),
             Role::PreCandidate(_) if outranks => {
                 common.has_yielded = true;
                 self.step_down(common, Reason::NoLeaderHeard);

@@ -47,6 +47,18 @@ fn the_longest_log_wins_without_a_timeout_although_it_asked_too_early() {
 }
 
 #[test]
+fn a_candidate_that_needs_every_vote_asks_again_all_who_refused() {
+    let (mut cluster, old, others) = without_leader(5, 1, 2);
+    cluster.crash(others[3]);
+    for noticing in [&others[2..3], &others[..2]] {
+        noticing.iter().for_each(|id| cluster.node(*id).absent(old));
+        (0..5).for_each(|_| cluster.node(noticing[0]).tick());
+        cluster.settle();
+    }
+    assert_eq!(cluster.leader(), Some(others[2]));
+}
+
+#[test]
 fn a_node_that_cannot_receive_delays_the_others_once() {
     for seed in 0..20 {
         let (mut cluster, old, others) = without_leader(5, seed, 0);
