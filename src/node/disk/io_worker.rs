@@ -23,6 +23,8 @@ pub struct IoWorker {
     waiting: VecDeque<Job>,
     /// The snapshot being received: its last entry and its partial file.
     incoming: Option<(EntryId, Incoming)>,
+    /// Whether that transfer waits for disk space.
+    is_paused: bool,
     reader: ChunkReader,
 }
 
@@ -199,14 +201,17 @@ impl IoWorker {
         let lacks_room = || files.free_bytes().is_some_and(|free| free < rest);
         if lacks_room() {
             make_room();
-            if lacks_room() {
+        }
+        let was_paused = std::mem::replace(&mut self.is_paused, lacks_room());
+        if self.is_paused {
+            if !was_paused {
                 log::error!(
                     "cannot store the leader's snapshot: no space is left for its remaining {rest} \
                      bytes. Delete keys or enlarge the disk"
                 );
-                self.incoming = Some((last, incoming));
-                return (last, Ok(Stored::Partly(received)));
             }
+            self.incoming = Some((last, incoming));
+            return (last, Ok(Stored::Partly(received)));
         }
         let stored = incoming.write(part.offset, &part.data).map(|received| {
             if received < part.bytes {
