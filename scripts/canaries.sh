@@ -23,7 +23,7 @@
 # does with a commit on an older tree; if that leaves a conflict, the canary does not apply.
 #
 # With --in-place as the first argument, each change is made in this tree and then taken back. That
-# reuses the build of the tests. Do not edit or build the tree meanwhile.
+# reuses the build of the tests. Do not edit the tree meanwhile, and build the programs again later.
 #
 # Exit code 0 only if all were noticed. What a check prints is kept in target/canaries/NAME.log.
 set -euo pipefail
@@ -76,13 +76,20 @@ names_of() { # GROUP
 # Prints a mutant for each of the files that were changed last. Those that need an optimised build
 # are left out, because it takes minutes.
 names_of_changed() { # COUNT
-    local file patch
+    local file patch name sum candidates
     local -A of_file=() chosen=()
     while IFS=: read -r patch file; do
-        grep -q '^check: .*--profile' "$patch" || of_file[${file#+++ b/}]=${patch##*/}
+        if grep -q '^check: .*--profile' "$patch"; then continue; fi
+        name=$(basename "$patch" .patch)
+        of_file[${file#+++ b/}]+=" $name"
+        of_file[${patch#"$ROOT"/}]=$name
     done < <(grep -H '^+++ b/' "$PATCHES"/*.patch | LC_ALL=C sort)
     while ((${#chosen[@]} < $1)) && read -r file; do
-        if [[ -n $file && -v of_file[$file] ]]; then chosen[${of_file[$file]%.patch}]=; fi
+        [[ -n $file && -v of_file[$file] ]] || continue
+        # The file's contents decide, so its next change may run another of its mutants.
+        read -ra candidates <<<"${of_file[$file]}"
+        read -r sum _ < <(cksum <"$ROOT/$file")
+        chosen[${candidates[sum % ${#candidates[@]}]}]=
     done < <(git -C "$ROOT" diff --name-only HEAD && git -C "$ROOT" log --format= --name-only)
     printf '%s\n' "${!chosen[@]}" | sort
 }

@@ -31,7 +31,9 @@ await_background() {
 
 # For the exit trap.
 stop_background() {
-    if [[ -n $BACKGROUND ]]; then kill -- "-$BACKGROUND" 2>/dev/null || true; fi
+    [[ -n $BACKGROUND ]] || return 0
+    kill -- "-$BACKGROUND" 2>/dev/null || true
+    cat -- "$WORK/background"
 }
 
 stages_passed() { ! grep -q ^FAILED "$WORK/stages"; }
