@@ -18,8 +18,9 @@ use super::message::{Envelope, Message, Receiver};
 use super::node::Raft;
 use super::types::{EntryId, FolderId, MemberId, NodeId, RoleName};
 
-/// With fewer founders, a bootstrap needs them all, so it cannot happen beside a survivor.
-const MIN_FOUNDERS: usize = 4;
+/// With so few founders, a bootstrap needs them all. A directory that this node has met then
+/// belongs to its cluster.
+const FEW_FOUNDERS: usize = 3;
 /// The limit on tracked peers. One that is dropped is verified again.
 const MAX_PEERS: usize = 64;
 
@@ -128,11 +129,12 @@ impl Common {
     }
 
     fn needs_verification(&self, envelope: &Envelope, role: RoleName) -> bool {
-        let met = self.founders.folders.len();
-        if met == 0 || self.config.founding.members().len().max(met + 1) < MIN_FOUNDERS {
+        let met = &self.founders.folders;
+        let peer = envelope.sender();
+        let are_few = self.config.founding.members().len().max(met.len() + 1) <= FEW_FOUNDERS;
+        if met.is_empty() || are_few && met.get(&peer.id) == Some(&peer.folder) {
             return false;
         }
-        let peer = envelope.sender();
         let logged = self.configuration().contact(peer.id).map(|it| it.folder);
         let is_linked = match &envelope.message {
             _ if logged == Some(Some(peer.folder)) => true,

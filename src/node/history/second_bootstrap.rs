@@ -129,11 +129,11 @@ impl History {
         }
         format!(
             "node {from} leads with a data directory that this node's log does not name, so this \
-             node ignores it and keeps its own data. If this node stays behind, read a key \
-             through node {from}. If your data is missing there, empty nodes have founded another \
-             cluster: stop them, and run kvnode recover on the newest survivor. If it is there, \
-             restart this node; if that does not help, move its data directory away and start it \
-             again"
+             node ignores it and keeps its own data. Check that this node reaches a majority of \
+             the members. If it does and stays behind, read a key through node {from}. If your \
+             data is missing there, empty nodes have founded another cluster: stop them, and run \
+             kvnode recover on the newest survivor. If it is there, restart this node; if that \
+             does not help, move its data directory away and start it again"
         )
     }
 

@@ -118,7 +118,10 @@ impl HandshakeHandler {
                     logged_here: false,
                     same_founders: true,
                 };
-                self.registry.meet(welcome.id, welcome.folder, founding);
+                // A welcome from 0.1.0 names no directory.
+                if welcome.folder != 0 {
+                    self.registry.meet(welcome.id, welcome.folder, founding);
+                }
                 return self.registry.welcomed_by(welcome.id);
             }
             WelcomeVerdict::OtherFolder | WelcomeVerdict::Outside | WelcomeVerdict::Removed => {}

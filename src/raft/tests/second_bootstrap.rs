@@ -75,6 +75,17 @@ fn a_restarted_survivor_stays_out_of_a_second_cluster() {
 }
 
 #[test]
+fn a_survivor_of_three_founders_stays_out_of_a_second_cluster_of_five() {
+    let mut first = first_cluster(3, 2);
+    let mut cluster = Cluster::founded(5, |_| {});
+    cluster.nodes.extend(first.nodes.remove_entry(&SURVIVOR));
+    bootstrap_again(&mut cluster, 5, 5);
+    cluster.down.clear();
+    run(&mut cluster, 100);
+    assert_eq!(cluster.node(SURVIVOR).leader(), None);
+}
+
+#[test]
 fn a_paused_survivor_stays_out_of_a_second_cluster() {
     let mut cluster = first_cluster(5, 2);
     bootstrap_again(&mut cluster, 5, 5);
