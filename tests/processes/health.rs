@@ -237,6 +237,35 @@ fn the_only_copy_survives_a_second_bootstrap_that_has_no_lineage_yet() {
 }
 
 #[test]
+fn the_only_copy_survives_a_second_bootstrap_although_no_members_were_logged() {
+    let mut cluster = Cluster::not_started(5);
+    cluster.restart(1..=4).unwrap();
+    cluster.clerk().put("owner", "first").unwrap();
+    let survivor = cluster.leader();
+    assert!(
+        cluster
+            .members(survivor)
+            .configuration
+            .configuration
+            .is_founding()
+    );
+    cluster.kill(1..=4).unwrap();
+    let others: Vec<NodeId> = (1..=4).filter(|id| *id != survivor).collect();
+    others.iter().for_each(|id| cluster.lose_data(*id).unwrap());
+    cluster.restart(others.into_iter().chain([5])).unwrap();
+    cluster.clerk().put("owner", "second").unwrap();
+
+    cluster.restart([survivor]).unwrap();
+    await_doctor(
+        &cluster,
+        &[&format!("node {survivor} holds the only copy")],
+        &[],
+    );
+    let status = cluster.status(survivor);
+    assert_eq!(status.leader, None, "it follows the second cluster");
+}
+
+#[test]
 fn doctor_reports_that_the_empty_founders_of_a_grown_cluster_bootstrap_again() {
     let mut cluster = Cluster::start_settled(2);
     cluster.lay_out_joiner(3, &[1]).unwrap();
