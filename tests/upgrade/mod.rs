@@ -4,14 +4,13 @@
 //! `tests/upgrade/0.1.0` has the directories of a cluster of three that was stopped, and a backup
 //! of node 1, as `scripts/make_fixtures.sh` made them with that version. `contents.rs` says what
 //! was written. Those files stay as they are: a version with another format adds a directory beside
-//! them. The module `recorded` tests the fixtures of later releases.
+//! them. The module `recorded` tests the fixtures of later releases, and `logs` the generated logs.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use raftkv::client::Clerk;
 use raftkv::kv::{Kv, Limits};
@@ -27,6 +26,7 @@ mod logs;
 mod names;
 mod recorded;
 
+use crate::common::PATIENCE;
 use contents::{BACKUP, CLUSTER};
 
 fn kept() -> PathBuf {
@@ -92,9 +92,6 @@ fn a_cluster_starts_from_the_directories_of_0_1_0() {
     );
     nodes.iter().for_each(Handle::shutdown);
 }
-
-/// Longer than anything in these tests takes.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until each node knows that the log has members for which this holds.
 fn wait_for_members(nodes: &BTreeMap<NodeId, Handle<Kv>>, holds: impl Fn(&[Member]) -> bool) {

@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raftkv::client::{Answered, CallError, Clerk, Login, Options, Stop, Tcp, Transport};
 use raftkv::kv::{Kv, Limits};
-use raftkv::machine::StateMachine;
 use raftkv::node::{Config, Handle, Node};
 use raftkv::raft::{Configuration, Index, NodeId};
 use raftkv::storage::restore;
+use raftkv::testkit::etcd::FRONT_ENDS;
 use raftkv::testkit::free_addresses;
-use raftkv::wire::client::Ask;
+use raftkv::wire::client::{Ask, Status};
 
-use crate::upgrade::{CLUSTER, PATIENCE, look, unpack_directory};
+use crate::common::{PATIENCE, wait_for};
+use crate::upgrade::{CLUSTER, look, unpack_directory};
 
 const MEMBERS: [NodeId; 4] = [1, 2, 4, 5];
 
@@ -27,6 +28,14 @@ pub fn unpack_nodes(from: &Path, to: &Path) {
         let found = look(&to);
         assert!(found.damage.is_empty(), "{:?}", found.damage);
     }
+}
+
+#[track_caller]
+fn wait_for_status(node: &Handle<Kv>, holds: impl Fn(&Status) -> bool) {
+    wait_for(|| match node.status() {
+        status if holds(&status) => Ok(()),
+        status => Err(format!("{status:?}")),
+    });
 }
 
 pub struct Cluster {
@@ -67,22 +76,18 @@ impl Cluster {
                 // The log of a restored node does not name the members yet.
                 config.members = listening.clone();
             }
-            config.hosts = vec![raftkv::redis::host];
+            config.hosts = FRONT_ENDS.to_vec();
             config.reach = listening.clone();
             config.listen = config.reach.remove(id);
             Node::start(config, store()).unwrap_or_else(|error| panic!("node {id}: {error}"))
         };
         let nodes: Vec<_> = ids.iter().map(start).collect();
-        let deadline = Instant::now() + PATIENCE;
         for node in &nodes {
             let replayed = node.wait_until(PATIENCE, |raft| {
                 raft.leader().is_some() && raft.applied_index() == raft.last().index
             });
             assert!(replayed, "{:?}", node.status());
-            while node.status().level < store().newest_level() {
-                assert!(Instant::now() < deadline, "{:?}", node.status());
-                node.wait_until(Duration::from_millis(10), |_| false);
-            }
+            wait_for_status(node, |status| status.level == status.newest_level);
         }
         Self { nodes, listening }
     }
@@ -110,11 +115,7 @@ impl Cluster {
         for node in &self.nodes {
             let applied = node.status().applied;
             node.take_snapshot();
-            let deadline = Instant::now() + PATIENCE;
-            while node.status().snapshot_index < applied {
-                assert!(Instant::now() < deadline, "{:?}", node.status());
-                node.wait_until(Duration::from_millis(10), |_| false);
-            }
+            wait_for_status(node, |status| status.snapshot_index >= applied);
         }
     }
 }

@@ -47,6 +47,8 @@ fn decode(name: &str, kind: &str, payload: &[u8], level: u32) -> String {
                     Kv::new(Limits::default()).gate()(command).expect(name);
                     assert!(Kv::level_of(command) <= level, "{name}");
                 }
+                // Since 0.4.0, a client waits for a new leader with an empty query.
+                Ask::Query(query) if query.is_empty() => assert!(level >= 6, "{name}"),
                 Ask::Query(query) if is_redis(query) => {
                     let reply = store_at(level).query(0, query);
                     assert!(matches!(reply, Reply::Value(Some(_))), "{name}: {reply:?}");
@@ -81,6 +83,11 @@ fn frames_of_0_2_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
 #[test]
 fn frames_of_0_3_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
     assert_frames("0.3.0", 5);
+}
+
+#[test]
+fn frames_of_0_4_0_decode_to_the_same_variants_and_encode_to_the_same_bytes() {
+    assert_frames("0.4.0", 6);
 }
 
 fn assert_frames(release: &str, level: u32) {

@@ -6,6 +6,7 @@
 //! Node 4 joined and node 3 was removed before the snapshot; learner 5 joined after it.
 
 mod cluster;
+mod etcd;
 mod frames;
 mod redis;
 mod replay;
@@ -28,6 +29,12 @@ const HOUR_MS: u64 = 3_600_000;
 fn fixture(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/upgrade").join(name)
+}
+
+fn json_fixture<T: serde::de::DeserializeOwned>(name: &str) -> T {
+    let packed = fs::read(fixture(name)).unwrap();
+    let json = lz4_flex::block::decompress_size_prepended(&packed).unwrap();
+    serde_json::from_slice(&json).unwrap()
 }
 
 /// All changes, as `kvcli watch` of the release printed them.
@@ -160,6 +167,16 @@ fn data_directories_of_0_3_0_keep_users_and_their_rights() {
 }
 
 #[test]
+fn data_directories_of_0_4_0_keep_keys_leases_history_and_members() {
+    assert_upgrades("0.4.0/open", None, assert_no_users);
+}
+
+#[test]
+fn data_directories_of_0_4_0_keep_users_and_their_rights() {
+    assert_upgrades("0.4.0/users", Some("root"), assert_rights);
+}
+
+#[test]
 fn backups_of_0_2_0_become_clusters() {
     assert_restores([("0.2.0/open", 2, None), ("0.2.0/users", 3, Some("root"))]);
 }
@@ -167,6 +184,11 @@ fn backups_of_0_2_0_become_clusters() {
 #[test]
 fn backups_of_0_3_0_become_clusters() {
     assert_restores([("0.3.0/open", 6, None), ("0.3.0/users", 6, Some("root"))]);
+}
+
+#[test]
+fn backups_of_0_4_0_become_clusters() {
+    assert_restores([("0.4.0/open", 7, None), ("0.4.0/users", 7, Some("root"))]);
 }
 
 fn assert_restores(backups: [(&str, u32, Option<&str>); 2]) {

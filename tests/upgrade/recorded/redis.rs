@@ -1,14 +1,12 @@
-//! The Redis data of 0.3.0, which `scripts/release/redis_data.py` wrote.
+//! The Redis data of 0.3.0 and later, which `scripts/release/redis_data.py` wrote.
 //!
 //! `contents-N` has commands that read everything in `backup-N`, and the replies of the release.
 //! The data directory has a snapshot like `backup-1`, and a log that leads to `backup-3`.
 
-use std::fs;
-
 use tempfile::TempDir;
 
 use super::cluster::Cluster;
-use super::fixture;
+use super::{fixture, json_fixture};
 use crate::upgrade::{unpack, unpack_directory};
 
 use crate::common::resp;
@@ -26,19 +24,21 @@ fn without_active_times(reply: &str) -> String {
     lines.join("\r\n")
 }
 
-fn assert_contents(cluster: &Cluster, name: &str) {
-    let packed = fs::read(fixture("0.3.0/redis").join(name)).unwrap();
-    let json = lz4_flex::block::decompress_size_prepended(&packed).unwrap();
-    let recorded: Vec<(Vec<String>, String)> = serde_json::from_slice(&json).unwrap();
+fn assert_contents(cluster: &Cluster, release: &str, number: u32) {
+    let recorded: Vec<(Vec<String>, String)> =
+        json_fixture(&format!("{release}/redis/contents-{number}.lz4"));
     assert!(recorded.len() > 200, "{}", recorded.len());
     // The recording has one character for each byte.
     let bytes = |text: &String| text.chars().map(|it| it as u8).collect::<Vec<u8>>();
     let mut client = resp::Client::connect(cluster.first_address());
     for (words, expected) in &recorded {
-        client.write(&resp::encoded(&words.iter().map(bytes).collect::<Vec<_>>()));
-        let reply = without_active_times(&client.answer());
-        let seconds = |reply: &str| reply[1..].trim().parse::<i64>().unwrap();
-        if words[0] == "TTL" && seconds(expected) > 0 {
+        let mut reply = client.call(&words.iter().map(bytes).collect::<Vec<_>>());
+        if release == "0.3.0" {
+            reply = without_active_times(&reply);
+        }
+        let seconds =
+            |reply: &str| -> i64 { reply.split_once(':').unwrap().1.trim().parse().unwrap() };
+        if words[0].ends_with("TTL") && seconds(expected) > 0 {
             let passed = seconds(expected) - seconds(&reply);
             assert!((-60..600).contains(&passed), "{words:?}: {reply}");
         } else {
@@ -48,25 +48,49 @@ fn assert_contents(cluster: &Cluster, name: &str) {
     }
 }
 
-#[test]
-fn a_data_directory_of_0_3_0_keeps_all_redis_data() {
+fn assert_upgrades(release: &str) {
     let directory = TempDir::new().unwrap();
-    unpack_directory(&fixture("0.3.0/redis/node-1"), &directory.path().join("1"));
+    unpack_directory(
+        &fixture(&format!("{release}/redis/node-1")),
+        &directory.path().join("1"),
+    );
     // The second start is from a snapshot that this version wrote.
     for _ in 0..2 {
         let cluster = Cluster::of_one_node(directory.path());
-        assert_contents(&cluster, "contents-3.lz4");
+        assert_contents(&cluster, release, 3);
         cluster.take_snapshots();
     }
 }
 
-#[test]
-fn backups_of_0_3_0_keep_all_redis_data() {
+fn assert_restores(release: &str) {
     for number in [1, 3] {
         let directory = TempDir::new().unwrap();
         let file = directory.path().join("backup");
-        unpack(&fixture(&format!("0.3.0/redis/backup-{number}.lz4")), &file);
+        unpack(
+            &fixture(&format!("{release}/redis/backup-{number}.lz4")),
+            &file,
+        );
         let cluster = Cluster::of_backup(&file, directory.path());
-        assert_contents(&cluster, &format!("contents-{number}.lz4"));
+        assert_contents(&cluster, release, number);
     }
+}
+
+#[test]
+fn a_data_directory_of_0_3_0_keeps_all_redis_data() {
+    assert_upgrades("0.3.0");
+}
+
+#[test]
+fn backups_of_0_3_0_keep_all_redis_data() {
+    assert_restores("0.3.0");
+}
+
+#[test]
+fn a_data_directory_of_0_4_0_keeps_all_redis_data() {
+    assert_upgrades("0.4.0");
+}
+
+#[test]
+fn backups_of_0_4_0_keep_all_redis_data() {
+    assert_restores("0.4.0");
 }

@@ -1,4 +1,4 @@
-//! Cluster versions up to 5 are frozen: their logs give the replies and the state that 0.3.0
+//! Released cluster versions are frozen: their logs give the replies and the state that the release
 //! computed. Otherwise old and new replicas would diverge during a rolling upgrade.
 
 use std::fmt::Write;
@@ -98,7 +98,7 @@ fn the_log_of_0_3_0_replays_to_the_same_replies() {
 }
 
 /// Replays a log from its start, and from each backup, to the bytes of every later backup.
-fn assert_replays(node: &str, backups: &[&str]) {
+fn assert_replays(node: &str, backups: &[String]) {
     let log = commands(node);
     let backups: Vec<_> = backups.iter().map(|name| backup(name)).collect();
     let empty = Kv::new(Limits::default());
@@ -118,14 +118,15 @@ fn assert_replays(node: &str, backups: &[&str]) {
 
 #[test]
 fn the_logs_of_releases_replay_to_the_same_snapshot_bytes() {
-    for name in ["0.2.0/open", "0.2.0/users", "0.3.0/open", "0.3.0/users"] {
-        assert_replays(&format!("{name}/node-2"), &[&format!("{name}/backup.lz4")]);
+    for release in ["0.2.0", "0.3.0", "0.4.0"] {
+        for name in [format!("{release}/open"), format!("{release}/users")] {
+            assert_replays(&format!("{name}/node-2"), &[format!("{name}/backup.lz4")]);
+        }
     }
-    let backups = [1, 2, 3].map(|number| format!("0.3.0/redis/backup-{number}.lz4"));
-    assert_replays(
-        "0.3.0/redis/node-1",
-        &backups.each_ref().map(String::as_str),
-    );
+    for (name, count) in [("0.3.0/redis", 3), ("0.4.0/redis", 3), ("0.4.0/etcd", 2)] {
+        let backups = (1..=count).map(|number| format!("{name}/backup-{number}.lz4"));
+        assert_replays(&format!("{name}/node-1"), &backups.collect::<Vec<_>>());
+    }
 }
 
 /// The binaries of 0.3.0 go from cluster version 2 straight to 5, so its library wrote these.
