@@ -101,6 +101,15 @@ pub fn in_own_process(test: &str, body: impl FnOnce()) {
     assert!(output.status.success() && text.contains("1 passed"));
 }
 
+/// Fails a test that needs more sockets than the hard limit allows, before it takes those of the
+/// tests beside it.
+#[track_caller]
+pub fn require_sockets(count: usize) {
+    let needed = count as u64 + 500;
+    let limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    assert!(limit >= needed, "this test needs ulimit -Hn {needed}");
+}
+
 /// Raises the soft limit on open files, as `kvnode` does. All tests that run at once share it, and
 /// the usual 1024 is too low with many CPUs.
 fn raise_file_limit() {

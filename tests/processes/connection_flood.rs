@@ -14,11 +14,10 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::after;
 use raftkv::client::Clerk;
-use rustix::process::{Resource, getrlimit};
 
 use super::tls;
-use crate::common::PATIENCE;
 use crate::common::processes::Cluster;
+use crate::common::{PATIENCE, require_sockets};
 
 /// How many connections the flood keeps open.
 const STRANGERS: usize = 10_000;
@@ -142,9 +141,7 @@ fn print(what: &str, measured: &Measured) {
 #[test]
 fn ten_thousand_unauthenticated_connections_do_not_block_clients() {
     let (cluster, folder) = tls::start(1, &[]);
-    // A connection has one end here and one at the node.
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    assert!(files > STRANGERS as u64 + 500, "raise the limit: ulimit -n");
+    require_sockets(STRANGERS);
     let clerk = || tls::clerk(&cluster, &folder);
     let served = clerk();
     served.put("k", "v").unwrap();

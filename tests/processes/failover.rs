@@ -6,11 +6,7 @@ use raftkv::client::{Clerk, Options};
 use raftkv::raft::NodeId;
 
 use crate::common::processes::Cluster;
-
-fn status(cluster: &Cluster, id: NodeId) -> raftkv::wire::client::Status {
-    let address = cluster.address(id).to_string();
-    cluster.clerk().status_of(&address).unwrap()
-}
+use crate::common::wait_until;
 
 /// No attempt times out before the deadline, so only the news of another leader can end one.
 #[test]
@@ -43,10 +39,13 @@ fn followers_answer_reads_and_see_every_acknowledged_write() {
     assert_eq!(stats.leader_changes, 0);
     let follower = cluster.leader() % 3 + 1;
     cluster.freeze(follower);
-    for _ in 0..6 {
-        assert_eq!(reader.get("counter").unwrap().unwrap(), "299");
-    }
-    assert!(reader.stats().retries > stats.retries, "it was never asked");
+    // If the follower was slow just before, the reader avoids it for a while.
+    wait_until("it was never asked", || {
+        for _ in 0..6 {
+            assert_eq!(reader.get("counter").unwrap().unwrap(), "299");
+        }
+        reader.stats().retries > stats.retries
+    });
 }
 
 #[test]
@@ -61,13 +60,13 @@ fn the_log_stays_bounded_in_memory_while_a_follower_is_down() {
     for number in 0..192 {
         clerk.put("large", vec![number; 256 << 10]).unwrap();
     }
-    let held = status(&cluster, leader);
+    let held = cluster.status(leader);
     assert!(held.last_index - held.first_index < 140, "{held:?}");
     cluster.restart([follower]).unwrap();
     cluster.await_that("the follower catches up", || {
-        status(&cluster, follower).applied >= held.last_index
+        cluster.status(follower).applied >= held.last_index
     });
-    assert_eq!(status(&cluster, follower).snapshot_index, 0);
+    assert_eq!(cluster.status(follower).snapshot_index, 0);
 }
 
 #[test]
@@ -94,7 +93,7 @@ fn a_follower_frees_a_large_state_before_it_installs_a_snapshot() {
         write(40);
         snapshot(&cluster, leader);
     }
-    let last = status(&cluster, leader).last_index;
+    let last = cluster.status(leader).last_index;
     cluster.restart([follower]).unwrap();
     cluster.await_that("the follower installs the snapshot", || {
         let status = clerk.status_of(&cluster.address(follower).to_string());

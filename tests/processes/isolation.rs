@@ -1,14 +1,13 @@
 //! A leader that the others cannot reach, but its clients can.
 
-use raftkv::client::Clerk;
 use raftkv::kv::{Command, Query};
 use raftkv::raft::RoleName;
 use raftkv::testkit::{Cable, Quality};
 use raftkv::wire::client::{Answer, Ask, Doubt, Response};
 
-use crate::common::PATIENCE;
 use crate::common::native::{Raw, clerk_at};
 use crate::common::processes::Cluster;
+use crate::common::{PATIENCE, wait_for};
 
 /// A cluster whose node 1 leads, at the far end of the cable. Its elections are so slow that it
 /// goes on to believe that it leads long after the others have elected another leader.
@@ -20,9 +19,11 @@ fn led_by_node_1(cable: &Cable) -> Cluster {
         }
         cluster.give(1, &["--election-ms", "30000"]);
     });
-    while cluster.leader() != 1 {
-        cluster.clerk().transfer(Some(1)).unwrap();
-    }
+    // A transfer has only one attempt, and is abandoned after an election timeout.
+    wait_for(|| match cluster.leader() {
+        1 => Ok(()),
+        _ => Err(format!("{:?}", cluster.clerk().transfer(Some(1)))),
+    });
     cluster
 }
 
@@ -45,10 +46,7 @@ fn a_deposed_isolated_leader_serves_no_stale_read_and_confirms_no_write() {
         let answer = raw.receive::<Response>().answer;
         assert_eq!(answer, Answer::Unknown(Doubt::Timeout));
     }
-    let statuses = Clerk::connect([address.to_string()]).unwrap().status();
-    let mut known = statuses.into_iter().filter_map(|server| server.result.ok());
-    let status = known.find(|status| status.id == 1).unwrap();
-    assert_eq!(status.role, RoleName::Leader);
+    assert_eq!(cluster.status(1).role, RoleName::Leader);
     cable.set(Quality::default());
     cluster.node(1).line("is in a higher term");
     assert_eq!(cluster.clerk().get("key"), Ok(Some("new".into())));

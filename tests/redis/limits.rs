@@ -3,6 +3,8 @@
 use std::iter::repeat_n;
 use std::time::Duration;
 
+use raftkv::raft::Raft;
+
 use crate::common::Nodes;
 use crate::common::resp::{Client, bulk, encoded, words};
 
@@ -52,11 +54,7 @@ fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
     let election = Duration::from_secs(election_secs);
     let nodes = Nodes::start_with(3, |config| config.timing.election = election);
     let leader = nodes.leader();
-    let term = || {
-        let info = nodes.client(leader).ask("INFO raft");
-        let line = info.lines().find(|line| line.starts_with("raft_term:"));
-        line.expect("INFO has the term").to_string()
-    };
+    let term = || nodes.nodes[leader].with_raft(Raft::term);
     let (before, table) = (term(), nodes.client(leader).ask("COMMAND LIST"));
     let mut names: Vec<&str> = table.lines().skip(2).step_by(2).collect();
     names.retain(|name| !name.contains('|'));
@@ -65,7 +63,8 @@ fn send_every_command(election_secs: u64, shapes: &[(usize, usize)]) {
         let distinct: Vec<Vec<u8>> = keys(0..*count)
             .map(|key| (key + &"x".repeat(*len)).into_bytes())
             .collect();
-        let (plain, mut executed) = (encoded(&distinct), 0);
+        let plain = encoded(&distinct);
+        let mut executed = 0;
         // The number of arguments is checked in one place, so a few commands cover that.
         let is_accepted = |name: &&&str| {
             let info = nodes.client(leader).ask(&format!("COMMAND INFO {name}"));

@@ -9,6 +9,7 @@ use super::stale::{http, resp};
 use super::start;
 use crate::common::native::{Raw, hello, opening};
 use crate::common::processes::Cluster;
+use crate::common::require_sockets;
 
 fn send_auth(cluster: &Cluster, user: &str, password: &str) -> resp::Client {
     let mut client = resp::Client::connect(cluster.address(1));
@@ -50,6 +51,7 @@ fn assert_logged_in((redis, native, web): &mut Clients) {
 
 #[test]
 fn three_thousand_logins_at_once_all_succeed() {
+    require_sockets(3000);
     let cluster = start(1);
     // They gather in the listen backlog, which holds 4,096.
     cluster.node(1).signal("STOP").unwrap();
