@@ -5,8 +5,8 @@ use std::time::Duration;
 use raftkv::client::{Clerk, Options};
 use raftkv::raft::NodeId;
 
+use crate::common::PATIENCE;
 use crate::common::processes::Cluster;
-use crate::common::wait_until;
 
 /// No attempt times out before the deadline, so only the news of another leader can end one.
 #[test]
@@ -28,7 +28,15 @@ fn a_clerk_leaves_a_frozen_leader_before_its_attempt_times_out() {
 fn followers_answer_reads_and_see_every_acknowledged_write() {
     let cluster = Cluster::steady(3, &[]);
     cluster.settle();
-    let (writer, reader) = (cluster.clerk(), cluster.clerk().with_follower_reads());
+    // An attempt that timed out would count as a retry.
+    let options = Options {
+        deadline: PATIENCE,
+        attempt_timeout: PATIENCE,
+        ..Options::default()
+    };
+    let reader = Clerk::with_options(cluster.addresses(), options).unwrap();
+    let reader = reader.with_follower_reads();
+    let writer = cluster.clerk();
     for number in 0..300 {
         writer.put("counter", number.to_string()).unwrap();
         assert_eq!(reader.get("counter").unwrap().unwrap(), number.to_string());
@@ -39,13 +47,12 @@ fn followers_answer_reads_and_see_every_acknowledged_write() {
     assert_eq!(stats.leader_changes, 0);
     let follower = cluster.leader() % 3 + 1;
     cluster.freeze(follower);
-    // If the follower was slow just before, the reader avoids it for a while.
-    wait_until("it was never asked", || {
-        for _ in 0..6 {
-            assert_eq!(reader.get("counter").unwrap().unwrap(), "299");
-        }
-        reader.stats().retries > stats.retries
-    });
+    // A new reader, because one avoids a follower that has just failed.
+    let reader = cluster.clerk().with_follower_reads();
+    for _ in 0..6 {
+        assert_eq!(reader.get("counter").unwrap().unwrap(), "299");
+    }
+    assert!(reader.stats().retries > 0, "it was never asked");
 }
 
 #[test]

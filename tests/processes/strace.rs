@@ -41,7 +41,8 @@ pub fn watch(cluster: &mut Cluster, id: NodeId, file: &Path) {
     let (calls, file) = (format!("trace={CALLS}"), file.to_str().unwrap());
     let time = "--absolute-timestamps=format:unix,precision:ns";
     let how = ["strace", "-D", "-f", "-y", "-qq", "-T", "-s", BYTES, time];
-    let what = ["-e", &calls, "-o", file, "--"];
+    // Otherwise the node stops at every call, also at those that are not traced.
+    let what = ["--seccomp-bpf", "-e", &calls, "-o", file, "--"];
     cluster.run_under(id, &[&how[..], &what].concat());
 }
 
