@@ -18,7 +18,7 @@ mod retry;
 mod transport;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 #[cfg(feature = "cli")]
 pub(crate) use api::database::Database;

@@ -189,3 +189,6 @@ pub(super) fn auth_status(caller: Caller, message: Bytes) -> Started {
     });
     Ok(None)
 }
+
+#[cfg(test)]
+mod tests;

@@ -41,3 +41,6 @@ pub(crate) use gateway::routes::find as find_route;
 
 /// The release of etcd whose API is served. Clients choose features by it.
 const VERSION: &str = "3.6.0";
+
+#[cfg(test)]
+mod tests;

@@ -60,6 +60,12 @@ impl Forwarder {
         })
     }
 
+    #[cfg(test)]
+    pub fn with_routes(self, routes: Routes, timeout: Duration) -> Self {
+        let dispatcher = Dispatcher::new(routes, timeout, timeout);
+        Self { dispatcher, ..self }
+    }
+
     /// Starts a request with the rights of `principal`.
     pub fn begin(
         &mut self,

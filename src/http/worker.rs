@@ -454,3 +454,6 @@ fn respond_to_probes(
         exchange.respond(Response::text(status, text));
     }
 }
+
+#[cfg(test)]
+mod tests;

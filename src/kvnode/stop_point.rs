@@ -129,3 +129,6 @@ pub(super) fn describe_cut(folder: &Path, index: Index, last: Index) -> String {
         text + &format!("left out   entries {index} to {last}, even if they were acknowledged\n")
     }
 }
+
+#[cfg(test)]
+mod tests;

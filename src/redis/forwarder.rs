@@ -285,3 +285,6 @@ impl Forwarder {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

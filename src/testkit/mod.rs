@@ -53,5 +53,7 @@ pub use processes::{End, Process, ProcessCluster, free_addresses, program, signa
 pub use proxy::{Cable, Counts, Flow, Proxy, Quality, RETRANSMISSION, Way};
 pub use recorder::{Executed, Journal, Recorder};
 pub use redis::RedisNode;
+#[cfg(test)]
+pub(crate) use redis::fake_node::FakeNode;
 pub use redis_request::{RedisRequest, usage_outside_database_0};
 pub use transport::{ClientLink, Unreliable, address};

@@ -1,5 +1,8 @@
 //! A single-threaded Redis front end on an in-memory store.
 
+#[cfg(test)]
+pub(super) mod fake_node;
+
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -68,30 +71,8 @@ impl RedisNode {
     /// # Errors
     /// If the system refuses a file descriptor.
     pub fn at_cluster_version(limits: Limits, level: u32) -> io::Result<Self> {
-        let kv = Kv::new(limits);
-        let mut leader = Leader {
-            gate: kv.gate(),
-            kv,
-            now_ms: 0,
-            log: Vec::new(),
-            asked: 0,
-        };
-
-        leader.execute(Command::Raise { level }.to_bytes());
-        let (address, status) = (SocketAddr::from(ADDRESS), leader.status());
-        let host = host_alone(NodeContext {
-            cluster: "alone".into(),
-            address: address.to_string(),
-            listens: address,
-            admin: None,
-            names: Vec::new(),
-            tls: None,
-            users: Arc::new(Users::default),
-            requires_login: false,
-            leader_elsewhere: Arc::new(|| None),
-            look: Arc::new(move || overview(status.clone())),
-            wake: Arc::new(|| {}),
-        })?;
+        let leader = Leader::new(limits, level);
+        let host = host_alone(leader.context())?;
         Ok(Self {
             host,
             clients: Vec::new(),
@@ -184,6 +165,37 @@ impl RedisNode {
 }
 
 impl Leader {
+    fn new(limits: Limits, level: u32) -> Self {
+        let kv = Kv::new(limits);
+        let mut leader = Self {
+            gate: kv.gate(),
+            kv,
+            now_ms: 0,
+            log: Vec::new(),
+            asked: 0,
+        };
+
+        leader.execute(Command::Raise { level }.to_bytes());
+        leader
+    }
+
+    fn context(&self) -> NodeContext {
+        let (address, status) = (SocketAddr::from(ADDRESS), self.status());
+        NodeContext {
+            cluster: "alone".into(),
+            address: address.to_string(),
+            listens: address,
+            admin: None,
+            names: Vec::new(),
+            tls: None,
+            users: Arc::new(Users::default),
+            requires_login: false,
+            leader_elsewhere: Arc::new(|| None),
+            look: Arc::new(move || overview(status.clone())),
+            wake: Arc::new(|| {}),
+        }
+    }
+
     fn execute(&mut self, command: Bytes) -> Answer {
         if let Err(why) = (self.gate)(&command) {
             return Answer::Invalid(why);

@@ -9,6 +9,7 @@ mod member_reports;
 mod members;
 mod multiplexer;
 mod replaced;
+pub(crate) mod rerouting;
 mod server;
 mod sockets;
 mod watches;

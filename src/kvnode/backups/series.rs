@@ -138,3 +138,6 @@ pub(super) fn failure(action: &str, path: &Path, error: &io::Error) -> String {
     };
     format!("cannot {action} {}: {error}{advice}", path.display())
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,5 +1,7 @@
 //! Tests of a replica by itself, without threads.
 
+mod follower_reads;
+
 use super::*;
 use crate::raft::{Config, Configuration, HardState, LoggedConfiguration, Message, Payload};
 

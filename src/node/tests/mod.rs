@@ -6,6 +6,7 @@ mod confirmations;
 pub(super) mod disk;
 mod handshakes;
 mod members;
+mod memory_pressure;
 mod peer_handshakes;
 mod shutdown;
 mod snapshots;

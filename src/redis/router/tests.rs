@@ -1,5 +1,10 @@
+use super::*;
+use crate::client::Multiplexer;
 use crate::kv::Limits;
-use crate::testkit::RedisNode;
+use crate::net::TestConnection;
+use crate::redis::acceptor::{Acceptor, new_server};
+use crate::redis::pubsub::notifier::Notifier;
+use crate::testkit::{FakeNode, RedisNode};
 
 /// Sends inline commands, separated by semicolons. Returns the replies on one line.
 fn ask(node: &mut RedisNode, client: usize, commands: &str) -> String {
@@ -105,4 +110,38 @@ fn a_transaction_cannot_hold_the_event_loop_with_commands_about_the_node() {
         let replies = ask(&mut node, client, &commands);
         assert!(replies.ends_with(end), "{replies}");
     }
+}
+
+#[test]
+fn a_pipeline_counts_against_the_word_budget_except_while_its_client_does_not_read() {
+    let mut node = FakeNode::new();
+    let waker = || Multiplexer::new(1, "").unwrap().waker().unwrap();
+    let forwarder = Forwarder::new(node.context(), std::time::Instant::now(), waker()).unwrap();
+    let server = Arc::new(new_server(
+        node.context(),
+        forwarder,
+        Arc::new(Notifier::new(waker())),
+    ));
+    let acceptor = Acceptor {
+        server: server.clone(),
+        threads: Vec::new(),
+    };
+    let (router, budget) = (&server.router, &server.word_budget);
+    let mut others = Vec::new();
+    while !budget.is_used_up() {
+        others.push(budget.take(400).unwrap());
+    }
+    others.pop();
+
+    let mut client = TestConnection::new(&acceptor, &mut node).unwrap();
+    client.send(&b"MGET a b c d e f g h i\r\n".repeat(40));
+    client.hear(&mut node);
+    assert!(budget.is_used_up());
+    let task = router.groups.lock().remove(0).tasks.remove(0);
+    let first = JobResult::of(1, vec![Value::Bulk(vec![0; 40 << 20].into())], End::Stopped);
+    router.deliver(task, first, &mut Replies::new());
+    assert!(!router.flush() && !budget.is_used_up());
+    client.receive().unwrap();
+    assert!(router.flush());
+    assert!(budget.is_used_up(), "a resumed pipeline is not counted");
 }

@@ -6,6 +6,7 @@ mod damage;
 mod data_dirs;
 mod in_place;
 mod inspections;
+mod old_entries;
 mod origins;
 mod quarantines;
 mod recoveries;
@@ -16,6 +17,8 @@ mod snapshot_crashes;
 mod snapshot_damage;
 mod snapshots;
 mod spares;
+#[cfg(feature = "cli")]
+mod stop_points;
 mod stored_states;
 mod story;
 mod survivors;

@@ -4,127 +4,12 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
+use super::client::*;
 use super::*;
 use crate::kv::Comparison;
 use crate::kv::etcd::request::{self, Compare, Field, Keys, Op, Put, Range, Request, Test, Txn};
-use crate::kv::etcd::response::{self, KeyValue, Outcome, Refusal, Response};
-use crate::kv::redis::request::Numbers;
-use crate::users::{Change, Grant, Right};
-
-struct Client {
-    replica: Replica,
-    session: u64,
-    seq: u64,
-    principal: Principal,
-}
-
-impl Client {
-    fn new() -> Self {
-        Self::of(Replica::new(Limits::default()))
-    }
-
-    fn of(mut replica: Replica) -> Self {
-        replica.apply(&Command::Raise { level: 6 });
-        let open = Principal::Node.with_header(&Command::OpenSession.to_bytes());
-        let Reply::Opened(session) = replica.apply_encoded(&open) else {
-            panic!("a session must open");
-        };
-        Self {
-            replica,
-            session,
-            seq: 0,
-            principal: Principal::Nobody,
-        }
-    }
-
-    fn command(&mut self, body: &[u8]) -> Bytes {
-        self.seq += 1;
-        let numbers = Numbers {
-            session: self.session,
-            seq: self.seq,
-            lowest_unanswered: self.seq,
-        };
-        self.principal.with_header(&request::command(numbers, body))
-    }
-
-    fn send(&mut self, request: Request) -> Result<Response, Refusal> {
-        let reply = if request.writes() {
-            let command = self.command(&request.encode());
-            self.replica.apply_encoded(&command)
-        } else {
-            let query = self
-                .principal
-                .with_header(&request::query(&request.encode()));
-            self.replica.kv.query(self.replica.at.time_ms, &query)
-        };
-        response::decode(&reply).expect("it is an etcd reply")
-    }
-
-    fn run(&mut self, op: Op) -> Result<Outcome, Refusal> {
-        self.send(Request::Op(op)).map(|response| response.outcome)
-    }
-
-    fn read(&mut self, range: Range) -> Vec<KeyValue> {
-        match self.run(Op::Range(range)) {
-            Ok(Outcome::Range { found, .. }) => found,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn grant(&mut self, id: i64) -> Result<i64, Refusal> {
-        match self.send(Request::Grant { id, ttl_s: 10 })?.outcome {
-            Outcome::Granted { id, .. } => Ok(id),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn maintain(&mut self, command: Maintenance) -> Reply {
-        self.replica.apply_encoded(&command.to_bytes())
-    }
-
-    fn restart(&mut self) {
-        self.replica = self.replica.reloaded();
-    }
-
-    fn revision(&self) -> Revision {
-        self.replica.kv.revision()
-    }
-}
-
-fn leased(key: &str, value: impl Into<Bytes>, lease: i64) -> Op {
-    Op::Put(Put {
-        key: key.to_string().into(),
-        value: Some(value.into()),
-        lease: Some(lease),
-        with_previous: false,
-    })
-}
-
-fn put(key: &str, value: impl Into<Bytes>) -> Op {
-    leased(key, value, 0)
-}
-
-fn delete(keys: Keys) -> Op {
-    Op::Delete {
-        keys,
-        with_previous: false,
-    }
-}
-
-fn all(success: Vec<Op>) -> Op {
-    Op::Txn(Txn {
-        success,
-        ..Txn::default()
-    })
-}
-
-fn everything(revision: Revision) -> Range {
-    Range {
-        keys: Keys::prefix(""),
-        revision,
-        ..Range::default()
-    }
-}
+use crate::kv::etcd::response::{self, Outcome, Refusal};
+use crate::users::Right;
 
 fn keys(first: u8, end: u8) -> Keys {
     Keys {
@@ -371,21 +256,8 @@ fn after_a_restore_a_filter_finds_the_change_of_a_key_with_an_old_lease() {
 #[test]
 fn both_branches_and_all_comparisons_need_their_permissions() {
     let mut client = Client::new();
-    let mut add = |name: &str, right, prefix: &'static str| {
-        let change = Change::Add {
-            name: name.into(),
-            password: String::new(),
-            grants: vec![Grant {
-                right,
-                prefix: prefix.into(),
-            }],
-        };
-        let (users, id) = (&mut client.replica.kv.users, name.len() as u64);
-        users.change(id, Principal::Node, &change).unwrap();
-        Principal::NodeFor(id)
-    };
-    let (admin, ann) = (add("a", Right::Admin, ""), add("an", Right::Write, "a/"));
-    let reader = add("bob", Right::Read, "");
+    let grants = [(Right::Admin, ""), (Right::Write, "a/"), (Right::Read, "")];
+    let [admin, ann, reader] = grants.map(|grant| client.add_user(&[grant]));
     assert_eq!(client.run(put("a/k", "v")), Err(Refusal::NoLogin));
     client.principal = admin;
     let foreign = client.grant(0).unwrap();

@@ -1,13 +1,21 @@
 //! Execution exactly once, as a client sees it: first the known traps one by one, then random
 //! sequences of commands.
 
+mod bounds;
+mod client;
 mod etcd;
+mod etcd_permissions;
+mod etcd_rules;
+mod eviction;
 mod expired;
+mod field_expiry;
 mod maintenance;
 mod model;
 mod quota;
+mod redis_permissions;
 mod snapshots;
 mod transactions;
+mod uploads;
 mod users;
 
 use super::*;
@@ -38,6 +46,7 @@ fn the_store_identity_includes_every_limit_that_the_gate_uses() {
 }
 
 /// A replica with its log position and clock.
+#[derive(Clone)]
 struct Replica {
     kv: Kv,
     at: At,

@@ -16,8 +16,8 @@ struct Leader {
 }
 
 impl Leader {
-    /// With 8 GiB, at the newest cluster version.
-    fn new() -> Self {
+    /// With 8 GiB, before its first commit.
+    fn elected() -> Self {
         let kv = Kv::new(Limits::default()).with_memory_limit(Some(8 * GIB));
         let config = Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
         let raft = Raft::new(config, HardState::default(), Vec::new());
@@ -31,6 +31,12 @@ impl Leader {
         let (next_term, granted) = (1, true);
         leader.hears(2, 0, Message::PreVoteReply { next_term, granted });
         leader.hears(2, 1, Message::VoteReply { granted });
+        leader
+    }
+
+    /// At the newest cluster version.
+    fn new() -> Self {
+        let mut leader = Self::elected();
         leader.commit();
         let level = leader.kv.newest_level();
         for id in [2, 3] {
@@ -276,4 +282,90 @@ fn a_follower_takes_no_entries_while_its_snapshot_retains_too_much_memory() {
     assert!(!takes_entry(&mut node));
     node.replica.snapshot_failed();
     assert!(takes_entry(&mut node));
+}
+
+#[test]
+fn beside_a_large_state_the_log_may_take_a_seventh_of_the_memory_and_a_sixth_with_deletions() {
+    let (seventh, sixth, large) = (8 * GIB / 7, 8 * GIB / 6, 4 * GIB + 1);
+    for (snapshot_bytes, log, expected) in [
+        (large, seventh - 1, Pressure::Low),
+        (large, seventh, Pressure::High),
+        (large, sixth - 1, Pressure::High),
+        (large, sixth, Pressure::Critical),
+        (large - 1, sixth, Pressure::Low),
+    ] {
+        let mut leader = Leader::new();
+        leader.begin_snapshot();
+        let Leader { mut replica, kv } = leader;
+        replica.note_resources(kv.resources().map(|it| Resources {
+            snapshot_bytes,
+            ..it
+        }));
+        let policy = &mut replica.snapshot_policy;
+        policy.applied((log - policy.log_during_snapshot().unwrap()) as usize);
+        assert_eq!(
+            replica.snapshot_pressure(),
+            expected,
+            "with {log} bytes of log"
+        );
+        replica.snapshot_failed();
+        assert_eq!(replica.snapshot_pressure(), Pressure::Low);
+    }
+}
+
+#[test]
+fn a_copy_that_retains_almost_nothing_is_under_no_pressure_on_a_full_node() {
+    let (mut replica, full, noise) = (Leader::new().replica, 8 * GIB / 100 * 96, 8 * GIB / 200);
+    for (grown, expected) in [(noise - 1, Pressure::Low), (noise, Pressure::Critical)] {
+        replica.note_resident(full + grown);
+        assert_eq!(replica.copy_pressure(full), expected);
+    }
+}
+
+impl Leader {
+    /// The answer to a follower's request for a read index.
+    fn read_index(&mut self) -> Option<u64> {
+        let (id, level) = (1 << 62 | 7, self.kv.newest_level());
+        self.hears(2, 1, Message::HeartbeatReply { round: id, level });
+        let messages = self.replica.output(ReadyFilter::MESSAGES).messages;
+        messages.iter().find_map(|it| match it.message {
+            Message::Heartbeat {
+                round,
+                matched_by_all,
+                ..
+            } if round == id => Some(matched_by_all),
+            _ => None,
+        })
+    }
+}
+
+#[test]
+fn a_leader_gives_no_read_index_before_its_first_commit() {
+    let mut leader = Leader::elected();
+    assert_eq!(
+        leader.read_index(),
+        None,
+        "it may miss writes of the last term"
+    );
+    leader.commit();
+    assert_eq!(leader.read_index(), Some(leader.replica.raft().commit()));
+}
+
+#[test]
+fn a_leader_gives_no_read_index_before_its_fork_and_its_clock_or_after_it_has_stopped() {
+    let mut leader = Leader::new();
+    leader.replica.awaits_fork = true;
+    assert_eq!(leader.read_index(), None, "before the fork");
+    leader.replica.awaits_fork = false;
+    assert!(leader.read_index().is_some());
+
+    leader.replica.note_wall_clock(1_000_000, true);
+    let (round, level) = (1 << 63 | 1_000_000_000, leader.kv.newest_level());
+    leader.hears(2, 1, Message::HeartbeatReply { round, level });
+    assert_eq!(leader.read_index(), None, "before the clock is set");
+    leader.commit();
+    assert!(leader.read_index().is_some());
+
+    leader.replica.abandon();
+    assert_eq!(leader.read_index(), None, "after the stop");
 }

@@ -1,0 +1,176 @@
+use super::*;
+use crate::etcd::tests::FrontEnd;
+use crate::kv::{Command, Op};
+use crate::users::{Change, Grant, Right};
+
+impl FrontEnd {
+    /// Returns the revision of the change, which is the id of an added user.
+    fn change(&self, change: Change) -> UserId {
+        let execute = |command: Command| {
+            self.node
+                .execute(Principal::Node.with_header(&command.to_bytes()));
+            self.node.last_index()
+        };
+        let (session, op) = (execute(Command::OpenSession), Op::ChangeUsers(change));
+        execute(Command::Execute {
+            session,
+            seq: 1,
+            lowest_unanswered: 1,
+            op,
+        })
+    }
+
+    fn add(&self, name: &str, right: Right, prefix: &'static str) -> UserId {
+        let grants = vec![Grant {
+            right,
+            prefix: prefix.into(),
+        }];
+        self.change(Change::Add {
+            name: name.into(),
+            password: "hash".into(),
+            grants,
+        })
+    }
+
+    fn authenticate(&mut self, password: &str) -> Result<String, Status> {
+        let request = pb::AuthenticateRequest {
+            name: "ann".into(),
+            password: password.into(),
+        };
+        let response: pb::AuthenticateResponse =
+            self.call("/etcdserverpb.Auth/Authenticate", &request)?;
+        Ok(response.token)
+    }
+
+    /// A call that only the front end authorizes.
+    fn status(&mut self) -> Result<(), Status> {
+        self.call("/etcdserverpb.Maintenance/Status", &())
+    }
+}
+
+/// A client with an unused token of ann, who may write `a/`; and the id of an administrator.
+fn with_token() -> (FrontEnd, UserId) {
+    let mut front = FrontEnd::new(false);
+    let admin = front.add("admin", Right::Admin, "");
+    front.node.login = Some(ConnectionIdentity::User(front.add(
+        "ann",
+        Right::Write,
+        "a/",
+    )));
+    front.credentials.token = Some(front.authenticate("secret").unwrap());
+    (front, admin)
+}
+
+#[test]
+fn a_token_has_the_rights_of_its_user_even_beside_a_certificate() {
+    let (mut front, admin) = with_token();
+    front.credentials.certificate = Some(admin);
+    // Only the first call verifies the token.
+    let denied = || Err(status::PERMISSION_DENIED);
+    assert_eq!(
+        ["b", "a/k", "b"].map(|key| front.put(key, 1)),
+        [denied(), Ok(()), denied()]
+    );
+    front.credentials.token = Some("invalid".into());
+    assert_eq!(front.put("b", 1), Err(status::INVALID_TOKEN));
+    front.credentials.token = None;
+    assert_eq!(front.put("b", 1), Ok(()));
+    front.credentials.certificate = Some(404);
+    assert_eq!(front.status(), Err(status::USER_EMPTY));
+}
+
+#[test]
+fn a_verified_token_ends_with_its_password_or_its_user() {
+    let (name, password) = (|| "ann".into(), "new hash".into());
+    for change in [
+        Change::Password {
+            name: name(),
+            password,
+        },
+        Change::Remove { name: name() },
+    ] {
+        let (mut front, _) = with_token();
+        assert_eq!(front.status(), Ok(()));
+        front.change(change);
+        assert_eq!(
+            front.status(),
+            Err(status::INVALID_TOKEN),
+            "a revoked token works"
+        );
+    }
+}
+
+#[test]
+fn a_verification_is_remembered_only_until_the_token_expires() {
+    let (mut front, _) = with_token();
+    assert_eq!(front.status(), Ok(()));
+    front.node.login = None;
+    assert_eq!(front.status(), Ok(()));
+    for verified in front.server.tokens.0.lock().values_mut() {
+        verified.expires_s -= TOKEN_LIFETIME_S;
+    }
+    assert_eq!(front.status(), Err(status::INVALID_TOKEN));
+}
+
+/// Anyone with a backup can seal a token.
+#[test]
+fn an_intact_token_is_refused_unless_its_password_logs_in_its_user() {
+    let (mut front, admin) = with_token();
+    for (login, expected) in [
+        (None, status::INVALID_TOKEN),
+        (Some(ConnectionIdentity::User(admin)), status::INVALID_TOKEN),
+        (Some(ConnectionIdentity::provisional(1)), status::NO_LEADER),
+    ] {
+        front.node.login = login;
+        assert_eq!(front.status(), Err(expected), "an unverified token works");
+    }
+}
+
+#[test]
+fn an_empty_or_wrong_password_gets_no_token() {
+    let (mut front, _) = with_token();
+    assert_eq!(front.authenticate(""), Err(status::AUTH_FAILED));
+    front.node.login = None;
+    assert_eq!(front.authenticate("wrong"), Err(status::AUTH_FAILED));
+}
+
+#[test]
+fn anonymous_clients_get_only_the_member_list_without_a_revision() {
+    for mut front in [with_token().0, FrontEnd::new(true)] {
+        front.credentials.token = None;
+        for (service, methods) in [
+            ("etcdserverpb.KV", "Range Put Txn DeleteRange Compact"),
+            ("etcdserverpb.Watch", "Watch"),
+            (
+                "etcdserverpb.Lease",
+                "LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive LeaseLeases",
+            ),
+            (
+                "etcdserverpb.Maintenance",
+                "Status Alarm Defragment MoveLeader",
+            ),
+            ("etcdserverpb.Auth", "AuthStatus"),
+            ("v3lockpb.Lock", "Lock Unlock"),
+            (
+                "v3electionpb.Election",
+                "Campaign Proclaim Leader Observe Resign",
+            ),
+        ] {
+            for method in methods.split(' ') {
+                let result = front.call::<()>(&format!("/{service}/{method}"), &());
+                assert_eq!(result, Err(status::USER_EMPTY), "{method}");
+            }
+        }
+        let list: pb::MemberListResponse =
+            front.call("/etcdserverpb.Cluster/MemberList", &()).unwrap();
+        assert_eq!((list.members.len(), list.header.unwrap().revision), (1, 0));
+    }
+}
+
+#[test]
+fn a_leadership_transfer_is_requested_with_the_callers_rights() {
+    let (mut front, _) = with_token();
+    let result = front.call::<()>("/etcdserverpb.Maintenance/MoveLeader", &());
+    assert_eq!(result, Err(status::BAD_TRANSFEREE));
+    assert_eq!(front.node.requester, front.node.login);
+}

@@ -1,0 +1,260 @@
+//! Whole calls, without a transport and without consensus.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use crossbeam::channel::{Receiver, Sender, bounded};
+use prost::Message;
+
+use super::call::{Credentials, Sink};
+use super::caller::encode;
+use super::open_call::OpenCall;
+use super::server::Server;
+use super::{pb, status};
+use crate::client::{Error, Multiplexer};
+use crate::grpc::Status;
+use crate::net::{LocalNode, NodeContext};
+use crate::redis::forwarder::Forwarder;
+use crate::testkit::FakeNode;
+
+type Answer = Result<Bytes, Status>;
+
+impl Sink for Sender<Answer> {
+    fn send(&self, message: Bytes) {
+        self.respond(Ok(message));
+    }
+
+    fn finish(&self, status: Status) {
+        self.respond(Err(status));
+    }
+
+    fn respond(&self, result: Answer) {
+        let _ = self.try_send(result);
+    }
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    fn queued_bytes(&self) -> usize {
+        0
+    }
+}
+
+pub(super) struct FrontEnd {
+    pub node: FakeNode,
+    pub server: Server,
+    pub credentials: Credentials,
+}
+
+impl FrontEnd {
+    pub fn new(requires_login: bool) -> Self {
+        let (node, multiplexer) = (FakeNode::new(), Multiplexer::new(1, "").unwrap());
+        let context = NodeContext {
+            requires_login,
+            ..node.context()
+        };
+        let forwarder = Forwarder::new(
+            context.clone(),
+            multiplexer.start(),
+            multiplexer.waker().unwrap(),
+        );
+        Self {
+            node,
+            server: Server::start(context, forwarder.unwrap()).unwrap(),
+            credentials: Credentials::default(),
+        }
+    }
+
+    /// Begins a call, which reaches the store with the next [`run`](Self::run).
+    fn begin(&self, path: &str, request: &impl Message) -> (OpenCall, Receiver<Answer>) {
+        let (sink, answer) = bounded::<Answer>(1);
+        let mut call = self
+            .server
+            .open(path, self.credentials.clone(), Arc::new(sink));
+        call.message(encode(request));
+        (call, answer)
+    }
+
+    fn run(&mut self) {
+        while self.server.flush(&mut self.node) {}
+    }
+
+    pub fn call<M: Message + Default>(
+        &mut self,
+        path: &str,
+        request: &impl Message,
+    ) -> Result<M, Status> {
+        let (_call, answer) = self.begin(path, request);
+        self.run();
+        let answer = answer.recv_timeout(Duration::from_secs(20)).expect(path)?;
+        Ok(M::decode(answer).unwrap())
+    }
+
+    pub fn put(&mut self, key: &'static str, len: usize) -> Result<(), Status> {
+        let request = pb::PutRequest {
+            key: key.into(),
+            value: vec![0; len].into(),
+            ..Default::default()
+        };
+        self.call("/etcdserverpb.KV/Put", &request)
+    }
+
+    fn keys(&mut self) -> Result<Vec<Bytes>, Status> {
+        let request = pb::RangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            ..Default::default()
+        };
+        let response: pb::RangeResponse = self.call("/etcdserverpb.KV/Range", &request)?;
+        Ok(response.kvs.into_iter().map(|it| it.key).collect())
+    }
+
+    fn with_leases() -> Self {
+        let mut front = Self::new(false);
+        for id in [1, 2] {
+            let request = pb::LeaseGrantRequest { id, ttl: 60 };
+            front
+                .call::<()>("/etcdserverpb.Lease/LeaseGrant", &request)
+                .unwrap();
+        }
+        front
+    }
+
+    fn lock(&self, lease: i64) -> (OpenCall, Receiver<Answer>) {
+        let name = "l".into();
+        self.begin("/v3lockpb.Lock/Lock", &pb::LockRequest { name, lease })
+    }
+}
+
+impl Drop for FrontEnd {
+    fn drop(&mut self) {
+        self.server.stop();
+    }
+}
+
+#[test]
+fn a_lock_has_one_holder_and_a_cancelled_call_removes_only_its_own_claim() {
+    let mut front = FrontEnd::with_leases();
+    let (holder, waiter, retry) = (front.lock(2), front.lock(1), front.lock(1));
+    front.run();
+    assert!(holder.1.try_recv().unwrap().is_ok());
+    assert!(waiter.1.is_empty() && retry.1.is_empty(), "two holders");
+    drop((holder, waiter, front.lock(2)));
+    front.run();
+    assert_eq!(front.keys().unwrap(), ["l/1", "l/2"]);
+    drop(retry);
+    front.run();
+    assert_eq!(front.keys().unwrap(), ["l/2"]);
+}
+
+#[test]
+fn a_waiter_whose_lease_has_ended_does_not_get_the_lock() {
+    let mut front = FrontEnd::with_leases();
+    let (_holder, waiter) = (front.lock(1), front.lock(2));
+    let revoke = |id| {
+        front.begin(
+            "/etcdserverpb.Lease/LeaseRevoke",
+            &pb::LeaseRevokeRequest { id },
+        )
+    };
+    let _calls = [1, 2].map(revoke);
+    front.run();
+    assert_eq!(
+        waiter.1.try_recv().unwrap().unwrap_err().message,
+        "mutex: session is expired"
+    );
+}
+
+#[test]
+fn only_the_current_leader_of_an_election_can_proclaim_and_resign() {
+    let front = &mut FrontEnd::with_leases();
+    let path = |method| format!("/v3electionpb.Election/{method}");
+    let campaign = |front: &mut FrontEnd| {
+        let request = pb::CampaignRequest {
+            name: "e".into(),
+            lease: 1,
+            value: "v".into(),
+        };
+        let response: pb::CampaignResponse = front.call(&path("Campaign"), &request).unwrap();
+        response.leader.unwrap()
+    };
+    let proclaims_and_resigns = |front: &mut FrontEnd, key: &pb::LeaderKey| {
+        let leader = Some(key.clone());
+        let request = pb::ProclaimRequest {
+            leader: leader.clone(),
+            value: "w".into(),
+        };
+        let proclaimed = front.call::<()>(&path("Proclaim"), &request);
+        front
+            .call::<()>(&path("Resign"), &pb::ResignRequest { leader })
+            .unwrap();
+        proclaimed.is_ok()
+    };
+    let old = campaign(front);
+    assert!(proclaims_and_resigns(front, &old));
+    assert!(!proclaims_and_resigns(
+        front,
+        &pb::LeaderKey {
+            rev: 0,
+            ..old.clone()
+        }
+    ));
+    let new = campaign(front);
+    assert!(!proclaims_and_resigns(front, &old));
+    assert!(proclaims_and_resigns(front, &new));
+}
+
+#[test]
+fn a_large_read_takes_no_local_copy_before_the_leaders_index_is_applied() {
+    let mut front = FrontEnd::new(false);
+    front.put("k", 300_000).unwrap();
+    let (events, asked) = bounded(4);
+    let copies = events.clone();
+    // This node stops without applying anything.
+    front.server.headers.node.get_or_init(|| LocalNode {
+        events: Arc::new(move |index, _| events.try_send(Some(index)).unwrap()),
+        copy: Arc::new(move || copies.try_send(None).ok().and(None)),
+        confirm: Arc::new(drop),
+        has_leader: Arc::new(|| true),
+        identity: Arc::new(|| None),
+        memory_limit: None,
+    });
+    assert_eq!(front.keys(), Err(status::STOPPED));
+    assert_eq!(
+        Vec::from_iter(asked.try_iter()),
+        [Some(front.node.last_index())]
+    );
+}
+
+/// Clients repeat a write after "no leader".
+#[test]
+fn a_write_in_doubt_is_reported_as_timed_out() {
+    let waited = Duration::ZERO;
+    for (error, expected) in [
+        (
+            Error::Unknown {
+                asked: Vec::new(),
+                waited,
+            },
+            status::TIMED_OUT,
+        ),
+        (
+            Error::SessionExpired {
+                asked: Vec::new(),
+                session: 1,
+            },
+            status::TIMED_OUT,
+        ),
+        (
+            Error::Unavailable {
+                asked: Vec::new(),
+                waited,
+            },
+            status::NO_LEADER,
+        ),
+    ] {
+        assert_eq!(status::status_of_error(&error), expected);
+    }
+}

@@ -1,0 +1,250 @@
+//! The permissions that each kind of etcd request needs.
+
+use super::client::*;
+use crate::kv::Comparison;
+use crate::kv::etcd::request::{Compare, Keys, Op, Put, Range, Request, Test, Txn};
+use crate::kv::etcd::response::{Outcome, Refusal};
+use crate::users::{Principal, Right};
+
+const ADMIN: Principal = Principal::NodeFor(1);
+const DENIED: Option<Refusal> = Some(Refusal::PermissionDenied);
+
+/// The client of a user who may read `r/` and write `w/`.
+fn user() -> Client {
+    let mut client = Client::new();
+    for key in ["n/k", "r/k", "w/k"] {
+        client.run(put(key, "v")).unwrap();
+    }
+    client.add_user(&[(Right::Admin, "")]);
+    client.principal = client.add_user(&[(Right::Read, "r/"), (Right::Write, "w/")]);
+    client
+}
+
+/// Ranges at the edges of that user's grants, each with the user's right to it.
+fn ranges() -> impl Iterator<Item = (Keys, Option<Right>)> {
+    let table = [
+        ("r/k", "", Some(Right::Read)),
+        ("r/", "r0", Some(Right::Read)),
+        ("r/", "r0\0", None),
+        ("r/", "w0", None),
+        ("w/k", "", Some(Right::Write)),
+        ("w/", "w0", Some(Right::Write)),
+        ("w/", "w0\0", None),
+        ("w/", "\0", None),
+        ("w", "w0", None),
+        ("w0", "", None),
+        ("n/k", "", None),
+        ("\0", "\0", None),
+    ];
+    table.into_iter().map(|(key, end, right)| {
+        let (key, end) = (key.into(), end.into());
+        (Keys { key, end }, right)
+    })
+}
+
+/// Runs the operation alone, in a logged transaction, and nested in both branches.
+fn assert_allowed(client: &Client, op: Op, is_allowed: bool) {
+    let otherwise = |op| {
+        Op::Txn(Txn {
+            failure: vec![op],
+            ..Txn::default()
+        })
+    };
+    let logged = |op| all(vec![delete(Keys::one("w/other")), op]);
+    for op in [
+        op.clone(),
+        logged(op.clone()),
+        otherwise(op.clone()),
+        logged(all(vec![all(vec![op.clone()])])),
+        otherwise(otherwise(op)),
+    ] {
+        let mut copy = client.clone();
+        let refusal = copy.run(op.clone()).err();
+        if is_allowed {
+            assert_eq!(refusal, None, "{op:?}");
+        } else {
+            assert_eq!(refusal, DENIED, "allowed beyond the grants: {op:?}");
+            assert_eq!(copy.contents(), client.contents());
+        }
+    }
+}
+
+#[test]
+fn a_comparison_needs_the_right_to_read_its_whole_range() {
+    let client = user();
+    for (keys, right) in ranges() {
+        for test in [
+            Test::Version(0),
+            Test::Created(0),
+            Test::Modified(0),
+            Test::Lease(0),
+            Test::Value("v".into()),
+        ] {
+            let compare = |keys| Compare {
+                keys,
+                is: Comparison::Equal,
+                test: test.clone(),
+            };
+            let compares = [Keys::one("r/k"), keys.clone()].map(compare).into();
+            let txn = Txn {
+                compares,
+                ..Txn::default()
+            };
+            assert_allowed(&client, Op::Txn(txn), right.is_some());
+        }
+    }
+}
+
+#[test]
+fn a_read_needs_the_right_to_its_whole_range_with_any_option() {
+    let client = user();
+    for (keys, right) in ranges() {
+        let plain = Range {
+            keys,
+            ..Range::default()
+        };
+        let mut reads = vec![plain; 5];
+        reads[1].count_only = true;
+        reads[2].keys_only = true;
+        reads[3].limit = 1;
+        reads[4].revision = client.revision();
+        for range in reads {
+            assert_allowed(&client, Op::Range(range), right.is_some());
+        }
+    }
+}
+
+#[test]
+fn a_deletion_needs_the_right_to_write_its_whole_range() {
+    let client = user();
+    for with_previous in [false, true] {
+        for (keys, right) in ranges() {
+            let op = Op::Delete {
+                keys,
+                with_previous,
+            };
+            assert_allowed(&client, op, right == Some(Right::Write));
+        }
+    }
+}
+
+#[test]
+fn a_put_needs_the_right_to_write_even_if_it_keeps_the_value() {
+    let client = user();
+    for key in ["n/k", "r/k", "w/k"] {
+        for options in 0..8 {
+            let put = Put {
+                key: key.into(),
+                value: (options & 1 == 0).then(|| "new".into()),
+                lease: (options & 2 == 0).then_some(0),
+                with_previous: options & 4 == 0,
+            };
+            assert_allowed(&client, Op::Put(put), key == "w/k");
+        }
+    }
+}
+
+#[test]
+fn every_request_needs_an_existing_user() {
+    let mut client = user();
+    let id = client.grant(0).unwrap();
+    for request in [
+        Request::Op(all(Vec::new())),
+        Request::Op(put("w/k", "v")),
+        Request::Compact(1),
+        Request::Grant { id: 0, ttl_s: 5 },
+        Request::Revoke(id),
+        Request::Renew(vec![id]),
+        Request::TimeToLive {
+            id,
+            with_keys: false,
+        },
+        Request::Leases,
+        Request::Revision,
+    ] {
+        let refusals = [client.principal, Principal::Nobody, Principal::NodeFor(9)]
+            .map(|principal| client.copy_as(principal).send(request.clone()).err());
+        let expected = [None, Some(Refusal::NoLogin), Some(Refusal::UnknownUser)];
+        assert_eq!(refusals, expected, "{request:?}");
+    }
+}
+
+#[test]
+fn a_compaction_needs_the_right_to_write_some_key() {
+    for (grants, refusal) in [
+        (&[][..], DENIED),
+        (&[(Right::Read, "")], DENIED),
+        (&[(Right::Admin, "backup")], DENIED),
+        (&[(Right::Read, ""), (Right::Write, "w/")], None),
+        (&[(Right::Admin, "")], None),
+    ] {
+        let mut client = user();
+        client.principal = client.add_user(grants);
+        assert_eq!(
+            client.send(Request::Compact(3)).err(),
+            refusal,
+            "{grants:?}"
+        );
+        let past = client.copy_as(ADMIN).run(Op::Range(everything(2)));
+        assert_eq!(past.is_ok(), refusal.is_some());
+    }
+}
+
+#[test]
+fn only_its_owner_and_administrators_use_a_lease() {
+    for chosen in [0, 7, -7] {
+        let mut client = user();
+        let id = client.grant(chosen).unwrap();
+        let other = client.add_user(&[(Right::Write, "")]);
+        client.restart();
+        for (principal, refusal) in [(client.principal, None), (ADMIN, None), (other, DENIED)] {
+            let mut client = client.copy_as(principal);
+            let ttl_s = if refusal.is_none() { 10 } else { 0 };
+            let renewed = client.send(Request::Renew(vec![id])).unwrap().outcome;
+            assert_eq!(
+                renewed,
+                Outcome::Renewed(vec![ttl_s]),
+                "another user's lease"
+            );
+            assert_eq!(client.run(leased("w/k", "v", id)).err(), refusal);
+            assert_eq!(client.send(Request::Revoke(id)).err(), refusal);
+        }
+    }
+}
+
+#[test]
+fn listing_and_revoking_a_lease_need_the_right_to_each_of_its_keys() {
+    for (key, listing, revoking) in [
+        ("w/z", None, None),
+        ("r/k", None, DENIED),
+        ("z", DENIED, DENIED),
+    ] {
+        let mut client = user();
+        let (id, owner) = (client.grant(0).unwrap(), client.principal);
+        client.run(leased("w/k", "v", id)).unwrap();
+        client.principal = ADMIN;
+        client.run(leased(key, "v", id)).unwrap();
+        client.principal = owner;
+        let mut list = |with_keys| client.send(Request::TimeToLive { id, with_keys }).err();
+        assert_eq!([list(false), list(true)], [None, listing], "listing {key}");
+        assert_eq!(
+            client.send(Request::Revoke(id)).err(),
+            revoking,
+            "revoking deletes {key}"
+        );
+    }
+}
+
+#[test]
+#[cfg(feature = "cli")]
+fn a_local_read_needs_the_same_rights_as_a_query() {
+    let client = user();
+    for (keys, right) in ranges() {
+        let request = Request::Op(Op::Range(Range {
+            keys,
+            ..Range::default()
+        }));
+        let read = client.replica.kv.read_etcd(client.principal, &request, 1);
+        assert_eq!(read.is_ok(), right.is_some(), "{request:?}");
+    }
+}

@@ -1,0 +1,145 @@
+//! When a follower answers a read, and when it sends the client to the leader.
+
+use super::*;
+use crate::machine::Resources;
+
+struct Follower(Replica<&'static str>);
+
+const FIRST: EntryId = EntryId { term: 1, index: 1 };
+
+impl Follower {
+    /// It has applied the first entry of node 2.
+    fn new(allows_follower_reads: bool) -> Self {
+        let config = Config::new(1, Configuration::of_voters([1, 2, 3]), 1);
+        let raft = Raft::new(config, HardState::default(), Vec::new());
+        let mut follower = Self(Replica::new(raft, 2, None));
+        follower.0.note_resources(Some(Resources {
+            allows_follower_reads,
+            ..Resources::default()
+        }));
+        follower.0.step(append(EntryId::ZERO));
+        follower.answered();
+        follower
+    }
+
+    /// Begins a read, and returns the round of its request for a read index.
+    fn read(&mut self) -> u64 {
+        let _earlier = self.0.output(ReadyFilter::MESSAGES);
+        self.0.query_anywhere(Bytes::new(), 1000, "read");
+        match &self.0.output(ReadyFilter::MESSAGES).messages[..] {
+            [
+                Envelope {
+                    message: Message::HeartbeatReply { round, .. },
+                    ..
+                },
+            ] => *round,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn refuses_a_read(&mut self) -> bool {
+        self.0.query_anywhere(Bytes::new(), 1000, "new");
+        self.ended() == [("new", self.0.not_leader())]
+    }
+
+    fn hear(&mut self, term: Term, round: u64, read_index: Index) {
+        let message = Message::Heartbeat {
+            commit: 1,
+            matched_by_all: read_index,
+            round,
+            time_ms: 9000,
+        };
+        self.0.step(Envelope {
+            term,
+            message,
+            ..append(FIRST)
+        });
+    }
+
+    /// Applies what is committed, and returns the number of reads that are answered then.
+    fn answered(&mut self) -> usize {
+        write(&mut self.0);
+        let ready = self.0.output(ReadyFilter::work(ApplyBudget::EVERYTHING));
+        ready.work.reads.into_waiters().count()
+    }
+
+    fn ended(&mut self) -> Vec<(&'static str, End)> {
+        self.0.output(ReadyFilter::NOTHING).ended
+    }
+}
+
+#[test]
+fn a_follower_answers_once_it_has_applied_the_read_index_and_with_the_leaders_time() {
+    let mut follower = Follower::new(true);
+    let round = follower.read();
+    assert_eq!(follower.answered(), 0);
+    follower.hear(1, round, 2);
+    assert_eq!(follower.answered(), 0, "a stale read");
+    follower.0.step(append(FIRST));
+    assert_eq!(
+        (follower.answered(), follower.0.raft.read_time_ms()),
+        (1, 9000)
+    );
+}
+
+#[test]
+fn a_read_index_commits_only_an_entry_of_the_leaders_term() {
+    for (term, commit) in [(1, 2), (2, 1)] {
+        let (mut follower, mut uncommitted) = (Follower::new(true), append(FIRST));
+        if let Message::Append { commit, .. } = &mut uncommitted.message {
+            *commit = 1;
+        }
+        follower.0.step(uncommitted);
+        follower.hear(term, 1, 0);
+        follower.answered();
+        let round = follower.read();
+        follower.hear(term, round, 2);
+        assert_eq!(
+            follower.0.raft.commit(),
+            commit,
+            "a former leader's entry is committed"
+        );
+    }
+}
+
+#[test]
+fn a_read_without_its_index_fails_when_the_term_ends() {
+    let mut follower = Follower::new(true);
+    follower.read();
+    follower.hear(2, 1, 0);
+    let ended = follower.0.output(ReadyFilter::MESSAGES).ended;
+    assert_eq!(ended, [("read", End::Unknown(Doubt::LeadershipLost))]);
+}
+
+#[test]
+fn a_follower_that_lags_for_over_50_ms_refuses_reads_until_it_has_caught_up() {
+    let mut follower = Follower::new(true);
+    let round = follower.read();
+    follower.hear(1, round, 2);
+    for _ in 0..=50 / follower.0.raft.tick_ms() {
+        assert_eq!(follower.ended(), []);
+        follower.0.tick();
+    }
+    assert_eq!(follower.ended(), [("read", follower.0.not_leader())]);
+    assert!(follower.refuses_a_read());
+    follower.0.step(append(FIRST));
+    follower.answered();
+    assert!(!follower.refuses_a_read());
+}
+
+#[test]
+fn a_follower_takes_no_read_if_it_is_not_allowed_to_is_full_or_has_stopped() {
+    assert!(Follower::new(false).refuses_a_read());
+    let mut full = Follower::new(true);
+    assert_eq!(
+        [(); 3].map(|()| full.refuses_a_read()),
+        [false, false, true]
+    );
+    let mut stopped = Follower::new(true);
+    stopped.0.abandon();
+    stopped.0.query_anywhere(Bytes::new(), 1000, "read");
+    assert_eq!(
+        stopped.ended(),
+        [("read", End::Unknown(Doubt::ShuttingDown))]
+    );
+}

@@ -1,0 +1,75 @@
+//! A node without consensus, for the unit tests of front ends.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::Leader;
+use crate::kv::Limits;
+use crate::machine::StateMachine;
+use crate::net::{LoginCallback, LoginError, NodeContext, ReplyTo, Service};
+use crate::raft::{Envelope, NodeId};
+use crate::users::ConnectionIdentity;
+use crate::wire::client::{Answer, Request};
+use crate::wire::handshake::{Hello, Login, PeerWelcome, Welcome};
+
+/// Executes every request at once. Clones share the store.
+#[derive(Clone)]
+pub(crate) struct FakeNode {
+    leader: Arc<Mutex<Leader>>,
+    /// The result of every login; `None`: the password is wrong.
+    pub login: Option<ConnectionIdentity>,
+    /// On whose behalf the last request was made.
+    pub requester: Option<ConnectionIdentity>,
+}
+
+impl FakeNode {
+    pub fn new() -> Self {
+        Self {
+            leader: Arc::new(Mutex::new(Leader::new(Limits::default(), 6))),
+            login: None,
+            requester: None,
+        }
+    }
+
+    pub fn context(&self) -> NodeContext {
+        let leader = self.leader.clone();
+        NodeContext {
+            users: Arc::new(move || leader.lock().kv.users()),
+            ..self.leader.lock().context()
+        }
+    }
+
+    pub fn execute(&self, command: Bytes) -> Answer {
+        self.leader.lock().execute(command)
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.leader.lock().kv.last().index
+    }
+}
+
+impl Service for FakeNode {
+    fn hello(&mut self, _: &Hello, _: SocketAddr) -> Option<Welcome> {
+        None
+    }
+
+    fn log_in(&mut self, _: Login, _: SocketAddr, tell: LoginCallback) {
+        tell(self.login.ok_or(LoginError::Wrong("wrong password".into())));
+    }
+
+    fn welcomed(&mut self, _: &PeerWelcome, _: &str) {}
+
+    fn absent(&mut self, _: NodeId) {}
+
+    fn peer(&mut self, _: Envelope) {}
+
+    fn request(&mut self, request: Request, reply: ReplyTo) {
+        self.requester = Some(reply.who());
+        self.leader.lock().request(request, reply);
+    }
+
+    fn flush(&mut self) {}
+}
