@@ -40,6 +40,12 @@ need() { # PROGRAM DEBIAN_PACKAGES
     command -v "$1" >/dev/null || die "this needs $1: apt-get install $2"
 }
 
+need_known() { # PROGRAM DEBIAN_PACKAGES
+    local found
+    need "$@"
+    found=$(known_version "$1") || die "this needs $1 3.4 or 3.5, not $found"
+}
+
 # Each package is held to the major version that was tried, so that a new one cannot fail an
 # unrelated change.
 from_pypi() { # FOLDER PYTHON PACKAGE...
@@ -72,10 +78,10 @@ build_rust_client() {
 prepare() { # SUITE
     local folder
     case $1 in
-    compare) need etcd etcd-server ;;
+    compare) need_known etcd etcd-server ;;
     etcdctl)
-        need etcdctl etcd-client
-        need redis-cli redis-tools
+        need_known etcdctl etcd-client
+        command -v valkey-cli >/dev/null || need redis-cli redis-tools
         ;;
     kubernetes)
         need openssl openssl

@@ -168,3 +168,21 @@ find_leader() { # ADDRESSES
 leader_answers() { # ADDRESSES
     find_leader "$1" >/dev/null
 }
+
+# Prints the product and version of a program that tests compare with. Fails if it is missing, or if
+# the tests do not know how that version differs. Valkey may take the place of Redis.
+known_version() { # redis-server | etcd | etcdctl
+    local text version
+    case $1 in
+    redis-server) text=$(redis-server --version || valkey-server --version) || return ;;
+    etcd) text=$(etcd --version) || return ;;
+    etcdctl) text=$(etcdctl version) || return ;;
+    esac
+    version=$(sed -nE '1{s/^(\w+)[^0-9]*([0-9]+\.[0-9]+).*/\1 \2/; p}' <<<"$text")
+    printf '%s\n' "$version"
+    case $version in
+    'Redis 7.'[024] | 'Redis 8.'[068] | 'Valkey 8.1' | 'Valkey 9.'[01]) ;;
+    'etcd 3.'[45] | 'etcdctl 3.'[45]) ;;
+    *) return 1 ;;
+    esac
+}

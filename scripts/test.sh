@@ -44,6 +44,7 @@ count() { # passed | failed
 }
 
 # Whether this machine meets a need: a program, or the privilege to mount or freeze a file system.
+# Of a program in an unknown version, it prints that version.
 has() { # NEED
     local point=$WORK/mount image=$WORK/image code=0
     mkdir -p "$point"
@@ -57,16 +58,18 @@ has() { # NEED
         return "$code"
         ;;
     strace) strace true ;; # A container may forbid tracing.
+    redis-cli) command -v redis-cli || command -v valkey-cli ;;
+    redis-server | etcd | etcdctl) known_version "$1" ;;
     *) command -v "$1" ;;
     esac
 }
 
 find_skipped() {
-    local name needs need
+    local name needs need found
     while read -r name needs; do
         for need in $needs; do
-            if has "$need" &>/dev/null </dev/null; then continue; fi
-            SKIPPED[$name]+=" $need"
+            if found=$(has "$need" 2>/dev/null </dev/null); then continue; fi
+            SKIPPED[$name]+=" $need${found:+ in a known version (not $found)}"
             if [[ " ${RAFTKV_MAY_SKIP-$need} " != *" $need "* ]]; then
                 FAILED+=("unexpected skip: $name needs $need")
             fi

@@ -9,6 +9,7 @@
 pub mod gateway;
 pub mod grpc;
 pub mod http;
+pub mod installed;
 pub mod native;
 mod nodes;
 pub mod processes;

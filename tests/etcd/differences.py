@@ -1,4 +1,4 @@
-"""All known differences between raftkv and etcd 3.4 that the generated comparison would meet."""
+"""All known differences from etcd 3.4 and 3.5 that the generated comparison would meet."""
 
 from collections.abc import Iterator
 from itertools import permutations, product

@@ -2,12 +2,12 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::process::Command;
 
 use raftkv::testkit::{Process, free_addresses};
 use serde_json::{Value, json};
 
 use super::migration::{check, import};
+use crate::common::installed;
 use crate::common::processes::{Cluster, kvcli, text};
 use crate::common::resp::{Client, elements, encoded};
 
@@ -360,7 +360,7 @@ fn the_collections_of_a_running_redis_are_imported() {
     let at = free_addresses(1).unwrap()[0];
     let folder = cluster.folder().join("redis");
     fs::create_dir(&folder).unwrap();
-    let mut server = Command::new("redis-server");
+    let mut server = installed::redis("server");
     server.args([
         "--bind",
         &at.ip().to_string(),
@@ -393,10 +393,16 @@ fn the_collections_of_a_running_redis_are_imported() {
         "1.0000000000000001e+300" => "1e+300".into(),
         _ => word,
     };
-    let expected: Vec<Vec<String>> = contents(&mut source, 3)
+    let mut expected: Vec<Vec<String>> = contents(&mut source, 3)
         .into_iter()
         .map(|words| words.into_iter().map(shortest).collect())
         .collect();
+    // In Redis 8.8, `XINFO STREAM` has six more fields, about idempotent producers.
+    for words in &mut expected {
+        if let Some(first) = words.iter().position(|it| it == "idmp-duration") {
+            words.drain(first..first + 12);
+        }
+    }
     for database in [0, 3] {
         for (ours, theirs) in contents(&mut target, database).iter().zip(&expected) {
             assert_eq!(ours, theirs);

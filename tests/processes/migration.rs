@@ -10,6 +10,7 @@ use std::time::Duration;
 use raftkv::kv::{Expiry, Life};
 use raftkv::testkit::{Process, free_addresses};
 
+use crate::common::installed;
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -273,11 +274,11 @@ fn the_strings_of_a_running_redis_are_imported() {
     let cluster = Cluster::start(1);
     let at = free_addresses(1).unwrap()[0];
     let (host, port) = (at.ip().to_string(), at.port().to_string());
-    let mut server = Command::new("redis-server");
+    let mut server = installed::redis("server");
     server.args(["--bind", &host, "--port", &port, "--requirepass", "p@ss"]);
     let _server = Process::spawn(server.current_dir(cluster.folder())).unwrap();
     let redis = |commands: &str| {
-        let mut client = Command::new("redis-cli");
+        let mut client = installed::redis("cli");
         client.args(["-h", &host, "-p", &port, "-a", "p@ss"]);
         with_input(&mut client, commands.as_bytes()).stdout
     };
@@ -304,16 +305,16 @@ fn the_strings_of_a_running_redis_are_imported() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
+#[ignore = "needs redis-server redis-cli"]
 fn function_libraries_are_imported_from_redis_and_exported() {
     let (first, second) = (Cluster::start(1), Cluster::start(1));
     let at = free_addresses(1).unwrap()[0];
     let (host, port) = (at.ip().to_string(), at.port().to_string());
-    let mut server = Command::new("redis-server");
+    let mut server = installed::redis("server");
     server.args(["--bind", &host, "--port", &port]);
     let _server = Process::spawn(server.current_dir(first.folder())).unwrap();
     let redis = |words: &[&str]| {
-        let mut client = Command::new("redis-cli");
+        let mut client = installed::redis("cli");
         let client = client.args(["-h", &host, "-p", &port]).args(words);
         client.output().unwrap().stdout
     };

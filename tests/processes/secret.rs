@@ -3,13 +3,14 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::Duration;
 
 use raftkv::raft::NodeId;
 use raftkv::testkit::{Cable, free_addresses};
 
 use super::settings::refusal;
+use crate::common::installed;
 use crate::common::processes::{Cluster, kvnode, text};
 
 const SECRET: &str = "kM0xJbO4Zr5dQm1cY7s0Wv3u8nTf2hLq";
@@ -54,7 +55,7 @@ fn started(size: u64) -> Cluster {
 /// `redis-cli` for one node.
 fn redis(cluster: &Cluster, id: NodeId, words: &[&str]) -> Output {
     let (host, port) = (cluster.address(id).ip(), cluster.address(id).port());
-    let mut command = Command::new("redis-cli");
+    let mut command = installed::redis("cli");
     command.args(["-h", &host.to_string(), "-p", &port.to_string()]);
     command.args(words).output().unwrap()
 }

@@ -14,6 +14,7 @@ use raftkv::tls::{Authority, Credentials, Pair, Settings};
 use raftkv::wire::handshake::Caller;
 
 use crate::common::PATIENCE;
+use crate::common::installed;
 use crate::common::native::{hello, opening};
 use crate::common::processes::{Cluster, kvcli, kvnode, text};
 
@@ -102,14 +103,14 @@ fn a_cluster_with_generated_certificates_serves_only_tls_clients() {
     for id in cluster.ids() {
         let (host, port) = (cluster.address(id).ip(), cluster.address(id).port());
         let (host, port) = (host.to_string(), port.to_string());
-        let get = Command::new("redis-cli")
+        let get = installed::redis("cli")
             .args(["--tls", "-h", &host, "-p", &port, "--cacert"])
             .arg(&authority)
             .args(["get", "k"])
             .output()
             .unwrap();
         assert_eq!(text(&get.stdout), "v\n", "{get:?}");
-        let plain = run(Command::new("redis-cli").args(["-h", &host, "-p", &port, "get", "k"]));
+        let plain = run(installed::redis("cli").args(["-h", &host, "-p", &port, "get", "k"]));
         let said = text(&plain.stdout);
         assert!(said.contains("encrypted connections only"), "{plain:?}");
     }

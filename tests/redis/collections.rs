@@ -7,8 +7,10 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 
+use super::differences::{comparable, retain_comparable};
 use super::oracle::{Redis, answers};
 use crate::common::Nodes;
+use crate::common::installed::{self, Server};
 use crate::common::resp::Client;
 
 const TEMPLATES: &str = include_str!("collections.txt");
@@ -26,7 +28,7 @@ struct Group {
 }
 
 impl Templates {
-    fn read(is_redis_7_0: bool) -> Self {
+    fn read(is_before_7_4: bool) -> Self {
         let mut all = Self::default();
         for line in TEMPLATES
             .lines()
@@ -37,7 +39,7 @@ impl Templates {
             } else if let Some(group) = all.groups.last_mut() {
                 match line.strip_prefix('+') {
                     Some(line) => group.setup.push(line),
-                    None if is_redis_7_0 && line.starts_with('!') => {}
+                    None if is_before_7_4 && line.starts_with('!') => {}
                     None => group.commands.push(line.trim_start_matches('!')),
                 }
             } else {
@@ -89,8 +91,7 @@ fn sorted(answer: &str) -> String {
 #[ignore = "needs redis-server"]
 fn collection_replies_match_redis() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
-    let about = Client::connect(redis.address).ask("INFO server");
-    let templates = Templates::read(about.contains("redis_version:7.0."));
+    let templates = Templates::read(matches!(installed::server(), Server::Redis(7, ..4)));
     let clients = RefCell::new((Client::connect(redis.address), nodes.client(0)));
     let cases = std::env::var("RAFTKV_REDIS_CASES").map_or(60, |cases| cases.parse().unwrap());
     let mut failures = Vec::new();
@@ -116,6 +117,7 @@ fn collection_replies_match_redis() {
                 lines.insert(lines.len() / 2, "MULTI".into());
                 lines.push("EXEC".into());
             }
+            retain_comparable(&mut lines);
             let setup = group.setup.iter().chain(&["SET string 5"]);
             lines.splice(..0, setup.map(|line| line.to_string()));
             let (theirs, ours) = &mut *clients.borrow_mut();
@@ -142,7 +144,7 @@ fn compare(
     let expected = answers(theirs, &commands, true, version);
     let found = answers(ours, &commands, true, version);
     for (line, (expected, found)) in lines.iter().zip(expected.iter().zip(&found)) {
-        let (expected, found) = (&with_short_floats(expected), &with_short_floats(found));
+        let [expected, found] = &[expected, found].map(|it| with_short_floats(&comparable(it)));
         if found != expected && !(line.starts_with('~') && sorted(found) == sorted(expected)) {
             return Err(format!(
                 "RESP{version} {commands:?}\n  {line}: {found:?}, not {expected:?}"

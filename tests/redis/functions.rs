@@ -6,6 +6,7 @@ use raftkv::kv::{Kv, Limits, Quota};
 use raftkv::machine::StateMachine;
 use raftkv::testkit::RedisNode;
 
+use super::differences::comparable;
 use super::oracle::Redis;
 use crate::common;
 use crate::common::Nodes;
@@ -112,7 +113,7 @@ fn functions_match_redis() {
     ] {
         let [expected, found] = clients
             .each_mut()
-            .map(|it| load(it, "FUNCTION LOAD", &code));
+            .map(|it| comparable(&load(it, "FUNCTION LOAD", &code)));
         assert_eq!(found, expected, "{code}");
     }
     let lines = "FCALL count 0, FCALL COUNT 0, FCALL put 1 k 1, FCALL_RO get 1 k, \
@@ -127,7 +128,7 @@ fn functions_match_redis() {
         FUNCTION LIST, HELLO 3, FUNCTION LIST WITHCODE LIBRARYNAME O*, FUNCTION STATS, \
         FUNCTION FLUSH ASYNC, FUNCTION LIST";
     for line in lines.split(", ") {
-        let [expected, found] = clients.each_mut().map(|client| client.ask(line));
+        let [expected, found] = clients.each_mut().map(|it| comparable(&it.ask(line)));
         assert!(
             found == expected || line == "HELLO 3",
             "{line}: {found}, not {expected}"

@@ -2,6 +2,7 @@
 
 use super::oracle::Redis;
 use crate::common::Nodes;
+use crate::common::installed::{self, Server};
 use crate::common::processes::Cluster;
 use crate::common::resp::Client;
 
@@ -36,6 +37,11 @@ fn events(connect: impl Fn() -> Client, commands: &str) -> Vec<String> {
 fn event_names_and_classes_match_redis_once_notifications_are_configured() {
     let (redis, nodes) = (Redis::start(), Nodes::start(1));
     let (theirs, ours) = (|| Client::connect(redis.address), || nodes.client(0));
+    let commands = match installed::server() {
+        // Valkey reports this deletion as `expired`.
+        Server::Valkey(..) => COMMANDS.replace("EXPIRE c 0", "DEL c"),
+        Server::Redis(..) => COMMANDS.into(),
+    };
     for classes in ["EKA", "nE", "Kg", "E$", "Elh", "Eszt", "A", "''"] {
         for line in [
             &format!("CONFIG SET notify-keyspace-events {classes}"),
@@ -44,8 +50,8 @@ fn event_names_and_classes_match_redis_once_notifications_are_configured() {
             assert_eq!(ours().ask(line), theirs().ask(line));
         }
         assert_eq!(
-            events(ours, COMMANDS),
-            events(theirs, COMMANDS),
+            events(ours, &commands),
+            events(theirs, &commands),
             "{classes}"
         );
     }

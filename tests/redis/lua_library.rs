@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use raftkv::kv::{Kv, Limits};
 
+use super::differences::comparable;
 use super::oracle::Redis;
 use crate::common::Nodes;
+use crate::common::installed::{self, Server};
 use crate::common::resp::Client;
 
 /// The calls of each form. `LUA_CALLS` in the environment sets another number.
@@ -229,7 +231,12 @@ fn lua_library_functions_match_redis() {
                 .iter()
                 .map(|it| format!("try(function() return {it} end),\n"));
             let script = format!("{PRELUDE} return {{{}}}", String::from_iter(tries));
-            let replies = clients.each_mut().map(|client| eval(client, &script));
+            let mut replies = clients.each_mut().map(|it| comparable(&eval(it, &script)));
+            // Valkey 9 does not trim the line breaks of an error's text.
+            let keeps_breaks = matches!(installed::server(), Server::Valkey(9, _));
+            if keeps_breaks && form.starts_with("redis.error_reply") {
+                replies = replies.map(|it| it.replace("\\13", "").replace("\\10", ""));
+            }
             let [expected, found] = replies.each_ref().map(|reply| bulk_strings(reply));
             assert_eq!([expected.len(), found.len()], [count; 2], "{form}");
             if expected.iter().all(|it| *it == "error") {
@@ -264,5 +271,8 @@ fn every_library_function_of_redis_is_compared() {
     let mut missing = bulk_strings(&reply);
     assert!(missing.len() > 100, "{missing:?}");
     missing.retain(|name| !known.contains(name));
+    if matches!(installed::server(), Server::Redis(8, 2..)) {
+        missing.retain(|name| *name != "cjson.decode_array_with_array_mt");
+    }
     assert_eq!(missing, [""; 0]);
 }

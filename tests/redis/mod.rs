@@ -7,6 +7,7 @@ mod blocking;
 mod clock;
 mod collections;
 mod databases;
+mod differences;
 mod eviction;
 mod field_expiry;
 mod functions;

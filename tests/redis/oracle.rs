@@ -4,7 +4,7 @@
 //! reason.
 
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
@@ -12,6 +12,8 @@ use proptest::test_runner::{Config, TestRunner};
 use raftkv::testkit::free_addresses;
 use tempfile::TempDir;
 
+use super::differences::retain_comparable;
+use crate::common::installed;
 use crate::common::resp::{Client, encoded, words};
 use crate::common::{Nodes, PATIENCE, wait_for};
 
@@ -26,7 +28,7 @@ impl Redis {
     pub fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let address = free_addresses(1).unwrap()[0];
-        let process = Command::new("redis-server")
+        let process = installed::redis("server")
             .args(["--save", "", "--bind"])
             .arg(address.ip().to_string())
             .arg("--port")
@@ -35,7 +37,7 @@ impl Redis {
             .arg(folder.path())
             .stdout(Stdio::null())
             .spawn()
-            .expect("this test compares with Redis and needs it: apt-get install redis-server");
+            .unwrap();
         let redis = Self {
             process,
             address,
@@ -381,7 +383,8 @@ fn selected_command_sequences_match_redis() {
     for place in 0..3 {
         let mut ours = nodes.client(place);
         for sequence in CHOSEN {
-            let commands: Vec<String> = sequence.iter().map(|line| line.to_string()).collect();
+            let mut commands: Vec<String> = sequence.iter().map(|line| line.to_string()).collect();
+            retain_comparable(&mut commands);
             for (pipelined, version) in [(false, 2), (true, 3)] {
                 let expected = answers(&mut theirs, &commands, pipelined, version);
                 let found = answers(&mut ours, &commands, pipelined, version);
@@ -407,7 +410,8 @@ fn replies_match_redis_byte_for_byte() {
     });
     let sequences = prop::collection::vec(command(), 1..25);
     let input = (sequences, any::<bool>(), 2_u8..=3);
-    let compared = runner.run(&input, |(commands, pipelined, version)| {
+    let compared = runner.run(&input, |(mut commands, pipelined, version)| {
+        retain_comparable(&mut commands);
         let (theirs, ours) = &mut *clients.borrow_mut();
         let began = Instant::now();
         let expected = answers(theirs, &commands, pipelined, version);

@@ -3,6 +3,7 @@
 
 use raftkv::kv::{Kv, Limits};
 
+use super::differences::comparable;
 use super::lua_library::eval;
 use super::oracle::Redis;
 use crate::common::Nodes;
@@ -66,7 +67,7 @@ fn scripts_match_redis() {
             for line in [&format!("HELLO {version}"), "FLUSHALL", "RPUSH list 1 2"] {
                 client.ask(line);
             }
-            let reply = client.eval(script, "2 a list 7 x");
+            let reply = comparable(&client.eval(script, "2 a list 7 x"));
             [reply, client.ask("GET a"), client.ask("LRANGE list 0 -1")]
         });
         if found != expected {
@@ -116,7 +117,7 @@ fn evalsha_matches_redis() {
         let line = line
             .replace("DIGEST", &digest)
             .replace(" SCRIPT", &format!(" {script}"));
-        let [expected, found] = clients.each_mut().map(|client| client.ask(&line));
+        let [expected, found] = clients.each_mut().map(|it| comparable(&it.ask(&line)));
         assert_eq!(found, expected, "{line}");
     }
 }

@@ -1,6 +1,7 @@
 //! The commands about the server: `ACL`, `COMMAND`, `CONFIG`, `SAVE`, and those that are left out.
 
 use super::oracle::Redis;
+use crate::common::installed::{self, Server};
 use crate::common::resp::{Client, encoded, strings};
 use crate::common::{Nodes, add_users, wait_until};
 
@@ -270,7 +271,11 @@ fn command_keys_and_their_flags_match_redis() {
     ] {
         let command = format!("COMMAND INFO {name}");
         let specifications = |client: &mut Client| {
-            let info = flat(client, &command);
+            let mut info = flat(client, &command);
+            // Patched servers add this flag, for example Debian's Redis 8.0.2.
+            if name == "xread" {
+                info = info.replace(" incomplete", "");
+            }
             let arity: Vec<_> = info.split(' ').take(2).collect();
             (
                 arity.join(" "),
@@ -283,7 +288,13 @@ fn command_keys_and_their_flags_match_redis() {
             "{name}"
         );
     }
-    assert_eq!(ours.ask("ACL CAT"), theirs.ask("ACL CAT"));
+    let mut categories = theirs.ask("ACL CAT");
+    if matches!(installed::server(), Server::Redis(8, 8..)) {
+        categories = categories
+            .replace("$5\r\narray\r\n", "")
+            .replace("*22", "*21");
+    }
+    assert_eq!(ours.ask("ACL CAT"), categories);
 }
 
 #[test]

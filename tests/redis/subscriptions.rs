@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 
+use super::differences::comparable;
 use super::oracle::Redis;
 use crate::common::Nodes;
 use crate::common::resp::{Client, encoded, words};
@@ -107,8 +108,9 @@ fn subscribed_clients_may_run_the_same_commands_as_in_redis() {
             client.ask(&format!("HELLO {version}"));
         }
         for command in commands {
-            let expected = theirs.ask(command);
-            assert_eq!(ours.ask(command), expected, "{command} in RESP{version}");
+            let expected = comparable(&theirs.ask(command));
+            let found = comparable(&ours.ask(command));
+            assert_eq!(found, expected, "{command} in RESP{version}");
         }
     }
 }

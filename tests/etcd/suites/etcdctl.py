@@ -211,7 +211,7 @@ def unimplemented_calls_name_kvcli(ctl: Etcdctl) -> None:
 
 def protocols_share_keys_and_watches(ctl: Etcdctl) -> None:
     cluster: Raftkv = ctl.cluster
-    redis = ["redis-cli", "-h", HOST, "-p", str(cluster.ports[1])]
+    redis = [shutil.which("redis-cli") or "valkey-cli", "-h", HOST, "-p", str(cluster.ports[1])]
     first = ctl.put("shared", "start")
     native_watch = cluster.kvcli_command("watch", "shared", "--from", str(first + 1))
     with (
