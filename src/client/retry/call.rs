@@ -275,6 +275,12 @@ impl Call {
         self.longest_pause = LONGEST_PAUSE.max(transfer_time(bytes / 4));
     }
 
+    /// Gives each attempt at least the [allowance](crate::latency), and the call time for two.
+    pub(crate) fn adapt(&mut self, allowance: Duration) {
+        self.attempt_timeout = self.attempt_timeout.max(allowance);
+        self.prolong(self.started + 2 * allowance);
+    }
+
     /// Moves the deadline to `until`, within [`LONGEST_CALL`]. Never shortens the call.
     pub(crate) fn prolong(&mut self, until: Duration) {
         self.deadline = self.deadline.max(until.min(self.started + LONGEST_CALL));

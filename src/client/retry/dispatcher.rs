@@ -350,7 +350,9 @@ impl<T> Dispatcher<T> {
         let own = work.large_bytes();
         self.large_bytes += own;
         let ahead = self.large_bytes + if own > 0 { FROM_OTHER_NODES } else { 0 };
-        let mut call = self.new_call(idempotency, now, ahead);
+        let extra = transfer_time(ahead) * u32::from(self.is_patient);
+        let within = self.timeout.saturating_add(extra);
+        let mut call = Call::new(idempotency, now, within, self.attempt_timeout);
         if let (Some(server), Work::Other(Ask::Query(_))) = (self.reader, &work)
             && now >= self.reader_paused_until
         {
@@ -365,19 +367,6 @@ impl<T> Dispatcher<T> {
             .entry(id)
             .and_modify(|it| it.large_bytes = own);
         self.advance(now, id);
-    }
-
-    /// Creates the call of a request that may wait for `ahead` bytes of large writes.
-    fn new_call(&self, idempotency: Idempotency, now: Duration, ahead: usize) -> Call {
-        if !self.is_patient {
-            return Call::new(idempotency, now, self.timeout, self.attempt_timeout);
-        }
-        // Assuming a distant leader at first delays no failover: a forwarder reroutes its attempts.
-        let measured = self.routes.latency.allowance();
-        let attempt = measured.unwrap_or(allowance(MAX_ROUND_TRIP));
-        let within = self.timeout.max(2 * attempt);
-        let within = within.saturating_add(transfer_time(ahead));
-        Call::new(idempotency, now, within, self.attempt_timeout.max(attempt))
     }
 
     /// The next thing to do, if any.
@@ -548,6 +537,13 @@ impl<T> Dispatcher<T> {
                 ask
             }
         };
+        if self.is_patient && request.call.attempts() == 0 {
+            // Assuming a distant leader at first delays no failover: a forwarder reroutes attempts.
+            let measured = self.routes.latency.allowance();
+            request
+                .call
+                .adapt(measured.unwrap_or(allowance(MAX_ROUND_TRIP)));
+        }
         request.call.watch(&ask);
         match request.call.next(now, &mut self.routes) {
             Next::Ask { server, timeout } => {
@@ -575,7 +571,12 @@ impl<T> Dispatcher<T> {
         let Some(ask) = self.clients[client].sessions.begin_open() else {
             return self.complete(context, Ok(Reply::Done));
         };
-        let call = self.new_call(Idempotency::Harmless, now, 0);
+        let call = Call::new(
+            Idempotency::Harmless,
+            now,
+            self.timeout,
+            self.attempt_timeout,
+        );
         let id = self.add(client, call, Work::Open(ask), context);
         self.clients[client].opener = id;
         self.advance(now, id);

@@ -111,7 +111,7 @@ fn a_forwarder_sends_each_write_once_to_a_distant_leader() {
     let mut dispatcher = dispatcher().patient();
     let mut now = Duration::ZERO;
     let mut write = |ms| timeouts_of_write(&mut dispatcher, &mut now, Duration::from_millis(ms));
-    assert_eq!(write(800), [2000, 2000], "the session, and the write");
+    assert_eq!(write(800), [2000, 3200], "the session, and the write");
     assert_eq!(write(1600), [3200]);
     assert_eq!(write(800), [3200]);
 }
@@ -121,7 +121,7 @@ fn a_forwarder_keeps_its_timeout_on_a_fast_network_until_all_replies_are_slow() 
     let mut dispatcher = dispatcher().patient();
     let mut now = Duration::ZERO;
     let mut write = |ms| timeouts_of_write(&mut dispatcher, &mut now, Duration::from_millis(ms));
-    assert_eq!(write(2), [2000, 2000]);
+    assert_eq!(write(2), [2000, 500]);
     for _ in 0..4 {
         assert_eq!(write(800), [500, 1000]);
     }
