@@ -342,6 +342,10 @@ impl Leader {
 #[test]
 fn a_leader_gives_no_read_index_before_its_first_commit() {
     let mut leader = Leader::elected();
+    // No message leaves before the term is durable.
+    while let Some(write) = leader.replica.output(ReadyFilter::WRITE).write {
+        leader.replica.durable(write.id);
+    }
     assert_eq!(
         leader.read_index(),
         None,
