@@ -19,6 +19,9 @@ pub(crate) const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// round trips may pass before anything can be measured.
 pub(crate) const FIRST_BYTES: Duration = MAX_ROUND_TRIP.saturating_mul(2);
 
+/// What a login adds to the handshake: a node confirms its users, and delays a refusal.
+pub(crate) const LOGIN_TIME: Duration = Duration::from_secs(1);
+
 /// The largest allowance.
 pub(crate) const MAX_ALLOWANCE: Duration = Duration::from_secs(4);
 
@@ -50,8 +53,9 @@ impl RoundTrip {
         self.fastest = Some(self.fastest.map_or(took, |it| it.min(took)));
     }
 
+    /// An answer that took longer than any round trip was delayed by the server.
     pub(crate) fn allowance(self) -> Duration {
-        allowance(self.fastest.unwrap_or(self.connect))
+        allowance(self.fastest.unwrap_or(self.connect).min(MAX_ROUND_TRIP))
     }
 }
 
@@ -102,6 +106,6 @@ mod tests {
             round_trip.record(ms * MS);
             round_trip.allowance().as_millis()
         });
-        assert_eq!(allowances, [4000, 3200, 1600, 1600]);
+        assert_eq!(allowances, [2000, 2000, 1600, 1600]);
     }
 }

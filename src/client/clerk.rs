@@ -260,8 +260,8 @@ impl Clerk {
     /// Asks one server for its status.
     ///
     /// # Errors
-    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], or denies
-    /// it.
+    /// [`NodeRequestError`] if it does not answer within [one attempt](Options::attempt_timeout),
+    /// or denies it.
     pub fn status_of(&self, server: &str) -> Result<Status, NodeRequestError> {
         maintenance::of_one(&self.shared, server)
     }
@@ -270,8 +270,8 @@ impl Clerk {
     /// [`status_of`](Self::status_of) tells when it is durable.
     ///
     /// # Errors
-    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], or denies
-    /// it.
+    /// [`NodeRequestError`] if it does not answer within [one attempt](Options::attempt_timeout),
+    /// or denies it.
     pub fn take_snapshot(&self, server: &str) -> Result<SnapshotBegun, NodeRequestError> {
         maintenance::take_snapshot(&self.shared, server)
     }
@@ -280,8 +280,8 @@ impl Clerk {
     /// at the end of the file. The concatenated chunks are what `kvcli backup` writes.
     ///
     /// # Errors
-    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], denies it,
-    /// or has no such snapshot any more.
+    /// [`NodeRequestError`] if it does not answer within [one attempt](Options::attempt_timeout),
+    /// denies it, or has no such snapshot any more.
     pub fn fetch_snapshot(
         &self,
         server: &str,
@@ -304,10 +304,10 @@ impl Clerk {
     /// Requests one server's membership report.
     ///
     /// # Errors
-    /// [`NodeRequestError`] if it does not answer within [`Options::attempt_timeout`], or denies
-    /// it.
+    /// [`NodeRequestError`] if it does not answer within [one attempt](Options::attempt_timeout),
+    /// or denies it.
     pub fn members_of(&self, server: &str) -> Result<MembersReport, NodeRequestError> {
-        members::of_one(&self.shared, server)
+        members::of_one(&self.shared, server, self.shared.options.deadline)
     }
 
     /// Starts a membership change, and returns when it is in the leader's log. The cluster

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::thread;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -73,7 +74,8 @@ pub(crate) fn of_one(shared: &ClerkInner, address: &str) -> Result<Status, NodeR
 /// Like [`of_one`], but accepts the status of another cluster of the same name.
 #[cfg(feature = "cli")]
 fn of_any_cluster(shared: &ClerkInner, address: &str) -> Result<Status, NodeRequestError> {
-    let (answer, _is_other_cluster) = exchange(shared, address, &Ask::Status)?;
+    let (answer, _is_other_cluster) =
+        exchange(shared, address, &Ask::Status, shared.options.deadline)?;
     match answer {
         Answer::Status(status) => Ok(*status),
         Answer::Denied(why) => Err(NodeRequestError::Denied(why)),
@@ -116,7 +118,17 @@ pub(crate) fn call(
     address: &str,
     ask: &Ask,
 ) -> Result<Answer, NodeRequestError> {
-    let (answer, is_other_cluster) = exchange(shared, address, ask)?;
+    call_within(shared, address, ask, shared.options.deadline)
+}
+
+/// As [`call`], with what is left of the deadline.
+pub(super) fn call_within(
+    shared: &ClerkInner,
+    address: &str,
+    ask: &Ask,
+    left: Duration,
+) -> Result<Answer, NodeRequestError> {
+    let (answer, is_other_cluster) = exchange(shared, address, ask, left)?;
     if is_other_cluster {
         let error = Error::MadeAnew {
             server: address.to_string(),
@@ -131,9 +143,14 @@ pub(crate) fn call(
 }
 
 /// The answer, and whether its member list was refused because it is that of another cluster.
-fn exchange(shared: &ClerkInner, address: &str, ask: &Ask) -> Result<(Answer, bool), CallError> {
-    let timeout = shared.attempt_timeout().min(shared.options.deadline);
-    let stop = shared.stop().with_slack(shared.options.deadline - timeout);
+fn exchange(
+    shared: &ClerkInner,
+    address: &str,
+    ask: &Ask,
+    left: Duration,
+) -> Result<(Answer, bool), CallError> {
+    let timeout = shared.attempt_timeout().min(left);
+    let stop = shared.stop().with_slack(left - timeout);
     let known = shared.state.lock().routes.known();
     let answered = shared.transport.call(address, ask, known, timeout, &stop)?;
     let is_other_cluster = answered

@@ -30,8 +30,9 @@ pub struct MembersChanged {
 pub(crate) fn of_one(
     shared: &ClerkInner,
     address: &str,
+    within: Duration,
 ) -> Result<MembersReport, NodeRequestError> {
-    match maintenance::call(shared, address, &Ask::Members)? {
+    match maintenance::call_within(shared, address, &Ask::Members, within)? {
         Answer::Members(report) => Ok(*report),
         other => Err(NodeRequestError::unexpected(
             &other,
@@ -69,11 +70,15 @@ fn ask_each(shared: &ClerkInner, started: Duration, stop: &Stop) -> Result<Membe
         if asked.contains(&address) {
             continue;
         }
-        if shared.now() - started >= shared.options.deadline {
+        let left = shared
+            .options
+            .deadline
+            .saturating_sub(shared.now() - started);
+        if left.is_zero() {
             break;
         }
         asked.push(address.clone());
-        match of_one(shared, &address) {
+        match of_one(shared, &address, left) {
             Ok(report) if report.leader == Some(report.id) => return Ok(report),
             Ok(report) => {
                 let configuration = &report.configuration.configuration;

@@ -15,7 +15,7 @@ use super::{Answered, CallError, Deadline, Stop, Transport};
 use crate::client::cause::{ConnectionFailure, HANDSHAKE_TIMED_OUT};
 use crate::client::retry::routes::MAX_SERVERS;
 use crate::dial;
-use crate::latency::{MAX_ROUND_TRIP, RoundTrip};
+use crate::latency::{LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::raft::Index;
 use crate::tls::{Credentials, Stream};
 use crate::wire::client::{Answer, Ask};
@@ -378,15 +378,21 @@ impl Transport for Tcp {
         stop: &Stop,
     ) -> Result<Answered, CallError> {
         let began = Instant::now();
+        let deadline = Deadline::after(timeout, stop);
+        // No later attempt gives these requests more time for the login.
+        let login_time = match (&self.caller, ask) {
+            (Caller::User(_), Ask::Status | Ask::Members) => LOGIN_TIME,
+            _ => Duration::ZERO,
+        };
         let wait = Wait {
             link: &self.link(server),
-            deadline: Deadline::after(timeout, stop),
+            deadline: deadline.extended(login_time),
             stop,
         };
         match self.connection(server, &wait) {
             Ok(connection) => {
                 // The server gets its full time, however long the handshake took.
-                connection.call(ask, known, wait.deadline.extended(began.elapsed()), stop)
+                connection.call(ask, known, deadline.extended(began.elapsed()), stop)
             }
             Err(failure) if failure.is_denied => Ok(Answer::Denied(failure.why).into()),
             Err(failure) => Err(CallError::NotSent(failure.why)),

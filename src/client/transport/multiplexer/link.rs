@@ -14,16 +14,13 @@ use serde::de::DeserializeOwned;
 
 use crate::client::cause::{CLOSED, HANDSHAKE_TIMED_OUT, SUPERSEDED, TIMED_OUT};
 use crate::client::transport::{Answered, CallError, Completion, is_large};
-use crate::latency::{FIRST_BYTES, MAX_ROUND_TRIP, RoundTrip};
+use crate::latency::{FIRST_BYTES, LOGIN_TIME, MAX_ROUND_TRIP, RoundTrip};
 use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_hello};
 use crate::wire::versioned::Version;
 use crate::wire::{codec, frame};
-
-/// What a login adds to the handshake: a node confirms its users, and delays a refusal.
-const LOGIN_TIME: Duration = Duration::from_secs(1);
 
 /// A connection is closed if a request's time is up, the request has waited for at least this long,
 /// and the server has not sent a byte since the request was handed in. The server or the network to
