@@ -7,7 +7,7 @@ use super::handshake_rules::{
     Exclusion, HandshakeConfig, HelloVerdict, OwnMembership, View, WelcomeVerdict, judge, learn,
     let_in, short,
 };
-use super::registry::{HelloFacts, PeerRegistry};
+use super::registry::PeerRegistry;
 use crate::net::Advertised;
 use crate::node::runtime::sync::Mutex;
 use crate::raft::{FolderId, NodeId, Raft};
@@ -113,15 +113,6 @@ impl HandshakeHandler {
                     .lock()
                     .entry(welcome.id)
                     .or_insert(welcome.folder);
-                // An admitted founder must know its witnesses, to notice if they lose their data.
-                let founding = HelloFacts {
-                    logged_here: false,
-                    same_founders: true,
-                };
-                // A welcome from 0.1.0 names no directory.
-                if welcome.folder != 0 {
-                    self.registry.meet(welcome.id, welcome.folder, founding);
-                }
                 return self.registry.welcomed_by(welcome.id);
             }
             WelcomeVerdict::OtherFolder | WelcomeVerdict::Outside | WelcomeVerdict::Removed => {}
