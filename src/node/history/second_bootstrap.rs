@@ -17,7 +17,6 @@ use super::History;
 use crate::machine::StateMachine;
 use crate::node::shared::Shared;
 use crate::raft::{Configuration, Envelope, FolderId, MemberId, Message, NodeId, Raft};
-use crate::storage::Peers;
 
 /// How many requests of an unverified leader are ignored before that is logged: about five seconds.
 const UNVERIFIED_REQUESTS: u64 = 200;
@@ -72,13 +71,6 @@ pub(crate) fn is_from_second_cluster<S: StateMachine>(
 impl History {
     pub fn foreign_leader(&self) -> Option<NodeId> {
         Some(self.foreign_leader.load(Ordering::SeqCst)).filter(|id| *id != 0)
-    }
-
-    /// The founders against which the core verifies peers. A restored cluster needs none: it logs
-    /// its members before any command, and the handshake compares origins.
-    pub fn founders(&self, peers: &Peers) -> Vec<MemberId> {
-        let met = peers.known().iter().filter(|_| self.origin.is_none());
-        met.map(|(&id, &folder)| MemberId { id, folder }).collect()
     }
 
     /// Records a handshake. One node id may call from both clusters, so the last call counts.

@@ -11,7 +11,7 @@ use crate::node::NodeError;
 use crate::node::replica::Replica;
 use crate::node::runtime::sync::{Mutex, Nudged};
 use crate::node::shared::Shared;
-use crate::raft::{Index, NodeId};
+use crate::raft::{Index, MemberId, NodeId};
 use crate::storage::{Peers, StorageError, WitnessFacts, may_witness, welcomes_needed};
 
 /// The founders' data directories: those on disk, and those still to write.
@@ -249,8 +249,8 @@ impl RegistryWriter {
         match written {
             Written::Nothing => {}
             Written::Folder => {
-                for founder in shared.history.founders(&self.peers) {
-                    shared.update(|replica| replica.founder_met(founder));
+                for (&id, &folder) in self.peers.known() {
+                    shared.update(|replica| replica.founder_met(MemberId { id, folder }));
                 }
             }
             Written::Admission => {

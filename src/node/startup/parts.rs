@@ -20,7 +20,7 @@ use crate::node::snapshot::writer::Snapshotter;
 use crate::node::ticker::Ticker;
 use crate::node::watch::Watcher;
 use crate::node::{NodeError, StartError};
-use crate::raft::{self, Entry, EntryId, Payload, Raft, SnapshotMeta};
+use crate::raft::{self, Entry, EntryId, MemberId, Payload, Raft, SnapshotMeta};
 use crate::storage::{Recovered, SnapshotInfo, Snapshots, Storage};
 use crate::users::Users;
 
@@ -70,8 +70,8 @@ pub fn assemble<S: StateMachine>(
         ..core
     };
     let mut raft = Raft::restore(core, recovered.hard_state, snapshot, recovered.entries);
-    for founder in history.founders(&storage.peers()?) {
-        raft.founder_met(founder);
+    for (&id, &folder) in storage.peers()?.known() {
+        raft.founder_met(MemberId { id, folder });
     }
     log::info!(
         "node {} of cluster \"{}\" starts in term {} with a log up to {}",
