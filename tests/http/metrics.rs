@@ -32,16 +32,17 @@ fn client_requests_show_in_the_leaders_metrics() {
     let leader = (0..3).find(|place| scrape(&nodes, *place)["raftkv_is_leader"] == 1.0);
     let leader = leader.expect("a node leads");
     let before = scrape(&nodes, leader);
+    let syncs = "raftkv_stage_duration_seconds_count{stage=\"sync\"}";
+    let mut after = before.clone();
     for _ in 0..10 {
         clerk.put("colour", "red").unwrap();
         clerk.get("colour").unwrap();
+        // The followers can commit a write alone. The leader would then sync it with the next one.
+        after = wait_for(|| match scrape(&nodes, leader) {
+            now if now[syncs] > after[syncs] => Ok(now),
+            now => Err(format!("{now:?}")),
+        });
     }
-    // The time of a sync is noted after the answer has left.
-    let syncs = "raftkv_stage_duration_seconds_count{stage=\"sync\"}";
-    let after = wait_for(|| match scrape(&nodes, leader) {
-        after if after[syncs] - before[syncs] >= 10.0 => Ok(after),
-        after => Err(format!("{after:?}")),
-    });
     let grown = |name: &str| after[name] - before[name];
     assert_eq!(
         grown("raftkv_requests_total{kind=\"write\",outcome=\"ok\"}"),
