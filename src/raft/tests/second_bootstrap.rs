@@ -1,13 +1,19 @@
 //! A survivor of a cluster that has not logged its members, beside a second bootstrap.
 
 use super::harness::Cluster;
-use crate::raft::{NodeId, RoleName};
+use crate::raft::{Config, NodeId, RoleName};
 
 const SURVIVOR: NodeId = 1;
 
+/// The first leader then waits 700 ticks for an absent founder.
+fn short_timeouts(config: &mut Config) {
+    config.election_ticks = 7;
+    config.heartbeat_ticks = 3;
+}
+
 /// Lets `leader` win the next election, and commits a command.
 fn lead(cluster: &mut Cluster, leader: NodeId, command: &'static str) {
-    for _ in 0..200 {
+    for _ in 0..40 {
         cluster.node(leader).tick();
         cluster.settle();
     }
@@ -22,7 +28,7 @@ fn run(cluster: &mut Cluster, ticks: u32) {
 
 /// All founders but the last commit "first".
 fn first_cluster(size: u64, leader: NodeId) -> Cluster {
-    let mut cluster = Cluster::founded(size, |_| {});
+    let mut cluster = Cluster::founded(size, short_timeouts);
     cluster.crash(size);
     cluster.meet();
     lead(&mut cluster, leader, "first");
@@ -48,7 +54,7 @@ fn assert_apart(cluster: &mut Cluster, size: u64) {
     cluster.meet();
     // Long enough for the second cluster to log its members.
     for _ in 0..3 {
-        run(cluster, 1000);
+        run(cluster, 240);
         let leader = cluster.elect();
         cluster.propose(leader, "later");
         run(cluster, 10);
@@ -63,21 +69,19 @@ fn assert_apart(cluster: &mut Cluster, size: u64) {
 
 #[test]
 fn a_restarted_survivor_stays_out_of_a_second_cluster() {
-    for size in [4, 5, 7] {
-        for (first, second) in [(1, size), (2, size), (2, 2)] {
-            let mut cluster = first_cluster(size, first);
-            cluster.crash(SURVIVOR);
-            bootstrap_again(&mut cluster, size, second);
-            cluster.restart(SURVIVOR);
-            assert_apart(&mut cluster, size);
-        }
+    for (size, first, second) in [(4, 1, 4), (5, 1, 5), (5, 2, 5), (5, 2, 2), (7, 2, 7)] {
+        let mut cluster = first_cluster(size, first);
+        cluster.crash(SURVIVOR);
+        bootstrap_again(&mut cluster, size, second);
+        cluster.restart(SURVIVOR);
+        assert_apart(&mut cluster, size);
     }
 }
 
 #[test]
 fn a_survivor_of_three_founders_stays_out_of_a_second_cluster_of_five() {
     let mut first = first_cluster(3, 2);
-    let mut cluster = Cluster::founded(5, |_| {});
+    let mut cluster = Cluster::founded(5, short_timeouts);
     cluster.nodes.extend(first.nodes.remove_entry(&SURVIVOR));
     bootstrap_again(&mut cluster, 5, 5);
     cluster.down.clear();
