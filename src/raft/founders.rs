@@ -2,8 +2,8 @@
 //!
 //! If most founders lose their directories, they can found a second cluster, whose terms and
 //! indexes repeat those of the first. To a survivor, a node of that cluster looks like a founder
-//! that started late, and Log Matching would take the two logs for equal. Two restores of one backup
-//! have the same problem.
+//! that started late, and Log Matching would take the two logs for equal. Two restores of one
+//! backup have the same problem.
 //!
 //! So a node that has a log *verifies* a peer before it exchanges votes or entries with it, unless
 //! a configuration links their directories. It polls the voters at the directories that it knows.
