@@ -139,7 +139,7 @@ impl Common {
         let logged = self.configuration().contact(peer.id).map(|it| it.folder);
         let is_linked = match &envelope.message {
             _ if logged == Some(Some(peer.folder)) => true,
-            Message::PreVote { next_term: 0, .. } => self.answers_polls_of(peer, role),
+            poll if poll.is_poll() => self.answers_polls_of(peer, role),
             // Only a member without a directory accepts responses from any.
             response if response.is_response() => logged != Some(None),
             _ => envelope.to_folder.is_some(),

@@ -165,6 +165,11 @@ pub enum Message {
 }
 
 impl Message {
+    /// Whether this [asks](super::founders) if a data directory still exists.
+    pub(crate) fn is_poll(&self) -> bool {
+        matches!(self, Message::PreVote { next_term: 0, .. })
+    }
+
     /// Requests are accepted from any node, but responses only from known members.
     pub(crate) fn is_response(&self) -> bool {
         match self {

@@ -40,13 +40,14 @@ impl Protocol for InboundPeer {
             if from != peer || envelope.from_folder != hello.folder || to != turn.local.id {
                 return Err(Close::Misrouted { peer, from, to });
             }
-            // The peer may learn or forget our data directory, but must never address another.
-            let own = turn.local.folder;
-            if envelope.to_folder.is_some_and(|folder| folder != own) {
+            turn.count_message();
+            // The peer may learn or forget our data directory. Only a poll may address another: it
+            // recurs, so closing would lose the messages behind it each time.
+            if envelope.to_folder.is_none_or(|it| it == turn.local.folder) {
+                turn.service.peer(envelope);
+            } else if !envelope.message.is_poll() {
                 return Err(Close::WrongFolder(peer));
             }
-            turn.count_message();
-            turn.service.peer(envelope);
         }
         Ok(Next::Yield)
     }

@@ -4,7 +4,7 @@
 use super::contacts::{called, listener};
 use super::peers::{deliver, peer_hello};
 use super::*;
-use crate::raft::{Contact, Index};
+use crate::raft::{Contact, EntryId, Index};
 use crate::wire::members::MemberList;
 
 fn list(index: Index) -> MemberList {
@@ -163,6 +163,25 @@ fn a_message_with_other_directory_ids_than_the_handshake_ends_the_connection() {
     match node.told.recv_timeout(PATIENCE) {
         Ok(Told::Peer(envelope)) => assert_eq!(envelope, by_id),
         _ => panic!("the good message did not come first"),
+    }
+}
+
+#[test]
+fn a_poll_of_an_earlier_directory_is_dropped_and_the_next_one_is_delivered() {
+    let node = Node::start(config(1), false);
+    let poll = |folder| Envelope {
+        to_folder: Some(folder),
+        message: Message::PreVote {
+            next_term: 0,
+            last: EntryId::ZERO,
+        },
+        ..heartbeat(2, 1, 0)
+    };
+    let mut peer = Remote::open(node.address, &peer_hello(2));
+    peer.write(&[frame_of(&poll(7)), frame_of(&poll(1))].concat());
+    match node.told.recv_timeout(PATIENCE) {
+        Ok(Told::Peer(envelope)) => assert_eq!(envelope, poll(1)),
+        _ => panic!("the second poll is lost"),
     }
 }
 
