@@ -310,6 +310,11 @@ impl Raft {
         self.check();
     }
 
+    /// Whether this node leads, and a follower has long stored nothing of the snapshot sent to it.
+    pub(crate) fn has_stalled_transfer(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.has_stalled_transfer(&self.common))
+    }
+
     /// Lets applied entries above this many bytes leave memory even if a member lacks them. The
     /// caller must then serve [`take_log_read`](Self::take_log_read).
     pub(crate) fn limit_log_memory(&mut self, bytes: usize) {

@@ -209,6 +209,7 @@ impl<W> Replica<W> {
         self.establish_lineage();
         self.maybe_raise_version();
         self.tick_resources();
+        self.replace_stalled_snapshot();
         self.tick_unix_clock();
         self.retries.tick(&self.raft, self.applying);
         self.settle();
@@ -456,6 +457,18 @@ impl<W> Replica<W> {
             self.snapshot_policy.want();
         }
         is_new
+    }
+
+    /// A follower without room for the snapshot may have room for a smaller one. Deletions hardly
+    /// grow the log, so none would become due.
+    fn replace_stalled_snapshot(&mut self) {
+        if let Some(bound) = self.resources.snapshot_bytes()
+            && self.snapshot_policy.has_shrunk(bound)
+            && !self.snapshot_policy.is_pending()
+            && self.raft.has_stalled_transfer()
+        {
+            self.want_snapshot();
+        }
     }
 
     /// The last index handed to the state machine. No reply comes from a later entry, whereas the

@@ -97,6 +97,11 @@ impl SnapshotPolicy {
         }
     }
 
+    /// Whether the state, now of size `bound`, has lost over a tenth since the last snapshot began.
+    pub fn has_shrunk(&self, bound: u64) -> bool {
+        bound < self.marks.0.bound / 10 * 9
+    }
+
     pub fn is_due(&self) -> bool {
         let enough = self.enough().filter(|_| self.to_replay == 0);
         !self.in_progress && (self.wanted || enough.is_some_and(|bytes| self.applied >= bytes))
@@ -168,6 +173,7 @@ impl SnapshotPolicy {
     pub fn installed(&mut self, bytes: u64) {
         self.last_bytes = bytes;
         (self.applied, self.to_replay) = (0, 0);
+        self.marks.0.bound = self.marks.0.bound.max(bytes);
         self.marks.1.total = self.total;
     }
 

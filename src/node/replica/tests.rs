@@ -1,6 +1,7 @@
 //! Tests of a replica by itself, without threads.
 
 mod follower_reads;
+mod stalled_transfer;
 
 use super::*;
 use crate::raft::{Config, Configuration, HardState, LoggedConfiguration, Message, Payload};

@@ -11,7 +11,7 @@
 use super::Leader;
 use super::progress::Progress;
 use crate::raft::common::Common;
-use crate::raft::snapshot::sender::StoredSnapshot;
+use crate::raft::snapshot::sender::{SnapshotSender, StoredSnapshot};
 use crate::raft::types::Index;
 
 /// The entries may exceed the snapshot's size by this many times `trailing_bytes`, 64 MiB by
@@ -47,14 +47,22 @@ impl Leader {
         let firsts = heard.filter_map(Progress::lagging_from);
         firsts.filter(|first| *first > common.log.compacted())
     }
+
+    pub fn has_stalled_transfer(&self, common: &Common) -> bool {
+        let mut transfers = self.progress.values().filter_map(Progress::sending);
+        transfers.any(|sending| is_stalled(common, sending))
+    }
+}
+
+fn is_stalled(common: &Common, sending: &SnapshotSender) -> bool {
+    sending.is_stalled(STALL.saturating_mul(common.config.election_ticks))
 }
 
 /// Ends a stalled transfer of an outdated snapshot, so that its file can be removed. The follower
 /// gets the newest snapshot instead.
 pub(super) fn drop_stalled_transfer(common: &Common, progress: &mut Progress) {
-    let stall = STALL.saturating_mul(common.config.election_ticks);
     if let Some(sending) = progress.sending()
-        && sending.is_stalled(stall)
+        && is_stalled(common, sending)
         && let Some(newest) = common.snapshots.newest()
         && newest.meta.last.index > sending.last().index
     {
