@@ -408,6 +408,10 @@ impl Call {
                     self.wait_longer_after_timeout(now);
                 }
                 self.not_the_leader(server, None, routes);
+                // The deadline has cut this attempt short, so an earlier one tells the user more.
+                if now >= self.deadline && self.failures.contains_key(&server) {
+                    return AttemptOutcome::GoOn;
+                }
                 self.retry(server, AttemptError::NotSent(why))
             }
             // The request was sent, and the server may have executed it.

@@ -505,3 +505,16 @@ fn the_next_call_skips_the_server_that_did_not_answer_the_last_one() {
     }
     assert_eq!(first_asked, [0, 1, 2, 0]);
 }
+
+#[test]
+fn an_attempt_that_the_deadline_cuts_short_does_not_hide_an_earlier_refusal() {
+    let mut routes = Routes::new(["a:1"], 7).unwrap();
+    let mut call = Call::new(Idempotency::Once, Duration::ZERO, DEADLINE, SECOND);
+    call.next(Duration::ZERO, &mut routes);
+    let refused: Answered = Err(CallError::NotSent("cannot confirm access".into()));
+    call.heard(SECOND, 0, refused, &mut routes);
+    let cut_short: Answered = Err(CallError::NotSent(HANDSHAKE_TIMED_OUT.into()));
+    call.heard(DEADLINE, 0, cut_short, &mut routes);
+    let error = call.give_up(DEADLINE, &routes).to_string();
+    assert!(error.contains("cannot confirm access"), "{error}");
+}
