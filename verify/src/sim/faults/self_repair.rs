@@ -249,9 +249,15 @@ impl World {
         n: usize,
         storage: &Storage,
         found: &Recovered,
+        unread: &[EntryId],
     ) -> Result<(), Failure> {
+        // A read error hides the kept snapshot from this start, but its term is in the vote file.
+        let on_disk = self.snapshots_on_disk(n);
+        let hidden = unread.iter().copied().find(|last| on_disk.contains(last));
+        let snapshot = found.snapshot.as_ref().map(|info| info.meta.last);
+        let snapshot = snapshot.or(hidden);
         let forgotten = HardState {
-            term: found.base.term,
+            term: snapshot.map_or(0, |last| last.term),
             vote: None,
         };
         let keeps_nothing = found.hard_state == forgotten && found.entries.is_empty();
@@ -270,7 +276,6 @@ impl World {
             let check = "self-repair keeps no vote or entry";
             return Err(Failure::new(check, detail));
         }
-        let snapshot = found.snapshot.as_ref().map(|info| info.meta.last);
         let node = &mut self.nodes[n];
         let former = member(n, node);
         let begun = Durable::after_self_repair(forgotten, snapshot);

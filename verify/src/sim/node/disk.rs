@@ -173,11 +173,12 @@ impl World {
         machine: Recorded,
         unread: &BTreeSet<String>,
     ) -> Result<(), Failure> {
+        let unread: Vec<EntryId> = unread.iter().filter_map(|name| snapshot_of(name)).collect();
         let has_another = self.nodes[n]
             .folder
             .is_some_and(|it| it != storage.own_folder());
         if has_another {
-            self.check_self_repair(n, &storage, &recovered)?;
+            self.check_self_repair(n, &storage, &recovered, &unread)?;
         }
         let node = &mut self.nodes[n];
         if node.damaged {
@@ -190,7 +191,6 @@ impl World {
             );
             return Err(Failure::new("corruption is detected", detail));
         }
-        let unread: Vec<EntryId> = unread.iter().filter_map(|name| snapshot_of(name)).collect();
         let (durable, promises) = (&mut node.durable, &mut node.promises);
         durable.recovered(&recovered, promises, &unread)?;
         node.promises.check(n, &recovered)?;
