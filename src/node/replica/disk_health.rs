@@ -7,11 +7,12 @@
 //!
 //! The core picks the successor ([`Raft::successor_by_disk`]), and the transfer writes nothing
 //! locally. So that leadership does not circle among bad disks, a node transfers at most once in
-//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad.
+//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad. If a voter does not take over
+//! from a stalled leader, the others are tried in turn.
 
 use std::fmt;
 
-use crate::raft::{Entry, Message, NodeId, Raft, RoleName, Write, WriteId};
+use crate::raft::{Entry, Message, NodeId, Raft, RoleName, Term, Write, WriteId};
 
 /// A write is stalled after this many election timeouts: one second by default.
 const STALL_TIMEOUTS: u64 = 4;
@@ -109,7 +110,17 @@ pub(crate) struct DiskHealth {
     cooldown: u64,
     /// The target of the last transfer.
     handed_to: Option<NodeId>,
+    retry: Option<Retry>,
     notices: Vec<DiskNotice>,
+}
+
+/// The attempts that a stalled leader has left during the cooldown.
+#[derive(Clone, Copy, Debug)]
+struct Retry {
+    /// A later term means that the transfer has succeeded.
+    term: Term,
+    /// Limited, because writes wait during each attempt.
+    left: usize,
 }
 
 impl DiskHealth {
@@ -172,13 +183,32 @@ impl DiskHealth {
                 self.notices.push(DiskNotice::Hangs { ms });
             }
         }
-        if self.cooldown > 0 || raft.role() != RoleName::Leader {
+        if raft.role() != RoleName::Leader {
             return None;
         }
         let why = self.trouble(raft)?;
+        let left = self.attempts_left(why, raft).checked_sub(1)?;
         let to = raft.successor_by_disk(self.handed_to)?;
         self.hand_over(to, why, raft);
+        let term = raft.term();
+        self.retry = Some(Retry { term, left });
         Some(to)
+    }
+
+    /// How many voters may still be tried; 0 while the last one may be taking over.
+    fn attempts_left(&self, why: DiskProblem, raft: &Raft) -> usize {
+        if self.cooldown == 0 {
+            let voters = raft.configuration().configuration.voters();
+            return voters.filter(|voter| voter.id != raft.id()).count();
+        }
+        let waited = cooldown_ticks(raft) - self.cooldown;
+        let has_failed = waited >= STALL_TIMEOUTS * u64::from(raft.election_ticks());
+        match (self.retry, why) {
+            (Some(retry), DiskProblem::Hangs { .. }) if has_failed && retry.term == raft.term() => {
+                retry.left
+            }
+            _ => 0,
+        }
     }
 
     /// Whether to transfer leadership now, because only the reserve is left on the disk.
@@ -191,7 +221,7 @@ impl DiskHealth {
     }
 
     fn hand_over(&mut self, to: NodeId, why: DiskProblem, raft: &Raft) {
-        self.cooldown = COOLDOWN_MS / raft.tick_ms().max(1);
+        self.cooldown = cooldown_ticks(raft);
         self.handed_to = Some(to);
         self.notices.push(DiskNotice::HandsOver { to, why });
     }
@@ -209,6 +239,10 @@ impl DiskHealth {
         let timeouts = STALL_TIMEOUTS + self.write_bytes as u64 / STALL_BYTES;
         timeouts * u64::from(raft.election_ticks())
     }
+}
+
+fn cooldown_ticks(raft: &Raft) -> u64 {
+    COOLDOWN_MS / raft.tick_ms().max(1)
 }
 
 #[cfg(test)]

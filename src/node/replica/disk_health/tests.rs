@@ -133,6 +133,27 @@ fn a_leader_with_a_hung_disk_transfers_leadership_once_followers_are_ahead() {
 }
 
 #[test]
+fn a_leader_with_a_hung_disk_tries_each_voter_once_before_its_cooldown() {
+    let attempts_if_declined_by = |count: usize| {
+        let mut trio = Trio::new();
+        let first = trio.leader().expect("one leads");
+        trio.hung.push(first);
+        assert!(trio.put(first));
+        // Between equal voters, the higher id is tried first.
+        let others = (1..=SIZE).rev().filter(|id| *id != first);
+        trio.full = others.take(count).collect();
+        for _ in 0..10 * trio.stall_ticks() {
+            trio.tick();
+        }
+        let notices = trio.notices.iter();
+        let attempts = notices.filter(|(_, it)| matches!(it, DiskNotice::HandsOver { .. }));
+        (attempts.count(), trio.leader() == Some(first))
+    };
+    assert_eq!(attempts_if_declined_by(1), (2, false), "it still leads");
+    assert_eq!(attempts_if_declined_by(2), (2, true));
+}
+
+#[test]
 fn a_slow_disk_that_completes_its_writes_causes_no_transfer() {
     let mut trio = Trio::new();
     let leader = trio.leader().expect("one leads");
