@@ -1,7 +1,10 @@
 //! Scripts and scans cause no election however long they take. These tests hold one at the leader,
 //! and require the leader to exchange messages with its followers meanwhile.
 
-use crossbeam::channel::{Receiver, Sender, bounded};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use raftkv::node::{Config, Node};
 use raftkv::raft::Raft;
 use raftkv::wire::client::{Answer, Ask, Response};
@@ -10,10 +13,14 @@ use super::probe::{Probe, SCAN, SCRIPT};
 use crate::common::native::Raw;
 use crate::common::{Nodes, PATIENCE, steady, wait_until};
 
+const TIMEOUT_MS: u32 = PATIENCE.as_millis() as u32;
+
 struct Held {
     /// Ends one script or scan. It is dropped before the nodes, which could not stop otherwise.
     release: Sender<()>,
     begun: Receiver<()>,
+    /// Whether the work has ended unreleased. It does, so that a lock that it holds hangs no test.
+    has_timed_out: Arc<AtomicBool>,
     cluster: Nodes<Probe<true>>,
     leader: usize,
 }
@@ -22,9 +29,13 @@ impl Held {
     fn start() -> Self {
         let (release, released) = bounded(0);
         let (begins, begun) = bounded(1);
+        let has_timed_out = Arc::new(AtomicBool::new(false));
+        let times_out = has_timed_out.clone();
         let machine = Probe::with_long_work(move || {
             let _ = begins.send(());
-            let _ = released.recv();
+            if released.recv_timeout(2 * PATIENCE) == Err(RecvTimeoutError::Timeout) {
+                times_out.store(true, Ordering::SeqCst);
+            }
         });
         let adjust = |config: &mut Config| {
             steady(config);
@@ -44,14 +55,19 @@ impl Held {
         Self {
             release,
             begun,
+            has_timed_out,
             cluster,
             leader,
         }
     }
 
+    fn connect(&self) -> Raw {
+        Raw::open(self.cluster.address(self.leader))
+    }
+
     fn send(&self, ask: Ask) -> Raw {
-        let mut client = Raw::open(self.cluster.address(self.leader));
-        client.send_within(ask, PATIENCE.as_millis() as u32);
+        let mut client = self.connect();
+        client.send_within(ask, TIMEOUT_MS);
         client
     }
 
@@ -61,6 +77,8 @@ impl Held {
         let leader = &self.cluster.nodes[self.leader];
         let before = leader.ticks();
         wait_until("the leader does not tick", || leader.ticks() > before + 5);
+        let has_waited = self.has_timed_out.load(Ordering::SeqCst);
+        assert!(!has_waited, "the leader ticks only after the work");
     }
 }
 
@@ -86,17 +104,23 @@ fn heartbeat_rounds_complete_while_a_script_runs() {
 #[test]
 fn a_write_is_committed_during_a_scan_and_waits_for_at_most_one_more() {
     let held = Held::start();
-    let _scans = [(); 8].map(|()| held.send(Ask::Query(SCAN.into())));
+    let [first, second, mut scans @ ..] = [(); 10].map(|()| held.connect());
+    for client in &mut scans {
+        client.send_within(Ask::Query(SCAN.into()), TIMEOUT_MS);
+    }
     held.wait_for_work();
     let nodes = &held.cluster.nodes;
-    let before = nodes[held.leader].with_raft(Raft::last).index;
-    let write = held.send(Ask::Submit("put".into()));
-    wait_until("nothing is committed during a scan", || {
-        nodes.iter().all(|it| it.with_raft(Raft::commit) > before)
-    });
-    for _ in 0..2 {
-        held.release.send(()).unwrap();
-        held.wait_for_work();
+    // Only by the second write are all the waiting scans known to be large.
+    for mut write in [first, second] {
+        let before = nodes[held.leader].with_raft(Raft::last).index;
+        write.send_within(Ask::Submit("put".into()), TIMEOUT_MS);
+        wait_until("nothing is committed during a scan", || {
+            nodes.iter().all(|it| it.with_raft(Raft::commit) > before)
+        });
+        for _ in 0..2 {
+            held.release.send(()).unwrap();
+            held.wait_for_work();
+        }
+        assert_replied(write);
     }
-    assert_replied(write);
 }
