@@ -207,7 +207,7 @@ impl IoWorker {
             if !was_paused {
                 log::error!(
                     "cannot store the leader's snapshot: no space is left for its remaining {rest} \
-                     bytes. Delete keys or enlarge the disk"
+                     bytes. Enlarge the disk, or delete keys and then write any key"
                 );
             }
             self.incoming = Some((last, incoming));

@@ -171,6 +171,7 @@ impl<W> Replica<W> {
     pub(crate) fn note_resources(&mut self, own: Option<Resources>) {
         let was_shared = self.resources.own_report().is_some();
         self.resources.own = own;
+        (self.snapshot_policy).note_bound(own.map_or(0, |own| own.snapshot_bytes));
         // At once, so that no client's write slips in between the cluster version and the quota.
         if !was_shared {
             self.propose_memory_limit();

@@ -27,6 +27,8 @@ pub(crate) struct SnapshotPolicy {
     total: u64,
     /// When the last snapshot began, and when the newest durable one did.
     marks: (Mark, Mark),
+    /// The state machine's largest bound on the size of a snapshot, since the last one began.
+    peak: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,6 +86,11 @@ impl SnapshotPolicy {
             total: self.total,
             bound: bound.unwrap_or(0),
         };
+        self.peak = self.marks.0.bound;
+    }
+
+    pub fn note_bound(&mut self, bound: u64) {
+        self.peak = self.peak.max(bound);
     }
 
     /// `bound` ignores compression, so the size of the `newest` snapshot and the changes since then
@@ -99,7 +106,7 @@ impl SnapshotPolicy {
 
     /// Whether the state, now of size `bound`, has lost over a tenth since the last snapshot began.
     pub fn has_shrunk(&self, bound: u64) -> bool {
-        bound < self.marks.0.bound / 10 * 9
+        bound < self.peak / 10 * 9
     }
 
     pub fn is_due(&self) -> bool {
@@ -173,7 +180,6 @@ impl SnapshotPolicy {
     pub fn installed(&mut self, bytes: u64) {
         self.last_bytes = bytes;
         (self.applied, self.to_replay) = (0, 0);
-        self.marks.0.bound = self.marks.0.bound.max(bytes);
         self.marks.1.total = self.total;
     }
 

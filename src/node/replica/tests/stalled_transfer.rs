@@ -93,7 +93,9 @@ fn a_stalled_transfer_gets_a_new_snapshot_once_the_state_has_shrunk() {
 #[test]
 fn deletions_cause_no_snapshot_until_a_transfer_is_stalled() {
     let mut leader = Leader::sending();
-    leader.set_size(0);
+    // As after the installation of a snapshot, the size differs from that of the last own one.
+    leader.set_size(5000);
+    leader.set_size(4000);
     assert!(!leader.wants_a_snapshot_after(STALL / 2));
     assert!(leader.wants_a_snapshot_after(STALL / 2));
 }
