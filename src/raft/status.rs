@@ -235,4 +235,12 @@ impl Raft {
         };
         leader.successor_by_disk(&self.common, but)
     }
+
+    /// The one of these voters to which a transfer is most likely to succeed.
+    pub(crate) fn best_successor(&self, voters: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        let Role::Leader(leader) = &self.role else {
+            return None;
+        };
+        leader.best_successor(voters)
+    }
 }

@@ -7,8 +7,8 @@
 //!
 //! The core picks the successor ([`Raft::successor_by_disk`]), and the transfer writes nothing
 //! locally. So that leadership does not circle among bad disks, a node transfers at most once in
-//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad. If a voter does not take over
-//! from a stalled leader, the others are tried in turn.
+//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad. A transfer that fails is repeated,
+//! up to one attempt for each other voter.
 
 use std::fmt;
 
@@ -114,7 +114,7 @@ pub(crate) struct DiskHealth {
     notices: Vec<DiskNotice>,
 }
 
-/// The attempts that a stalled leader has left during the cooldown.
+/// The attempts that a leader has left during the cooldown.
 #[derive(Clone, Copy, Debug)]
 struct Retry {
     /// A later term means that the transfer has succeeded.
@@ -187,43 +187,40 @@ impl DiskHealth {
             return None;
         }
         let why = self.trouble(raft)?;
-        let left = self.attempts_left(why, raft).checked_sub(1)?;
         let to = raft.successor_by_disk(self.handed_to)?;
-        self.hand_over(to, why, raft);
-        let term = raft.term();
-        self.retry = Some(Retry { term, left });
-        Some(to)
+        self.hand_over(to, why, raft).then_some(to)
     }
 
-    /// How many voters may still be tried; 0 while the last one may be taking over.
-    fn attempts_left(&self, why: DiskProblem, raft: &Raft) -> usize {
+    /// Whether to transfer leadership now, because only the reserve is left on the disk.
+    pub fn may_hand_over(&mut self, to: NodeId, raft: &Raft) -> bool {
+        self.hand_over(to, DiskProblem::Full, raft)
+    }
+
+    /// Records an attempt, if one is allowed now.
+    fn hand_over(&mut self, to: NodeId, why: DiskProblem, raft: &Raft) -> bool {
+        let Some(left) = self.attempts_left(raft).checked_sub(1) else {
+            return false;
+        };
+        let term = raft.term();
+        self.retry = Some(Retry { term, left });
+        self.cooldown = cooldown_ticks(raft);
+        self.handed_to = Some(to);
+        self.notices.push(DiskNotice::HandsOver { to, why });
+        true
+    }
+
+    /// One for each other voter after a cooldown; 0 while the last target may be taking over.
+    fn attempts_left(&self, raft: &Raft) -> usize {
         if self.cooldown == 0 {
             let voters = raft.configuration().configuration.voters();
             return voters.filter(|voter| voter.id != raft.id()).count();
         }
         let waited = cooldown_ticks(raft) - self.cooldown;
         let has_failed = waited >= STALL_TIMEOUTS * u64::from(raft.election_ticks());
-        match (self.retry, why) {
-            (Some(retry), DiskProblem::Hangs { .. }) if has_failed && retry.term == raft.term() => {
-                retry.left
-            }
+        match self.retry {
+            Some(retry) if has_failed && retry.term == raft.term() => retry.left,
             _ => 0,
         }
-    }
-
-    /// Whether to transfer leadership now, because only the reserve is left on the disk.
-    pub fn may_hand_over(&mut self, to: NodeId, raft: &Raft) -> bool {
-        let is_allowed = self.cooldown == 0;
-        if is_allowed {
-            self.hand_over(to, DiskProblem::Full, raft);
-        }
-        is_allowed
-    }
-
-    fn hand_over(&mut self, to: NodeId, why: DiskProblem, raft: &Raft) {
-        self.cooldown = cooldown_ticks(raft);
-        self.handed_to = Some(to);
-        self.notices.push(DiskNotice::HandsOver { to, why });
     }
 
     fn trouble(&self, raft: &Raft) -> Option<DiskProblem> {

@@ -237,8 +237,9 @@ impl<W> Replica<W> {
         }
         let (members, active) = (&self.raft.configuration().configuration, self.raft.active());
         let is_able = |it: &Member| self.space_of(it) == Space::Enough && active.contains(&it.id);
-        let able = members.voters().find(|voter| is_able(voter))?;
-        members.has_quorum(is_able).then_some(able.id)
+        let able = members.voters().filter(|voter| is_able(voter));
+        let best = self.raft.best_successor(able.map(|voter| voter.id))?;
+        members.has_quorum(is_able).then_some(best)
     }
 
     /// Lowers the logged limit at once. Raises it only when every member has reported, because a

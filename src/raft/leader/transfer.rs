@@ -18,13 +18,9 @@ impl Leader {
         // Outgoing voters are not eligible.
         let voters = common.configuration().voters().map(|member| member.id);
         let voters: Vec<NodeId> = voters.filter(|id| *id != common.id()).collect();
-        let rank = |id: &&NodeId| {
-            let progress = self.progress.get(id)?;
-            Some((progress.active, progress.successor_rank()))
-        };
         let to = match to {
             Some(to) => voters.contains(&to).then_some(to)?,
-            None => *voters.iter().max_by_key(rank)?,
+            None => self.best_successor(voters.into_iter())?,
         };
         self.transfer = Some(Transfer {
             to,
@@ -33,6 +29,13 @@ impl Leader {
         });
         self.finish_transfer(common);
         Some(to)
+    }
+
+    pub fn best_successor(&self, voters: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        voters.max_by_key(|id| {
+            let progress = self.progress.get(id)?;
+            Some((progress.active, progress.successor_rank()))
+        })
     }
 
     /// Sends `TimeoutNow` once the target has the whole log, and so can win the election.

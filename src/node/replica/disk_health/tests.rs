@@ -191,7 +191,7 @@ fn a_leader_with_a_hung_disk_stays_if_no_majority_can_write_without_it() {
 }
 
 #[test]
-fn with_all_disks_full_a_leadership_transfer_is_tried_once_per_minute() {
+fn with_all_disks_full_each_voter_is_tried_once_per_minute() {
     let mut trio = Trio::new();
     let leader = trio.leader().expect("one leads");
     trio.full = vec![1, 2, 3];
@@ -209,7 +209,7 @@ fn with_all_disks_full_a_leadership_transfer_is_tried_once_per_minute() {
     let hands_over =
         |(_, notice): &&(NodeId, DiskNotice)| matches!(notice, DiskNotice::HandsOver { .. });
     let tried: Vec<_> = trio.notices.iter().filter(hands_over).collect();
-    assert_eq!(tried.len(), 2, "{tried:?}");
+    assert_eq!(tried.len(), 4, "{tried:?}");
     assert_ne!(tried[0], tried[1], "it is not the same one twice");
     // One of them has space again.
     let other = leader % SIZE + 1;

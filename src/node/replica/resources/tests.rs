@@ -172,6 +172,21 @@ fn only_deletes_are_taken_while_the_leader_or_a_quorum_lacks_disk_space() {
 }
 
 #[test]
+fn a_leader_that_is_low_on_disk_space_chooses_the_successor_with_the_longest_log() {
+    let mut leader = Leader::new();
+    let delete = numbered(1, Op::Delete { key: "k".into() });
+    let entry = leader.replica.submit(delete, 1000, "delete");
+    let matched = entry.unwrap().index;
+    leader.hears(3, 1, Message::Accepted { matched });
+    leader.replica.note_space(Space::Low);
+    leader.is_told(2, Space::Enough, 8);
+    let mut messages = leader.replica.output(ReadyFilter::MESSAGES).messages;
+    messages.retain(|it| it.message == Message::TimeoutNow);
+    let asked: Vec<_> = messages.iter().map(|it| it.to).collect();
+    assert_eq!(asked, [3], "it waits for the voter that lags");
+}
+
+#[test]
 fn a_write_is_held_during_compaction_but_not_beyond_its_deadline() {
     let mut leader = Leader::new();
     leader.replica.note_space(Space::Compacting);
