@@ -177,13 +177,16 @@ impl World {
     }
 
     /// In some runs, leaves a disk slow, a link lossy, or both. Not if a disk hangs: its leader
-    /// tries to transfer leadership only once a minute, and a lossy link may drop that message.
+    /// tries each successor only once a minute, and a lossy link may drop that message.
     fn keep_lasting_faults(&mut self) {
         if !self.plan.has_lasting_faults || self.hanging.is_some() {
             return;
         }
         if self.random.chance(0.5) {
-            self.slow_node = Some(*self.random.pick(&self.must_progress));
+            let n = *self.random.pick(&self.must_progress);
+            // With too few sessions and slow commits, each is evicted before its first write.
+            let has_sessions = self.plan.limits.max_sessions >= self.clients.len();
+            self.slow_node = has_sessions.then_some(n);
         }
         let mut link = self.must_progress.clone();
         self.random.shuffle(&mut link);

@@ -55,7 +55,8 @@ impl World {
     /// Stops the workload, waits for the cluster to converge, and checks the clients' history.
     pub(crate) fn until_settled(&mut self) -> Result<(), Failure> {
         self.closing = true;
-        self.until(CONVERGENCE_LIMIT, "convergence", Self::has_settled)?;
+        let limit = CONVERGENCE_LIMIT + self.replay_time();
+        self.until(limit, "convergence", Self::has_settled)?;
         let caught_up = self.live_nodes.iter().find(|n| self.has_caught_up(**n));
         let node = &self.nodes[*caught_up.expect("a quorum has caught up")];
         let running = node.running.as_ref().expect("the node has caught up");
@@ -65,6 +66,16 @@ impl World {
             return self.check_etcd(&machine, now_ms);
         }
         check::history(self, &machine, now_ms)
+    }
+
+    /// The time that an empty node needs for the log, in plans that send one entry at a time.
+    fn replay_time(&self) -> Time {
+        let (plan, network) = (&self.plan, &self.plan.network);
+        if plan.max_append_bytes > 1 || plan.max_inflight_messages > 1 {
+            return 0;
+        }
+        let round_trip = 2 * (network.min_delay + network.mean_delay);
+        self.checks.last().index * (round_trip + plan.sync)
     }
 
     /// Whether a client may begin another operation.
