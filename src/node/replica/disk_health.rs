@@ -7,8 +7,8 @@
 //!
 //! The core picks the successor ([`Raft::successor_by_disk`]), and the transfer writes nothing
 //! locally. So that leadership does not circle among bad disks, a node transfers at most once in
-//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad. A transfer that fails is repeated,
-//! up to one attempt for each other voter.
+//! [`COOLDOWN_MS`], and ignores `TimeoutNow` while its disk is bad. A transfer that fails is
+//! repeated, up to one attempt for each other voter.
 
 use std::fmt;
 
