@@ -101,6 +101,10 @@ impl World {
             }
             let core = live_nodes.iter().filter(|n| self.is_intact(**n));
             self.must_progress = core.copied().collect();
+            // A damaged node may know no other addresses than those of the founders.
+            if self.must_progress.iter().all(|n| *n >= self.plan.nodes) {
+                live_nodes.retain(|n| !self.nodes[*n].damaged);
+            }
             self.live_nodes = live_nodes;
         }
         // An operator would now let any node that is not a member rejoin.
