@@ -165,7 +165,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether this [asks](super::founders) if a data directory still exists.
+    /// Whether the message is a pre-vote for term 0. A [founder](super::founders) sends one to
+    /// learn whether a peer still has a given data directory, and starts no election with it.
     pub(crate) fn is_poll(&self) -> bool {
         matches!(self, Message::PreVote { next_term: 0, .. })
     }

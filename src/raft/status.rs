@@ -236,7 +236,8 @@ impl Raft {
         leader.successor_by_disk(&self.common, but)
     }
 
-    /// The one of these voters to which a transfer is most likely to succeed.
+    /// Chooses the target of a leadership transfer among `voters`. Prefers an active voter with few
+    /// failed transfers and a long log, because a transfer waits until its target has caught up.
     pub(crate) fn best_successor(&self, voters: impl Iterator<Item = NodeId>) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else {
             return None;

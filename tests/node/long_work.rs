@@ -19,7 +19,7 @@ struct Held {
     /// Ends one script or scan. It is dropped before the nodes, which could not stop otherwise.
     release: Sender<()>,
     begun: Receiver<()>,
-    /// Whether the work has ended unreleased. It does, so that a lock that it holds hangs no test.
+    /// Whether a script or scan timed out. Without a timeout, one that holds a lock hangs the test.
     has_timed_out: Arc<AtomicBool>,
     cluster: Nodes<Probe<true>>,
     leader: usize,

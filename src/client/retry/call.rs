@@ -408,7 +408,7 @@ impl Call {
                     self.wait_longer_after_timeout(now);
                 }
                 self.not_the_leader(server, None, routes);
-                // The deadline has cut this attempt short, so an earlier one tells the user more.
+                // Keep the server's earlier error: this attempt may only have run out of time.
                 if now >= self.deadline && self.failures.contains_key(&server) {
                     return AttemptOutcome::GoOn;
                 }

@@ -41,8 +41,8 @@ impl Protocol for InboundPeer {
                 return Err(Close::Misrouted { peer, from, to });
             }
             turn.count_message();
-            // The peer may learn or forget our data directory. Only a poll may address another: it
-            // recurs, so closing would lose the messages behind it each time.
+            // The peer may learn or forget our data directory. Only a poll may address another.
+            // The peer repeats polls, so closing would lose its later messages every time.
             if envelope.to_folder.is_none_or(|it| it == turn.local.folder) {
                 turn.service.peer(envelope);
             } else if !envelope.message.is_poll() {

@@ -196,7 +196,7 @@ impl DiskHealth {
         self.hand_over(to, DiskProblem::Full, raft)
     }
 
-    /// Records an attempt, if one is allowed now.
+    /// Records a leadership transfer and restarts the cooldown. Returns false if none is allowed.
     fn hand_over(&mut self, to: NodeId, why: DiskProblem, raft: &Raft) -> bool {
         let Some(left) = self.attempts_left(raft).checked_sub(1) else {
             return false;
@@ -209,7 +209,8 @@ impl DiskHealth {
         true
     }
 
-    /// One for each other voter after a cooldown; 0 while the last target may be taking over.
+    /// How many leadership transfers the leader may try now. The end of a cooldown grants one per
+    /// other voter. Returns 0 soon after an attempt, so as not to disturb the target's election.
     fn attempts_left(&self, raft: &Raft) -> usize {
         if self.cooldown == 0 {
             let voters = raft.configuration().configuration.voters();

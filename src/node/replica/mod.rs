@@ -460,7 +460,7 @@ impl<W> Replica<W> {
     }
 
     /// A follower without room for the snapshot may have room for a smaller one. Deletions hardly
-    /// grow the log, so none would become due.
+    /// grow the log, so without this request the leader would take no new snapshot.
     fn replace_stalled_snapshot(&mut self) {
         if let Some(bound) = self.resources.snapshot_bytes()
             && self.snapshot_policy.has_shrunk(bound)

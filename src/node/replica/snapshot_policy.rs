@@ -104,7 +104,7 @@ impl SnapshotPolicy {
         }
     }
 
-    /// Whether the state, now of size `bound`, has lost over a tenth since the last snapshot began.
+    /// Whether the state's size, `bound`, is over a tenth below its peak since the last snapshot.
     pub fn has_shrunk(&self, bound: u64) -> bool {
         bound < self.peak / 10 * 9
     }

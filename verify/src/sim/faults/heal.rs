@@ -101,7 +101,7 @@ impl World {
             }
             let core = live_nodes.iter().filter(|n| self.is_intact(**n));
             self.must_progress = core.copied().collect();
-            // A damaged node may know no other addresses than those of the founders.
+            // A damaged node may know only the founders, and then cannot rejoin if none is up.
             if self.must_progress.iter().all(|n| *n >= self.plan.nodes) {
                 live_nodes.retain(|n| !self.nodes[*n].damaged);
             }
@@ -180,15 +180,15 @@ impl World {
         }
     }
 
-    /// In some runs, leaves a disk slow, a link lossy, or both. Not if a disk hangs: its leader
-    /// tries each successor only once a minute, and a lossy link may drop that message.
+    /// In some runs, leaves a disk slow, a link lossy, or both. Not if a disk hangs: a lossy link
+    /// could drop each `TimeoutNow` of the leader with that disk, which then waits a minute.
     fn keep_lasting_faults(&mut self) {
         if !self.plan.has_lasting_faults || self.hanging.is_some() {
             return;
         }
         if self.random.chance(0.5) {
             let n = *self.random.pick(&self.must_progress);
-            // With too few sessions and slow commits, each is evicted before its first write.
+            // With few sessions and slow commits, clients evict each other's sessions before use.
             let has_sessions = self.plan.limits.max_sessions >= self.clients.len();
             self.slow_node = has_sessions.then_some(n);
         }

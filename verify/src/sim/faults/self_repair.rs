@@ -251,7 +251,8 @@ impl World {
         found: &Recovered,
         unread: &[EntryId],
     ) -> Result<(), Failure> {
-        // A read error hides the kept snapshot from this start, but its term is in the vote file.
+        // Self-repair stores the kept snapshot's term as the node's term. If a read error makes the
+        // node start without that snapshot, the term must not count as left from the old directory.
         let on_disk = self.snapshots_on_disk(n);
         let hidden = unread.iter().copied().find(|last| on_disk.contains(last));
         let snapshot = found.snapshot.as_ref().map(|info| info.meta.last);
