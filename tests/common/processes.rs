@@ -96,13 +96,6 @@ impl Cluster {
     /// Sends SIGSTOP to a node, and waits until all its threads have stopped.
     pub fn freeze(&self, id: NodeId) {
         self.node(id).signal("STOP").unwrap();
-        let threads = format!("/proc/{}/task", self.node(id).pid());
-        self.await_that("the node stops", || {
-            std::fs::read_dir(&threads).unwrap().all(|thread| {
-                let stat = std::fs::read_to_string(thread.unwrap().path().join("stat"));
-                stat.is_ok_and(|stat| stat.contains(") T "))
-            })
-        });
     }
 
     /// Starts a cluster of so many nodes, and waits until each of them knows that the log names the

@@ -125,12 +125,15 @@ fn a_client_that_blocks_after_a_large_command_does_not_hold_up_large_requests() 
 fn reads_that_wait_for_a_quorum_take_bounded_memory() {
     // Once node 1 leads, it outlasts its quorum by a minute.
     let cluster = Cluster::start_as(3, |cluster| cluster.give(1, &["--election-ms", "60s"]));
-    cluster.await_that("the transfer", || {
+    // The followers can elect another leader until they are frozen, so the role is checked after.
+    cluster.await_that("node 1 leads frozen followers", || {
+        (2..=3).for_each(|id| cluster.node(id).signal("CONT").unwrap());
         cluster.run(&["transfer", "1"]);
-        cluster.clerk().put("k", "v").is_ok() && cluster.status(1).role == RoleName::Leader
+        cluster.clerk().put("k", "v").unwrap();
+        (2..=3).for_each(|id| cluster.freeze(id));
+        cluster.status(1).role == RoleName::Leader
     });
     let mut client = Raw::open(cluster.address(1));
-    (2..=3).for_each(|id| cluster.node(id).signal("STOP").unwrap());
     let key = vec![b'k'; 60_000].into();
     let frame = frame_of(&Request {
         timeout_ms: 30_000,

@@ -1,6 +1,6 @@
 //! A child process whose log lines a test can wait for.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -99,10 +99,10 @@ impl Process {
         self.child.id()
     }
 
-    /// Sends the process a signal by its name, such as TERM, STOP or CONT.
+    /// Sends the process a signal; see [`signal`].
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system refuses it, or the process does not stop.
     pub fn signal(&self, name: &str) -> io::Result<()> {
         signal(self.child.id(), name)
     }
@@ -177,17 +177,34 @@ impl SharedErrors {
     }
 }
 
-/// Sends a process a signal by its name, such as TERM, STOP or CONT.
+/// Sends a process a signal by its name, such as TERM, STOP or CONT. After STOP, waits until the
+/// process has stopped: its threads keep running until the one that got the signal is scheduled.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If the system refuses it, or the process does not stop.
 pub fn signal(pid: u32, name: &str) -> io::Result<()> {
     let kill = ["-c", "kill -\"$0\" \"$1\"", name, &pid.to_string()];
-    if Command::new("sh").args(kill).status()?.success() {
-        Ok(())
-    } else {
-        Err(io::Error::other(format!(
-            "cannot send SIG{name} to process {pid}"
-        )))
+    if !Command::new("sh").args(kill).status()?.success() {
+        let message = format!("cannot send SIG{name} to process {pid}");
+        return Err(io::Error::other(message));
     }
+    let deadline = Instant::now() + TIMEOUT;
+    while name == "STOP" && can_run(pid) {
+        if Instant::now() > deadline {
+            let message = format!("process {pid} has not stopped within {TIMEOUT:?}");
+            return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+        }
+        thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
+}
+
+/// Whether a process has a thread that has neither stopped nor ended. Always false without `/proc`.
+fn can_run(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"));
+    (threads.into_iter().flatten().flatten())
+        .filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok())
+        // The state follows the thread's name, which is in parentheses.
+        .filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next())
+        .any(|state| !matches!(state, 'T' | 't' | 'Z' | 'X'))
 }
