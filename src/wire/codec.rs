@@ -100,9 +100,41 @@ pub fn decode_prefix<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, 
     }
 }
 
+/// Decodes an integer at the start of `bytes`, and advances past it. For inner loops, because
+/// `bincode` takes a slow path in the last bytes of its input.
+#[inline]
+pub(crate) fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
+    #[inline]
+    fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+        let (first, rest) = bytes.split_first_chunk()?;
+        *bytes = rest;
+        Some(*first)
+    }
+    match take(bytes)? {
+        [0xfb] => take(bytes).map(|it| u16::from_le_bytes(it).into()),
+        [0xfc] => take(bytes).map(|it| u32::from_le_bytes(it).into()),
+        [0xfd] => take(bytes).map(u64::from_le_bytes),
+        [0xfe | 0xff] => None,
+        [small] => Some(small.into()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_integer_is_taken_as_bincode_decodes_it() {
+        for first in 0..=u8::MAX {
+            let all = [first, 1, 2, 3, 4, 5, 6, 7, 8, 9];
+            for len in 0..=all.len() {
+                let mut rest = &all[..len];
+                let expected = bincode::serde::decode_from_slice::<u64, _>(rest, CONFIG).ok();
+                let taken = take_u64(&mut rest).map(|number| (number, len - rest.len()));
+                assert_eq!(taken, expected, "{:?}", &all[..len]);
+            }
+        }
+    }
 
     #[test]
     fn encoded_values_decode() {

@@ -1,6 +1,6 @@
 //! Per-key metadata (a *stamp*): version, revisions and expiry.
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::kv::data::digest::Digest;
 use crate::wire::codec;
@@ -29,7 +29,7 @@ pub(in crate::kv) struct Stamp {
 }
 
 /// When the key expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(in crate::kv) enum Until {
     /// The key does not expire.
     Deleted,
@@ -85,9 +85,19 @@ impl Stamp {
     }
 
     /// Reads what [`encode`](Self::encode) has written. `None` if the bytes are not a stamp.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (version, modified, since, until) = codec::decode(bytes).ok()?;
-        Some(Self {
+    ///
+    /// Does not use serde, which would be a quarter of the time of a range over many keys.
+    #[inline]
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut next = || codec::take_u64(&mut bytes);
+        let (version, modified, since) = (next()?, next()?, next()?);
+        let until = match next()? {
+            0 => Until::Deleted,
+            1 => Until::Time(next()?),
+            2 => Until::Lease(next()?),
+            _ => return None,
+        };
+        bytes.is_empty().then_some(Self {
             version,
             created: Revision::checked_sub(modified, since)?,
             modified,
@@ -130,5 +140,16 @@ mod tests {
         ] {
             assert_eq!(Stamp::decode(&encoded(stamp)), Some(stamp));
         }
+    }
+
+    #[test]
+    fn a_malformed_stamp_is_refused() {
+        let whole = encoded(Stamp::next(None, 5_000_000, Until::Time(70_000)));
+        for len in 0..whole.len() {
+            assert_eq!(Stamp::decode(&whole[..len]), None, "cut at {len}");
+        }
+        assert_eq!(Stamp::decode(&[&whole[..], &[0]].concat()), None);
+        assert_eq!(Stamp::decode(&[1, 5, 0, 3]), None, "an unknown expiry");
+        assert_eq!(Stamp::decode(&[1, 5, 6, 0]), None, "created before 0");
     }
 }
