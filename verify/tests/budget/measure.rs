@@ -1,6 +1,9 @@
 //! Measures a request, and checks its cost against the budget.
 
+use std::collections::BTreeMap;
 use std::env;
+use std::hint::black_box;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use raftkv::testkit::budget::{MAX_WORK, charged_work};
@@ -12,9 +15,11 @@ pub const MEMORY: u64 = 64 * MIB;
 /// Memory outside the budget: the buffer of a 16 MiB reply, while its capacity doubles.
 const REPLY_BUFFER: u64 = 48 * MIB;
 
-/// The nanoseconds allowed per step of work. This leaves room for slow and busy machines; uncharged
-/// work exceeds it by far.
-const SLOWDOWN: u64 = if cfg!(debug_assertions) { 100 } else { 5 };
+/// The steps that [`reference_time`] stands for: its nanoseconds on an idle AMD EPYC server.
+const REFERENCE_STEPS: u64 = 75_000_000;
+/// How many times slower than a step of the reference a charged step may be. Uncharged work exceeds
+/// this by far.
+const SLOWDOWN: u64 = 5;
 /// The uncharged work allowed per byte of the request, which is decoded several times, and per byte
 /// of the data, which may be copied or freed once.
 const WORK_PER_REQUEST_BYTE: u64 = 8;
@@ -58,6 +63,19 @@ pub fn measure<T>(run: impl FnOnce() -> T) -> (T, Cost) {
     (result.unwrap(), cost)
 }
 
+/// The CPU time of a fixed workload that searches, allocates and copies, as requests do. Machines
+/// differ in speed, so only the ratio to this time can be checked. The workload uses no code of the
+/// store, which would hide a regression.
+fn reference_time() -> Duration {
+    let workload = || {
+        let keys = (0..50_000_u32).map(|it| it.wrapping_mul(2_654_435_761).to_be_bytes());
+        let mut map = BTreeMap::new();
+        map.extend(keys.map(|key| (key.to_vec(), key.to_vec())));
+        black_box(map.clone());
+    };
+    (0..3).map(|_| measure(workload).1.cpu).min().unwrap()
+}
+
 /// The bytes that a request's cost may depend on besides the budget.
 #[derive(Clone, Copy)]
 pub struct Sizes {
@@ -71,29 +89,42 @@ impl Sizes {
         MEMORY + REPLY_BUFFER + 2 * self.request + self.data
     }
 
-    fn most_cpu(self, cost: Cost) -> Duration {
+    /// The CPU time of `cost` as a fraction of its limit.
+    fn cpu_share(self, cost: Cost, reference: Duration) -> f64 {
         let uncharged = WORK_PER_REQUEST_BYTE * self.request + WORK_PER_DATA_BYTE * self.data;
-        Duration::from_nanos(SLOWDOWN * (cost.work.min(max_work()) + uncharged + 1_000_000))
+        let steps = SLOWDOWN * (cost.work.min(max_work()) + uncharged + 1_000_000);
+        cost.cpu.div_duration_f64(reference) * REFERENCE_STEPS as f64 / steps as f64
     }
 }
 
 #[derive(Default)]
 pub struct Report {
     costs: Vec<(String, Cost)>,
+    /// The largest fraction of its CPU limit that a request has used, and that request.
+    closest: (f64, String),
     failures: Vec<String>,
 }
 
 impl Report {
-    /// Measures `run`. Repeats a slow measurement, because other load inflates even CPU time.
+    /// Measures `run`. Repeats a slow measurement together with the reference, because other load
+    /// inflates even CPU time.
     pub fn judge<T>(&mut self, name: String, sizes: Sizes, run: impl Fn() -> T) -> (T, Cost) {
+        static FIRST_REFERENCE: LazyLock<Duration> = LazyLock::new(reference_time);
         let (result, mut cost) = measure(&run);
+        let mut share = sizes.cpu_share(cost, *FIRST_REFERENCE);
         for _ in 0..3 {
-            if cost.cpu > sizes.most_cpu(cost) {
-                cost.cpu = cost.cpu.min(measure(&run).1.cpu);
+            if share > 1.0 {
+                cost.cpu = measure(&run).1.cpu;
+                share = sizes.cpu_share(cost, reference_time());
             }
         }
-        if cost.cpu > sizes.most_cpu(cost) {
-            self.fail(format!("{name}: too much CPU time: {cost:?}"));
+        if share > 1.0 {
+            self.fail(format!(
+                "{name}: too much CPU time, {share:.1} times the limit: {cost:?}"
+            ));
+        }
+        if share > self.closest.0 {
+            self.closest = (share, name.clone());
         }
         self.judge_memory(name, sizes, cost);
         (result, cost)
@@ -123,6 +154,10 @@ impl Report {
                 let (memory, work) = (memory / MIB, Duration::from_nanos(*work));
                 println!("{memory:4} MiB, {cpu:9.1?} of CPU, {work:9.1?} charged: {name}");
             }
+        }
+        let (share, name) = &self.closest;
+        if *share > 0.0 {
+            println!("At most {:.0} % of the CPU limit: {name}", 100.0 * share);
         }
         assert!(self.failures.is_empty(), "{}", self.failures.join("\n"));
     }
