@@ -100,8 +100,8 @@ pub fn decode_prefix<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, 
     }
 }
 
-/// Decodes an integer at the start of `bytes`, and advances past it. For inner loops, because
-/// `bincode` takes a slow path in the last bytes of its input.
+/// Decodes the integer at the start of `bytes`, and advances `bytes` past the integer. Hot loops
+/// call this function because `bincode` takes a slow path near the end of a short input.
 #[inline]
 pub(crate) fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
     #[inline]

@@ -19,7 +19,8 @@ struct Held {
     /// Ends one script or scan. It is dropped before the nodes, which could not stop otherwise.
     release: Sender<()>,
     begun: Receiver<()>,
-    /// Whether a script or scan timed out. Without a timeout, one that holds a lock hangs the test.
+    /// Set if a script or scan stopped waiting for `release`. Work that wrongly holds the leader's
+    /// lock blocks the test before the release, so only this timeout turns the hang into a failure.
     has_timed_out: Arc<AtomicBool>,
     cluster: Nodes<Probe<true>>,
     leader: usize,

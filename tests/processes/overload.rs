@@ -125,7 +125,8 @@ fn a_client_that_blocks_after_a_large_command_does_not_hold_up_large_requests() 
 fn reads_that_wait_for_a_quorum_take_bounded_memory() {
     // Once node 1 leads, it outlasts its quorum by a minute.
     let cluster = Cluster::start_as(3, |cluster| cluster.give(1, &["--election-ms", "60s"]));
-    // The followers can elect another leader until they are frozen, so the role is checked after.
+    // Running followers can depose node 1, which would then redirect the reads instead of queueing
+    // them. So the test freezes the followers first, and starts over unless node 1 still leads.
     cluster.await_that("node 1 leads frozen followers", || {
         (2..=3).for_each(|id| cluster.node(id).signal("CONT").unwrap());
         cluster.run(&["transfer", "1"]);

@@ -86,7 +86,8 @@ impl Stamp {
 
     /// Reads what [`encode`](Self::encode) has written. `None` if the bytes are not a stamp.
     ///
-    /// Does not use serde, which would be a quarter of the time of a range over many keys.
+    /// A range read decodes one stamp per key, so this function avoids the cost of serde. The
+    /// variant numbers must follow the order of [`Until`], from which `encode` derives them.
     #[inline]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut next = || codec::take_u64(&mut bytes);

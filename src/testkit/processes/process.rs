@@ -177,8 +177,10 @@ impl SharedErrors {
     }
 }
 
-/// Sends a process a signal by its name, such as TERM, STOP or CONT. After STOP, waits until the
-/// process has stopped: its threads keep running until the one that got the signal is scheduled.
+/// Sends a process a signal by its name, such as TERM, STOP or CONT.
+///
+/// After STOP, waits until all threads have stopped. The kernel stops a process only once it
+/// schedules the signalled thread, and meanwhile the other threads would still answer requests.
 ///
 /// # Errors
 /// If the system refuses it, or the process does not stop.
@@ -199,7 +201,8 @@ pub fn signal(pid: u32, name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a process has a thread that has neither stopped nor ended. Always false without `/proc`.
+/// Whether any thread of the process can still run, and so answer a request despite a pending
+/// SIGSTOP. Returns false on a system without `/proc`, so [`signal`] does not wait there.
 fn can_run(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task"));
     (threads.into_iter().flatten().flatten())

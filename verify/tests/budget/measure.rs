@@ -15,10 +15,11 @@ pub const MEMORY: u64 = 64 * MIB;
 /// Memory outside the budget: the buffer of a 16 MiB reply, while its capacity doubles.
 const REPLY_BUFFER: u64 = 48 * MIB;
 
-/// The steps that [`reference_time`] stands for: its nanoseconds on an idle AMD EPYC server.
+/// Converts [`reference_time`] to budget steps. A step is about a nanosecond, and the reference
+/// workload takes about 75 ms on an idle AMD EPYC server.
 const REFERENCE_STEPS: u64 = 75_000_000;
-/// How many times slower than a step of the reference a charged step may be. Uncharged work exceeds
-/// this by far.
+/// A request may take this many times the CPU time that its steps stand for. The margin absorbs
+/// noise; a loop that charges no steps exceeds the margin by far.
 const SLOWDOWN: u64 = 5;
 /// The uncharged work allowed per byte of the request, which is decoded several times, and per byte
 /// of the data, which may be copied or freed once.
@@ -63,9 +64,10 @@ pub fn measure<T>(run: impl FnOnce() -> T) -> (T, Cost) {
     (result.unwrap(), cost)
 }
 
-/// The CPU time of a fixed workload that searches, allocates and copies, as requests do. Machines
-/// differ in speed, so only the ratio to this time can be checked. The workload uses no code of the
-/// store, which would hide a regression.
+/// Measures this machine's speed: the CPU time to fill and clone a fixed `BTreeMap`.
+///
+/// CPU limits are multiples of this time, because a limit in nanoseconds would fail correct code on
+/// a slow machine. The workload must not call the store: a slower store would raise its own limits.
 fn reference_time() -> Duration {
     let workload = || {
         let keys = (0..50_000_u32).map(|it| it.wrapping_mul(2_654_435_761).to_be_bytes());
@@ -106,8 +108,11 @@ pub struct Report {
 }
 
 impl Report {
-    /// Measures `run`. Repeats a slow measurement together with the reference, because other load
-    /// inflates even CPU time.
+    /// Runs a request, and records a failure if the request exceeds its CPU or memory limit.
+    ///
+    /// Other processes inflate a thread's CPU time, which could fail a correct request. So a
+    /// request over the CPU limit is timed up to three more times, each against a new
+    /// [`reference_time`].
     pub fn judge<T>(&mut self, name: String, sizes: Sizes, run: impl Fn() -> T) -> (T, Cost) {
         static FIRST_REFERENCE: LazyLock<Duration> = LazyLock::new(reference_time);
         let (result, mut cost) = measure(&run);
