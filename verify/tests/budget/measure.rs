@@ -19,8 +19,9 @@ const REPLY_BUFFER: u64 = 48 * MIB;
 /// workload takes about 75 ms on an idle AMD EPYC server.
 const REFERENCE_STEPS: u64 = 75_000_000;
 /// A request may take this many times the CPU time that its steps stand for. The margin absorbs
-/// noise; a loop that charges no steps exceeds the margin by far.
-const SLOWDOWN: u64 = 5;
+/// noise; a loop that charges no steps exceeds the margin by far. A debug build slows the store
+/// much more than the reference workload, and so needs a larger factor.
+const SLOWDOWN: u64 = if cfg!(debug_assertions) { 40 } else { 5 };
 /// The uncharged work allowed per byte of the request, which is decoded several times, and per byte
 /// of the data, which may be copied or freed once.
 const WORK_PER_REQUEST_BYTE: u64 = 8;
