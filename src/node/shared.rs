@@ -483,12 +483,7 @@ impl<S: StateMachine> Shared<S> {
     /// Stops the node for a fault that the core has found. If the fault proves that the data
     /// directory is unsafe, that is recorded first.
     fn stop_for(&self, fault: Fault) {
-        // While a cluster is founded, its leader may take a new directory for a lost one. A restart
-        // cures that, and a directory that is not admitted cannot vote.
-        let may_vote = self.with_raft(|raft| raft.is_admitted() || raft.configuration().index > 0);
-        if let Fault::AcknowledgedEntriesLost { acknowledged, last } = fault
-            && (may_vote || self.config.members.is_empty())
-        {
+        if let Fault::AcknowledgedEntriesLost { acknowledged, last } = fault {
             let evidence = format!(
                 "the node acknowledged the log up to {acknowledged} but holds it up to {last} only"
             );

@@ -138,6 +138,9 @@ impl Follower {
                 entries,
                 commit,
             } => append(common, from, prev, entries, commit),
+            // The commit index of a heartbeat refers to the log of the directory that acknowledged
+            // it. A directory that may not respond has acknowledged nothing.
+            Message::Heartbeat { .. } if !common.may_respond(from) => {}
             Message::Heartbeat {
                 commit,
                 matched_by_all: index,

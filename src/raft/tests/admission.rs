@@ -221,6 +221,25 @@ fn snapshot(term: Term) -> StoredSnapshot {
     StoredSnapshot { meta, bytes: 10 }
 }
 
+/// The leader of term 4 still holds the match index of the node's former directory.
+#[test]
+fn an_unadmitted_node_ignores_the_commit_index_of_a_heartbeat() {
+    for commit in [1, 2] {
+        let mut new = Newcomer::new();
+        // An entry of a deposed leader, which the leader of term 4 does not have.
+        new.hears(3, append(3));
+        let heartbeat = Message::Heartbeat {
+            commit,
+            matched_by_all: 0,
+            round: 3,
+            time_ms: 0,
+        };
+        new.hears(4, heartbeat);
+        assert_eq!(new.raft.commit(), 0, "an unverified entry was committed");
+        assert_eq!(new.raft.fault(), None);
+    }
+}
+
 #[test]
 fn an_unadmitted_node_accepts_messages_but_replies_only_to_stale_terms() {
     let mut new = Newcomer::new();

@@ -200,35 +200,22 @@ impl Nemesis<'_> {
         self.testbed.nodes.kill([id]).map_err(error_text)?;
         self.testbed.move_data(id, true).map_err(error_text)?;
         let seen = self.testbed.log(id).len();
-        self.may_exit = Some(id);
         self.testbed.nodes.launch([id]).map_err(error_text)?;
         self.hold(fault)?;
         let new = |this: &Self| this.testbed.log(id)[seen..].to_string();
-        // Peers refuse the new directory. If the node first hears from a leader that knows what it
-        // acknowledged earlier, it detects the loss itself and exits.
-        let (refused, detected_loss) = ("another data ", "its disk lost writes");
-        let noticed = |this: &Self| {
-            [refused, detected_loss]
-                .iter()
-                .any(|text| new(this).contains(text))
-        };
-        self.until("the wiped node was not refused", &noticed)?;
+        self.until("the wiped node was not refused", &|this: &Self| {
+            new(this).contains("another data ")
+        })?;
         if new(self).contains("it may vote") {
             return Err(format!("node {id} may vote with a wiped data directory"));
         }
-        if let Some(end) = self.testbed.nodes.ended(id).map_err(error_text)?
-            && (end.status.code() != Some(4) || !new(self).contains(detected_loss))
-        {
+        if let Some(end) = self.testbed.nodes.ended(id).map_err(error_text)? {
             let status = end.status;
             return Err(format!("wiped node {id} exited unexpectedly: {status}"));
         }
         self.testbed.nodes.kill([id]).map_err(error_text)?;
         self.testbed.move_data(id, false).map_err(error_text)?;
-        self.may_exit = None;
-        Ok(match new(self).contains(detected_loss) {
-            true => format!("node {id}: detected the lost writes and exited"),
-            false => format!("node {id}: refused"),
-        })
+        Ok(format!("node {id}: refused"))
     }
 
     fn fill_disk(&mut self, fault: &Fault) -> Verdict<String> {

@@ -1,7 +1,7 @@
 //! Checks a node's core after each step, and handles a node that stopped with an error.
 
 use raftkv::node::NodeError;
-use raftkv::raft::{Fault, Raft, RoleName};
+use raftkv::raft::{Raft, RoleName};
 
 use super::{Directories, NodeView};
 use crate::sim::Failure;
@@ -75,14 +75,6 @@ impl World {
                     n + 1
                 );
                 self.stats.disk_failures += 1;
-                self.go_down(n);
-                Ok(())
-            }
-            Some(NodeError::Fault(fault @ Fault::AcknowledgedEntriesLost { .. }))
-                if self.is_unlisted_replacement(n) =>
-            {
-                trace!(self, "node {} stops: {fault}", n + 1);
-                self.stats.denied += 1;
                 self.go_down(n);
                 Ok(())
             }

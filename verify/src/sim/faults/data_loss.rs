@@ -67,8 +67,7 @@ impl World {
         [newest].into_iter().chain(pending).collect()
     }
 
-    /// Whether the node runs on a new data directory that is not a member yet. Such a node lacks
-    /// entries that its old directory acknowledged, so stopping is correct and not a failure.
+    /// Whether the node runs on a new data directory that is not a member yet.
     pub(crate) fn is_unlisted_replacement(&self, n: usize) -> bool {
         let node = &self.nodes[n];
         !node.has_original_directory && !node.admitted && !self.was_ever_member(n)
