@@ -35,6 +35,7 @@ pub mod client;
 mod dial;
 #[cfg(feature = "cli")]
 mod etcd;
+mod frontend;
 #[cfg(feature = "cli")]
 pub(crate) mod grpc;
 #[cfg_attr(not(feature = "cli"), allow(dead_code))]

@@ -39,6 +39,7 @@ pub use error::{AttemptError, EndpointError, Error, Kind};
 pub use options::{Options, Stats};
 pub(crate) use retry::fence::Fence;
 pub(crate) use retry::reroute::{OVERDUE, Rerouter};
+pub(crate) use transport::LARGE_REQUEST;
 pub use transport::tcp::Tcp;
 pub use transport::{Answered, CallError, Stop, Transport};
 

@@ -13,6 +13,7 @@ use super::methods::Started;
 use super::server::Server;
 use super::{cluster, pb, status, token};
 use crate::audit::ETCD;
+use crate::frontend::access::Client;
 use crate::grpc::Status;
 use crate::net::{LoginClient, LoginError};
 use crate::users::{ConnectionIdentity, Principal, UserId};
@@ -135,17 +136,15 @@ fn log_in(
         Some(connection) => connection.client.clone(),
         None => LoginClient::at(address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into())),
     };
-    let server = caller.server.clone();
-    let tell = Box::new(move |result: Result<ConnectionIdentity, LoginError>| {
-        let user = match result {
-            Ok(who) if who.is_provisional() => Err(status::NO_LEADER),
+    let frontend = caller.server.frontend.clone();
+    frontend.authenticate(Client::Call(client.speaking(ETCD)), login, move |verdict| {
+        let user = match verdict {
             Ok(ConnectionIdentity::User(id)) => Ok(Some(id)),
             Ok(_) | Err(LoginError::Wrong(_)) => Ok(None),
             Err(LoginError::NotNow(_)) => Err(status::NO_LEADER),
         };
         then(caller, user);
     });
-    server.on_event_loop(move |node| node.queue_login(login, client.speaking(ETCD), tell));
 }
 
 pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message: Bytes) -> Started {

@@ -10,11 +10,11 @@ use super::load::{Load, Loads, Permit};
 use super::server::Server;
 use super::status::{self, status_of, status_of_error};
 use super::{large_reads, pb};
+use crate::frontend::forwarder::Outgoing;
 use crate::grpc::{Code, Status};
 use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
 use crate::net::Replies;
-use crate::redis::forwarder::Outgoing;
 use crate::users::Principal;
 
 /// A connection with this many unread bytes gets no large replies.
@@ -74,7 +74,7 @@ impl Caller {
             false => (Outgoing::Query(request::query(&body)), Some(body)),
         };
         let (server, principal) = (self.server.clone(), self.principal);
-        (server.forwarder).request(principal, outgoing, move |reply, replies| {
+        (server.frontend.forwarder).request(principal, outgoing, move |reply, replies| {
             let result = match (reply.map(|it| response::decode(&it)), read) {
                 (Ok(Some(Err(Refusal::ReadLocally { index }))), Some(body)) => {
                     return large_reads::start(self, (body, index), permits, then);
@@ -86,7 +86,7 @@ impl Caller {
             drop(permits);
             then(self, result, replies);
         });
-        server.wake();
+        server.frontend.wake();
     }
 
     /// Executes a request, and ends the call with what `answer` makes of its outcome.

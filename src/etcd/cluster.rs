@@ -8,10 +8,10 @@ use bytes::Bytes;
 use super::caller::{Caller, decode};
 use super::methods::Started;
 use super::{VERSION, pb, status};
+use crate::frontend::forwarder::REQUEST_TIMEOUT;
+use crate::frontend::workers::{Claim, Kind};
 use crate::grpc::{Code, Status};
 use crate::net::ReplyTo;
-use crate::redis::forwarder::REQUEST_TIMEOUT;
-use crate::redis::workers::Claim;
 use crate::users::{ConnectionIdentity, Principal};
 use crate::wire::client::{self, Answer, Ask};
 use crate::wire::replica::gauge;
@@ -129,16 +129,21 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
                 let (caller, deadline) = (caller.clone(), Instant::now() + REQUEST_TIMEOUT);
                 let claim = Claim {
                     user,
-                    is_stream: false,
+                    kind: Kind::Wait,
                     bytes: 0,
                 };
-                caller.server.clone().workers.submit(claim, move || {
-                    match await_leader(&caller, target_id, deadline) {
-                        Ok(response) => caller.respond(&response),
-                        Err(status) => caller.sink.finish(status),
-                    }
-                    drop(permits);
-                });
+                caller
+                    .server
+                    .clone()
+                    .frontend
+                    .workers
+                    .submit(claim, move || {
+                        match await_leader(&caller, target_id, deadline) {
+                            Ok(response) => caller.respond(&response),
+                            Err(status) => caller.sink.finish(status),
+                        }
+                        drop(permits);
+                    });
                 return;
             }
             Answer::Denied(_) => status::PERMISSION_DENIED,
@@ -147,8 +152,13 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
             _ => status::TIMED_OUT,
         });
     });
-    let (forwarder, ask) = (server.forwarder.clone(), Ask::Transfer(Some(target_id)));
-    server.on_event_loop(move |node| forwarder.ask_node(ask, node, reply.made_for(who)));
+    let (forwarder, ask) = (
+        server.frontend.forwarder.clone(),
+        Ask::Transfer(Some(target_id)),
+    );
+    server
+        .frontend
+        .on_event_loop(move |node| forwarder.ask_node(ask, node, reply.made_for(who)));
     Ok(None)
 }
 
@@ -157,7 +167,7 @@ fn await_leader(
     id: u64,
     deadline: Instant,
 ) -> Result<pb::MoveLeaderResponse, Status> {
-    while Instant::now() < deadline && !caller.server.workers.is_stopping() {
+    while Instant::now() < deadline && !caller.server.frontend.workers.is_stopping() {
         let (node, header) = look(caller);
         if node.leader == Some(id) {
             return Ok(pb::MoveLeaderResponse { header });

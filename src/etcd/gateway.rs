@@ -20,7 +20,6 @@ use super::call::Credentials;
 use super::server::Server;
 use crate::grpc::Code;
 use crate::http::{self, Method, Request, Responder, Status};
-use crate::net::{NodeContext, ProtocolServer};
 use relay::{Lanes, Relay};
 
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
@@ -29,11 +28,7 @@ const LEADERLESS: &str = r#"{"health":"false","reason":"RAFT NO LEADER"}"#;
 /// How often open calls are checked for a client that has left. No event reports that.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts the HTTP front end with etcd's routes, in place of [`http::host`]. It must follow the
-/// etcd front end.
-pub(crate) fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
-    let missing = || io::Error::other("the JSON gateway needs the etcd front end");
-    let server = Server::of(&context).ok_or_else(missing)?;
+pub(super) fn start(server: Server) -> io::Result<Box<dyn http::Gateway>> {
     let mut gateway = Gateway {
         server,
         lanes: Arc::default(),
@@ -46,7 +41,7 @@ pub(crate) fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> 
         let thread = thread::Builder::new().name(name.into());
         (gateway.threads).push(thread.spawn(move || lanes.run(lane, &server))?);
     }
-    http::host_with(context, Some(Box::new(gateway)))
+    Ok(Box::new(gateway))
 }
 
 struct Gateway {

@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 
 use super::caller::{Caller, Permits};
 use super::status::{self, status_of};
+use crate::frontend::workers::{Claim, Kind};
 use crate::grpc::Status;
 use crate::kv::Kv;
 use crate::kv::etcd::request::Request;
 use crate::kv::etcd::response::{Refusal, Response};
 use crate::net::Replies;
-use crate::redis::workers::Claim;
 
 /// The most reads that run or wait for a thread.
 const MAX_READS: usize = 256;
@@ -38,17 +38,17 @@ pub(super) fn start(
 ) {
     let (server, user) = (caller.server.clone(), caller.principal.user());
     // Each claim has one byte, so these are numbers of reads.
-    let (own, all) = server.workers.bytes(user);
+    let (own, all) = server.frontend.workers.bytes(&[Kind::Read], user);
     if all >= MAX_READS || (user.is_some() && own >= MAX_READS / 2) {
         return then(caller, Err(status::TOO_MANY_REQUESTS), &mut Replies::new());
     }
     let claim = Claim {
         user,
-        is_stream: true,
+        kind: Kind::Read,
         bytes: 1,
     };
     let deadline = Instant::now() + PATIENCE;
-    server.workers.submit(claim, move || {
+    server.frontend.workers.submit(claim, move || {
         let mut result = read(&caller, (&body[..], index), deadline, SHARES);
         let needs_more = matches!(result, Ok(Err(Refusal::Exceeded(_))));
         let _turn = needs_more.then(|| WHOLE_BUDGET.lock());
@@ -71,7 +71,7 @@ fn read(
     let (sender, applied) = mpsc::sync_channel(1);
     (node.events)(index, Box::new(move |_, _| _ = sender.try_send(())));
     loop {
-        if caller.sink.is_closed() || caller.server.workers.is_stopping() {
+        if caller.sink.is_closed() || caller.server.frontend.workers.is_stopping() {
             return Err(status::STOPPED);
         }
         if Instant::now() > deadline {

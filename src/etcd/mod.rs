@@ -5,7 +5,7 @@
 //! 1. `acceptor` creates a gRPC `connection`, which begins an `open_call`.
 //! 2. That finds the method in `methods`, and its user with `auth`.
 //! 3. The service (`kv`, `leases`, `locks`, `election`) converts the request, and the `caller`
-//!    sends it to the leader with the forwarder of the Redis front end.
+//!    sends it to the leader with the node's forwarder (`frontend`).
 //! 4. The store executes it (`kv::etcd`), and the answer goes to the call's `Sink`.
 //!
 //! A write is applied exactly once across leader changes, and has its own log entry, whose index is
@@ -35,8 +35,7 @@ mod status;
 mod token;
 pub(crate) mod watch;
 
-pub(crate) use acceptor::host;
-pub(crate) use gateway::host as host_http;
+pub(crate) use acceptor::serve;
 pub(crate) use gateway::routes::find as find_route;
 
 /// The release of etcd whose API is served. Clients choose features by it.

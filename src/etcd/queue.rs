@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use super::caller::{Caller, Permits};
 use super::methods::Started;
 use super::{pb, status, watch};
+use crate::frontend::forwarder::Outgoing;
 use crate::grpc::{Code, Status};
 use crate::kv::etcd::request::{Compare, Field, Keys, Op, Put, Range, Request, Test, Txn};
 use crate::kv::etcd::response::{KeyValue, Outcome, Response};
 use crate::kv::{Comparison, Revision};
-use crate::redis::forwarder::Outgoing;
 
 /// The TTL for a contender that brings no lease.
 const DEFAULT_TTL_S: i64 = 60;
@@ -328,8 +328,8 @@ impl Contender {
         let test = Test::Modified(written as i64);
         let request = if_equal(key.clone(), test, vec![delete(key)], Vec::new());
         let (server, request) = (&self.caller.server, Outgoing::Etcd(request.encode()));
-        (server.forwarder).request(self.caller.principal, request, |_, _| {});
-        server.wake();
+        (server.frontend.forwarder).request(self.caller.principal, request, |_, _| {});
+        server.frontend.wake();
     }
 }
 

@@ -12,10 +12,10 @@ use super::caller::encode;
 use super::open_call::OpenCall;
 use super::server::Server;
 use super::{pb, status};
-use crate::client::{Error, Multiplexer};
+use crate::client::Error;
+use crate::frontend::Frontend;
 use crate::grpc::Status;
 use crate::net::{LocalNode, NodeContext};
-use crate::redis::forwarder::Forwarder;
 use crate::testkit::FakeNode;
 
 type Answer = Result<Bytes, Status>;
@@ -50,19 +50,15 @@ pub(super) struct FrontEnd {
 
 impl FrontEnd {
     pub fn new(requires_login: bool) -> Self {
-        let (node, multiplexer) = (FakeNode::new(), Multiplexer::new(1, "").unwrap());
+        let node = FakeNode::new();
         let context = NodeContext {
             requires_login,
             ..node.context()
         };
-        let forwarder = Forwarder::new(
-            context.clone(),
-            multiplexer.start(),
-            multiplexer.waker().unwrap(),
-        );
+        let frontend = Frontend::without_thread(context, Box::new(Duration::default));
         Self {
             node,
-            server: Server::start(context, forwarder.unwrap()).unwrap(),
+            server: Server::start(frontend.unwrap()).unwrap(),
             credentials: Credentials::default(),
         }
     }

@@ -16,8 +16,6 @@ pub struct Exchange {
     pub allowed_origin: Option<String>,
     /// The authentication result, once known.
     pub auth_result: Option<Result<ConnectionIdentity, LoginError>>,
-    /// Whether a provisional login has failed its confirmation, and was repeated.
-    pub has_logged_in_again: bool,
     /// The node's confirmation that it follows the log, once known.
     pub is_current: Option<Result<ConnectionIdentity, LoginError>>,
     /// Shared with the connection; set by its first successful login.
@@ -37,7 +35,6 @@ impl Exchange {
             conn: conn.clone(),
             allowed_origin: None,
             auth_result: None,
-            has_logged_in_again: false,
             is_current: None,
             is_authenticated: is_authenticated.clone(),
             request,

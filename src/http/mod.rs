@@ -24,9 +24,9 @@ mod chunks;
 mod connection;
 mod date;
 mod exchange;
-mod forwarder;
 mod gateway;
 mod hosts;
+mod key_requests;
 mod keys;
 mod listing;
 pub mod metrics;
@@ -52,6 +52,7 @@ pub(crate) use gateway::{Gateway, Responder, call_name};
 pub(crate) use request::{Method, Request};
 pub(crate) use response::Status;
 
+use crate::frontend::Frontend;
 use crate::net::{
     ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, Service,
 };
@@ -78,15 +79,15 @@ struct Acceptor {
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
 pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
-    host_with(context, None)
+    Frontend::start(context, |frontend| serve(frontend, None))
 }
 
-/// As [`host`], optionally with etcd's routes.
-pub(crate) fn host_with(
-    context: NodeContext,
+/// As [`host`], on a layer that other front ends share, and optionally with etcd's routes.
+pub(crate) fn serve(
+    frontend: &Arc<Frontend>,
     gateway: Option<Box<dyn Gateway>>,
 ) -> io::Result<Box<dyn ProtocolServer>> {
-    let (worker, thread) = Worker::start(context, gateway)?;
+    let (worker, thread) = Worker::start(frontend.clone(), gateway)?;
     let thread = Some(thread);
     Ok(Box::new(Acceptor { worker, thread }))
 }
@@ -130,12 +131,16 @@ impl ProtocolServer for Acceptor {
     }
 
     fn flush(&self, node: &mut dyn Service) -> bool {
-        self.worker.check_access(node);
-        false
+        self.worker.frontend.flush(node)
     }
 
     fn set_dial_address(&self, dial_address: DialAddress) {
-        let _ = self.worker.dial_address.set(dial_address);
+        let _ = self
+            .worker
+            .frontend
+            .forwarder
+            .dial_address
+            .set(dial_address);
     }
 
     fn turn_away(&self) -> Vec<u8> {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -12,14 +12,17 @@ use mio::Waker;
 use parking_lot::Mutex;
 
 use super::exchange::Exchange;
-use super::forwarder::{self, Forwarder};
 use super::gateway::{Gateway, Responder};
+use super::key_requests::KeyRequest;
 use super::response::{Response, Status};
+use super::watch::{self, Streams};
 use super::{hosts, keys, metrics, status};
-use crate::client::{Completion, Multiplexer};
-use crate::kv::Query;
+use crate::client::{Completion, Error, Multiplexer};
+use crate::frontend::Frontend;
+use crate::frontend::access::{Client, Verdict};
+use crate::kv::{Query, Reply};
 use crate::latency::{MAX_ROUND_TRIP, allowance};
-use crate::net::{ConfirmTimeout, DialAddress, LoginError, NodeContext, Overview, Service};
+use crate::net::{ConfirmTimeout, LoginError, NodeContext, Overview};
 use crate::users::{ConnectionIdentity, LOG_IN, Principal};
 use crate::wire::client::Ask;
 use crate::wire::codec;
@@ -69,23 +72,23 @@ impl Route {
     }
 }
 
-/// What the node must verify before a request proceeds.
-enum Check {
-    Login(Login),
-    /// Whether a provisional login is valid by the current users.
-    Provisional(ConnectionIdentity),
-    /// Whether the node follows the log.
-    Readiness,
+/// Work for the thread. A connection has at most one job.
+pub enum Job {
+    /// A new request, or one whose credentials the node has checked.
+    Request(Route, Exchange),
+    /// The store's result for a request on keys.
+    Result {
+        request: KeyRequest,
+        result: Result<Reply, Error>,
+        is_wrapped: bool,
+    },
 }
 
-/// The queues between the event loop and the thread, with at most one request per connection.
+/// A handle to the thread.
 pub struct Worker {
-    context: NodeContext,
+    pub frontend: Arc<Frontend>,
     pub has_gateway: bool,
-    pub dial_address: OnceLock<DialAddress>,
-    inbox: Mutex<Vec<(Route, Exchange)>>,
-    /// Checks for the event loop to submit to the node.
-    checks: Mutex<Vec<(Check, Route, Exchange)>>,
+    inbox: Mutex<Vec<Job>>,
     waker: Waker,
     is_stopping: AtomicBool,
 }
@@ -105,27 +108,25 @@ enum Verbosity {
 impl Worker {
     /// Starts the thread.
     pub fn start(
-        context: NodeContext,
+        frontend: Arc<Frontend>,
         gateway: Option<Box<dyn Gateway>>,
     ) -> io::Result<(Arc<Self>, JoinHandle<()>)> {
+        let context = &frontend.context;
         let multiplexer = Multiplexer::of_node(
             context.cluster.clone(),
             &context.address,
             context.tls.clone(),
         )?;
-        let forwarder = Forwarder::new(&context)?;
         let worker = Arc::new(Self {
-            context,
+            frontend,
             has_gateway: gateway.is_some(),
-            dial_address: OnceLock::new(),
             inbox: Mutex::default(),
-            checks: Mutex::default(),
             waker: multiplexer.waker()?,
             is_stopping: AtomicBool::new(false),
         });
         let shared = worker.clone();
         let thread = thread::Builder::new().name("http".into()).spawn(move || {
-            if let Err(error) = shared.run(multiplexer, forwarder, gateway) {
+            if let Err(error) = shared.run(multiplexer, gateway) {
                 log::error!("the HTTP worker stopped: {error}");
             }
         })?;
@@ -133,67 +134,62 @@ impl Worker {
     }
 
     pub fn context(&self) -> &NodeContext {
-        &self.context
+        &self.frontend.context
     }
 
     /// Queues a request for the thread.
     pub fn submit(&self, route: Route, exchange: Exchange) {
+        self.queue(Job::Request(route, exchange));
+    }
+
+    pub fn queue(&self, job: Job) {
         let mut inbox = self.inbox.lock();
-        inbox.push((route, exchange));
+        // Checked under the lock: after the stop, nothing would drop the job.
+        if self.is_stopping.load(Ordering::SeqCst) {
+            return;
+        }
+        inbox.push(job);
         // If the inbox was not empty, a wake-up is already pending.
         if inbox.len() == 1 {
             self.wake();
         }
     }
 
-    /// Submits the queued checks, on the event loop. Each request is requeued with its result.
-    pub fn check_access(self: &Arc<Self>, node: &mut dyn Service) {
-        for (check, route, mut exchange) in std::mem::take(&mut *self.checks.lock()) {
-            let (worker, conn) = (self.clone(), exchange.conn.clone());
-            let is_readiness = matches!(check, Check::Readiness);
-            let is_provisional = matches!(check, Check::Provisional(_));
-            let on_result = Box::new(move |result: Result<_, _>| {
-                if is_readiness {
-                    exchange.is_current = Some(result);
-                } else if is_provisional
-                    && matches!(result, Err(LoginError::Wrong(_)))
-                    && !exchange.has_logged_in_again
-                {
-                    // The password may be right by the current users too, under another salt.
-                    (exchange.auth_result, exchange.has_logged_in_again) = (None, true);
-                } else {
-                    // Set before the event loop resumes the connection and gives it a slot.
-                    (exchange.is_authenticated).fetch_or(result.is_ok(), Ordering::SeqCst);
-                    exchange.auth_result = Some(result);
-                }
-                worker.submit(route, exchange);
-            });
-            match check {
-                Check::Login(login) => conn.log_in(node, login, on_result),
-                Check::Provisional(who) => node.confirm(
-                    who,
-                    ConfirmTimeout::AcrossElections(forwarder::REQUEST_TIMEOUT),
-                    on_result,
-                ),
-                Check::Readiness => node.confirm(
-                    ConnectionIdentity::Nobody,
-                    ConfirmTimeout::WhileLed(PROBE_TIMEOUT),
-                    on_result,
-                ),
-            }
+    /// Verifies the request's credentials, and submits it again with the verdict.
+    fn log_in(self: &Arc<Self>, login: Login, route: Route, mut exchange: Exchange) {
+        let (worker, client) = (self.clone(), Client::Connection(exchange.conn.clone()));
+        let then = move |verdict: Verdict| {
+            // Set before the event loop resumes the connection and gives it a slot.
+            (exchange.is_authenticated).fetch_or(verdict.is_ok(), Ordering::SeqCst);
+            exchange.auth_result = Some(verdict);
+            worker.submit(route, exchange);
+        };
+        match route {
+            Route::Keys => self.frontend.authenticate(client, login, then),
+            // Diagnostics accept a provisional login.
+            _ => self.frontend.log_in(client, login, then),
         }
     }
 
-    /// Queues a check for the event loop.
-    fn check(&self, check: Check, route: Route, exchange: Exchange) {
-        self.checks.lock().push((check, route, exchange));
-        (self.context.wake)();
+    /// Asks whether the node follows the log, and submits the request again with the answer.
+    fn check_readiness(self: &Arc<Self>, route: Route, mut exchange: Exchange) {
+        let worker = self.clone();
+        let then = Box::new(move |verdict| {
+            exchange.is_current = Some(verdict);
+            worker.submit(route, exchange);
+        });
+        let timeout = ConfirmTimeout::WhileLed(PROBE_TIMEOUT);
+        (self.frontend)
+            .on_event_loop(move |node| node.confirm(ConnectionIdentity::Nobody, timeout, then));
     }
 
-    /// Stops the thread.
+    /// Stops the thread, and drops the unanswered requests.
     pub fn close(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.wake();
+        self.frontend.stop();
+        let jobs = std::mem::take(&mut *self.inbox.lock());
+        drop(jobs);
     }
 
     fn wake(&self) {
@@ -203,23 +199,32 @@ impl Worker {
     }
 
     fn run(
-        &self,
+        self: &Arc<Self>,
         mut multiplexer: Multiplexer,
-        mut forwarder: Forwarder,
         mut gateway: Option<Box<dyn Gateway>>,
     ) -> io::Result<()> {
         let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
-        let own_address = self.context.listens.to_string();
+        let own_address = self.context().listens.to_string();
+        let mut streams = Streams::new(self.context());
         while !self.is_stopping.load(Ordering::SeqCst) {
-            let inbox = std::mem::take(&mut *self.inbox.lock());
+            let jobs = std::mem::take(&mut *self.inbox.lock());
+            let mut inbox = Vec::new();
+            for job in jobs {
+                match job {
+                    Job::Request(route, exchange) => inbox.push((route, exchange)),
+                    Job::Result {
+                        request,
+                        result,
+                        is_wrapped,
+                    } => request.finish(self, &mut streams, result, is_wrapped),
+                }
+            }
             if !inbox.is_empty() {
-                let overview = (self.context.look)();
-                forwarder.fence.learn(&overview.members);
+                let overview = (self.context().look)();
                 let mut batch = Batch {
                     worker: self,
                     overview: &overview,
-                    now: multiplexer.now(),
-                    forwarder: &mut forwarder,
+                    streams: &streams,
                     gateway: &mut gateway,
                     ready: Vec::new(),
                     metrics: None,
@@ -235,16 +240,13 @@ impl Worker {
                     waiting.insert(last, (overview, ready));
                 }
             }
-            forwarder.reroute(&self.context, &mut multiplexer);
-            forwarder.poll(|address| self.dialled(address), &mut multiplexer);
-            forwarder.streams.poll(&own_address, &mut multiplexer);
+            streams.poll(&own_address, &mut multiplexer);
             let due = (gateway.as_mut()).map_or(Duration::MAX, |it| it.poll(multiplexer.now()));
-            multiplexer.wait(due.min(forwarder.due()), &mut completions)?;
-            for completion in completions
-                .drain(..)
-                .filter_map(|completion| forwarder.on_completion(completion))
-            {
-                if let Some((overview, probes)) = waiting.remove(&completion.tag) {
+            multiplexer.wait(due.min(streams.due()), &mut completions)?;
+            for completion in completions.drain(..) {
+                if completion.server == watch::SERVER {
+                    streams.on_completion(completion);
+                } else if let Some((overview, probes)) = waiting.remove(&completion.tag) {
                     respond_to_probes(&overview, completion, probes);
                 }
             }
@@ -254,10 +256,11 @@ impl Worker {
 
     /// Where this node dials a member. Its own advertised address may be unreachable from here.
     fn dialled(&self, address: &str) -> String {
-        if self.context.is_at(address) {
-            return self.context.listens.to_string();
+        if self.context().is_at(address) {
+            return self.context().listens.to_string();
         }
-        let other = self.dial_address.get().and_then(|it| it(address));
+        let other = self.frontend.forwarder.dial_address.get();
+        let other = other.and_then(|it| it(address));
         other.unwrap_or_else(|| address.to_string())
     }
 
@@ -272,11 +275,11 @@ impl Worker {
         let status = &overview.status;
         let mut members = status.members.iter();
         let leader = members.find(|(id, _)| Some(*id) == status.leader && *id != status.id);
-        let address = &self.dialled(leader.map_or(&self.context.address, |(_, address)| address));
+        let address = &self.dialled(leader.map_or(&self.context().address, |(_, address)| address));
         let query = Query::Get {
             key: Bytes::from_static(b"readyz"),
         };
-        let principal = if (self.context.users)().is_empty() {
+        let principal = if (self.context().users)().is_empty() {
             Principal::Nobody
         } else {
             Principal::Node
@@ -288,10 +291,9 @@ impl Worker {
 
 /// Serves one drained inbox from a single overview of the node.
 struct Batch<'a> {
-    worker: &'a Worker,
+    worker: &'a Arc<Worker>,
     overview: &'a Overview,
-    now: Duration,
-    forwarder: &'a mut Forwarder,
+    streams: &'a Streams,
     gateway: &'a mut Option<Box<dyn Gateway>>,
     /// The readiness probes in this batch.
     ready: Vec<(Verbosity, Exchange)>,
@@ -302,7 +304,7 @@ struct Batch<'a> {
 impl Batch<'_> {
     /// Checks the host, origin and credentials, then serves the request.
     fn authorize(&mut self, route: Route, mut exchange: Exchange) {
-        let (context, overview) = (&self.worker.context, self.overview);
+        let (context, overview) = (self.worker.context(), self.overview);
         let host = &exchange.request.host;
         // Check this first, so that another site cannot even test passwords.
         if !exchange.conn.is_encrypted() && !hosts::is_known(host, context, overview) {
@@ -321,9 +323,6 @@ impl Batch<'_> {
             return self.answer(route, Principal::Nobody, exchange);
         }
         let principal = match exchange.auth_result.clone() {
-            Some(Ok(who)) if who.is_provisional() && route == Route::Keys => {
-                return self.worker.check(Check::Provisional(who), route, exchange);
-            }
             Some(Ok(ConnectionIdentity::User(id))) => Principal::NodeFor(id),
             Some(Err(LoginError::NotNow(why))) => {
                 return exchange.refuse(Status::Unavailable, &why);
@@ -332,7 +331,7 @@ impl Batch<'_> {
                 return exchange.refuse(Status::Unauthorized, &why);
             }
             None if let Some(login) = exchange.request.login.clone() => {
-                return self.worker.check(Check::Login(login), route, exchange);
+                return self.worker.log_in(login, route, exchange);
             }
             _ => return exchange.refuse(Status::Unauthorized, LOG_IN),
         };
@@ -340,12 +339,12 @@ impl Batch<'_> {
     }
 
     fn answer(&mut self, route: Route, principal: Principal, exchange: Exchange) {
-        let (context, overview) = (&self.worker.context, self.overview);
+        let (context, overview) = (self.worker.context(), self.overview);
         let json = |text: &Bytes| Response::new(Status::Ok, "application/json", text.clone());
         let response = match route {
             Route::Page => Response::new(Status::Ok, "text/html; charset=utf-8", PAGE),
             Route::Ready { .. } if exchange.is_current.is_none() => {
-                return self.worker.check(Check::Readiness, route, exchange);
+                return self.worker.check_readiness(route, exchange);
             }
             Route::Ready { is_verbose } => {
                 let verbosity = if is_verbose {
@@ -387,7 +386,7 @@ impl Batch<'_> {
 
     fn pass_to_gateway(&mut self, mut exchange: Exchange) {
         let gateway = (self.gateway.as_mut()).expect("only a gateway's requests have this route");
-        let streams = &self.forwarder.streams;
+        let streams = self.streams;
         let may_wait = gateway.may_wait(&exchange.request.path);
         if may_wait && let Some(why) = streams.refusal() {
             return exchange.refuse(Status::Unavailable, &why);
@@ -399,9 +398,15 @@ impl Batch<'_> {
     }
 
     fn forward(&mut self, principal: Principal, exchange: Exchange) {
-        let (forwarder, now) = (&mut self.forwarder, self.now);
         match keys::translate(&exchange.request) {
-            Ok((op, request)) => forwarder.begin(principal, now, op, request, exchange),
+            Ok((op, request)) => {
+                let key_request = KeyRequest {
+                    exchange,
+                    op,
+                    principal,
+                };
+                key_request.send(self.worker, request);
+            }
             Err(why) => exchange.refuse(Status::BadRequest, &why),
         }
     }

@@ -1,7 +1,6 @@
 //! The server's options, and their translation into a node configuration.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::Parser;
@@ -12,7 +11,7 @@ use crate::kv::{Kv, Limits};
 use crate::node::{Config, Node, Timing, check_address, parse_members};
 use crate::raft::{MemberRole, NodeId};
 use crate::redis::OutageErrors;
-use crate::{etcd, input, redis};
+use crate::{input, redis};
 
 const MIN_MEMORY: u64 = 64 << 20;
 
@@ -276,7 +275,6 @@ fn memory_size(text: &str) -> Result<u64, String> {
 
 /// Validates the options and builds the node's configuration. Errors name the option to change.
 pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
-    REDIS_OPTIONS.get_or_init(|| redis_options(&args));
     clean_addresses(&mut args)?;
     // clap does not see the conflict if one of the two comes from the config file.
     if args.cluster.is_some() && !args.join.is_empty() {
@@ -308,9 +306,6 @@ pub(super) fn configured(mut args: Args) -> Result<(Config, Limits), String> {
     }
     // -1 becomes `None`: snapshots only on request.
     config.snapshot_log_bytes = u64::try_from(args.snapshot_log_bytes).ok();
-    config.hosts = vec![etcd::host, etcd::host_http, |node| {
-        redis::host_with(node, REDIS_OPTIONS.get().copied().unwrap_or_default())
-    }];
     config.tls = args.tls.credentials(&config.cluster)?;
     config.requires_login = args.auth.requires_login();
     config.danger = args.auth.danger(&config);
@@ -362,11 +357,7 @@ pub(super) fn members(list: &str, id: NodeId) -> Result<BTreeMap<NodeId, String>
     ))
 }
 
-/// The factory of a front end is a function pointer and captures nothing, so it reads its options
-/// from here. A process runs one node.
-static REDIS_OPTIONS: OnceLock<redis::Options> = OnceLock::new();
-
-fn redis_options(args: &Args) -> redis::Options {
+pub(super) fn redis_options(args: &Args) -> redis::Options {
     redis::Options {
         outage_errors: if args.redis_outage_errors == "standalone" {
             OutageErrors::Standalone

@@ -13,6 +13,7 @@ mod backups;
 mod dev;
 mod entries;
 mod exit;
+pub(crate) mod front_ends;
 mod logging;
 mod offline;
 mod output;
@@ -44,6 +45,7 @@ use crate::kv::{Command, Kv};
 use crate::machine::StateMachine;
 use crate::node::{Config, Handle, Node, NodeError, StartError, memory_limit};
 use crate::raft::Fault;
+use crate::redis;
 use crate::storage::{Disk, QuarantineCause, StorageError};
 
 use args::{Args, configured};
@@ -154,6 +156,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
     memory.inspect(|bytes| crate::kv::fit_scripts_into(*bytes));
     let schedule = args.backups.schedule(&args.data);
     let schedule = schedule.map_err(|message| (Exit::Usage, message))?;
+    let redis_options = args::redis_options(&args);
     let (config, limits) = configured(args).map_err(|message| (Exit::Usage, message))?;
     if is_dev {
         dev::check(&config)?;
@@ -173,6 +176,7 @@ fn run(args: Args, open_disk: &OpenDisk<'_>) -> Result<Exit, (Exit, String)> {
         &config,
         &store.with_memory_limit(memory),
         max_clients,
+        redis_options,
         open_disk,
     )?;
     let node = Arc::new(node);
@@ -272,9 +276,14 @@ fn start(
     config: &Config,
     store: &Kv,
     max_clients: usize,
+    redis_options: redis::Options,
     open_disk: &OpenDisk<'_>,
 ) -> Result<Handle<Kv>, (Exit, String)> {
-    let start = || Node::start_for_clients(config.clone(), store.clone(), max_clients, open_disk);
+    let front_ends = |context| front_ends::start(context, redis_options);
+    let start = || {
+        let (config, store) = (config.clone(), store.clone());
+        Node::start_serving(config, store, max_clients, Some(&front_ends), open_disk)
+    };
     let started = match start() {
         Err(StartError::Storage(error @ StorageError::Damaged { .. })) => {
             self_repair::set_aside(config, &store.identity(), &error)?;

@@ -96,6 +96,8 @@ pub struct Shared<S: StateMachine> {
     pub(super) slow_log: SlowLog,
     pub(super) counters: Counters,
     pub(super) scheduling: Scheduling,
+    /// Set before the threads start.
+    pub(super) has_front_ends: AtomicBool,
     started: Instant,
     stopping: AtomicBool,
     end: Mutex<Option<NodeError>>,
@@ -117,6 +119,7 @@ impl<S: StateMachine> Shared<S> {
             history,
             identity,
             slow_log: SlowLog::new(config.slow_request),
+            has_front_ends: AtomicBool::new(!config.hosts.is_empty()),
             config,
             replica: Mutex::new(replica),
             changed: Condvar::new(),

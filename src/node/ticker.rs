@@ -1,5 +1,6 @@
 //! The ticker: turns elapsed time into the ticks that drive elections, heartbeats and timeouts.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::NodeError;
@@ -84,7 +85,7 @@ impl Ticker {
         let disk = shared.files.disk_state();
         let unix_ms = shared.files.snapshots.now_ms();
         let time = shared.update_and_send(|replica| {
-            replica.note_wall_clock(unix_ms, !shared.config.hosts.is_empty());
+            replica.note_wall_clock(unix_ms, shared.has_front_ends.load(Ordering::Relaxed));
             for _ in 0..ticks {
                 replica.note_disk(disk);
                 if self.starvation.excuses_tick() {

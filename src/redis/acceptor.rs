@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::accounting::Records;
 use super::client::coordinator;
 use super::connection::Connection;
-use super::forwarder::Forwarder;
 use super::handlers::guards::redact;
 use super::handlers::persistence;
 use super::handlers::table::all_commands;
@@ -21,6 +20,7 @@ use super::server::Server;
 use super::slow_log::SlowLog;
 use super::stats::Stats;
 use crate::client::Multiplexer;
+use crate::frontend::Frontend;
 use crate::net::{
     ConnectionHandle, ConnectionHandler, DialAddress, NodeContext, ProtocolServer, ReplyTo, Service,
 };
@@ -80,6 +80,15 @@ pub fn host(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
 /// # Errors
 /// As for [`host`].
 pub fn host_with(context: NodeContext, options: Options) -> io::Result<Box<dyn ProtocolServer>> {
+    Frontend::start(context, |frontend| serve(frontend, options))
+}
+
+/// As [`host_with`], on a layer that other front ends share.
+pub(crate) fn serve(
+    frontend: &Arc<Frontend>,
+    options: Options,
+) -> io::Result<Box<dyn ProtocolServer>> {
+    let context = &frontend.context;
     let connect = || {
         Multiplexer::of_node(
             context.cluster.clone(),
@@ -87,13 +96,12 @@ pub fn host_with(context: NodeContext, options: Options) -> io::Result<Box<dyn P
             context.tls.clone(),
         )
     };
-    let (multiplexer, feed, peers) = (connect()?, connect()?, connect()?);
+    let (feed, peers) = (connect()?, connect()?);
     let notifier = Arc::new(Notifier::new(feed.waker()?));
     if let Some(classes) = options.keyspace_events {
         notifier.keyspace_events.set(classes);
     }
-    let forwarder = Forwarder::new(context.clone(), multiplexer.start(), multiplexer.waker()?)?;
-    let mut server = new_server(context, forwarder.clone(), notifier);
+    let mut server = new_server(frontend.clone(), notifier);
     server.outage_errors = options.outage_errors;
     server.has_open_sentinel = options.has_open_sentinel;
     let server = Arc::new(server);
@@ -110,13 +118,6 @@ pub fn host_with(context: NodeContext, options: Options) -> io::Result<Box<dyn P
                 log::error!("Redis notifications stopped: {error}");
             }
         })?);
-    let thread = thread::Builder::new().name("forward".into());
-    let thread = thread.spawn(move || {
-        if let Err(error) = forwarder.forward(multiplexer) {
-            log::error!("Redis request forwarding stopped: {error}");
-        }
-    })?;
-    acceptor.threads.push(thread);
     let (server, thread) = (acceptor.server.clone(), thread::Builder::new());
     let thread = thread
         .name("upkeep".into())
@@ -125,14 +126,10 @@ pub fn host_with(context: NodeContext, options: Options) -> io::Result<Box<dyn P
     Ok(Box::new(acceptor))
 }
 
-pub(super) fn new_server(
-    context: NodeContext,
-    forwarder: Arc<Forwarder>,
-    notifier: Arc<Notifier>,
-) -> Server {
+pub(super) fn new_server(frontend: Arc<Frontend>, notifier: Arc<Notifier>) -> Server {
     let stats = Stats::new(all_commands().map(|it| (it.number, it.spec.name)));
-    let records = Records::new(&context, stats, SlowLog::new(redact));
-    Server::new(context, forwarder, notifier, records)
+    let records = Records::new(&frontend.context, stats, SlowLog::new(redact));
+    Server::new(frontend, notifier, records)
 }
 
 impl ProtocolServer for Acceptor {
@@ -163,7 +160,7 @@ impl ProtocolServer for Acceptor {
         self.server.notifier.attach(node);
         self.server.router.flush();
         persistence::flush(&self.server, node);
-        self.server.forwarder.flush(node)
+        self.server.frontend.flush(node)
     }
 
     fn knows_node_request(&self, request: &[u8]) -> bool {
@@ -175,7 +172,12 @@ impl ProtocolServer for Acceptor {
     }
 
     fn set_dial_address(&self, dial_address: DialAddress) {
-        let _ = self.server.forwarder.dial_address.set(dial_address);
+        let _ = self
+            .server
+            .frontend
+            .forwarder
+            .dial_address
+            .set(dial_address);
     }
 
     fn turn_away(&self) -> Vec<u8> {

@@ -97,8 +97,6 @@ enum State {
     LoggingIn(Option<Login>),
     /// The confirmation that the node's users are current.
     Confirming,
-    /// A second verification of a provisional login, whose confirmation has failed.
-    RepeatingLogin,
     /// The end of a `CLIENT PAUSE`, or room in the [`word_budget`].
     Paused,
 }
@@ -365,7 +363,7 @@ impl Connection {
             }
             Next::Confirm(command) => {
                 self.state = State::Confirming;
-                self.authenticator.confirm(&self.client, command, node);
+                self.authenticator.confirm(&self.client, command);
             }
             Next::AwaitUnpause => {
                 self.state = State::Paused;
@@ -449,7 +447,11 @@ impl Connection {
                     responder.send(&[value], replies);
                 });
                 let reply = reply.made_for(self.client.info.who());
-                self.client.server.forwarder.ask_node(ask, node, reply);
+                self.client
+                    .server
+                    .frontend
+                    .forwarder
+                    .ask_node(ask, node, reply);
             }
             Plan::Handoff(handoff) => handoff(responder),
             Plan::Close(value) => {
@@ -530,11 +532,7 @@ impl ConnectionHandler for Connection {
                 self.authenticator.logged_in(&self.client, credentials);
                 None
             }
-            State::Confirming if self.authenticator.repeat_login(&self.client, node) => {
-                self.state = State::RepeatingLogin;
-                return ReadOutcome::Message;
-            }
-            State::Confirming | State::RepeatingLogin => self.authenticator.take_confirmation(),
+            State::Confirming => self.authenticator.take_confirmation(),
         };
         if self.backlog.is_empty()
             && let Err(error) = self.read(input)

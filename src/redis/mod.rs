@@ -3,8 +3,8 @@
 //! A command on keys takes this path:
 //!
 //! 1. `acceptor` creates a `connection`, which reads the command with `parser`.
-//! 2. The `router` puts the commands of many clients into one request, and the `forwarder` sends it
-//!    to the leader.
+//! 2. The `router` puts the commands of many clients into one request, which the node's forwarder
+//!    (`frontend`) sends to the leader.
 //! 3. The store executes it (`kv::redis`).
 //! 4. The `client`'s responder writes the reply.
 //!
@@ -26,7 +26,6 @@ mod cursors;
 mod denials;
 mod errors;
 mod failover;
-pub(crate) mod forwarder;
 mod handlers;
 mod legacy;
 mod outage;
@@ -47,8 +46,9 @@ mod time;
 mod unsupported;
 mod upkeep;
 mod version_6;
-pub(crate) mod workers;
 
+#[cfg(feature = "cli")]
+pub(crate) use acceptor::serve;
 pub use acceptor::{Options, host, host_with};
 pub use outage::OutageErrors;
 pub use parser::{Found, Parser, ProtocolError, Words};

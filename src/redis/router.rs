@@ -17,13 +17,14 @@ use super::accounting::Records;
 use super::client::exec_reply::ExecReply;
 use super::client::responder::Responder;
 use super::errors::{cluster_error, unexpected_reply};
-use super::forwarder::{Forwarder, Outgoing};
 use super::legacy;
 use super::pipeline::{MAX_BATCH_BYTES, MAX_BATCH_STEPS};
 use super::pubsub::tracking::Tracking;
 use super::time::{now_us, random_number};
-use super::workers::Workers;
 use crate::client::{Cause, Error, RequestKind, WINDOW};
+use crate::frontend::Frontend;
+use crate::frontend::forwarder::{Forwarder, Outgoing};
+use crate::frontend::workers::Workers;
 use crate::kv::redis::request::{self, Job, Mode, Numbers, Request, Tail};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V6, SLOW, WRITE};
@@ -93,7 +94,7 @@ pub struct Router {
     paused: Mutex<Vec<Task>>,
     /// Large tasks with their bytes, until the event loop hands them to the workers.
     large: Mutex<Vec<(usize, Task)>>,
-    workers: Workers,
+    workers: Arc<Workers>,
     /// Set once the cluster is known to be at cluster version 5.
     is_upgraded: AtomicBool,
     last_revision: AtomicU64,
@@ -183,21 +184,16 @@ impl Task {
 }
 
 impl Router {
-    pub fn new(
-        context: NodeContext,
-        forwarder: Arc<Forwarder>,
-        records: Arc<Records>,
-        legacy: legacy::State,
-    ) -> Self {
+    pub fn new(frontend: &Frontend, records: Arc<Records>, legacy: legacy::State) -> Self {
         Self {
-            context,
-            forwarder,
+            context: frontend.context.clone(),
+            forwarder: frontend.forwarder.clone(),
             legacy,
             records,
             groups: Mutex::default(),
             paused: Mutex::default(),
             large: Mutex::default(),
-            workers: Workers::default(),
+            workers: frontend.workers.clone(),
             is_upgraded: AtomicBool::new(false),
             last_revision: AtomicU64::new(0),
         }
@@ -470,10 +466,8 @@ impl Router {
         self.run_and_wake(task);
     }
 
-    /// Stops the threads and drops all tasks, which closes their clients' connections.
+    /// Drops all tasks, which closes their clients' connections.
     pub fn stop(&self) {
-        self.forwarder.stop();
-        self.workers.stop();
         let groups = mem::take(&mut *self.groups.lock());
         let paused = mem::take(&mut *self.paused.lock());
         let large = mem::take(&mut *self.large.lock());

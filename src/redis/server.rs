@@ -14,7 +14,6 @@ use super::client::monitor::Monitors;
 use super::client::pause::Pause;
 use super::connection::word_budget::WordBudget;
 use super::cursors::Cursors;
-use super::forwarder::Forwarder;
 use super::legacy;
 use super::outage::OutageErrors;
 use super::pubsub::notifier::Notifier;
@@ -23,11 +22,12 @@ use super::router::Router;
 use super::saves::Saves;
 use super::upkeep::Upkeep;
 use super::version_6::Version6;
+use crate::frontend::Frontend;
 use crate::net::{ConnectionHandle, NodeContext};
 
 pub struct Server {
     pub context: NodeContext,
-    pub forwarder: Arc<Forwarder>,
+    pub frontend: Arc<Frontend>,
     pub notifier: Arc<Notifier>,
     pub router: Arc<Router>,
     pub records: Arc<Records>,
@@ -51,18 +51,13 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn new(
-        context: NodeContext,
-        forwarder: Arc<Forwarder>,
-        notifier: Arc<Notifier>,
-        records: Records,
-    ) -> Self {
+    pub fn new(frontend: Arc<Frontend>, notifier: Arc<Notifier>, records: Records) -> Self {
         let (records, feed) = (Arc::new(records), notifier.clone());
         let legacy = legacy::State::new(move |job| feed.submit(|_, replies| job(replies)));
-        let router = Router::new(context.clone(), forwarder.clone(), records.clone(), legacy);
+        let router = Router::new(&frontend, records.clone(), legacy);
         Self {
-            context,
-            forwarder,
+            context: frontend.context.clone(),
+            frontend,
             notifier,
             router: Arc::new(router),
             records,
@@ -114,6 +109,7 @@ impl Server {
 
     pub fn stop(&self) {
         self.notifier.stop();
+        self.frontend.stop();
         self.router.stop();
     }
 }

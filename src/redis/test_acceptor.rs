@@ -8,8 +8,8 @@ use mio::{Poll, Token, Waker};
 use parking_lot::Mutex;
 
 use super::acceptor::{Acceptor, new_server};
-use super::forwarder::Forwarder;
 use super::pubsub::notifier::{Listeners, Notifier};
+use crate::frontend::Frontend;
 use crate::net::{
     ConnectionHandle, ConnectionHandler, NodeContext, ProtocolServer, Replies, Service,
 };
@@ -28,11 +28,11 @@ struct TestAcceptor {
 /// # Errors
 /// If a file descriptor cannot be created.
 pub fn host_alone(context: NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
-    // Nothing waits on these wakers: the caller polls.
-    let waker = || Waker::new(Poll::new()?.registry(), Token(0));
-    let notifier = Arc::new(Notifier::new(waker()?));
-    let forwarder = Forwarder::new(context.clone(), Instant::now(), waker()?)?;
-    let server = Arc::new(new_server(context, forwarder, notifier));
+    // Nothing waits on this waker: the caller polls.
+    let waker = Waker::new(Poll::new()?.registry(), Token(0))?;
+    let origin = Instant::now();
+    let frontend = Frontend::without_thread(context, Box::new(move || origin.elapsed()))?;
+    let server = Arc::new(new_server(frontend, Arc::new(Notifier::new(waker))));
     let listeners = Mutex::new(Listeners::new(&server.notifier, &server.router));
     let threads = Vec::new();
     Ok(Box::new(TestAcceptor {
@@ -57,7 +57,7 @@ impl ProtocolServer for TestAcceptor {
     fn flush(&self, node: &mut dyn Service) -> bool {
         let server = &self.acceptor.server;
         super::handlers::persistence::flush(server, node);
-        let has_asked = server.router.flush() | server.forwarder.flush(node);
+        let has_asked = server.router.flush() | server.frontend.flush(node);
         let (listeners, replies) = (&mut *self.listeners.lock(), &mut Replies::new());
         let has_jobs = server
             .notifier
@@ -65,7 +65,7 @@ impl ProtocolServer for TestAcceptor {
         listeners.blocked.unblock(|_| true, &Value::NullArray);
         listeners.blocked.advance(listeners.now, replies);
         let was_paused = server.pause.end();
-        has_asked || has_jobs || was_paused || server.forwarder.skip_backoff()
+        has_asked || has_jobs || was_paused || server.frontend.forwarder.skip_backoff()
     }
 
     fn turn_away(&self) -> Vec<u8> {

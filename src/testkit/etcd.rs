@@ -15,14 +15,6 @@ pub use crate::kv::etcd::request::{Compare, Keys, Op, Put, Range, Request, Test,
 pub use crate::kv::etcd::response::{KeyValue, Outcome, Refusal, Response, decode};
 use crate::users::Principal;
 
-/// The front ends of `kvnode`, for `Config::hosts`: etcd, HTTP with etcd's gateway, and Redis.
-#[cfg(feature = "unstable")]
-pub const FRONT_ENDS: [crate::net::ServerFactory; 3] = [
-    crate::etcd::host,
-    crate::etcd::host_http,
-    crate::redis::host,
-];
-
 /// The query for the state machine; `None` if the request goes through the log.
 pub fn query(request: &Request) -> Option<Bytes> {
     (!request.writes()).then(|| request::query(&request.encode()))

@@ -41,6 +41,8 @@ mod redis_request;
 #[cfg(feature = "unstable")]
 pub mod resp;
 #[cfg(all(feature = "unstable", feature = "cli"))]
+pub mod server;
+#[cfg(all(feature = "unstable", feature = "cli"))]
 pub mod store;
 mod transport;
 pub mod waiters;

@@ -6,8 +6,7 @@ use raftkv::kv::{Kv, Limits};
 use raftkv::machine::StateMachine;
 use raftkv::node::{Config, Handle, Node, StartError};
 use raftkv::raft::{Raft, RoleName};
-use raftkv::testkit::etcd::FRONT_ENDS;
-use raftkv::testkit::free_addresses;
+use raftkv::testkit::{free_addresses, server};
 use tempfile::TempDir;
 
 use super::{STEADY, http, raise_file_limit, resp, steady, wait_for, wait_until};
@@ -20,7 +19,16 @@ pub struct Nodes<S: StateMachine = Kv> {
 }
 
 fn start_node(config: Config) -> Result<Handle<Kv>, StartError> {
-    Node::start(config, Kv::new(Limits::default()))
+    serve(config, Kv::new(Limits::default()))
+}
+
+/// Starts all front ends, unless the test has chosen some.
+fn serve(config: Config, store: Kv) -> Result<Handle<Kv>, StartError> {
+    if config.hosts.is_empty() {
+        server::start(config, store)
+    } else {
+        Node::start(config, store)
+    }
 }
 
 /// Ticks a node of a new cluster until it campaigns, so that no test waits for a long timeout.
@@ -51,7 +59,22 @@ impl Nodes {
 
     /// One node with this store.
     pub fn of_store(store: impl Fn() -> Kv) -> Self {
-        Self::start_as(1, |_| {}, |config| Node::start(config, store()))
+        Self::start_as(1, |_| {}, |config| serve(config, store()))
+    }
+
+    /// As [`start_with`](Self::start_with), for nodes with another store or disk.
+    pub fn start_as(
+        size: usize,
+        adjust: impl Fn(&mut Config),
+        start: impl Fn(Config) -> Result<Handle<Kv>, StartError>,
+    ) -> Self {
+        let nodes = Self::of_machines(size, adjust, start);
+        // A test that chooses the front ends may have left out HTTP.
+        for place in (0..size).filter(|place| nodes.configs[*place].hosts.is_empty()) {
+            let is_ready = || http::get(nodes.admin(place), "/readyz").status == 200;
+            wait_until("a node is not ready", is_ready);
+        }
+        nodes
     }
 
     /// Starts a node again that was shut down, with the default store.
@@ -64,8 +87,8 @@ impl Nodes {
 }
 
 impl<S: StateMachine> Nodes<S> {
-    /// As [`Nodes::start_with`], for nodes with another state machine or disk.
-    pub fn start_as(
+    /// Founds a cluster of any state machine, and waits for the newest cluster version.
+    pub fn of_machines(
         size: usize,
         adjust: impl Fn(&mut Config),
         start: impl Fn(Config) -> Result<Handle<S>, StartError>,
@@ -76,7 +99,6 @@ impl<S: StateMachine> Nodes<S> {
         let config = |id: u64| {
             let members = (1..).zip(addresses.iter().map(SocketAddr::to_string));
             let mut config = Config::new(id, members, directory.path().join(id.to_string()));
-            config.hosts = FRONT_ENDS.to_vec();
             adjust(&mut config);
             config
         };
@@ -92,19 +114,12 @@ impl<S: StateMachine> Nodes<S> {
         if nodes.configs[0].timing.election >= STEADY {
             hasten_first_election(&nodes.nodes[size - 1]);
         }
-        (0..size).for_each(|place| nodes.wait_until_ready(place));
-        nodes
-    }
-
-    fn wait_until_ready(&self, place: usize) {
-        wait_until("the newest cluster version is not in force", || {
-            self.nodes[place].with_machine(|it| it.level() == it.newest_level())
-        });
-        // A test that chooses the front ends may have left out HTTP.
-        if self.configs[place].hosts.len() == FRONT_ENDS.len() {
-            let is_ready = || http::get(self.admin(place), "/readyz").status == 200;
-            wait_until("a node is not ready", is_ready);
+        for node in &nodes.nodes {
+            wait_until("the newest cluster version is not in force", || {
+                node.with_machine(|it| it.level() == it.newest_level())
+            });
         }
+        nodes
     }
 
     pub fn address(&self, place: usize) -> SocketAddr {

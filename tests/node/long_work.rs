@@ -40,10 +40,9 @@ impl Held {
         });
         let adjust = |config: &mut Config| {
             steady(config);
-            config.hosts.clear();
             config.max_request_time = PATIENCE;
         };
-        let cluster = Nodes::start_as(3, adjust, |config| Node::start(config, machine.clone()));
+        let cluster = Nodes::of_machines(3, adjust, |config| Node::start(config, machine.clone()));
         let leader = cluster.leader();
         // After this, only the test's commands enter the log.
         wait_until("the members are not logged", || {

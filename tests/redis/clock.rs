@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use raftkv::kv::{Kv, Limits, Maintenance, Reply};
 use raftkv::machine::{At, StateMachine};
-use raftkv::node::{Config, Node};
+use raftkv::node::Config;
 use raftkv::storage::SimDisk;
 use raftkv::testkit::{HookedDisk, RedisNode, RedisRequest};
 
@@ -28,7 +28,7 @@ fn skewed(skews: [i64; 3]) -> (Nodes, [Arc<AtomicI64>; 3]) {
         let skew = skews[config.id as usize - 1].clone();
         let clock = move || (now_ms() + skew.load(Ordering::SeqCst)) as u64;
         let disk = Arc::new(HookedDisk::with_clock(SimDisk::new(config.id), clock));
-        Node::start_with(config, Kv::new(Limits::default()), |_| Ok(disk))
+        raftkv::testkit::server::start_with(config, Kv::new(Limits::default()), |_| Ok(disk))
     };
     let cluster = Nodes::start_as(3, |_| {}, start);
     let has_clock = |kv: &Kv| kv.resources().unwrap().unix_offset_ms.is_some();

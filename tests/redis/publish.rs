@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftkv::kv::{Kv, Limits};
-use raftkv::node::Node;
 use raftkv::storage::SimDisk;
 use raftkv::testkit::{Access, HookedDisk};
 
@@ -86,7 +85,9 @@ fn a_subscription_does_not_wait_for_the_confirmations_before_it() {
                 drop(syncs.lock());
             }
         });
-        Node::start_with(config, Kv::new(Limits::default()), |_| Ok(Arc::new(disk)))
+        raftkv::testkit::server::start_with(config, Kv::new(Limits::default()), |_| {
+            Ok(Arc::new(disk))
+        })
     });
     let [mut client, mut subscriber] = [0, 0].map(|place| nodes.client(place));
     // A confirmation needs a commit, and nothing is committed while this is held.

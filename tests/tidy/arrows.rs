@@ -37,11 +37,13 @@ const ARROWS: &[(&str, &[&str])] = &[
             "dial", "latency", "audit",
         ],
     ),
+    ("frontend", &["client", "net", "kv", "wire", "users"]),
     // The names are what the status of a node is made of.
     (
         "redis",
         &[
             "audit",
+            "frontend",
             "machine",
             "resp",
             "lua",
@@ -57,6 +59,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "http",
         &[
+            "frontend",
             "health",
             "audit",
             "resp",
@@ -82,8 +85,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kv",
             "wire",
             "raft::Index",
-            "redis::forwarder",
-            "redis::workers",
+            "frontend",
             "users",
         ],
     ),
@@ -91,7 +93,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "kvnode",
         &[
             "audit", "node", "etcd", "http", "redis", "storage", "kv", "machine", "wire", "raft",
-            "tls", "users", "input",
+            "tls", "users", "input", "frontend", "net",
         ],
     ),
     // The names are what a status and a report about the members, which are `wire`'s, are made of.
@@ -122,8 +124,20 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "testkit",
         &[
-            "resp", "client", "node", "redis", "etcd", "grpc", "net", "storage", "kv", "machine",
-            "wire", "raft", "users",
+            "resp",
+            "client",
+            "node",
+            "redis",
+            "etcd",
+            "grpc",
+            "net",
+            "storage",
+            "kv",
+            "machine",
+            "wire",
+            "raft",
+            "users",
+            "kvnode::front_ends",
         ],
     ),
     // Of the package in `verify`, which may use all that the product makes public.

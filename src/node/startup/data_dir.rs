@@ -25,6 +25,8 @@ pub(crate) struct Opened {
     pub rejoin: Option<LoggedConfiguration>,
     /// The index of a committed configuration with this directory; 0 if none is known.
     pub seated: Index,
+    /// Whether the node serves other protocols than the native one.
+    pub has_front_ends: bool,
 }
 
 impl Opened {
@@ -113,6 +115,7 @@ pub(crate) fn open(
         recovered,
         seed: disk.unique_id(),
         admitted: !config.members.is_empty(),
+        has_front_ends: !config.hosts.is_empty(),
     })
 }
 

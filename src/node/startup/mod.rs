@@ -4,9 +4,11 @@
 pub(crate) mod data_dir;
 pub(crate) mod parts;
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::apply_loop::marker::Marker;
 use super::evaluator;
@@ -23,7 +25,7 @@ use super::runtime::sync;
 use super::shared::{Environment, Shared};
 use super::{ApplyBudgets, Config, Danger, Handle, NodeError, StartError, Transport};
 use crate::machine::StateMachine;
-use crate::net::{self, Net, NodeContext};
+use crate::net::{self, Net, NodeContext, ProtocolServer};
 use crate::storage::{Disk, RealDisk, StorageError, finish_interrupted};
 use crate::wire::replica::Founding;
 use data_dir::{Opened, admin_address, check_bootstrap, joiner, listen_address, open, resolve};
@@ -31,6 +33,9 @@ use parts::assemble;
 
 /// Client buffers may take an eighth of the memory, and at least this: a few of the largest values.
 const MIN_CLIENT_BUFFERS: u64 = 64 << 20;
+
+/// Starts front ends that share state, which the plain functions of [`Config::hosts`] cannot.
+pub(crate) type FrontEnds<'a> = &'a dyn Fn(NodeContext) -> io::Result<Vec<Box<dyn ProtocolServer>>>;
 
 /// Starts nodes.
 ///
@@ -80,6 +85,17 @@ impl Node {
         max_clients: usize,
         open_disk: impl FnOnce(&Path) -> Result<Arc<dyn Disk>, StorageError>,
     ) -> Result<Handle<S>, StartError> {
+        Self::start_serving(config, machine, max_clients, None, open_disk)
+    }
+
+    /// Like [`start_for_clients`](Self::start_for_clients), with further front ends.
+    pub(crate) fn start_serving<S: StateMachine>(
+        config: Config,
+        machine: S,
+        max_clients: usize,
+        front_ends: Option<FrontEnds<'_>>,
+        open_disk: impl FnOnce(&Path) -> Result<Arc<dyn Disk>, StorageError>,
+    ) -> Result<Handle<S>, StartError> {
         // Validate the settings before touching any file.
         config.raft(0)?;
         let admin = config.admin_listen.as_deref();
@@ -94,7 +110,7 @@ impl Node {
             listen_address(&config, None)?;
         }
         let disk = open_disk(&config.data)?;
-        Self::serve_within(config, machine, &disk, limits(max_clients))
+        Self::serve_within(config, machine, &disk, limits(max_clients), front_ends)
     }
 
     /// The checks of a start that need neither the data directory nor a listener. A host name need
@@ -129,7 +145,7 @@ impl Node {
         machine: S,
         disk: &Arc<dyn Disk>,
     ) -> Result<Handle<S>, StartError> {
-        Self::serve_within(config, machine, disk, net::Limits::default())
+        Self::serve_within(config, machine, disk, net::Limits::default(), None)
     }
 
     /// Starts a node that talks over TCP, on a disk that the caller has opened.
@@ -138,6 +154,7 @@ impl Node {
         machine: S,
         disk: &Arc<dyn Disk>,
         limits: net::Limits,
+        front_ends: Option<FrontEnds<'_>>,
     ) -> Result<Handle<S>, StartError> {
         let mut opened = open(&config, disk, &machine.identity())?;
         let listen = listen_address(&config, opened.own_address(&config))?;
@@ -149,6 +166,7 @@ impl Node {
         let (nudger, nudged) = sync::nudges();
         let registry = PeerRegistry::new(&known, founders, Box::new(move || nudger.nudge()));
         opened.admitted_by(&registry);
+        opened.has_front_ends |= front_ends.is_some();
         let given = given(&config, &opened, machine.identity(), &registry);
         let mut net = Net::bind(net::Config {
             listen,
@@ -176,7 +194,7 @@ impl Node {
         let transport = transport(&config, &given, &registry, &net);
         let link = transport.link();
         let mut handle = launch(config, machine, opened, Arc::new(transport), on_stop)?;
-        add_protocols(&given, &handle.shared, &mut net)?;
+        add_protocols(&given, &handle.shared, front_ends, &mut net)?;
         (handle.address, handle.admin_address) = (Some(net.local_addr()), net.admin_addr());
         if !registry.is_founding() {
             handle.shared.stop_founding();
@@ -299,6 +317,7 @@ fn given(
 fn add_protocols<S: StateMachine>(
     given: &HandshakeConfig,
     shared: &Arc<Shared<S>>,
+    front_ends: Option<FrontEnds<'_>>,
     net: &mut Net,
 ) -> Result<(), StartError> {
     let listens = net.local_addr();
@@ -325,8 +344,14 @@ fn add_protocols<S: StateMachine>(
         }),
         wake: Arc::new(net.waker()),
     };
-    for make_host in &shared.config.hosts {
-        let server = make_host(home.clone()).map_err(StartError::Thread)?;
+    let hosts = shared.config.hosts.iter().map(|host| host(home.clone()));
+    let mut servers: Vec<_> = hosts
+        .collect::<Result<_, _>>()
+        .map_err(StartError::Thread)?;
+    if let Some(start) = front_ends {
+        servers.extend(start(home).map_err(StartError::Thread)?);
+    }
+    for server in servers {
         let node = shared.clone();
         server.set_dial_address(Arc::new(move |address| {
             let is_there = |id| {
@@ -362,8 +387,10 @@ pub(super) fn launch<S: StateMachine>(
         shares: ApplyBudgets::default(),
     };
     let real_disk = opened.storage.real_disk();
+    let has_front_ends = opened.has_front_ends;
     let opened = (opened.storage, opened.recovered);
     let parts = assemble(config, core, machine, opened, env, sync::now())?;
+    (parts.hub.has_front_ends).store(has_front_ends, Ordering::Relaxed);
     let marker = real_disk.map(|disk| Marker::start(&parts.hub, disk));
     let mut handle = Handle::start_threads(parts, receivers)?;
     if let Some(marker) = marker {

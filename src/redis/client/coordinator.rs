@@ -202,7 +202,7 @@ impl Worker {
         let sum = Arc::new(Sum(Mutex::new((Outcome::default(), Some(then)))));
         let (overview, request) = ((self.server.context.look)(), encode(operation));
         self.fence.learn(&overview.members);
-        let dial_address = self.server.forwarder.dial_address.get();
+        let dial_address = self.server.frontend.forwarder.dial_address.get();
         for (place, (id, address)) in overview.status.members.iter().enumerate() {
             if *id == overview.status.id || !operation.concerns(*id) {
                 continue;

@@ -4,19 +4,19 @@
 
 use bytes::Bytes;
 
+use crate::frontend::access::{Client, Verdict};
 use crate::kv::redis::request::{Job, Mode};
-use crate::net::{ConfirmTimeout, LoginCallback, LoginError, Service};
+use crate::net::{LoginCallback, LoginError, Service};
 use crate::redis::client::state::{AuthResult, ClientState};
 use crate::redis::command::Command;
-use crate::redis::forwarder::REQUEST_TIMEOUT;
 use crate::redis::handlers::guards;
 use crate::redis::router::Task;
 use crate::resp::Value;
-use crate::users::{ConnectionIdentity, MAX_NAME, MAX_PASSWORD};
+use crate::users::{MAX_NAME, MAX_PASSWORD};
 use crate::wire::handshake::Login;
 
 /// The client's identity according to current users, or why the node cannot tell.
-pub type Confirmation = Result<ConnectionIdentity, LoginError>;
+pub type Confirmation = Verdict;
 
 #[derive(Default)]
 pub struct Authenticator {
@@ -24,8 +24,7 @@ pub struct Authenticator {
     confirmation: AuthResult,
     /// Set if the read that goes with the confirmation of a subscription has failed.
     failed_read: AuthResult,
-    /// The credentials of a provisional login. If its confirmation fails, they are verified again:
-    /// the first administrator may not have existed yet, or got another node's salt.
+    /// The credentials of a provisional login.
     provisional: Option<Login>,
     /// Whether a subscription was admitted, and the client has been subscribing ever since.
     may_subscribe: bool,
@@ -63,13 +62,13 @@ impl Authenticator {
     }
 
     /// Starts the confirmation that `command` needs.
-    pub fn confirm(&self, client: &ClientState, command: Command, node: &mut dyn Service) {
+    pub fn confirm(&self, client: &ClientState, command: Command) {
         if command.changes_subscriptions() {
             self.read_revision(client);
         }
-        let timeout = ConfirmTimeout::AcrossElections(REQUEST_TIMEOUT);
         let tell = await_result(client, &self.confirmation);
-        node.confirm(client.info.who(), timeout, tell);
+        let (conn, login) = (client.info.conn.clone(), self.provisional.clone());
+        (client.server.frontend).confirm(Client::Connection(conn), client.info.who(), login, tell);
     }
 
     /// Brings the router's last revision up to date, so that even a lagging node sends a new
@@ -88,21 +87,7 @@ impl Authenticator {
         ));
     }
 
-    /// Verifies a provisional login again if its confirmation has failed. Returns whether the
-    /// client has to wait for that.
-    pub fn repeat_login(&self, client: &ClientState, node: &mut dyn Service) -> bool {
-        let confirmation = self.confirmation.lock().clone();
-        let (Some(login), Some(Err(LoginError::Wrong(why)))) = (&self.provisional, confirmation)
-        else {
-            return false;
-        };
-        let tell = await_result(client, &self.confirmation);
-        let tell = Box::new(move |result| tell(confirmation_by(result, why)));
-        client.info.conn.log_in(node, login.clone(), tell);
-        true
-    }
-
-    /// The result of [`Self::confirm`] or [`Self::repeat_login`].
+    /// The result of [`Self::confirm`].
     pub fn take_confirmation(&mut self) -> Option<Confirmation> {
         let confirmation = self.confirmation.lock().take();
         if matches!(confirmation, Some(Ok(_))) {
@@ -156,15 +141,4 @@ fn await_result(client: &ClientState, slot: &AuthResult) -> LoginCallback {
         *slot.lock() = Some(result);
         drop(hold);
     })
-}
-
-/// What a repeated login confirms. `why` is the reason that the first confirmation failed.
-fn confirmation_by(login: Confirmation, why: String) -> Confirmation {
-    match login {
-        Ok(who) if who.is_provisional() => Err(LoginError::NotNow(
-            "the login cannot be confirmed now".into(),
-        )),
-        Err(LoginError::Wrong(_)) => Err(LoginError::Wrong(why)),
-        login => login,
-    }
 }

@@ -4,11 +4,11 @@ use mio::{Poll, Token, Waker};
 use parking_lot::Mutex;
 
 use super::*;
+use crate::frontend::Frontend;
 use crate::kv::Limits;
 use crate::net::{ConnectionHandle, NodeContext, ProtocolServer, TestConnection};
 use crate::raft::{Envelope, NodeId};
 use crate::redis::acceptor::new_server;
-use crate::redis::forwarder::Forwarder;
 use crate::redis::pubsub::notifier::Notifier;
 use crate::testkit::RedisNode;
 use crate::users::Users;
@@ -69,8 +69,8 @@ fn bare_connection() -> Connection {
         wake: Arc::new(|| {}),
     };
     let waker = || Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
-    let forwarder = Forwarder::new(context.clone(), Instant::now(), waker()).unwrap();
-    let server = new_server(context, forwarder, Arc::new(Notifier::new(waker())));
+    let frontend = Frontend::without_thread(context, Box::new(Default::default)).unwrap();
+    let server = new_server(frontend, Arc::new(Notifier::new(waker())));
     let keeper = HandleKeeper(Arc::new(server), Mutex::default());
     TestConnection::new(&keeper, &mut IdleNode).unwrap();
     Connection::new(keeper.0, keeper.1.into_inner().unwrap())

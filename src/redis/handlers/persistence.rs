@@ -64,6 +64,7 @@ pub fn flush(server: &Arc<Server>, node: &mut dyn Service) {
             own.upkeep.wake();
         });
         server
+            .frontend
             .forwarder
             .ask_node(Ask::Snapshot, node, reply.made_for(who));
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::table::local_subcommand;
 use crate::client::RequestKind;
+use crate::frontend::forwarder::Outgoing;
 use crate::kv::redis::request::{self, Job, Mode, Tail};
 use crate::kv::redis::response::JobResult;
 use crate::kv::{self, Digest, Reply, SessionId};
@@ -18,7 +19,6 @@ use crate::redis::client::state::ClientState;
 use crate::redis::client::watched::{MAX_WATCHED, Watched, WatchedKeys};
 use crate::redis::command::Command;
 use crate::redis::errors::{cluster_error, unexpected_reply};
-use crate::redis::forwarder::Outgoing;
 use crate::redis::plan::Plan;
 use crate::redis::router::Task;
 use crate::resp::number::integer_arg;
@@ -62,7 +62,10 @@ fn session_of(number: i128) -> Option<SessionId> {
 
 /// `ONCE OPEN`
 fn open(client: &ClientState) -> Plan {
-    let (forwarder, principal) = (client.server.forwarder.clone(), client.info.principal());
+    let (forwarder, principal) = (
+        client.server.frontend.forwarder.clone(),
+        client.info.principal(),
+    );
     // A retry only opens an extra, unused session.
     let request = Outgoing::Native(RequestKind::Submit(kv::Command::OpenSession.to_bytes()));
     Plan::handoff(move |responder| {

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::fragment::{Translated, TxnFragment};
 use crate::client::RequestKind;
+use crate::frontend::forwarder::Outgoing;
 use crate::kv::redis::cursor_of;
 use crate::kv::redis::response::{End, JobResult};
 use crate::kv::{Outcome, Page, Query, Reply, Scan, Step};
 use crate::net::Replies;
 use crate::redis::errors::unexpected_reply;
-use crate::redis::forwarder::Outgoing;
 use crate::redis::router::Router;
 use crate::redis::router::Task;
 use crate::redis::time::random_number;

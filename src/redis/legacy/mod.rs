@@ -17,10 +17,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::errors::unexpected_reply;
-use super::forwarder::Outgoing;
 use super::router::Router;
 use super::router::{Task, numbered};
 use crate::client::RequestKind;
+use crate::frontend::forwarder::Outgoing;
 use crate::kv::redis::request::{Call, Mode, Watched};
 use crate::kv::redis::response::{End, JobResult};
 use crate::kv::{

@@ -11,6 +11,8 @@ use bytes::Bytes;
 
 use super::{Router, Sink, Task, new_request};
 use crate::client::{Cause, Error};
+use crate::frontend::forwarder::Outgoing;
+use crate::frontend::workers::{Claim, Kind};
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::request::{Job, Mode, Step};
 use crate::kv::redis::response::{self, End, JobResult};
@@ -22,10 +24,8 @@ use crate::kv::{Kv, Reply, Revision};
 use crate::net::{ConnectionHandle, Replies};
 use crate::redis::client::responder::Responder;
 use crate::redis::errors::{cluster_error, unexpected_reply};
-use crate::redis::forwarder::Outgoing;
 use crate::redis::handlers::process::resident_bytes;
 use crate::redis::time::random_number;
-use crate::redis::workers::Claim;
 use crate::resp::Value;
 use crate::users::Principal;
 
@@ -126,7 +126,7 @@ impl Router {
             }
             let (user, most) = (task.principal.user(), self.max_request());
             let bytes = most.min(bytes + task.words() * size_of::<Bytes>());
-            let (own, all) = self.workers.bytes(user);
+            let (own, all) = self.workers.bytes(&[Kind::Stream, Kind::Wait], user);
             if own + bytes > MAX_PENDING.0 * most || all + bytes > MAX_PENDING.1 * most {
                 task.fail(try_again(NO_ROOM), &mut Replies::new());
                 continue;
@@ -135,7 +135,7 @@ impl Router {
             let conn = task.responder().map(|it| it.connection().clone());
             let claim = Claim {
                 user,
-                is_stream,
+                kind: if is_stream { Kind::Stream } else { Kind::Wait },
                 bytes,
             };
             if !is_stream {

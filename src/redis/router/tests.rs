@@ -116,12 +116,8 @@ fn a_transaction_cannot_hold_the_event_loop_with_commands_about_the_node() {
 fn a_pipeline_counts_against_the_word_budget_except_while_its_client_does_not_read() {
     let mut node = FakeNode::new();
     let waker = || Multiplexer::new(1, "").unwrap().waker().unwrap();
-    let forwarder = Forwarder::new(node.context(), std::time::Instant::now(), waker()).unwrap();
-    let server = Arc::new(new_server(
-        node.context(),
-        forwarder,
-        Arc::new(Notifier::new(waker())),
-    ));
+    let frontend = Frontend::without_thread(node.context(), Box::new(Default::default)).unwrap();
+    let server = Arc::new(new_server(frontend, Arc::new(Notifier::new(waker()))));
     let acceptor = Acceptor {
         server: server.clone(),
         threads: Vec::new(),

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use raftkv::client::{Answered, CallError, Clerk, Login, Options, Stop, Tcp, Transport};
 use raftkv::kv::{Kv, Limits};
-use raftkv::node::{Config, Handle, Node};
+use raftkv::node::{Config, Handle};
 use raftkv::raft::{Configuration, Index, NodeId};
 use raftkv::storage::restore;
-use raftkv::testkit::etcd::FRONT_ENDS;
 use raftkv::testkit::free_addresses;
+use raftkv::testkit::server;
 use raftkv::wire::client::{Ask, Status};
 
 use crate::common::{PATIENCE, wait_for};
@@ -76,10 +76,9 @@ impl Cluster {
                 // The log of a restored node does not name the members yet.
                 config.members = listening.clone();
             }
-            config.hosts = FRONT_ENDS.to_vec();
             config.reach = listening.clone();
             config.listen = config.reach.remove(id);
-            Node::start(config, store()).unwrap_or_else(|error| panic!("node {id}: {error}"))
+            server::start(config, store()).unwrap_or_else(|error| panic!("node {id}: {error}"))
         };
         let nodes: Vec<_> = ids.iter().map(start).collect();
         for node in &nodes {

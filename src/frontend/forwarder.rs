@@ -1,4 +1,4 @@
-//! Sends the front end's requests to the leader.
+//! Sends the requests of all front ends to the leader.
 //!
 //! The event loop submits a read, and on the leader any request, to its own node. Attempts on other
 //! nodes go through the `forward` thread. [`Dispatcher`] handles sessions and retries.
@@ -6,21 +6,21 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mio::Waker;
 use parking_lot::Mutex;
 
 use crate::client::{
-    Attempt, Dispatcher, Error, Fence, Multiplexer, OVERDUE, Options, RequestKind, Rerouter,
-    Routes, Step,
+    Attempt, Dispatcher, Error, Fence, LARGE_REQUEST, Multiplexer, OVERDUE, Options, RequestKind,
+    Rerouter, Routes, Step,
 };
 use crate::kv::Reply;
 use crate::net::{DialAddress, LocalNode, NodeContext, Replies, ReplyTo, Service};
-
 use crate::users::Principal;
 use crate::wire::client::{Ask, Request};
+use crate::wire::handshake::Caller;
 
 /// Longer than an election, but shorter than most client timeouts: a client that times out cannot
 /// know whether its write was applied.
@@ -29,14 +29,19 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for one node before trying another, on a fast network.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The requests in flight for all clients of one front end.
+/// The connections to each node: large writes have their own, so that small requests pass them.
+const LANES: usize = 2;
+
+/// Tells the time, from any origin.
+pub type Clock = Box<dyn Fn() -> Duration + Send + Sync>;
+
+/// The requests in flight for all clients of a node's front ends.
 pub struct Forwarder {
     context: NodeContext,
     pub dial_address: OnceLock<DialAddress>,
     node: OnceLock<LocalNode>,
     dispatcher: Mutex<Dispatcher<Then>>,
-    /// The origin of the dispatcher's clock.
-    start: Instant,
+    clock: Clock,
     /// Attempts on this node, for the event loop.
     inbox: Mutex<Vec<Attempt>>,
     /// Attempts on other nodes, for the `forward` thread.
@@ -62,8 +67,15 @@ pub enum Outgoing {
 type Then = Box<dyn FnOnce(Result<Reply, Error>, &mut Replies) + Send>;
 
 impl Forwarder {
-    /// `start` and `waker` belong to the multiplexer that [`Self::forward`] will get.
-    pub fn new(context: NodeContext, start: Instant, waker: Waker) -> io::Result<Arc<Self>> {
+    /// The connections for [`Self::forward`].
+    pub fn multiplexer(context: &NodeContext) -> io::Result<Multiplexer> {
+        let address = context.address.clone();
+        let multiplexer = Multiplexer::new(LANES, context.cluster.clone())?;
+        Ok((multiplexer.speaking(context.tls.clone())).calling_as(Caller::Node { address }))
+    }
+
+    /// `clock` and `waker` belong to the multiplexer that [`Self::forward`] will get.
+    pub fn new(context: NodeContext, clock: Clock, waker: Waker) -> io::Result<Arc<Self>> {
         let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Arc::new(Self {
@@ -74,8 +86,7 @@ impl Forwarder {
             ),
             dial_address: OnceLock::new(),
             node: OnceLock::new(),
-            start,
-
+            clock,
             inbox: Mutex::default(),
             outbox: Mutex::default(),
             waker,
@@ -205,14 +216,14 @@ impl Forwarder {
     }
 
     fn now(&self) -> Duration {
-        self.start.elapsed()
+        (self.clock)()
     }
 
     fn wake(&self) {
         if !self.is_woken.swap(true, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
-            log::error!("cannot wake the Redis forwarding thread: {error}");
+            log::error!("cannot wake the forwarding thread: {error}");
         }
     }
 
@@ -249,8 +260,15 @@ impl Forwarder {
             for attempt in attempts {
                 let other = self.dial_address.get().and_then(|it| it(&attempt.address));
                 let target = (attempt.server, other.as_deref().unwrap_or(&attempt.address));
+                let is_large = matches!(&attempt.ask, Ask::Submit(it) if it.len() > LARGE_REQUEST);
                 let ask = (attempt.ask, Fence::known(attempt.known));
-                multiplexer.ask(0, target, attempt.errand, ask, attempt.timeout);
+                multiplexer.ask(
+                    is_large.into(),
+                    target,
+                    attempt.errand,
+                    ask,
+                    attempt.timeout,
+                );
             }
             let dispatcher = self.dispatcher.lock();
             let (check_at, due) = (rerouter.due(&dispatcher), dispatcher.due());
@@ -287,4 +305,4 @@ impl Forwarder {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -10,17 +10,28 @@ use parking_lot::Mutex;
 
 use crate::users::UserId;
 
-/// The most threads that stream replies, each of which holds a copy of the state. Uploads have as
-/// many of their own, so that they never wait for a slow reader.
+/// The most threads for each [`Kind`]. A read holds a copy of the state.
 const MAX_THREADS: usize = 4;
 
 type Work = Box<dyn FnOnce() + Send>;
+
+/// Each kind of work has threads of its own, so that it never waits for a slow one of another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A read whose reply is sent in pieces, as fast as its client takes them.
+    Stream,
+    /// A read whose reply is one message.
+    #[cfg(feature = "cli")]
+    Read,
+    /// Work that waits for the cluster, such as an upload.
+    Wait,
+}
 
 /// What a piece of work takes until it has finished.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
     pub user: Option<UserId>,
-    pub is_stream: bool,
+    pub kind: Kind,
     pub bytes: usize,
 }
 
@@ -33,7 +44,7 @@ struct State {
 impl State {
     /// A user leaves one thread of each kind to the others.
     fn may_start(&self, claim: Claim) -> bool {
-        let alike = (self.running.iter()).filter(|it| it.is_stream == claim.is_stream);
+        let alike = (self.running.iter()).filter(|it| it.kind == claim.kind);
         let own = alike
             .clone()
             .filter(|it| it.user.is_some() && it.user == claim.user);
@@ -62,10 +73,11 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// The bytes that the unfinished work holds: that of this user, and all of it.
-    pub fn bytes(&self, user: Option<UserId>) -> (usize, usize) {
+    /// The bytes that the unfinished work of these kinds holds: that of this user, and all of it.
+    pub fn bytes(&self, kinds: &[Kind], user: Option<UserId>) -> (usize, usize) {
         let state = self.state.lock();
         let all = state.queue.iter().map(|(it, _)| it).chain(&state.running);
+        let all = all.filter(|it| kinds.contains(&it.kind));
         let own = all.clone().filter(|it| it.user == user);
         (own.map(|it| it.bytes).sum(), all.map(|it| it.bytes).sum())
     }
@@ -95,7 +107,7 @@ impl Workers {
                 threads.push(thread);
             }
             Err(error) => {
-                log::error!("cannot start a thread for a large Redis request: {error}");
+                log::error!("cannot start a thread for a large request: {error}");
                 self.state.lock().finish(claim);
             }
         }
@@ -139,11 +151,11 @@ mod tests {
     fn the_streams_of_one_user_hold_up_neither_other_users_nor_uploads() {
         let (workers, gate) = (Workers::default(), Arc::new(Mutex::new(())));
         let (closed, (sender, finished)) = (gate.lock(), mpsc::sync_channel(7));
-        let has_to_wait = |user, is_stream| {
+        let has_to_wait = |user, kind| {
             let (gate, sender) = (gate.clone(), sender.clone());
             let claim = Claim {
                 user: Some(user),
-                is_stream,
+                kind,
                 bytes: 1,
             };
             workers.submit(claim, move || {
@@ -151,13 +163,13 @@ mod tests {
                 sender.send(()).unwrap();
             })
         };
-        let streams = [1, 1, 1, 1, 2, 2].map(|user| has_to_wait(user, true));
+        let streams = [1, 1, 1, 1, 2, 2].map(|user| has_to_wait(user, Kind::Stream));
         assert_eq!(streams, [false, false, false, true, false, true]);
-        assert!(!has_to_wait(1, false));
-        assert_eq!(workers.bytes(Some(1)), (5, 7));
+        assert!(!has_to_wait(1, Kind::Wait));
+        assert_eq!(workers.bytes(&[Kind::Stream, Kind::Wait], Some(1)), (5, 7));
         drop(closed);
         assert_eq!(finished.iter().take(7).count(), 7);
         workers.stop();
-        assert_eq!(workers.bytes(Some(1)), (0, 0));
+        assert_eq!(workers.bytes(&[Kind::Stream, Kind::Wait], Some(1)), (0, 0));
     }
 }

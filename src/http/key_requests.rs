@@ -1,0 +1,78 @@
+//! Sends the requests of the key routes to the store, and turns the results into responses.
+
+use std::sync::Arc;
+
+use super::exchange::Exchange;
+use super::keys::{self, KeyOp, StoreRequest};
+use super::preview;
+use super::watch::Streams;
+use super::worker::{Job, Worker};
+use crate::client::{Database, Error, RequestKind};
+use crate::frontend::forwarder::Outgoing;
+use crate::kv::Reply;
+use crate::users::Principal;
+
+/// A request on keys. A connection has at most one.
+pub struct KeyRequest {
+    pub exchange: Exchange,
+    pub op: KeyOp,
+    pub principal: Principal,
+}
+
+impl KeyRequest {
+    /// Forwards the request. Its result returns to the `http` thread, because encoding a large
+    /// response would hold up the thread that applies the log.
+    pub fn send(self, worker: &Arc<Worker>, request: StoreRequest) {
+        // In a database other than 0, a native request is the argument of a Redis command.
+        let is_wrapped = matches!(
+            request,
+            StoreRequest::Read(Some(_), _) | StoreRequest::Write(Some(_), _)
+        );
+        let outgoing = match request {
+            StoreRequest::Read(None, query) => Outgoing::Native(RequestKind::Read(query)),
+            StoreRequest::Write(None, op) => Outgoing::Native(RequestKind::Write(op)),
+            StoreRequest::Read(Some(database), query) => Outgoing::Query(database.query(&query)),
+            StoreRequest::Write(Some(database), op) => Outgoing::Write(database.write(&op)),
+            StoreRequest::Redis(query) => Outgoing::Query(query),
+        };
+        let (frontend, worker) = (&worker.frontend, worker.clone());
+        (frontend.forwarder).request(self.principal, outgoing, move |result, _| {
+            worker.queue(Job::Result {
+                request: self,
+                result,
+                is_wrapped,
+            });
+        });
+        frontend.wake();
+    }
+
+    /// Responds to the request, or sends its next part.
+    pub fn finish(
+        self,
+        worker: &Arc<Worker>,
+        streams: &mut Streams,
+        mut result: Result<Reply, Error>,
+        is_wrapped: bool,
+    ) {
+        if is_wrapped {
+            result = Database::native_result(result);
+        }
+        let response = match (self.op, result) {
+            (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {
+                return streams.open(self.exchange, self.principal, watch, read.revision);
+            }
+            (KeyOp::List(listing), result) => match listing.page(result) {
+                Ok(page) if let Some(query) = page.query() => {
+                    let op = KeyOp::Types(page);
+                    return Self { op, ..self }.send(worker, StoreRequest::Redis(query));
+                }
+                Ok(empty) => empty.response(&[]),
+                Err(response) => response,
+            },
+            (KeyOp::Types(page), result) => page.answer(result),
+            (KeyOp::Preview, result) => preview::answer(result),
+            (op, result) => keys::answer(&op, result),
+        };
+        self.exchange.respond(response);
+    }
+}
