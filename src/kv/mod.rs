@@ -10,8 +10,9 @@
 //! | `policy` | what is allowed: limits, permissions, the quota, the budget and cluster versions |
 //! | `replicated` | [`Kv`], which joins the parts below and the users into one state machine |
 //! | `sessions` | deduplicates retries |
-//! | `store` | the keys, leases and their expiry by cluster time |
-//! | `redis` | executes Redis commands, and keeps their scripts, subscribers and settings |
+//! | `keyspace` | the 16 databases with their quota and eviction |
+//! | `store` | one database: its keys, leases and their expiry by cluster time |
+//! | `redis` | executes Redis commands, and keeps their scripts and subscribers |
 //! | `etcd` | executes the requests of the etcd API |
 //! | `history` | recent changes, for [`Watch`] and the node's Redis clients |
 //! | `data`, `collection` | the structures in memory |
@@ -46,6 +47,7 @@ pub(crate) mod describe;
 #[doc(hidden)]
 pub(crate) mod etcd;
 pub(crate) mod history;
+pub(crate) mod keyspace;
 pub(crate) mod policy;
 pub(crate) mod redis;
 mod replicated;

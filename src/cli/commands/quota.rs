@@ -9,7 +9,7 @@ use crate::cli::output::format::size;
 use crate::cli::parse::lexer;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, transaction};
-use crate::kv::redis::state::eviction::Policy;
+use crate::kv::keyspace::eviction::Policy;
 use crate::kv::{MIN_QUOTA, Quota, Transaction};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;

@@ -12,7 +12,7 @@ use crate::cli::output::{escape, stages};
 use crate::cli::parse::lexer;
 use crate::client::{Clerk, Error, NodeRequestError, ServerStatus};
 use crate::health::{self, Condition, Health, Observer, State};
-use crate::kv::redis::state::eviction::Policy;
+use crate::kv::keyspace::eviction::Policy;
 use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::json;

@@ -9,7 +9,7 @@ use crate::cli::error::{Failure, exit};
 use crate::cli::output::format::size;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
-use crate::kv::redis::state::eviction::Policy;
+use crate::kv::keyspace::eviction::Policy;
 use crate::kv::{DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, Transaction};
 use crate::resp::Value;
 use crate::wire::client::Status;

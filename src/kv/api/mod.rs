@@ -1,6 +1,7 @@
 //! The commands and queries of the store and their replies, as clients and the log see them.
 
 pub(super) mod command;
+pub(in crate::kv) mod logged;
 pub(super) mod maintenance;
 pub(super) mod scan;
 pub(super) mod transaction;

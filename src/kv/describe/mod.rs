@@ -9,9 +9,9 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::etcd;
+use super::keyspace::read_sample;
 use super::redis::native;
 use super::redis::request::{self, Body, Call, Effects, Envelope};
-use super::redis::state::read_sample;
 use super::redis::table;
 use super::redis::upload::Upload;
 use crate::kv::api::command::{CommandOf, OpOf, Query};

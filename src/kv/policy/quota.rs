@@ -77,3 +77,9 @@ pub(in crate::kv) fn refusal(needed: u64, quota: u64) -> String {
          or raise it (kvcli quota)"
     )
 }
+
+/// How far the usage may exceed the quota: for the pending entries of consumers that drain a full
+/// store, and halfway through a transaction or a script that frees memory afterwards.
+pub(in crate::kv) fn margin(quota: u64) -> u64 {
+    quota / 8
+}

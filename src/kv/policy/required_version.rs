@@ -4,8 +4,8 @@ use super::cluster_version::{BUDGET, DETAILED, EXECUTE, MAINTENANCE, NEWEST, PLA
 use crate::kv::api::command::{CommandOf, OpOf};
 use crate::kv::api::maintenance::{self, Maintenance};
 use crate::kv::etcd;
+use crate::kv::keyspace::read_sample;
 use crate::kv::redis::request::{self, Envelope};
-use crate::kv::redis::state::read_sample;
 use crate::kv::redis::table::SINCE_V6;
 use crate::users::Principal;
 use crate::wire::codec;

@@ -10,13 +10,16 @@ use super::response::Wait;
 use super::spool;
 use super::state::RedisState;
 use crate::kv::collection::{Collection, Kind};
+use crate::kv::data::digest::mix;
 use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::data::value;
 use crate::kv::history::Now;
 use crate::kv::history::feed::Effect;
+use crate::kv::keyspace::Keyspace;
 use crate::kv::policy::budget::{self, Exceeded};
+use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota;
+use crate::kv::policy::quota::{self, margin};
 use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::binary::{Packer, Shape};
@@ -40,12 +43,6 @@ pub(super) enum Stop {
 
 /// How Redis words a refusal at `maxmemory`.
 pub(super) const OVER_MAXMEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-
-/// How far the usage may exceed the quota: for the pending entries of consumers that drain a full
-/// store, and halfway through a transaction or a script that frees memory afterwards.
-pub(super) fn margin(quota: u64) -> u64 {
-    quota / 8
-}
 
 /// The work of checking one of a principal's permissions.
 pub(super) fn permission_work(users: &Users, principal: Principal) -> usize {
@@ -219,9 +216,10 @@ pub(super) enum Overdue {
 }
 
 pub(super) struct Context<'a> {
-    /// Database 0.
-    pub store: &'a mut Store,
+    pub keyspace: &'a mut Keyspace,
     pub state: &'a mut RedisState,
+    /// The cluster version.
+    pub version: u32,
     pub limits: &'a Limits,
     pub users: &'a Users,
     pub principal: Principal,
@@ -253,13 +251,13 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// Whether a command must do and reply exactly what it did in 0.3.0.
     pub fn is_v5(&self) -> bool {
-        !self.state.is_v6
+        self.version < cluster_version::BUDGET
     }
 
     /// The cluster's Unix time. Below cluster version 6 there is none, and the wall clock of the
     /// client's node counts.
     pub fn unix_us_or(&self, sent_us: u64) -> u64 {
-        self.state.clock.unix_us(self.at).unwrap_or(sent_us)
+        self.keyspace.clock.unix_us(self.at).unwrap_or(sent_us)
     }
 
     pub fn allow(&self, right: Right, range: Range<'_>) -> Outcome<()> {
@@ -307,12 +305,12 @@ impl Context<'_> {
 
     /// The selected database; `None` if it was never written to. Does not check permissions.
     pub fn keys(&self) -> Option<&Store> {
-        self.state.database(self.store, self.database)
+        self.keyspace.database(self.database)
     }
 
     /// The selected database. Does not check permissions.
     pub fn keys_mut(&mut self) -> &mut Store {
-        self.state.database_mut(self.store, self.database)
+        self.keyspace.database_mut(self.database)
     }
 
     /// Checks write permission on the key, and returns the selected database.
@@ -337,7 +335,7 @@ impl Context<'_> {
             _ => None,
         };
         if value.is_some() {
-            self.state.eviction.note_read(self.database, key);
+            self.keyspace.eviction.note_read(self.database, key);
         }
         if let Some(left) = self.uncounted.get().checked_sub(1) {
             self.uncounted.set(left);
@@ -383,7 +381,7 @@ impl Context<'_> {
 
     /// The bytes that count against the quota.
     pub fn usage(&self) -> u64 {
-        self.store.usage() + self.state.usage()
+        self.keyspace.usage()
     }
 
     /// How many bytes can be added before the quota is exceeded by more than its [`margin`].
@@ -396,7 +394,7 @@ impl Context<'_> {
 
     /// The refusal of a write. With `maxmemory` set, clients look for the error text of Redis.
     pub fn over_quota(&self, usage: u64, quota: u64) -> Stop {
-        Stop::Refused(match self.state.eviction.maxmemory {
+        Stop::Refused(match self.keyspace.eviction.maxmemory {
             Some(_) => format!("{OVER_MAXMEMORY} The store would take {usage} of {quota} bytes"),
             None => format!("OOM {}", quota::refusal(usage, quota)),
         })
@@ -405,7 +403,7 @@ impl Context<'_> {
     /// Whether `maxmemory` was lowered so far that the usage is beyond its [`margin`], and nothing
     /// is being evicted.
     pub fn is_beyond_maxmemory(&self) -> bool {
-        let eviction = &self.state.eviction;
+        let eviction = &self.keyspace.eviction;
         eviction.maxmemory.is_some() && !eviction.is_on() && self.growth_left() == 0
     }
 
@@ -584,7 +582,7 @@ impl Context<'_> {
         event: &'static str,
         change: impl FnOnce(&mut Collection) -> Outcome<T>,
     ) -> Outcome<T> {
-        let (at, is_v6) = (self.at, self.state.is_v6);
+        let (at, is_v6) = (self.at, !self.is_v5());
         let change = |collection: &mut Collection| {
             let result = change(collection);
             if is_v6 {
@@ -635,11 +633,4 @@ impl Context<'_> {
             words: Vec::new(),
         }))
     }
-}
-
-/// The output function of SplitMix64.
-pub(super) fn mix(mut bits: u64) -> u64 {
-    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ bits >> 31
 }

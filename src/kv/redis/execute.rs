@@ -16,19 +16,20 @@ use bytes::Bytes;
 
 use super::audit::Records;
 use super::context::{
-    Caller, Context, MAX_ELEMENTS_V5, MAX_REPLY, Outcome, Overdue, Room, Stop, margin, mix,
-    permission_work,
+    Caller, Context, MAX_ELEMENTS_V5, MAX_REPLY, Outcome, Overdue, Room, Stop, permission_work,
 };
-use super::evict;
 use super::request::{Body, Call, Effects, Job, Mode, Request, Step, Watched};
 use super::response::{End, Wait};
 use super::scripts;
 use super::state::RedisState;
 use super::table::{COMMANDS, DERIVE, GROW, SCRIPT, SLOW, Spec, WRITE};
 use crate::audit::Record;
+use crate::kv::data::digest::mix;
 use crate::kv::data::tree::PREFETCHED;
+use crate::kv::keyspace::{Keyspace, evict};
 use crate::kv::policy::budget::{self, Budget, Running};
 use crate::kv::policy::limits::Limits;
+use crate::kv::policy::quota::margin;
 use crate::kv::store::{EXPIRED_AT_ONCE, Store};
 use crate::machine::At;
 use crate::resp::Value;
@@ -66,6 +67,8 @@ const BUFFER: usize = 512;
 /// Everything that a request depends on besides the keys.
 #[derive(Clone, Copy)]
 pub(in crate::kv) struct Setting<'a> {
+    /// The cluster version.
+    pub version: u32,
     pub limits: &'a Limits,
     pub users: &'a Users,
     pub principal: Principal,
@@ -147,7 +150,7 @@ impl<'a> KeyGroup<'a> {
 
 /// The state before a unit that may have to be undone.
 pub(super) struct Saved {
-    store: Store,
+    keyspace: Keyspace,
     state: RedisState,
     notices: usize,
     audited: usize,
@@ -183,8 +186,13 @@ pub(in crate::kv) struct Executor<'a> {
 }
 
 impl<'a> Executor<'a> {
-    pub fn new(store: &'a mut Store, state: &'a mut RedisState, setting: Setting<'a>) -> Self {
+    pub fn new(
+        keyspace: &'a mut Keyspace,
+        state: &'a mut RedisState,
+        setting: Setting<'a>,
+    ) -> Self {
         let Setting {
+            version,
             limits,
             users,
             principal,
@@ -194,8 +202,9 @@ impl<'a> Executor<'a> {
             budget,
         } = setting;
         let cx = Context {
-            store,
+            keyspace,
             state,
+            version,
             limits,
             users,
             principal,
@@ -240,10 +249,10 @@ impl<'a> Executor<'a> {
     pub fn write(mut self, body: &Body, audited: &mut Vec<Record>) -> (Bytes, Option<Vec<u8>>) {
         self.notices.reserve(self.cx.source.len().min(BUFFER * 16));
         self.expire();
-        self.cx.state.clock.advance(self.cx.at);
-        self.cx.store.begin();
+        self.cx.keyspace.clock.advance(self.cx.at);
+        self.cx.keyspace.first.begin();
         self.run(body);
-        self.cx.store.settle(self.cx.at, self.cx.limits);
+        self.cx.keyspace.first.settle(self.cx.at, self.cx.limits);
         *audited = self.audited.into_vec();
         let notices = (!self.has_lost_notices).then_some(self.notices);
         // Sessions keep the response.
@@ -281,11 +290,11 @@ impl<'a> Executor<'a> {
         let scripts = request.jobs.iter().flat_map(Job::calls).filter(is_script);
         let replaced: usize = scripts.flat_map(|it| &it.words).map(|it| it.len()).sum();
         let room = room.saturating_sub(self.cx.source.len() - replaced + 1024);
-        self.cx.state.clock.advance(self.cx.at);
+        self.cx.keyspace.clock.advance(self.cx.at);
         let unix_us = self.cx.unix_us_or(request.unix_us);
         self.engine = Some(scripts::Engine::new(time_limit, room, unix_us));
         self.expire();
-        self.cx.store.begin();
+        self.cx.keyspace.first.begin();
         self.begin(request.unix_us);
         for (number, job) in (0..).zip(&mut request.jobs) {
             self.run_job(job, request.seed, number);
@@ -301,15 +310,13 @@ impl<'a> Executor<'a> {
     /// pace with it, but many keys may share one deadline.
     fn expire(&mut self) {
         let count = 2 * EXPIRED_AT_ONCE;
-        self.cx
-            .state
-            .expire(self.cx.store, self.cx.at, count, self.cx.limits);
+        self.cx.keyspace.expire(self.cx.at, count, self.cx.limits);
         self.take_notices();
         self.on_overdue(Overdue::IsMissing);
     }
 
     fn on_overdue(&mut self, overdue: Overdue) {
-        let first = self.cx.state.first_deadline(self.cx.store);
+        let first = self.cx.keyspace.first_deadline();
         if first.is_some_and(|first| first <= self.cx.at.time_ms) {
             self.cx.overdue = overdue;
         }
@@ -336,9 +343,9 @@ impl<'a> Executor<'a> {
     fn prefetch(&self, body: &Body) {
         let mut keys = KeyGroup::default();
         body.for_each(&|_| Bytes::new(), |job| {
-            (job.steps.len() < LONG_PIPELINE).then(|| keys.add(&job.steps, self.cx.store))
+            (job.steps.len() < LONG_PIPELINE).then(|| keys.add(&job.steps, &self.cx.keyspace.first))
         });
-        keys.load(self.cx.store);
+        keys.load(&self.cx.keyspace.first);
     }
 
     fn run_job(&mut self, job: &mut Job<&[u8]>, seed: u64, number: u64) {
@@ -372,7 +379,7 @@ impl<'a> Executor<'a> {
     }
 
     fn has_changed(&self, watched: &Watched<&[u8]>) -> bool {
-        let keys = self.cx.state.database(self.cx.store, watched.database);
+        let keys = self.cx.keyspace.database(watched.database);
         let value = keys.and_then(|keys| keys.value(watched.key));
         // An import watches at the highest revision, which asks only whether the key still exists.
         let watches_changes = watched.revision < u64::MAX;
@@ -388,7 +395,7 @@ impl<'a> Executor<'a> {
             })
             || self
                 .cx
-                .state
+                .keyspace
                 .removals
                 .has_since(watched.database, watched.key, watched.revision)
     }
@@ -407,8 +414,8 @@ impl<'a> Executor<'a> {
             if job.steps.len() >= LONG_PIPELINE && place.is_multiple_of(PREFETCHED) {
                 let (mut keys, end) =
                     (KeyGroup::default(), job.steps.len().min(place + PREFETCHED));
-                keys.add(&job.steps[place..end], self.cx.store);
-                keys.load(self.cx.store);
+                keys.add(&job.steps[place..end], &self.cx.keyspace.first);
+                keys.load(&self.cx.keyspace.first);
             }
             let (step, start) = (&mut job.steps[place], self.out.len());
             let is_script = self.is_script(step);
@@ -512,7 +519,7 @@ impl<'a> Executor<'a> {
 
     fn begin_unit(&mut self, is_budgeted: bool) -> Running {
         let mut budget = self.budget.filter(|_| is_budgeted);
-        let may_evict = self.cx.state.eviction.is_on();
+        let may_evict = self.cx.keyspace.eviction.is_on();
         self.evicts_since = may_evict.then(|| (self.cx.usage(), self.notices.len()));
         self.budgeted_since = budget.map(|_| self.contents());
         self.began_by_freeing = None;
@@ -660,7 +667,7 @@ impl<'a> Executor<'a> {
     }
 
     fn take_notices(&mut self) {
-        self.cx.state.take_notices(self.cx.store, &mut self.notices);
+        self.cx.keyspace.take_notices(&mut self.notices);
         if self.notices.len() > MAX_NOTICES_V5 && self.budget.is_none() {
             (self.notices, self.has_lost_notices) = (Vec::new(), true);
         }
@@ -669,7 +676,7 @@ impl<'a> Executor<'a> {
     /// Saving is O(1), but makes later writes copy tree nodes.
     pub(super) fn save(&self) -> Saved {
         Saved {
-            store: self.cx.store.clone(),
+            keyspace: self.cx.keyspace.clone(),
             state: self.cx.state.clone(),
             notices: self.notices.len(),
             audited: self.audited.count(),
@@ -677,14 +684,13 @@ impl<'a> Executor<'a> {
     }
 
     pub(super) fn undo(&mut self, saved: Saved) {
-        (*self.cx.store, *self.cx.state) = (saved.store, saved.state);
+        (*self.cx.keyspace, *self.cx.state) = (saved.keyspace, saved.state);
         self.notices.truncate(saved.notices);
         self.audited.undo_after(saved.audited);
     }
 
     fn contents(&self) -> u64 {
-        let keys: u64 = self.cx.state.all(self.cx.store).map(Store::contents).sum();
-        keys + self.cx.state.libraries.size() as u64
+        self.cx.keyspace.contents()
     }
 
     /// Evicts keys for a finished unit, or else checks the quota. Nothing is evicted halfway, which
@@ -694,8 +700,7 @@ impl<'a> Executor<'a> {
             && self.cx.usage() > quota
         {
             let write = evict::Write::new(usage, &self.notices[notices..]);
-            let stores = (&mut *self.cx.store, &mut *self.cx.state);
-            let may_stay = evict::make_room(stores, self.cx.at, quota, &write);
+            let may_stay = evict::make_room(self.cx.keyspace, self.cx.at, quota, &write);
             self.take_notices();
             if may_stay {
                 return Ok(());

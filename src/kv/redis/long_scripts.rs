@@ -35,7 +35,7 @@ pub(super) struct Overtime {
 }
 
 fn key_count(cx: &Context) -> usize {
-    cx.state.all(cx.store).map(|store| store.len()).sum()
+    cx.keyspace.all().map(|store| store.len()).sum()
 }
 
 impl Overtime {
@@ -96,7 +96,7 @@ pub(super) fn without_missing_keys<'a>(
     if call.words.len() <= 2 || !is_one_of(call, &["del", "unlink"]) {
         return None;
     }
-    let keys = cx.state.database(cx.store, call.database)?.map();
+    let keys = cx.keyspace.database(call.database)?.map();
     let existing = call.words[1..].iter().filter(|it| keys.get(**it).is_some());
     Some(Call {
         database: call.database,

@@ -14,7 +14,6 @@
 mod audit;
 mod commands;
 mod context;
-pub(crate) mod evict;
 pub(crate) mod execute;
 mod geohash;
 mod long_scripts;

@@ -11,6 +11,7 @@ use super::request::{Call, Effects, MAX_WORDS};
 use super::state::libraries::{Libraries, Library};
 use super::table::{self, GROW, INTERNAL, SCRIPT, SINCE_V6, WRITE};
 use super::trace::Trace;
+use crate::kv::data::digest::mix;
 use crate::lua::{self, CHECK_ACCESS, Flags, Input, Program, Script, TimeBudget};
 use crate::resp::number::integer_arg;
 use crate::resp::{Value, sha1_hex, shown, wrong_arity};
@@ -140,7 +141,7 @@ impl Recorder<'_, '_> {
             self.executor.cx.room = READ_ROOM;
         }
         self.executor.cx.caller = Caller::Script;
-        let seed = self.seed.wrapping_add(super::context::mix(self.calls));
+        let seed = self.seed.wrapping_add(mix(self.calls));
         let result = self.executor.call(call, seed);
         self.executor.cx.room = room;
         self.overtime.count_call(&self.executor.cx, call, &result);
@@ -220,7 +221,7 @@ impl Recorder<'_, '_> {
             body: code,
         };
         let name = script.library_name()?;
-        if policy != b"replace" && self.executor.cx.state.libraries.contains(name) {
+        if policy != b"replace" && self.executor.cx.keyspace.libraries.contains(name) {
             return Err(format!("ERR Library '{}' already exists", name.escape_ascii()).into());
         }
         let functions = time.register(script)?;
@@ -293,7 +294,7 @@ impl Recorder<'_, '_> {
     }
 
     fn call_function(&mut self, call: &Call<&[u8]>, engine: &mut Engine) -> Outcome {
-        let libraries = self.executor.cx.state.libraries.clone();
+        let libraries = self.executor.cx.keyspace.libraries.clone();
         let found = libraries.function(call.words[1]);
         let (library, function) = found.ok_or("ERR Function not found")?;
         integer_arg(call.words[2]).map_err(|_| "ERR Bad number of keys provided")?;

@@ -2,16 +2,16 @@
 
 use std::cell::Cell;
 
-use super::eviction::make_room;
 use super::{Kv, audit};
 use crate::kv::api::command::Reply;
 use crate::kv::etcd::Executor;
 use crate::kv::etcd::request::{Envelope, MAX_REQUEST, Op, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
+use crate::kv::keyspace::Keyspace;
+use crate::kv::keyspace::guard::Guard;
 use crate::kv::policy::budget::{self, Budget};
-use crate::kv::policy::limits::{Limits, check_seq};
+use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::MAX_RESPONSE;
-use crate::kv::redis::state::RedisState;
 use crate::kv::store::{STEP_GROWTH, Store};
 use crate::machine::At;
 use crate::users::Principal;
@@ -39,7 +39,7 @@ impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
         let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));
         let budget = self.budget();
-        let (Some(state), Some(redis)) = (&mut self.etcd, &mut self.redis) else {
+        let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
         };
         let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
@@ -56,8 +56,7 @@ impl Kv {
                 reply_room: &Cell::new(MAX_OUTCOME),
             };
             let write = Write {
-                store: &mut self.store,
-                redis,
+                keyspace: &mut self.keyspace,
                 quota,
                 request_bytes: envelope.body.len(),
             };
@@ -145,7 +144,7 @@ impl Kv {
         };
         let _running = budget::start(budget);
         executor.check(request)?;
-        let outcome = executor.read(&self.store, request)?;
+        let outcome = executor.read(&self.keyspace.first, request)?;
         if let Request::Op(Op::Range(range)) = request
             && range.keys.is_one()
         {
@@ -157,8 +156,7 @@ impl Kv {
 
 /// The execution of one logged request, within the quota and the budget.
 struct Write<'a> {
-    store: &'a mut Store,
-    redis: &'a mut RedisState,
+    keyspace: &'a mut Keyspace,
     quota: Option<u64>,
     request_bytes: usize,
 }
@@ -171,39 +169,28 @@ impl Write<'_> {
         request: &Request,
     ) -> Result<Outcome, Refusal> {
         let ops = request.ops();
-        self.store.keep_pace_with(executor.at, ops, executor.limits);
+        self.keyspace
+            .first
+            .keep_pace_with(executor.at, ops, executor.limits);
         let _running = budget::start(budget);
         executor.check(request)?;
-        // A key's name is also in the index of a lease. A copy is made only near the quota.
+        // A key's name is also in the index of a lease.
         let most = 2 * self.request_bytes as u64 + ops as u64 * STEP_GROWTH;
-        let usage = self.redis.usage() + self.store.usage();
-        let quota = (self.quota).filter(|quota| usage + most > *quota && request.may_grow());
-        let mut saved = quota.map(|_| self.store.clone());
-        let result = self.change(executor, &mut saved, request);
-        let Some(before) = saved else {
-            return result;
-        };
+        let mut guard = Guard::new(self.keyspace, self.quota, || {
+            request.may_grow().then_some(most)
+        });
+        let result = self.change(executor, &mut guard.saved, request);
         let result = result.and_then(|outcome| {
-            if codec::encoded_len(&outcome) > MAX_OUTCOME {
+            if guard.saved.is_some() && codec::encoded_len(&outcome) > MAX_OUTCOME {
                 return Err(Refusal::reply_too_large());
             }
-            let has_grown = self.store.contents() > before.contents();
-            let (at, limits) = (executor.at, executor.limits);
-            match quota {
-                Some(it) if has_grown && !self.fits(it, at, usage, limits) => Err(Refusal::NoSpace),
-                _ => Ok(outcome),
-            }
+            let fits = guard.fit(self.keyspace, executor.at, executor.limits);
+            fits.map(|()| outcome).map_err(|_| Refusal::NoSpace)
         });
         if result.is_err() {
-            *self.store = before;
+            guard.undo(self.keyspace);
         }
         result
-    }
-
-    /// Whether the store is within its quota, if need be after evicting keys.
-    fn fits(&mut self, quota: u64, at: At, usage_before: u64, limits: &Limits) -> bool {
-        self.redis.usage() + self.store.usage() <= quota
-            || make_room((self.store, self.redis), (at, usage_before), quota, limits)
     }
 
     fn change(
@@ -212,14 +199,15 @@ impl Write<'_> {
         saved: &mut Option<Store>,
         request: &Request,
     ) -> Result<Outcome, Refusal> {
+        let store = &mut self.keyspace.first;
         match request {
-            Request::Op(op) => executor.write(self.store, saved, op),
+            Request::Op(op) => executor.write(store, saved, op),
             Request::Compact(revision) => executor.check_compaction(*revision),
-            Request::Grant { id, ttl_s } => executor.grant(self.store, *id, *ttl_s),
-            Request::Revoke(id) => executor.revoke(self.store, *id),
-            Request::Renew(ids) => Ok(executor.renew(self.store, ids)),
+            Request::Grant { id, ttl_s } => executor.grant(store, *id, *ttl_s),
+            Request::Revoke(id) => executor.revoke(store, *id),
+            Request::Renew(ids) => Ok(executor.renew(store, ids)),
             Request::TimeToLive { .. } | Request::Leases | Request::Revision => {
-                executor.read(self.store, request)
+                executor.read(store, request)
             }
         }
     }

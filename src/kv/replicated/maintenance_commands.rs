@@ -21,8 +21,9 @@ const HISTORY_SHARE: u64 = 8;
 
 impl Kv {
     pub(super) fn raise_to(&mut self, level: u32) -> Reply {
+        self.version = self.version.max(level);
         if level >= cluster_version::DETAILED {
-            self.store.raise(self.last);
+            self.keyspace.first.raise(self.last);
         }
         if level >= cluster_version::MAINTENANCE {
             let state = self.maintenance.get_or_insert(MaintenanceState {
@@ -32,9 +33,6 @@ impl Kv {
             if level >= cluster_version::QUOTA {
                 state.quota.get_or_insert_default();
             }
-        }
-        if level >= cluster_version::REDIS {
-            self.redis.get_or_insert_default().is_v6 |= level >= cluster_version::BUDGET;
         }
         if level >= cluster_version::BUDGET {
             self.etcd.get_or_insert(etcd::State::new(self.last.index));
@@ -54,10 +52,9 @@ impl Kv {
                 let revision = fork_revision(self.last.index, unix_ms);
                 state.offset += revision - self.last.index;
                 self.last.index = revision;
-                self.store.fork(self.last);
-                if let Some(redis) = &mut self.redis {
-                    redis.fork(self.last);
-                }
+                self.keyspace.fork(self.last);
+                // The subscribers were clients of the old cluster.
+                self.redis.subscribers = Default::default();
                 self.feed = Feed::after(revision);
                 // A session may have executed more in the discarded history than it remembers.
                 self.sessions = Sessions::with_duplicates(self.sessions.duplicates());
@@ -125,14 +122,14 @@ impl Kv {
         }
         etcd.history_bytes = bytes;
         self.limits = self.limits_with(bytes);
-        self.store.trim(&self.limits);
+        self.keyspace.first.trim(&self.limits);
         self.empty_transaction()
     }
 
     /// The quota's setting, and the `maxmemory` that overrides it.
     fn quota_settings(&self) -> (Option<Quota>, Option<u64>) {
         let quota = self.maintenance.and_then(|state| state.quota);
-        let maxmemory = self.redis.as_ref().and_then(|it| it.eviction.maxmemory);
+        let maxmemory = self.keyspace.eviction.maxmemory;
         (quota.map(|quota| quota.setting), maxmemory)
     }
 
@@ -144,9 +141,7 @@ impl Kv {
             return Reply::Denied(why);
         }
         quota.setting = setting;
-        if let Some(redis) = &mut self.redis {
-            redis.eviction.maxmemory = None;
-        }
+        self.keyspace.eviction.maxmemory = None;
         self.empty_transaction()
     }
 
@@ -154,10 +149,10 @@ impl Kv {
         if principal != Principal::Node {
             return Reply::Denied("only a node can set the clock".into());
         }
-        let Some(redis) = self.redis.as_mut().filter(|redis| redis.is_v6) else {
+        if self.version < cluster_version::BUDGET {
             return Reply::NotYet;
-        };
-        redis.clock.set(offset_ms, may_go_back);
+        }
+        self.keyspace.clock.set(offset_ms, may_go_back);
         Reply::Done
     }
 

@@ -11,11 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::describe;
-use super::etcd::{self, request::Envelope as EtcdEnvelope};
-use super::redis::request::{self, Envelope};
-use super::redis::state::{RedisState, read_sample};
+use super::etcd;
+use super::keyspace::Keyspace;
+use super::redis::request;
+use super::redis::state::RedisState;
 use super::redis::table::{GROW, SCRIPT, SLOW};
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
+use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
 use crate::kv::data::digest::Digest;
 use crate::kv::history::feed::Feed;
@@ -28,7 +30,6 @@ use crate::kv::policy::required_version;
 
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
-use super::store::Store;
 use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
@@ -87,15 +88,16 @@ pub struct Kv {
     limits: Limits,
     /// The size of the history without that setting. It is part of the identity.
     default_history_bytes: usize,
-    store: Store,
+    /// The cluster version.
+    version: u32,
+    keyspace: Keyspace,
     users: Users,
     sessions: Sessions,
     /// The revision and the cluster time of the last command applied; zeros if there was none.
     last: At,
     /// `None` below cluster version 3.
     maintenance: Option<MaintenanceState>,
-    /// `None` below cluster version 5.
-    redis: Option<RedisState>,
+    redis: RedisState,
     /// `None` below cluster version 6.
     etcd: Option<etcd::State>,
     /// Not replicated.
@@ -139,7 +141,8 @@ impl Kv {
         Self {
             default_history_bytes: limits.history_bytes,
             limits,
-            store: Store::default(),
+            version: cluster_version::PLAIN,
+            keyspace: Keyspace::default(),
             users: Users::default(),
             sessions: Sessions::default(),
             last: At {
@@ -147,7 +150,7 @@ impl Kv {
                 time_ms: 0,
             },
             maintenance: None,
-            redis: None,
+            redis: RedisState::default(),
             etcd: None,
             feed: Feed::default(),
             notices: Vec::new(),
@@ -242,19 +245,14 @@ impl Kv {
         }
     }
 
-    /// The bytes that count against the quota.
-    fn usage(&self) -> u64 {
-        self.store.usage() + self.usage_outside_database_0()
-    }
-
     pub(crate) fn usage_outside_database_0(&self) -> u64 {
-        self.redis.as_ref().map_or(0, RedisState::usage)
+        self.keyspace.usage() - self.keyspace.first.usage()
     }
 
     /// `None` below cluster version 4.
     fn quota(&self) -> Option<QuotaState> {
         let mut quota = self.maintenance?.quota?;
-        if let Some(bytes) = self.redis.as_ref().and_then(|it| it.eviction.maxmemory) {
+        if let Some(bytes) = self.keyspace.eviction.maxmemory {
             quota.setting = Quota::Bytes(bytes);
         }
         Some(quota)
@@ -266,8 +264,7 @@ impl Kv {
 
     /// The budget of logged commands; `None` below cluster version 6.
     fn logged_budget(&self) -> Option<Budget> {
-        let is_v6 = self.redis.as_ref().is_some_and(|redis| redis.is_v6);
-        is_v6.then(|| self.budget())
+        (self.version >= cluster_version::BUDGET).then(|| self.budget())
     }
 
     /// Called before each command is applied: records its revision and cluster time, and removes a
@@ -282,9 +279,7 @@ impl Kv {
         self.last = at;
         self.audited.clear();
         self.sessions.purge_expired(at.time_ms, &self.limits);
-        if let Some(redis) = &mut self.redis {
-            redis.uploads.expire(at.time_ms);
-        }
+        self.redis.uploads.expire(at.time_ms);
         at
     }
 }
@@ -301,14 +296,7 @@ impl StateMachine for Kv {
     }
 
     fn level(&self) -> u32 {
-        match self.store.details() {
-            Some(_) if self.logged_budget().is_some() => cluster_version::BUDGET,
-            Some(_) if self.redis.is_some() => cluster_version::REDIS,
-            Some(_) if self.quota().is_some() => cluster_version::QUOTA,
-            Some(_) if self.maintenance.is_some() => cluster_version::MAINTENANCE,
-            Some(_) => cluster_version::DETAILED,
-            None => cluster_version::PLAIN,
-        }
+        self.version
     }
 
     fn level_of(command: &[u8]) -> u32 {
@@ -329,16 +317,11 @@ impl StateMachine for Kv {
 
     fn gate(&self) -> Gate {
         let limits = self.limits.clone();
-        Arc::new(move |command| match Maintenance::decode(command) {
-            Some(_) => Ok(()),
-            None if let Some(envelope) = Envelope::open(command) => {
-                redis_requests::admit(&envelope)
-            }
-            None if let Some(envelope) = EtcdEnvelope::open(command) => {
-                etcd_requests::admit(&envelope)
-            }
-            None if read_sample::decode(command).is_some() => Ok(()),
-            None => limits.admit(command).map(drop),
+        Arc::new(move |command| match Logged::open(command) {
+            Logged::Native => limits.admit(command).map(drop),
+            Logged::Redis(envelope) => redis_requests::admit(&envelope),
+            Logged::Etcd(envelope) => etcd_requests::admit(&envelope),
+            Logged::Maintenance(..) | Logged::Reads(_) => Ok(()),
         })
     }
 
@@ -352,22 +335,17 @@ impl StateMachine for Kv {
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
         let at = self.advance(at);
-        if let Some((principal, command)) = Maintenance::decode(command) {
-            return self.maintain(principal, command);
-        }
-        if let Some(envelope) = Envelope::open(command) {
-            return self.apply_redis(at, command, &envelope);
-        }
-        if let Some(reads) = read_sample::decode(command) {
-            return self.apply_reads(at, command, &reads);
-        }
-        let reply = match EtcdEnvelope::open(command) {
-            Some(envelope) => self.apply_etcd(at, &envelope),
-            None => self.apply_native(at, command),
+        let reply = match Logged::open(command) {
+            Logged::Native => self.apply_native(at, command),
+            Logged::Etcd(envelope) => self.apply_etcd(at, &envelope),
+            Logged::Redis(envelope) => return self.apply_redis(at, command, &envelope),
+            Logged::Maintenance(principal, command) => return self.maintain(principal, command),
+            Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
         };
-        match &mut self.redis {
-            Some(redis) => redis.take_notices(&mut self.store, &mut self.notices),
-            None => self.store.move_notices(&mut self.notices),
+        if self.version >= cluster_version::REDIS {
+            self.keyspace.take_notices(&mut self.notices);
+        } else {
+            self.keyspace.first.move_notices(&mut self.notices);
         }
         self.feed
             .push(at.index, &self.notices, self.limits.history_bytes);
@@ -377,17 +355,16 @@ impl StateMachine for Kv {
     }
 
     fn is_slow(command: &[u8]) -> bool {
-        if let Some(envelope) = EtcdEnvelope::open(command) {
-            return envelope.is_slow();
+        match Logged::open(command) {
+            Logged::Redis(envelope) => envelope.traits.are(SLOW) || envelope.traits.is_costly(),
+            Logged::Etcd(envelope) => envelope.is_slow(),
+            Logged::Maintenance(_, command) => matches!(command, Maintenance::HistorySize { .. }),
+            Logged::Native | Logged::Reads(_) => false,
         }
-        if let Some((_, command)) = Maintenance::decode(command) {
-            return matches!(command, Maintenance::HistorySize { .. });
-        }
-        Envelope::open(command).is_some_and(|it| it.traits.are(SLOW) || it.traits.is_costly())
     }
 
     fn needs_evaluation(command: &[u8]) -> bool {
-        Envelope::open(command).is_some_and(|it| it.traits.are(SCRIPT))
+        matches!(Logged::open(command), Logged::Redis(it) if it.traits.are(SCRIPT))
     }
 
     fn evaluate(&self, at: At, command: &Bytes) -> Bytes {
@@ -411,11 +388,7 @@ impl StateMachine for Kv {
         // The node asks after every batch, so the command is encoded only once.
         static CHECKPOINT: LazyLock<Bytes> =
             LazyLock::new(|| Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes()));
-        let first = self.store.details()?.deadlines.first();
-        let expiry = self
-            .redis
-            .as_ref()
-            .map_or(first, |it| it.first_deadline(&self.store));
+        let expiry = self.keyspace.first_deadline();
         let expiry = expiry.map(|first| first.min(self.last.time_ms.saturating_add(LOG_TIME_MS)));
         let next = match self.checkpoint_due() {
             Some(due) if expiry.is_none_or(|first| due < first) => Some((due, CHECKPOINT.clone())),
@@ -426,20 +399,27 @@ impl StateMachine for Kv {
     }
 
     fn resources(&self) -> Option<Resources> {
-        let history = self.store.details().map_or(0, |it| it.history.bytes());
+        let history = self
+            .keyspace
+            .first
+            .details()
+            .map_or(0, |it| it.history.bytes());
         // A key's overhead in memory exceeds its overhead in a snapshot.
-        let size = |redis: &RedisState| redis.encoded_size() + redis.uploads.reserved();
-        let redis = self.redis.as_ref().map_or(0, size);
-        let snapshot_bytes = self.usage() + redis + history as u64 + self.sessions.kept().bytes;
+        let redis = match self.version {
+            ..cluster_version::REDIS => 0,
+            _ => self.redis.encoded_size(&self.keyspace) + self.redis.uploads.reserved(),
+        };
+        let snapshot_bytes =
+            self.keyspace.usage() + redis + history as u64 + self.sessions.kept().bytes;
         Some(Resources {
             memory_limit: self.memory_limit,
             snapshot_bytes,
             is_shared: self.quota().is_some(),
             smallest_memory_limit: self.quota().and_then(|quota| quota.memory),
-            unix_offset_ms: self.redis.as_ref().and_then(|redis| redis.clock.offset_ms),
+            unix_offset_ms: self.keyspace.clock.offset_ms,
             // Eviction ranks keys by the reads that the leader sees.
-            allows_follower_reads: (self.redis.as_ref())
-                .is_some_and(|redis| redis.is_v6 && redis.eviction.sample.is_none()),
+            allows_follower_reads: self.version >= cluster_version::BUDGET
+                && self.keyspace.eviction.sample.is_none(),
         })
     }
 
@@ -456,29 +436,35 @@ impl StateMachine for Kv {
     }
 
     fn may_grow(command: &[u8]) -> bool {
-        if let Some(envelope) = Envelope::open(command) {
-            return envelope.traits.are(GROW);
+        match Logged::open(command) {
+            Logged::Native => {
+                let command = Principal::read(command).map(|(_, it)| CommandOf::decode(it));
+                matches!(command, Ok(Ok(CommandOf::Execute { op, .. })) if op.may_grow())
+            }
+            Logged::Redis(envelope) => envelope.traits.are(GROW),
+            Logged::Etcd(envelope) => envelope.may_grow(),
+            Logged::Maintenance(..) | Logged::Reads(_) => false,
         }
-        if let Some(envelope) = EtcdEnvelope::open(command) {
-            return envelope.may_grow();
-        }
-        let command = Principal::read(command).map(|(_, command)| CommandOf::decode(command));
-        matches!(command, Ok(Ok(CommandOf::Execute { op, .. })) if op.may_grow())
     }
 
     fn request_id(command: &[u8]) -> Option<u128> {
-        let numbers = Envelope::open(command).map(|it| it.numbers);
-        if let Some(numbers) = numbers.or_else(|| Some(EtcdEnvelope::open(command)?.numbers)) {
-            return Some(u128::from(numbers.session) << 64 | u128::from(numbers.seq));
-        }
-        let (_, command) = Principal::read(command).ok()?;
-        let (variant, session, seq) = codec::decode_prefix::<(u32, u64, u64)>(command).ok()?;
-        (variant == cluster_version::EXECUTE).then(|| u128::from(session) << 64 | u128::from(seq))
+        let (session, seq) = match Logged::open(command) {
+            Logged::Native => {
+                let (_, command) = Principal::read(command).ok()?;
+                let (variant, session, seq) =
+                    codec::decode_prefix::<(u32, u64, u64)>(command).ok()?;
+                (variant == cluster_version::EXECUTE).then_some((session, seq))?
+            }
+            Logged::Redis(envelope) => (envelope.numbers.session, envelope.numbers.seq),
+            Logged::Etcd(envelope) => (envelope.numbers.session, envelope.numbers.seq),
+            Logged::Maintenance(..) | Logged::Reads(_) => return None,
+        };
+        Some(u128::from(session) << 64 | u128::from(seq))
     }
 
     fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {
         let offset = self.index_offset();
-        let details = self.store.details().filter(|_| offset > 0);
+        let details = self.keyspace.first.details().filter(|_| offset > 0);
         let last_fork = details.map_or(0, |details| details.since - offset);
         (last_fork <= after)
             .then(|| Principal::Node.with_header(&Maintenance::Fork { unix_ms }.to_bytes()))
@@ -534,7 +520,8 @@ impl StateMachine for Kv {
         Snapshot {
             last: self.last,
             session_ttl_ms: self.limits.session_ttl_ms,
-            store: self.store.clone(),
+            version: self.version,
+            keyspace: self.keyspace.clone(),
             users: self.users.clone(),
             sessions: self.sessions.clone(),
             maintenance: self.maintenance,
@@ -570,13 +557,13 @@ impl StateMachine for Kv {
         Events::new(
             self.last.index,
             self.index_offset(),
-            self.store.details(),
+            self.keyspace.first.details(),
             &self.users,
             &self.feed,
         )
         .with_etcd(
             self.etcd
-                .zip(self.store.details())
+                .zip(self.keyspace.first.details())
                 .map(|(it, details)| it.view(details)),
         )
     }
@@ -588,7 +575,8 @@ impl StateMachine for Kv {
     fn restore(&self, input: &mut dyn io::Read) -> io::Result<Self> {
         let Snapshot {
             last,
-            store,
+            version,
+            keyspace,
             users,
             sessions,
             maintenance,
@@ -599,7 +587,8 @@ impl StateMachine for Kv {
         Ok(Self {
             limits: self.limits_with(etcd.and_then(|it| it.history_bytes)),
             default_history_bytes: self.default_history_bytes,
-            store,
+            version,
+            keyspace,
             users,
             sessions,
             last,
@@ -619,8 +608,9 @@ impl StateMachine for Kv {
 
     /// The users stay, so that nobody gains access. At revision 0, no reader takes it for current.
     fn discard(&mut self) {
-        (self.store, self.sessions) = Default::default();
-        (self.redis, self.checkpoint, self.maintenance) = (None, None, None);
+        (self.keyspace, self.redis, self.sessions) = Default::default();
+        (self.checkpoint, self.maintenance) = (None, None);
+        self.version = cluster_version::PLAIN;
         self.last.index = 0;
     }
 
@@ -638,11 +628,11 @@ impl StateMachine for Kv {
                 digest.bytes(&codec::to_bytes(quota));
             }
         }
-        self.store.digest(&mut digest);
-        self.redis
-            .iter()
-            .for_each(|redis| redis.digest(&mut digest));
-        if let Some((etcd, details)) = self.etcd.zip(self.store.details()) {
+        self.keyspace.first.digest(&mut digest);
+        if self.version >= cluster_version::REDIS {
+            self.redis.digest(&self.keyspace, self.version, &mut digest);
+        }
+        if let Some((etcd, details)) = self.etcd.zip(self.keyspace.first.details()) {
             etcd.digest(details, &mut digest);
         }
         if !self.users.is_empty() {
@@ -657,11 +647,11 @@ impl StateMachine for Kv {
     }
 
     fn gauges(&self) -> Vec<(&'static str, u64)> {
-        let (kept, details) = (self.sessions.kept(), self.store.details());
+        let (kept, details) = (self.sessions.kept(), self.keyspace.first.details());
         let quota = self.quota().unwrap_or_default();
         let mut gauges = vec![
-            ("keys", self.store.len() as u64),
-            ("bytes", self.store.bytes()),
+            ("keys", self.keyspace.first.len() as u64),
+            ("bytes", self.keyspace.first.bytes()),
             ("sessions", self.sessions.len() as u64),
             ("replies", kept.replies),
             ("reply_bytes", kept.bytes),
@@ -679,7 +669,7 @@ impl StateMachine for Kv {
                 "change_bytes",
                 details.map_or(0, |it| it.history.bytes() as u64),
             ),
-            ("used_bytes", self.usage()),
+            ("used_bytes", self.keyspace.usage()),
             ("quota_bytes", quota.bytes(&self.limits).unwrap_or(0)),
             (
                 "automatic_quota_bytes",

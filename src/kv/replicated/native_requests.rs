@@ -3,17 +3,18 @@
 use bytes::Bytes;
 
 use super::Kv;
-use super::eviction::make_room;
 use crate::kv::api::command::{CommandOf, OpOf, Query, Reply};
 use crate::kv::api::maintenance::{Maintenance, fork_revision};
 use crate::kv::api::transaction::Transaction;
+use crate::kv::keyspace::Keyspace;
+use crate::kv::keyspace::guard::Guard;
 use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::budget::{self, Budget};
+use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::QuotaState;
-use crate::kv::redis::state::RedisState;
+use crate::kv::policy::quota::{self, QuotaState};
 use crate::kv::replicated::audit;
-use crate::kv::store::{EXPIRED_AT_ONCE, Store};
+use crate::kv::store::{EXPIRED_AT_ONCE, most_growth};
 use crate::machine::{At, StateMachine};
 use crate::users::{Principal, Users};
 
@@ -51,7 +52,7 @@ impl Kv {
             } => {
                 // The session decides whether `execute` is called: at most once for each sequence
                 // number.
-                let (stores, users) = ((&mut self.store, self.redis.as_mut()), &mut self.users);
+                let (keyspace, users) = (&mut self.keyspace, &mut self.users);
                 let bounds = Bounds {
                     limits,
                     quota,
@@ -60,7 +61,7 @@ impl Kv {
                 let audited = &mut self.audited;
                 let execute = || {
                     let before = audit::is_audited(&op).then(|| (op.clone(), users.clone()));
-                    let reply = execute(stores, users, (at, principal), (command, op), bounds);
+                    let reply = execute(keyspace, users, (at, principal), (command, op), bounds);
                     if let Some((op, users)) = before {
                         audited.extend(audit::operation(&op, 0, principal, &users, &reply));
                     }
@@ -88,10 +89,10 @@ impl Kv {
     }
 
     fn expire(&mut self, at: At) -> Reply {
-        match (self.quota(), &mut self.redis) {
-            (_, Some(redis)) => redis.expire(&mut self.store, at, EXPIRED_AT_ONCE, &self.limits),
-            (Some(_), None) => (self.store).expire_earliest(at, EXPIRED_AT_ONCE, &self.limits),
-            (None, None) => self.store.expire_keys_first(at, &self.limits),
+        if self.version >= cluster_version::QUOTA {
+            self.keyspace.expire(at, EXPIRED_AT_ONCE, &self.limits);
+        } else {
+            self.keyspace.first.expire_keys_first(at, &self.limits);
         }
         self.evict_excess(at);
         Reply::Done
@@ -113,7 +114,7 @@ impl Kv {
         {
             return Some(Reply::Refused(reason));
         }
-        let (users, store) = (&self.users, &self.store);
+        let (users, store) = (&self.users, &self.keyspace.first);
         if let Err(why) = (Authorizer {
             users,
             principal,
@@ -123,34 +124,36 @@ impl Kv {
         {
             return Some(Reply::Denied(why));
         }
-        if query.needs_level_2() && self.store.details().is_none() {
+        if query.needs_level_2() && self.keyspace.first.details().is_none() {
             return Some(Reply::NotYet);
         }
         self.note_reads(&query);
         match query {
             Query::Get { key } => match self.limits.check_key(&key) {
                 Ok(()) => self
-                    .store
+                    .keyspace
+                    .first
                     .refuse_key(&key)
-                    .or_else(|| self.store.get_within(&key, room).map(Reply::Value)),
+                    .or_else(|| self.keyspace.first.get_within(&key, room).map(Reply::Value)),
                 Err(reason) => Some(Reply::Refused(reason)),
             },
             Query::Scan(scan) => self
-                .store
+                .keyspace
+                .first
                 .scan_within(&scan, &self.limits, room)
                 .map(Reply::Page),
             Query::Transact(transaction) => self.read(now_ms, &transaction, room),
-            Query::Leases { from, limit } => {
-                Some(Reply::Leases(self.store.leases(now_ms, from, limit)))
-            }
+            Query::Leases { from, limit } => Some(Reply::Leases(
+                self.keyspace.first.leases(now_ms, from, limit),
+            )),
             Query::Size => Some(Reply::Size {
-                keys: self.store.len() as u64,
-                bytes: self.store.bytes(),
+                keys: self.keyspace.first.len() as u64,
+                bytes: self.keyspace.first.bytes(),
             }),
             Query::Users => Some(Reply::Users(self.users.told(principal))),
             Query::LeaseKeys { lease, start } => {
                 let room = room.min(self.limits.max_scan_bytes);
-                let page = self.store.lease_keys(lease, &start, room);
+                let page = self.keyspace.first.lease_keys(lease, &start, room);
                 Some(page.map_or_else(|error| Reply::Refused(error.to_string()), Reply::Page))
             }
         }
@@ -159,7 +162,9 @@ impl Kv {
     /// Answers a transaction that only reads, or `None` if the answer would weigh more than `room`.
     fn read(&self, now_ms: u64, transaction: &Transaction, room: usize) -> Option<Reply> {
         let room = (room, &self.limits);
-        self.store.read(self.last.index, now_ms, transaction, room)
+        self.keyspace
+            .first
+            .read(self.last.index, now_ms, transaction, room)
     }
 }
 
@@ -181,18 +186,17 @@ struct Bounds<'a> {
 
 /// Authorizes and executes an operation.
 fn execute(
-    (store, redis): (&mut Store, Option<&mut RedisState>),
+    keyspace: &mut Keyspace,
     users: &mut Users,
     (at, principal): (At, Principal),
     (command, op): (&Bytes, OpOf<&[u8]>),
     bounds: Bounds,
 ) -> Reply {
     let (limits, quota) = (bounds.limits, bounds.quota);
-    let elsewhere = redis.as_deref().map_or(0, RedisState::usage);
     let authorizer = Authorizer {
         users,
         principal,
-        store,
+        store: &keyspace.first,
     };
     match (authorizer.op(&op), op) {
         (Err(why), _) => Reply::Denied(why),
@@ -202,29 +206,29 @@ fn execute(
         },
         (Ok(()), op) => {
             if quota.is_some() {
-                store.keep_pace(at, &op, limits);
+                keyspace.first.keep_pace(at, &op, limits);
             }
+            let growth = || op.may_grow().then(|| most_growth(command, &op, limits));
+            let mut guard = Guard::new(keyspace, quota.and_then(|it| it.bytes(limits)), growth);
             let budget = bounds.budget.filter(|_| op.may_exceed_budget());
-            let unit = budget.map(|budget| (budget::start(budget), store.clone()));
-            let reply = match quota.and_then(|quota| quota.bytes(limits)) {
-                Some(bytes) => {
-                    let evict = |store: &mut Store, usage_before| {
-                        let write = (at, usage_before);
-                        redis.is_some_and(|state| make_room((store, state), write, bytes, limits))
-                    };
-                    store.execute_within((bytes, elsewhere), at, (command, op), limits, evict)
-                }
-                None => store.execute(at, command, op, limits),
-            };
-            if let Some((_running, before)) = unit
+            let running = budget.map(budget::start);
+            if running.is_some() {
+                guard.saved.get_or_insert_with(|| keyspace.first.clone());
+            }
+            let mut reply = keyspace.first.execute(at, command, op, limits);
+            if let Err(full) = guard.fit(keyspace, at, limits) {
+                guard.undo(keyspace);
+                reply = Reply::Refused(quota::refusal(full.usage, full.quota));
+            }
+            if running.is_some()
                 && let Err(exceeded) = budget::check()
             {
-                *store = before;
+                guard.undo(keyspace);
                 return Reply::Refused(exceeded.to_string());
             }
             if let Some(user) = principal.user() {
                 // A lease has the index of the command that made it.
-                store.set_lease_owner(at.index, user);
+                keyspace.first.set_lease_owner(at.index, user);
             }
             reply
         }

@@ -5,13 +5,14 @@ use bytes::Bytes;
 use super::Kv;
 use crate::kv::api::command::Reply;
 use crate::kv::history::feed::Feed;
+use crate::kv::keyspace::evict::evictable_percent;
+use crate::kv::keyspace::eviction::Policy;
+use crate::kv::policy::cluster_version::{BUDGET, REDIS};
 use crate::kv::policy::limits::check_seq;
-use crate::kv::redis::evict::evictable_percent;
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Setting};
 use crate::kv::redis::request::{Body, Envelope, Request, Traits};
 use crate::kv::redis::state::RedisState;
-use crate::kv::redis::state::eviction::Policy;
 use crate::kv::redis::state::uploads::LOST;
 use crate::kv::redis::table::{SCRIPT, WRITE};
 use crate::kv::redis::upload::{Name, Upload, execution_traits};
@@ -98,13 +99,13 @@ impl Kv {
     /// Stores a part of an upload. That is idempotent, so it needs no session.
     fn store_part(&mut self, principal: Principal, name: Name, part: (usize, &[u8])) -> Reply {
         let (room, time_ms) = (self.budget().memory, self.last.time_ms);
-        let Some(state) = self.redis.as_mut().filter(|state| state.is_v6) else {
+        if self.version < BUDGET {
             return Reply::NotYet;
-        };
+        }
         if let Err(why) = self.users.allow_any(principal) {
             return Reply::Denied(why);
         }
-        let stored = (state.uploads).add((principal.owner(), name), part, time_ms, room);
+        let stored = (self.redis.uploads).add((principal.owner(), name), part, time_ms, room);
         stored.map_or_else(Reply::Refused, |()| Reply::Done)
     }
 
@@ -120,9 +121,10 @@ impl Kv {
         let memory = self.budget().memory;
         let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));
         let budget = self.logged_budget();
-        let Some(state) = &mut self.redis else {
+        if self.version < REDIS {
             return Reply::NotYet;
-        };
+        }
+        let state = &mut self.redis;
         let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
         let source = Source::take(state, entry, envelope);
         let execute = || {
@@ -137,6 +139,7 @@ impl Kv {
                 Err(why) => return Reply::Refused(why.into()),
             };
             let setting = Setting {
+                version: self.version,
                 limits,
                 users,
                 principal,
@@ -145,7 +148,7 @@ impl Kv {
                 quota,
                 budget,
             };
-            let executor = Executor::new(&mut self.store, state, setting);
+            let executor = Executor::new(&mut self.keyspace, state, setting);
             let (bytes, notices) = executor.write(&body, &mut self.audited);
             match notices {
                 Some(notices) => self.feed.push(at.index, &notices, limits.history_bytes),
@@ -175,9 +178,9 @@ impl Kv {
         let Some(body) = Body::open(body).filter(is_query) else {
             return Some(Reply::Refused(MALFORMED.into()));
         };
-        let Some(state) = &self.redis else {
+        if self.version < REDIS {
             return Some(Reply::Refused(NOT_UPGRADED.into()));
-        };
+        }
         if let Err(why) = self.users.allow_any(principal) {
             return Some(Reply::Denied(why));
         }
@@ -186,6 +189,7 @@ impl Kv {
             ..self.last
         };
         let setting = Setting {
+            version: self.version,
             limits: &self.limits,
             users: &self.users,
             principal,
@@ -195,7 +199,7 @@ impl Kv {
             // A read is not replicated, so it has a budget at every cluster version.
             budget: Some(self.budget()),
         };
-        Executor::new(&mut self.store.clone(), &mut state.clone(), setting)
+        Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
             .read(&body, room)
             .map(response)
     }
@@ -208,13 +212,14 @@ impl Kv {
         let Some(body) = Body::open_uploaded(body, budget.memory).filter(is_query) else {
             return refusal(format!("ERR {TOO_MANY_WORDS}"));
         };
-        let Some(state) = &self.redis else {
+        if self.version < REDIS {
             return refusal(format!("ERR {NOT_UPGRADED}"));
-        };
+        }
         if let Err(why) = self.users.allow_any(principal) {
             return refusal(format!("NOPERM {why}"));
         }
         let setting = Setting {
+            version: self.version,
             limits: &self.limits,
             users: &self.users,
             principal,
@@ -223,7 +228,8 @@ impl Kv {
             quota: None,
             budget: Some(budget),
         };
-        Executor::new(&mut self.store.clone(), &mut state.clone(), setting).stream(&body, to)
+        Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
+            .stream(&body, to)
     }
 
     /// Adds the gauges of scripts, of eviction, and of those databases 1 to 15 that have keys.
@@ -232,17 +238,18 @@ impl Kv {
             .script_time_limit
             .map_or(0, |limit| limit.as_millis() as u64);
         gauges.push(("script_time_limit_ms", limit_ms));
-        let Some(state) = &self.redis else {
+        if self.version < REDIS {
             // Alerts need these metrics at every cluster version.
             return gauges.extend([("evicted_keys", 0), ("evictable_percent", 0)]);
-        };
-        gauges.push(("scripts", state.scripts.len() as u64));
+        }
+        let keyspace = &self.keyspace;
+        gauges.push(("scripts", self.redis.scripts.len() as u64));
         gauges.extend([
-            (Policy::GAUGE, state.eviction.policy().number()),
-            ("evicted_keys", state.eviction.evicted),
-            ("evictable_percent", evictable_percent(&self.store, state)),
+            (Policy::GAUGE, keyspace.eviction.policy().number()),
+            ("evicted_keys", keyspace.eviction.evicted),
+            ("evictable_percent", evictable_percent(keyspace)),
         ]);
-        for (number, store) in state.databases.iter().filter(|(_, store)| store.len() > 0) {
+        for (number, store) in keyspace.others.iter().filter(|(_, store)| store.len() > 0) {
             let [keys, expiring, _] = DATABASE_GAUGES[usize::from(*number) - 1];
             let with_ttl = store
                 .details()
@@ -253,20 +260,24 @@ impl Kv {
 
     /// The expired keys, and each database's mean TTL at the time of the last command.
     pub(super) fn redis_counters(&self) -> Vec<(&'static str, u64)> {
-        let Some(state) = &self.redis else {
+        if self.version < REDIS {
             return Vec::new();
-        };
+        }
         let name = |number: u8| DATABASE_GAUGES[usize::from(number) - 1][2];
-        let others = state
-            .databases
+        let others = self
+            .keyspace
+            .others
             .iter()
             .map(|(number, store)| (name(*number), store));
-        let all = [("mean_ttl_ms", &self.store)].into_iter().chain(others);
+        let all = [("mean_ttl_ms", &self.keyspace.first)]
+            .into_iter()
+            .chain(others);
         let ttls = all.filter_map(|(name, store)| {
             let end = store.details()?.deadlines.mean_end()?;
             Some((name, end.saturating_sub(self.last.time_ms)))
         });
-        ttls.chain([("expired_keys", state.expired_keys)]).collect()
+        ttls.chain([("expired_keys", self.keyspace.expired_keys)])
+            .collect()
     }
 
     /// Implements [`evaluate_in_parts`](crate::machine::StateMachine::evaluate_in_parts). Without
@@ -280,8 +291,8 @@ impl Kv {
         let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
         let (mut copy, principal, numbers) = (self.clone(), envelope.principal, envelope.numbers);
         let (at, memory) = (copy.advance(at), self.budget().memory);
-        let state = copy.redis.as_mut()?;
-        let may_split = may_split && state.is_v6;
+        let state = (self.version >= REDIS).then_some(&mut copy.redis)?;
+        let may_split = may_split && self.version >= BUDGET;
         let source = Source::take(state, entry, &envelope)?;
         if source.upload.is_some() && !may_split {
             return None;
@@ -296,6 +307,7 @@ impl Kv {
         let mut is_costly = false;
         if admission == Some(Admission::Execute) && users.allow_any(principal).is_ok() {
             let setting = Setting {
+                version: self.version,
                 limits,
                 users,
                 principal,
@@ -311,7 +323,7 @@ impl Kv {
                 0
             };
             let room = MAX_RESPONSE.max(in_parts as usize);
-            let executor = Executor::new(&mut copy.store, state, setting);
+            let executor = Executor::new(&mut copy.keyspace, state, setting);
             is_costly = executor.evaluate(&mut request, self.script_time_limit, room);
         } else {
             // The session will answer without executing anything, as it does for a retry.

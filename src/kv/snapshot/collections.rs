@@ -3,13 +3,16 @@
 use std::io;
 
 use super::{Reader, Writer, invalid};
+use crate::kv::Snapshot;
 use crate::kv::collection::field_ttls::FieldTtls;
 use crate::kv::collection::packed::{Builder, Entries, Packed, encode};
 use crate::kv::collection::{Collection, Kind};
+use crate::kv::keyspace::Keyspace;
+use crate::kv::keyspace::clock::Clock;
+use crate::kv::keyspace::eviction::Eviction;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::DATABASES;
 use crate::kv::redis::state::RedisState;
-use crate::kv::redis::state::clock::Clock;
-use crate::kv::redis::state::eviction::Eviction;
 use crate::kv::redis::state::uploads::Uploads;
 use crate::machine::At;
 use crate::resp::binary;
@@ -36,22 +39,22 @@ impl Writer<'_> {
         Ok(())
     }
 
-    pub(super) fn redis_state(&mut self, state: &RedisState) -> io::Result<()> {
-        for (number, store) in &state.databases {
+    pub(super) fn redis_state(&mut self, state: &Snapshot) -> io::Result<()> {
+        for (number, store) in &state.keyspace.others {
             self.bytes(&[*number])?;
             let details = store.details().expect("every database has details");
             self.detailed_store(store, details, false, None)?;
         }
         self.bytes(&[0])?;
-        if state.is_v6 {
-            self.bytes(&state.clock.encode())?;
+        if state.version >= cluster_version::BUDGET {
+            self.bytes(&state.keyspace.clock.encode())?;
         }
-        let rest = state.encode();
+        let rest = state.redis.encode(&state.keyspace, state.version);
         self.u64(rest.len() as u64)?;
         self.bytes(&rest)?;
-        if state.is_v6 {
-            self.uploads(&state.uploads)?;
-            for number in state.eviction.numbers() {
+        if state.version >= cluster_version::BUDGET {
+            self.uploads(&state.redis.uploads)?;
+            for number in state.keyspace.eviction.numbers() {
                 self.u64(number)?;
             }
         }
@@ -69,7 +72,7 @@ impl Writer<'_> {
 impl Reader<'_> {
     pub(super) fn collection(&mut self) -> io::Result<Collection> {
         let [kind] = self.array()?;
-        let has_ttls = kind == EXPIRING_HASH && self.is_v6;
+        let has_ttls = kind == EXPIRING_HASH && self.is_v6();
         let kind = Kind::from_number(kind).or(has_ttls.then_some(Kind::Hash));
         let kind = kind.ok_or_else(|| invalid("a key has an unknown type"))?;
         let mut collection = Collection::of(kind, self.sequence()?, self.sequence()?);
@@ -127,23 +130,29 @@ impl Reader<'_> {
         }
     }
 
-    pub(super) fn redis_state(&mut self, last: At) -> io::Result<RedisState> {
-        let (mut databases, mut former) = (std::collections::BTreeMap::new(), 0);
+    pub(super) fn redis_state(
+        &mut self,
+        keyspace: &mut Keyspace,
+        last: At,
+    ) -> io::Result<RedisState> {
+        let mut former = 0;
         while let Some(number) = self.next_database(former)? {
-            databases.insert(number, self.detailed_store(last, false)?.numbered(number));
+            keyspace
+                .others
+                .insert(number, self.detailed_store(last, false)?.numbered(number));
             former = number;
         }
-        let clock = self.is_v6.then(|| self.array()).transpose()?;
+        let clock = self.is_v6().then(|| self.array()).transpose()?;
         let len = self.u64()?;
-        let state = RedisState::decode(&self.long(len as usize)?, self.is_v6);
+        let state = RedisState::decode(&self.long(len as usize)?, keyspace, self.cluster_version);
         let mut state =
             state.ok_or_else(|| invalid("the scripts or the subscribers are malformed"))?;
-        state.databases = databases;
-        state.clock = clock.map(Clock::decode).unwrap_or_default();
-        if self.is_v6 {
+        keyspace.clock = clock.map(Clock::decode).unwrap_or_default();
+        if self.is_v6() {
             state.uploads = self.uploads()?;
             let eviction = Eviction::from_numbers(|| self.u64())?;
-            state.eviction = eviction.ok_or_else(|| invalid("the eviction state is malformed"))?;
+            keyspace.eviction =
+                eviction.ok_or_else(|| invalid("the eviction state is malformed"))?;
         }
         Ok(state)
     }

@@ -60,6 +60,8 @@
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
 use super::etcd;
+use super::keyspace::Keyspace;
+use super::policy::cluster_version;
 use super::redis::execute::MAX_RESPONSE;
 use super::redis::state::RedisState;
 use super::sessions::Sessions;
@@ -123,11 +125,13 @@ pub struct Snapshot {
     /// How long a session lives without being used, in milliseconds of cluster time; it tells which
     /// sessions have expired. It is a limit and not part of the state, so it is not written.
     pub(super) session_ttl_ms: u64,
-    pub(super) store: Store,
+    /// The cluster version.
+    pub(super) version: u32,
+    pub(super) keyspace: Keyspace,
     pub(super) users: Users,
     pub(super) sessions: Sessions,
     pub(super) maintenance: Option<MaintenanceState>,
-    pub(super) redis: Option<RedisState>,
+    pub(super) redis: RedisState,
     pub(super) etcd: Option<etcd::State>,
 }
 
@@ -167,10 +171,14 @@ impl Snapshot {
         {
             return Err(invalid("its last fork or checkpoint lies in the future"));
         }
+        let mut keyspace = Keyspace {
+            first: store,
+            ..Keyspace::default()
+        };
         let redis = input
-            .has_collections
-            .then(|| input.redis_state(last))
-            .transpose()?;
+            .has_collections()
+            .then(|| input.redis_state(&mut keyspace, last));
+        let redis = redis.transpose()?.unwrap_or_default();
         if (input.etcd).is_some_and(|it| it.since.max(it.compacted) > last.index) {
             return Err(invalid("its last compaction lies in the future"));
         }
@@ -179,7 +187,8 @@ impl Snapshot {
         Ok(Self {
             last,
             session_ttl_ms: limits.session_ttl_ms,
-            store,
+            version: input.cluster_version,
+            keyspace,
             users,
             sessions,
             maintenance,
@@ -195,11 +204,11 @@ impl Writer<'_> {
     fn state(&mut self, state: &Snapshot) -> io::Result<()> {
         self.bytes(&MAGIC)?;
         if let Some(maintenance) = state.maintenance {
-            self.u32(match &state.redis {
-                Some(redis) if redis.is_v6 => WITH_BUDGET,
-                Some(_) => WITH_REDIS,
-                None if maintenance.quota.is_some() => WITH_QUOTA,
-                None => WITH_MAINTENANCE,
+            self.u32(match state.version {
+                ..cluster_version::QUOTA => WITH_MAINTENANCE,
+                cluster_version::QUOTA => WITH_QUOTA,
+                cluster_version::REDIS => WITH_REDIS,
+                cluster_version::BUDGET.. => WITH_BUDGET,
             })?;
             self.u64(maintenance.offset)?;
             self.u64(maintenance.checkpoint_ms)?;
@@ -210,7 +219,7 @@ impl Writer<'_> {
             }
             (state.etcd.iter().flat_map(etcd::State::numbers)).try_for_each(|it| self.u64(it))?;
         }
-        let details = state.store.details();
+        let details = state.keyspace.first.details();
         let has_users = !state.users.is_empty();
         self.u32(match details {
             None => PLAIN,
@@ -224,11 +233,13 @@ impl Writer<'_> {
             self.bytes(&users)?;
         }
         match details {
-            Some(details) => self.detailed_store(&state.store, details, has_users, state.etcd)?,
-            None => self.store(&state.store, |_, _| Ok(()))?,
+            Some(details) => {
+                self.detailed_store(&state.keyspace.first, details, has_users, state.etcd)?
+            }
+            None => self.store(&state.keyspace.first, |_, _| Ok(()))?,
         }
-        if let Some(redis) = &state.redis {
-            self.redis_state(redis)?;
+        if state.version >= cluster_version::REDIS {
+            self.redis_state(state)?;
         }
         self.sessions(state)?;
         self.0.flush()
@@ -301,9 +312,8 @@ struct Reader<'a> {
     input: BufReader<&'a mut dyn Read>,
     limits: &'a Limits,
     is_forked: bool,
-    /// Whether the format is that of cluster version 5 or later.
-    has_collections: bool,
-    is_v6: bool,
+    /// That of the state, once [`version`](Self::version) has read it.
+    cluster_version: u32,
     etcd: Option<etcd::State>,
 }
 
@@ -313,8 +323,7 @@ impl<'a> Reader<'a> {
             input: BufReader::with_capacity(BUFFER, input),
             limits,
             is_forked: false,
-            has_collections: false,
-            is_v6: false,
+            cluster_version: cluster_version::PLAIN,
             etcd: None,
         };
         if reader.array()? != MAGIC {
@@ -323,20 +332,34 @@ impl<'a> Reader<'a> {
         Ok(reader)
     }
 
+    fn has_collections(&self) -> bool {
+        self.cluster_version >= cluster_version::REDIS
+    }
+
+    fn is_v6(&self) -> bool {
+        self.cluster_version >= cluster_version::BUDGET
+    }
+
     /// Reads what cluster versions 3 to 6 put in front of the state, and the version of the rest.
     fn version(&mut self) -> io::Result<(usize, Option<MaintenanceState>)> {
         let version = self.u32()?;
-        if !(WITH_MAINTENANCE..=WITH_BUDGET).contains(&version) {
+        self.cluster_version = match version {
+            DETAILED | WITH_USERS => cluster_version::DETAILED,
+            WITH_MAINTENANCE => cluster_version::MAINTENANCE,
+            WITH_QUOTA => cluster_version::QUOTA,
+            WITH_REDIS => cluster_version::REDIS,
+            WITH_BUDGET => cluster_version::BUDGET,
+            _ => cluster_version::PLAIN,
+        };
+        if self.cluster_version < cluster_version::MAINTENANCE {
             return Ok((version, None));
         }
-        self.has_collections = version >= WITH_REDIS;
-        self.is_v6 = version >= WITH_BUDGET;
         let maintenance = MaintenanceState {
             offset: self.u64()?,
             checkpoint_ms: self.u64()?,
             quota: (version >= WITH_QUOTA).then(|| self.quota()).transpose()?,
         };
-        if self.is_v6 {
+        if self.is_v6() {
             self.etcd = Some(etcd::State {
                 since: self.u64()?,
                 compacted: self.u64()?,
@@ -421,7 +444,7 @@ impl<'a> Reader<'a> {
             let in_item = |reason| invalid(format!("key {number} of {count}: {reason}"));
             let (key_len, value_len) = (self.u32()?, self.u32()?);
             self.limits.check_key_len(key_len).map_err(in_item)?;
-            let is_collection = value_len == COLLECTION && self.has_collections;
+            let is_collection = value_len == COLLECTION && self.has_collections();
             if !is_collection {
                 self.limits
                     .check_value("the value", value_len)
@@ -494,7 +517,7 @@ impl<'a> Reader<'a> {
             let seq = self.u64()?;
             let reply = self.reply()?;
             session
-                .restore(seq, reply, (self.limits, self.has_collections))
+                .restore(seq, reply, (self.limits, self.has_collections()))
                 .map_err(in_session)?;
         }
         Ok(session)
@@ -503,7 +526,7 @@ impl<'a> Reader<'a> {
     fn reply(&mut self) -> io::Result<Reply> {
         let len = self.u32()?;
         let most = self.limits.max_answers() + MAX_STEPS * OUTCOME_OVERHEAD;
-        let most = if self.has_collections {
+        let most = if self.has_collections() {
             most.max(MAX_RESPONSE)
         } else {
             most

@@ -62,11 +62,9 @@ impl Snapshot {
 
     /// As [`Records`], for a state in memory. TTLs count from the cluster time `now_ms`.
     pub(crate) fn records(&self, now_ms: u64) -> impl Iterator<Item = Record> {
-        let others = self.redis.iter().flat_map(|state| &state.databases);
-        let databases = [(&0, &self.store)].into_iter().chain(others);
-        let records = databases.flat_map(move |(database, store)| {
+        let records = self.keyspace.all().flat_map(move |store| {
             store.iter().map(move |(key, value)| Record {
-                database: *database,
+                database: store.database(),
                 key: Bytes::copy_from_slice(key),
                 content: match value.collection() {
                     Some(collection) => Content::Collection(collection),
@@ -131,7 +129,7 @@ impl<'a> Records<'a> {
                 (self.left, self.database) = (self.left - 1, Some(database));
                 return Ok(Some(self.record(database)?.at_time(self.last.time_ms)));
             }
-            if let Some(since) = self.since.filter(|_| self.reader.has_collections) {
+            if let Some(since) = self.since.filter(|_| self.reader.has_collections()) {
                 self.reader.history(since, self.last)?;
                 self.database = self.reader.next_database(database)?;
             }
@@ -150,7 +148,7 @@ impl<'a> Records<'a> {
         let stamp = self.since.map(|since| reader.stamp(since, self.last));
         let expiry = expiry(stamp.transpose()?.flatten(), self.last.time_ms);
         let key = reader.bytes(key_len)?.into();
-        let content = if value_len == COLLECTION && reader.has_collections {
+        let content = if value_len == COLLECTION && reader.has_collections() {
             Content::Collection(reader.collection()?)
         } else {
             limits.check_value("a value", value_len).map_err(invalid)?;

@@ -4,10 +4,10 @@
 use bytes::Bytes;
 
 use super::{EXPIRED_AT_ONCE, Store};
-use crate::kv::api::command::{OpOf, Reply};
+use crate::kv::api::command::OpOf;
 use crate::kv::api::transaction::StepOf;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::{self, KEY_OVERHEAD, LEASE_OVERHEAD};
+use crate::kv::policy::quota::{KEY_OVERHEAD, LEASE_OVERHEAD};
 use crate::machine::At;
 
 /// An upper bound on what one step adds to the usage, besides names, values and derived values.
@@ -27,34 +27,6 @@ impl Store {
         self.bytes + self.len() as u64 * KEY_OVERHEAD + leases as u64 * LEASE_OVERHEAD
     }
 
-    /// As [`execute`](Self::execute), but refuses an operation that would grow the store and leave
-    /// it above `quota`, together with the `elsewhere` bytes of the other databases.
-    ///
-    /// Before that it calls `make_room` with the usage before the operation. That may evict keys,
-    /// and returns whether the operation can stay.
-    pub fn execute_within(
-        &mut self,
-        (quota, elsewhere): (u64, u64),
-        at: At,
-        (source, op): (&Bytes, OpOf<&[u8]>),
-        limits: &Limits,
-        make_room: impl FnOnce(&mut Self, u64) -> bool,
-    ) -> Reply {
-        // A clone makes each write copy map nodes, so it is made only near the quota.
-        if !op.may_grow() || elsewhere + self.usage() + most_growth(source, &op, limits) <= quota {
-            return self.execute(at, source, op, limits);
-        }
-        let before = self.clone();
-        let reply = self.execute(at, source, op, limits);
-        let needed = elsewhere + self.usage();
-        let fits = needed <= quota || self.contents() <= before.contents();
-        if fits || make_room(self, elsewhere + before.usage()) {
-            return reply;
-        }
-        *self = before;
-        Reply::Refused(quota::refusal(needed, quota))
-    }
-
     /// If one expiry command could not clear the backlog, expires twice as many keys as `op` can
     /// create. The leader proposes those commands one at a time, so writes could outrun them.
     pub fn keep_pace(&mut self, at: At, op: &OpOf<&[u8]>, limits: &Limits) {
@@ -70,7 +42,8 @@ impl Store {
     }
 }
 
-fn most_growth(source: &Bytes, op: &OpOf<&[u8]>, limits: &Limits) -> u64 {
+/// An upper bound on what an operation adds to the usage.
+pub(in crate::kv) fn most_growth(source: &Bytes, op: &OpOf<&[u8]>, limits: &Limits) -> u64 {
     let is_derived = |step: &StepOf<_>| {
         matches!(
             step,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::audit::{Event, REDIS, Record};
 use crate::kv::EVICTION_VERSION;
-use crate::kv::redis::state::eviction::Policy;
+use crate::kv::keyspace::eviction::Policy;
 use crate::redis::client::state::ClientState;
 use crate::redis::plan::Plan;
 use crate::redis::server::Server;

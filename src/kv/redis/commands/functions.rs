@@ -38,7 +38,7 @@ fn put(cx: &mut Context, words: Words) -> Outcome {
     let (payload, policy) = (words[1], shown(words[2]).to_ascii_lowercase());
     let mut all = match &policy[..] {
         b"flush" => Libraries::default(),
-        b"append" | b"replace" => cx.state.libraries.clone(),
+        b"append" | b"replace" => cx.keyspace.libraries.clone(),
         _ => {
             return Err(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
@@ -64,13 +64,13 @@ fn put(cx: &mut Context, words: Words) -> Outcome {
     for library in new.iter() {
         all.add(library.clone())?;
     }
-    cx.state.libraries = all;
+    cx.keyspace.libraries = all;
     Ok(Value::OK)
 }
 
 fn delete(cx: &mut Context, words: Words) -> Outcome {
     cx.allow_admin()?;
-    let libraries = &mut cx.state.libraries;
+    let libraries = &mut cx.keyspace.libraries;
     let before = libraries.function_count();
     if !libraries.remove(words[1]) {
         return Err("ERR Library not found".into());
@@ -81,15 +81,15 @@ fn delete(cx: &mut Context, words: Words) -> Outcome {
 
 fn flush(cx: &mut Context, _: Words) -> Outcome {
     // Tools send this to clean up, with any login.
-    if !cx.state.libraries.is_empty() {
+    if !cx.keyspace.libraries.is_empty() {
         cx.allow_admin()?;
     }
-    cx.state.libraries = Libraries::default();
+    cx.keyspace.libraries = Libraries::default();
     Ok(Value::OK)
 }
 
 fn allow_code(cx: &Context) -> Outcome<()> {
-    if cx.state.libraries.is_empty() {
+    if cx.keyspace.libraries.is_empty() {
         return Ok(());
     }
     cx.allow(Right::Read, Range::ALL)
@@ -97,15 +97,15 @@ fn allow_code(cx: &Context) -> Outcome<()> {
 
 fn dump(cx: &mut Context, _: Words) -> Outcome {
     allow_code(cx)?;
-    let size = cx.state.libraries.size();
+    let size = cx.keyspace.libraries.size();
     { cx.room }.take(size)?;
     budget::allocate(2 * size);
     budget::check()?;
-    Ok(Value::Bulk(cx.state.libraries.dump().into()))
+    Ok(Value::Bulk(cx.keyspace.libraries.dump().into()))
 }
 
 fn stats(cx: &mut Context, _: Words) -> Outcome {
-    let libraries = &cx.state.libraries;
+    let libraries = &cx.keyspace.libraries;
     let counts = Value::map([
         ("libraries_count", Value::count(libraries.len())),
         ("functions_count", Value::count(libraries.function_count())),
@@ -136,7 +136,7 @@ fn list(cx: &mut Context, words: Words) -> Outcome {
         allow_code(cx)?;
     }
     let (mut room, mut replies) = (cx.room, Vec::new());
-    for library in cx.state.libraries.iter() {
+    for library in cx.keyspace.libraries.iter() {
         budget::work(100 + 20 * library.name.len());
         budget::check()?;
         let is_match = |it: &Pattern| it.matches(library.name.to_ascii_lowercase().as_bytes());

@@ -58,7 +58,7 @@ fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(valu
         let authorizer = Authorizer {
             users: cx.users,
             principal: cx.principal,
-            store: cx.store,
+            store: &cx.keyspace.first,
         };
         if !cx.has_full_access {
             authorizer
@@ -123,7 +123,7 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
     // Copying is O(1), but a snapshot stores the copy in full, so its size counts as work.
     cx.charge_v5(value.size() / 64)?;
     budget::work(value.size() / 2);
-    if let (Until::Lease(lease), Some(details)) = (until, cx.store.details()) {
+    if let (Until::Lease(lease), Some(details)) = (until, cx.keyspace.first.details()) {
         details
             .deadlines
             .check_room(lease, to)
@@ -161,8 +161,8 @@ fn encoding(value: &value::Value) -> &'static str {
 }
 
 fn object(cx: &mut Context, words: Words) -> Outcome {
-    if words.len() == 3 && is(words[1], "freq") && cx.state.eviction.policy().is_lfu() {
-        let uses = cx.state.eviction.frequency(cx.database, words[2]);
+    if words.len() == 3 && is(words[1], "freq") && cx.keyspace.eviction.policy().is_lfu() {
+        let uses = cx.keyspace.eviction.frequency(cx.database, words[2]);
         return Ok(cx
             .value(words[2])?
             .map_or(Value::Null, |_| Value::Int(uses.into())));

@@ -165,9 +165,7 @@ fn scan_from(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn size(cx: &Context, database: u8) -> usize {
-    cx.state
-        .database(cx.store, database)
-        .map_or(0, |keys| keys.len())
+    cx.keyspace.database(database).map_or(0, |keys| keys.len())
 }
 
 fn dbsize(cx: &mut Context, _: Words) -> Outcome {
@@ -199,19 +197,19 @@ fn flushed(cx: &Context, command: &[u8]) -> Outcome<Range<u8>> {
 
 /// The keys of a database as they are now.
 fn contents(cx: &Context, database: u8) -> Map {
-    let keys = cx.state.database(cx.store, database);
+    let keys = cx.keyspace.database(database);
     keys.map(|keys| keys.map().clone()).unwrap_or_default()
 }
 
 /// Deletes the first keys of a database, as long as `admits` accepts them.
 fn drain(cx: &mut Context, database: u8, mut admits: impl FnMut(&Key) -> bool) {
-    while let Some(keys) = cx.state.database(cx.store, database)
+    while let Some(keys) = cx.keyspace.database(database)
         && let Some((key, _)) = keys.map().nth(0)
         && admits(key)
         && budget::check().is_ok()
     {
         let (at, key) = (cx.at, key.clone());
-        let keys = cx.state.database_mut(cx.store, database);
+        let keys = cx.keyspace.database_mut(database);
         keys.with_event(FLUSH, |keys| keys.remove(at, &key, Now::Deleted));
     }
 }
@@ -246,11 +244,7 @@ fn flush_some(cx: &mut Context, words: Words) -> Outcome {
     let (databases, mut left) = (flushed(cx, words[1])?, MAX_DELETED);
     cx.charge_v5(10 * left)?;
     // The step must fit the smallest budget, or a flush could never finish.
-    let mut bytes_left = if cx.state.is_v6 {
-        FLUSH_BYTES
-    } else {
-        isize::MAX
-    };
+    let mut bytes_left = if !cx.is_v5() { FLUSH_BYTES } else { isize::MAX };
     for database in databases.clone() {
         drain(cx, database, |key| {
             let is_admitted = left > 0 && bytes_left > 0;
@@ -276,7 +270,8 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     check_atomic(cx, size(cx, pair[0]) + size(cx, pair[1]), "use MOVE")?;
     let until = |value: &value::Value| value.stamp().map_or(Until::Deleted, |stamp| stamp.until);
     if pair.contains(&0)
-        && keys_from(cx.store.map(), 0).any(|(_, value)| matches!(until(value), Until::Lease(_)))
+        && keys_from(cx.keyspace.first.map(), 0)
+            .any(|(_, value)| matches!(until(value), Until::Lease(_)))
     {
         return Err("ERR a key with a lease cannot leave database 0".into());
     }

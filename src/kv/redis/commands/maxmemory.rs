@@ -3,7 +3,7 @@
 
 use super::prelude::*;
 use crate::kv::MIN_QUOTA;
-use crate::kv::redis::state::eviction::Policy;
+use crate::kv::keyspace::eviction::Policy;
 
 #[rustfmt::skip]
 pub const ROWS: Rows = &[
@@ -21,7 +21,7 @@ fn pairs<'a>(words: Words<'a>) -> Outcome<&'a [[&'a [u8]; 2]]> {
 }
 
 fn get(cx: &mut Context, words: Words) -> Outcome {
-    let eviction = &cx.state.eviction;
+    let eviction = &cx.keyspace.eviction;
     let settings = pairs(words)?.iter().map(|[name, given]| {
         let value = match (*name, eviction.maxmemory) {
             (b"maxmemory", Some(bytes)) => Value::text(bytes.to_string()),
@@ -35,7 +35,7 @@ fn get(cx: &mut Context, words: Words) -> Outcome {
 
 fn set(cx: &mut Context, words: Words) -> Outcome {
     cx.allow_admin()?;
-    let eviction = &mut cx.state.eviction;
+    let eviction = &mut cx.keyspace.eviction;
     let (mut maxmemory, mut policy) = (eviction.maxmemory, eviction.policy());
     for [name, value] in pairs(words)? {
         match *name {

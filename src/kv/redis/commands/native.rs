@@ -126,7 +126,7 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
 fn note_reads(cx: &Context, query: &Query) {
     let note = |key: &[u8]| {
         if cx.keys().is_some_and(|keys| keys.value(key).is_some()) {
-            cx.state.eviction.note_read(cx.database, key);
+            cx.keyspace.eviction.note_read(cx.database, key);
         }
     };
     match query {

@@ -51,7 +51,7 @@ fn publish(cx: &mut Context, words: Words) -> Outcome {
             Effect::Message(message),
         )
     };
-    cx.store.notify(at, channel, effect);
+    cx.keyspace.first.notify(at, channel, effect);
     Ok(Value::Int(count as i64))
 }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Executor;
-use crate::kv::redis::context::{MAX_REPLY, Outcome, Overdue, Room, Stop, mix};
+use crate::kv::data::digest::mix;
+use crate::kv::redis::context::{MAX_REPLY, Outcome, Overdue, Room, Stop};
 use crate::kv::redis::request::{Body, Call, Job, Mode};
 use crate::kv::redis::spool::{self, Head, Sender};
 use crate::resp::{Value, Version};

@@ -1,173 +1,76 @@
-//! The replicated state that cluster versions 5 and 6 add.
+//! The replicated state of the Redis commands, besides the keys.
 
-pub(in crate::kv) mod clock;
-pub(crate) mod eviction;
 pub(crate) mod libraries;
-pub(crate) mod read_sample;
-mod removals;
 mod script_cache;
 pub(crate) mod subscribers;
 pub(crate) mod uploads;
 
-use std::collections::BTreeMap;
-
 use crate::kv::data::digest::Digest;
-use crate::kv::history::feed::{Effect, Notices};
-use crate::kv::policy::cluster_version;
-use crate::kv::policy::limits::Limits;
-use crate::kv::store::{Details, Store};
-use crate::machine::At;
+use crate::kv::keyspace::Keyspace;
+use crate::kv::keyspace::removals::Removals;
+use crate::kv::policy::cluster_version::BUDGET;
 use crate::resp::binary::Reader;
-use clock::Clock;
-use eviction::Eviction;
 use libraries::Libraries;
-use removals::Removals;
 use script_cache::ScriptCache;
 use subscribers::Subscribers;
 use uploads::Uploads;
 
-/// A clone takes O(1). Methods that concern all databases take database 0 as `first`.
+/// Empty below cluster version 5. A clone takes O(1).
 #[derive(Clone, Default)]
 pub(in crate::kv) struct RedisState {
-    /// The databases 1 to 15 that have been written to.
-    pub databases: BTreeMap<u8, Store>,
-    pub(super) removals: Removals,
-    pub clock: Clock,
     pub scripts: ScriptCache,
-    pub libraries: Libraries,
-    pub(super) subscribers: Subscribers,
+    pub subscribers: Subscribers,
     pub uploads: Uploads,
-    pub eviction: Eviction,
-    /// Whether the cluster version is at least 6.
-    pub is_v6: bool,
-    /// How many keys this replica has deleted because they expired. Not replicated.
-    pub expired_keys: u64,
 }
 
 impl RedisState {
-    pub fn database<'a>(&'a self, first: &'a Store, number: u8) -> Option<&'a Store> {
-        if number == 0 {
-            Some(first)
-        } else {
-            self.databases.get(&number)
-        }
+    /// An upper bound on the size of [`encode`](Self::encode), without the libraries.
+    pub fn encoded_size(&self, keyspace: &Keyspace) -> u64 {
+        (keyspace.removals.size() + self.scripts.size() + self.subscribers.size()) as u64
     }
 
-    pub fn database_mut<'a>(&'a mut self, first: &'a mut Store, number: u8) -> &'a mut Store {
-        if number == 0 {
-            return first;
-        }
-        self.databases.entry(number).or_insert_with(|| {
-            let since = first.details().map_or(1, |details| details.since);
-            Store::default()
-                .with_details(Details::new(since))
-                .numbered(number)
-        })
-    }
-
-    pub fn all<'a>(&'a self, first: &'a Store) -> impl Iterator<Item = &'a Store> {
-        [first].into_iter().chain(self.databases.values())
-    }
-
-    /// What the databases 1 to 15, the function libraries and eviction count against the quota.
-    pub fn usage(&self) -> u64 {
-        let databases: u64 = self.databases.values().map(Store::usage).sum();
-        databases + self.libraries.size() as u64 + self.eviction.usage()
-    }
-
-    /// An upper bound on the size of [`encode`](Self::encode).
-    pub fn encoded_size(&self) -> u64 {
-        (self.removals.size() + self.scripts.size() + self.subscribers.size()) as u64
-    }
-
-    /// The earliest expiry time in any database.
-    pub fn first_deadline(&self, first: &Store) -> Option<u64> {
-        self.all(first)
-            .filter_map(|store| store.details()?.deadlines.first())
-            .min()
-    }
-
-    /// Deletes up to `count` expired keys of each database.
-    pub fn expire(&mut self, first: &mut Store, at: At, count: usize, limits: &Limits) {
-        if self.eviction.is_on() {
-            self.eviction.set_time(at.time_ms);
-        }
-        for store in [first].into_iter().chain(self.databases.values_mut()) {
-            store.expire_earliest(at, count, limits);
-        }
-    }
-
-    /// Starts a new history. The subscribers were clients of the old cluster.
-    pub fn fork(&mut self, at: At) {
-        self.databases.values_mut().for_each(|store| store.fork(at));
-        self.subscribers = Subscribers::default();
-    }
-
-    /// Moves the databases' notices to `out`, and remembers the removals among them.
-    pub fn take_notices(&mut self, first: &mut Store, out: &mut Vec<u8>) {
-        for store in [first].into_iter().chain(self.databases.values_mut()) {
-            for notice in Notices(Reader(&store.notices)) {
-                self.expired_keys += u64::from(matches!(notice.effect, Effect::Expired));
-                if matches!(
-                    notice.effect,
-                    Effect::Deleted | Effect::Expired | Effect::Evicted | Effect::Ttl
-                ) {
-                    self.removals
-                        .add(notice.database, notice.name, notice.revision);
-                }
-                self.eviction.follow(&notice);
-            }
-            store.move_notices(out);
-        }
-    }
-
-    /// Encodes everything except the databases, the clock, the uploads, eviction and the cluster
-    /// version.
-    pub fn encode(&self) -> Vec<u8> {
+    /// Encodes the scripts and the subscribers. The format puts the keyspace's removals and
+    /// libraries among them.
+    pub fn encode(&self, keyspace: &Keyspace, version: u32) -> Vec<u8> {
         let mut out = Vec::new();
-        self.removals.encode(&mut out);
-        self.scripts.encode(self.is_v6, &mut out);
-        if self.is_v6 {
-            self.libraries.encode(&mut out);
+        keyspace.removals.encode(&mut out);
+        self.scripts.encode(version >= BUDGET, &mut out);
+        if version >= BUDGET {
+            keyspace.libraries.encode(&mut out);
         }
         self.subscribers.encode(&mut out);
         out
     }
 
     /// `None` unless [`encode`](Self::encode) writes exactly these bytes for some state.
-    pub fn decode(bytes: &[u8], is_v6: bool) -> Option<Self> {
+    pub fn decode(bytes: &[u8], keyspace: &mut Keyspace, version: u32) -> Option<Self> {
         let input = &mut Reader(bytes);
+        keyspace.removals = Removals::decode(input)?;
+        let scripts = ScriptCache::decode(input, version >= BUDGET)?;
+        if version >= BUDGET {
+            keyspace.libraries = Libraries::decode(input)?;
+        }
         let state = Self {
-            databases: BTreeMap::new(),
-            clock: Clock::default(),
-            removals: Removals::decode(input)?,
-            scripts: ScriptCache::decode(input, is_v6)?,
-            libraries: if is_v6 {
-                Libraries::decode(input)?
-            } else {
-                Libraries::default()
-            },
+            scripts,
             subscribers: Subscribers::decode(input)?,
             uploads: Uploads::default(),
-            eviction: Eviction::default(),
-            is_v6,
-            expired_keys: 0,
         };
-        (state.encode() == bytes).then_some(state)
+        (state.encode(keyspace, version) == bytes).then_some(state)
     }
 
-    pub fn digest(&self, digest: &mut Digest) {
-        digest.number(self.databases.len() as u64);
-        for (number, store) in &self.databases {
+    /// Hashes all that cluster versions 5 and 6 have added to the state, also in the keyspace.
+    pub fn digest(&self, keyspace: &Keyspace, version: u32, digest: &mut Digest) {
+        digest.number(keyspace.others.len() as u64);
+        for (number, store) in &keyspace.others {
             digest.number((*number).into());
             store.digest(digest);
         }
-        digest.bytes(&self.encode());
+        digest.bytes(&self.encode(keyspace, version));
         self.uploads.digest(digest);
-        if self.is_v6 {
-            digest.number(cluster_version::BUDGET.into());
-            digest.bytes(&self.clock.encode());
-            for number in self.eviction.numbers() {
+        if version >= BUDGET {
+            digest.number(BUDGET.into());
+            digest.bytes(&keyspace.clock.encode());
+            for number in keyspace.eviction.numbers() {
                 digest.number(number);
             }
         }

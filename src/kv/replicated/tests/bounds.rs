@@ -220,7 +220,7 @@ fn commands_that_version_5_cannot_apply_need_version_6() {
         numbers.command(&body(job(0, "SET k v; HPERSIST h FIELDS 1 f"))),
         numbers.command(&body(job(0, "setmemory maxmemory 0"))),
         Client::new().command(&Request::Compact(1).encode()),
-        Principal::Node.with_header(&vec![read_sample::PREFIX].into()),
+        Principal::Node.with_header(&vec![crate::kv::keyspace::read_sample::PREFIX].into()),
         Kv::set_unix_clock(0, false).unwrap(),
         Maintenance::HistorySize { bytes: None }.to_bytes(),
     ] {

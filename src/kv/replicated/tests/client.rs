@@ -121,13 +121,13 @@ impl Client {
     }
 
     pub(super) fn usage(&self) -> u64 {
-        self.replica.kv.usage()
+        self.replica.kv.keyspace.usage()
     }
 
     /// A digest of the keys of all databases.
     pub(super) fn contents(&self) -> u64 {
         let (kv, mut digest) = (&self.replica.kv, Digest::new());
-        let stores = kv.redis.as_ref().unwrap().all(&kv.store);
+        let stores = kv.keyspace.all();
         stores.for_each(|store| store.digest(&mut digest));
         digest.finish()
     }

@@ -2,7 +2,7 @@
 
 use super::client::*;
 use crate::kv::etcd::response::Refusal;
-use crate::kv::redis::state::read_sample;
+use crate::kv::keyspace::read_sample;
 use crate::kv::{Command, Life, MIN_QUOTA, Reply, Step};
 use crate::machine::StateMachine;
 use crate::users::Principal;

@@ -62,11 +62,11 @@ impl Removals {
             }
     }
 
-    pub(super) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         10 + 25 * self.0.len()
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_number(out, self.0.len() as u64);
         for (_, slot) in self.0.iter() {
             for number in [slot.hash.into(), slot.revision, slot.earlier] {
@@ -75,7 +75,7 @@ impl Removals {
         }
     }
 
-    pub(super) fn decode(input: &mut Reader) -> Option<Self> {
+    pub fn decode(input: &mut Reader) -> Option<Self> {
         let mut slots = Tree::default();
         for _ in 0..input.count()? {
             let hash = u32::try_from(input.number()?).ok()?;

@@ -8,14 +8,14 @@
 
 use std::collections::BTreeSet;
 
-use super::context::{margin, mix};
-use super::state::RedisState;
-use super::state::eviction::{Order, Scope};
+use super::Keyspace;
+use super::eviction::{Order, Scope};
+use crate::kv::data::digest::mix;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::Until;
 use crate::kv::history::feed::{Effect, Notices};
 use crate::kv::policy::budget;
-use crate::kv::policy::quota::KEY_OVERHEAD;
+use crate::kv::policy::quota::{KEY_OVERHEAD, margin};
 use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::binary::Reader;
@@ -64,61 +64,57 @@ impl Write {
 }
 
 /// Whether the store is above its quota and has a key that the policy can evict.
-pub(in crate::kv) fn is_due(first: &Store, state: &RedisState, quota: u64) -> bool {
-    state.eviction.policy().rule().is_some_and(|(scope, _)| {
-        usage(first, state) > quota && state.all(first).any(|it| evictable(it, scope) > 0)
+pub(in crate::kv) fn is_due(keyspace: &Keyspace, quota: u64) -> bool {
+    keyspace.eviction.policy().rule().is_some_and(|(scope, _)| {
+        keyspace.usage() > quota && keyspace.all().any(|it| evictable(it, scope) > 0)
     })
 }
 
 /// The percentage of all keys that the policy can evict.
-pub(in crate::kv) fn evictable_percent(first: &Store, state: &RedisState) -> u64 {
-    let keys: usize = state.all(first).map(Store::len).sum();
-    state.eviction.policy().rule().map_or(0, |(scope, _)| {
-        let count: usize = state.all(first).map(|it| evictable(it, scope)).sum();
+pub(in crate::kv) fn evictable_percent(keyspace: &Keyspace) -> u64 {
+    let keys: usize = keyspace.all().map(Store::len).sum();
+    keyspace.eviction.policy().rule().map_or(0, |(scope, _)| {
+        let count: usize = keyspace.all().map(|it| evictable(it, scope)).sum();
         (100 * count / keys.max(1)) as u64
     })
 }
 
 /// Evicts keys until the usage is within the quota, or the step has reached its limit. Returns
 /// whether the write may stay.
-pub(in crate::kv) fn make_room(
-    (first, state): (&mut Store, &mut RedisState),
-    at: At,
-    quota: u64,
-    write: &Write,
-) -> bool {
-    let growth = usage(first, state).saturating_sub(write.usage_before);
-    let Some((scope, order)) = state.eviction.policy().rule().filter(|_| growth <= quota) else {
+pub(in crate::kv) fn make_room(keyspace: &mut Keyspace, at: At, quota: u64, write: &Write) -> bool {
+    let growth = keyspace.usage().saturating_sub(write.usage_before);
+    let Some((scope, order)) = keyspace
+        .eviction
+        .policy()
+        .rule()
+        .filter(|_| growth <= quota)
+    else {
         return false;
     };
     let mut chooser = Chooser {
         scope,
         order,
         spared: &write.keys,
-        random: mix(mix(write.seed) ^ state.eviction.evicted),
+        random: mix(mix(write.seed) ^ keyspace.eviction.evicted),
     };
-    let mut left = chooser.count(first, state);
+    let mut left = chooser.count(keyspace);
     for _ in 0..MAX_VICTIMS.min(MIN_VICTIMS + growth / KEY_OVERHEAD) {
-        if left == 0 || usage(first, state) <= quota {
+        if left == 0 || keyspace.usage() <= quota {
             break;
         }
-        if let Some((database, key)) = chooser.choose(first, state) {
-            state.database_mut(first, database).evict(at, &key);
-            state.eviction.forget(database, &key);
-            state.eviction.evicted = state.eviction.evicted.saturating_add(1);
+        if let Some((database, key)) = chooser.choose(keyspace) {
+            keyspace.database_mut(database).evict(at, &key);
+            keyspace.eviction.forget(database, &key);
+            keyspace.eviction.evicted = keyspace.eviction.evicted.saturating_add(1);
             left -= 1;
         }
     }
     // The leader's steps evict the rest. The sizes of the remaining keys are unknown, so each
     // counts with the minimum size. The margin keeps large writes from outrunning the steps.
-    let excess = usage(first, state).saturating_sub(quota);
+    let excess = keyspace.usage().saturating_sub(quota);
     let can_wait = excess <= left as u64 * KEY_OVERHEAD
         && write.usage_before <= quota.saturating_add(margin(quota));
-    can_wait || usage(first, state) <= quota.max(write.usage_before)
-}
-
-fn usage(first: &Store, state: &RedisState) -> u64 {
-    first.usage() + state.usage()
+    can_wait || keyspace.usage() <= quota.max(write.usage_before)
 }
 
 /// How many keys of a database are in the scope.
@@ -138,35 +134,35 @@ struct Chooser<'a> {
 
 impl Chooser<'_> {
     /// How many keys can be chosen.
-    fn count(&self, first: &Store, state: &RedisState) -> usize {
-        let all = state.all(first).map(|store| evictable(store, self.scope));
-        let is_in_scope = |name: &&Name| self.score(first, state, name).is_some();
+    fn count(&self, keyspace: &Keyspace) -> usize {
+        let all = keyspace.all().map(|store| evictable(store, self.scope));
+        let is_in_scope = |name: &&Name| self.score(keyspace, name).is_some();
         all.sum::<usize>() - self.spared.iter().filter(is_in_scope).count()
     }
 
     /// `None` if none of the drawn keys can be evicted.
-    fn choose(&mut self, first: &Store, state: &RedisState) -> Option<Name> {
+    fn choose(&mut self, keyspace: &Keyspace) -> Option<Name> {
         let mut names = Vec::with_capacity(DRAWS);
         if self.order == Order::Ttl {
             // The index of deadlines has the best key of each database in front.
-            names.extend(state.all(first).filter_map(|store| self.nth(store, 0)));
+            names.extend(keyspace.all().filter_map(|store| self.nth(store, 0)));
         }
-        names.extend((0..DRAWS).filter_map(|_| self.draw(first, state)));
+        names.extend((0..DRAWS).filter_map(|_| self.draw(keyspace)));
         let others = names.into_iter().filter(|it| !self.spared.contains(it));
-        let scored = others.filter_map(|name| Some((self.score(first, state, &name)?, name)));
+        let scored = others.filter_map(|name| Some((self.score(keyspace, &name)?, name)));
         scored.min_by_key(|(score, _)| *score).map(|(_, name)| name)
     }
 
     /// Draws uniformly from the keys of all databases, or from those with a TTL.
-    fn draw(&mut self, first: &Store, state: &RedisState) -> Option<Name> {
+    fn draw(&mut self, keyspace: &Keyspace) -> Option<Name> {
         self.random = self.random.wrapping_add(1);
         let len = |store: &Store| match self.scope {
             Scope::AllKeys => store.len(),
             Scope::Volatile => evictable(store, self.scope),
         };
-        let total: usize = state.all(first).map(len).sum();
+        let total: usize = keyspace.all().map(len).sum();
         let mut rank = mix(self.random).checked_rem(total as u64)? as usize;
-        for store in state.all(first) {
+        for store in keyspace.all() {
             match rank.checked_sub(len(store)) {
                 Some(rest) => rank = rest,
                 None => return self.nth(store, rank),
@@ -185,9 +181,9 @@ impl Chooser<'_> {
     }
 
     /// The key with the lowest score is evicted. `None` if the key is not in the scope.
-    fn score(&self, first: &Store, state: &RedisState, name: &Name) -> Option<(u64, u64)> {
+    fn score(&self, keyspace: &Keyspace, name: &Name) -> Option<(u64, u64)> {
         let (database, key) = (name.0, &name.1[..]);
-        let store = state.database(first, database)?;
+        let store = keyspace.database(database)?;
         // After a fork, only this form of the stamp is the same on all replicas.
         let stamp = store.details()?.stamp(store.value(key)?);
         let end = match (stamp.until, self.scope) {
@@ -195,10 +191,17 @@ impl Chooser<'_> {
             (Until::Deleted, Scope::AllKeys) => u64::MAX,
             (Until::Time(end), _) => end,
         };
-        let last_use = || stamp.modified.max(state.eviction.last_use(database, key));
+        let last_use = || {
+            stamp
+                .modified
+                .max(keyspace.eviction.last_use(database, key))
+        };
         Some(match self.order {
             Order::Lru => (0, last_use()),
-            Order::Lfu => (state.eviction.frequency(database, key).into(), last_use()),
+            Order::Lfu => (
+                keyspace.eviction.frequency(database, key).into(),
+                last_use(),
+            ),
             Order::Random => (0, 0),
             Order::Ttl => (0, end),
         })

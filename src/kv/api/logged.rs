@@ -1,0 +1,34 @@
+//! The kinds of commands in the log, which their first byte tells apart.
+
+use super::maintenance::{self, Maintenance};
+use crate::kv::keyspace::read_sample::{self, Read};
+use crate::kv::{etcd, redis};
+use crate::users::Principal;
+
+/// A command, decoded as far as is cheap.
+pub(in crate::kv) enum Logged<'a> {
+    /// A [`Command`](crate::kv::Command), or bytes that are no command at all.
+    Native,
+    Redis(redis::request::Envelope<'a>),
+    Etcd(etcd::request::Envelope<'a>),
+    Maintenance(Principal, Maintenance),
+    /// A sample of reads, for eviction.
+    Reads(Vec<Read<'a>>),
+}
+
+impl<'a> Logged<'a> {
+    pub fn open(command: &'a [u8]) -> Self {
+        let Ok((_, [prefix, ..])) = Principal::read(command) else {
+            return Self::Native;
+        };
+        let opened = match *prefix {
+            redis::request::PREFIX => redis::request::Envelope::open(command).map(Self::Redis),
+            etcd::request::PREFIX => etcd::request::Envelope::open(command).map(Self::Etcd),
+            maintenance::PREFIX => Maintenance::decode(command)
+                .map(|(principal, command)| Self::Maintenance(principal, command)),
+            read_sample::PREFIX => read_sample::decode(command).map(Self::Reads),
+            _ => None,
+        };
+        opened.unwrap_or(Self::Native)
+    }
+}
