@@ -4,20 +4,12 @@
 //! index. The follower keeps one request in flight, so that many reads share a request. A read that
 //! arrives after the request was sent waits for the next request: the leader may have acknowledged
 //! a write in between, which the earlier read index would miss.
-//!
-//! A request id is random, so that a delayed response cannot match a request made after a restart.
-//!
-//! Released messages cannot get new variants. So a request is a heartbeat response and its response
-//! is a heartbeat, both with [`READ_REQUEST`] plus the id as their `round`. An older leader ignores
-//! such a round.
 
 use super::common::Common;
 use super::error::ReadError;
-use super::message::{Message, Sender};
+use super::extension::{Extension, RequestId};
+use super::message::Sender;
 use super::types::{Index, ReadId, Term};
-
-/// Marks a `round` that is a request id.
-pub(crate) const READ_REQUEST: u64 = 1 << 62;
 
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
@@ -32,7 +24,7 @@ pub(super) struct FollowerReads {
 
 #[derive(Debug)]
 struct Request {
-    round: u64,
+    id: RequestId,
     reads: Vec<ReadId>,
     /// Ticks until it is sent again.
     resend_in: u32,
@@ -77,22 +69,22 @@ impl Common {
             .request
             .take()
             .unwrap_or_else(|| Request {
-                round: READ_REQUEST | (self.random() % READ_REQUEST),
+                id: RequestId::new(self.random()),
                 reads: std::mem::take(&mut self.follower_reads.waiting),
                 resend_in: 0,
             });
         if request.resend_in == 0 {
             request.resend_in = self.config.heartbeat_ticks;
-            let (round, level) = (request.round, self.config.level);
-            self.respond(leader, Message::HeartbeatReply { round, level });
+            let message = Extension::ReadIndexRequest { id: request.id };
+            self.respond(leader, message.into_message(self.config.level));
         }
         self.follower_reads.request = Some(request);
     }
 
-    /// Handles the leader's response to the request `round`.
-    pub fn read_index_received(&mut self, round: u64, index: Index, time_ms: u64) {
+    /// Handles the leader's response to a request.
+    pub fn read_index_received(&mut self, id: RequestId, index: Index, time_ms: u64) {
         let reads = &mut self.follower_reads;
-        let Some(request) = reads.request.take_if(|it| it.round == round) else {
+        let Some(request) = reads.request.take_if(|it| it.id == id) else {
             return;
         };
         reads.time_ms = reads.time_ms.max(time_ms);

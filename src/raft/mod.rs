@@ -8,6 +8,7 @@ pub mod configuration;
 mod entry;
 mod error;
 mod event;
+mod extension;
 mod follower_reads;
 mod founders;
 mod leader;
@@ -45,7 +46,7 @@ pub use {
     MembershipUpdate as News, PendingWork as Left, SnapshotChunk as Part, compat::membership,
 };
 
-pub(crate) use follower_reads::READ_REQUEST;
+pub(crate) use extension::Extension;
 pub(crate) use log::on_disk::LogRead;
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use super::histogram::Recent;
-use crate::raft::READ_REQUEST;
+use crate::raft::Extension;
 use crate::raft::{Envelope, Message, NodeId, Term};
 
 /// The limit on timed messages in flight, per kind and follower. Beyond it a sample is enough.
@@ -34,7 +34,7 @@ impl Acknowledged {
     pub fn by(envelope: &Envelope) -> Option<Self> {
         let (kind, up_to) = match envelope.message {
             Message::Accepted { matched } => (Kind::Append, matched),
-            Message::HeartbeatReply { round, .. } if round < READ_REQUEST => {
+            Message::HeartbeatReply { round, .. } if Extension::of(&envelope.message).is_none() => {
                 (Kind::Heartbeat, round)
             }
             _ => return None,
@@ -56,7 +56,7 @@ fn timed_range(message: &Message) -> Option<(Kind, u64, u64)> {
             let last = entries.last()?.id.index;
             Some((Kind::Append, prev.index + 1, last))
         }
-        Message::Heartbeat { round, .. } if *round < READ_REQUEST => {
+        Message::Heartbeat { round, .. } if Extension::of(message).is_none() => {
             Some((Kind::Heartbeat, *round, *round))
         }
         _ => None,

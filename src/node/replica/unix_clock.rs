@@ -4,9 +4,6 @@
 //! Cluster time stands still without a leader, so each leader logs a new offset, and requests wait
 //! for that entry. The clock advances only to a time that a quorum has reached, and goes back only
 //! if a quorum is far behind it. One wrong clock therefore has no effect, even the leader's.
-//!
-//! Released messages cannot get new fields. So a follower reports its clock in an additional
-//! heartbeat response, whose `round` is [`REPORT`] plus the time. The core never sees those.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,11 +12,9 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::machine::StateMachine;
-use crate::raft::{EntryId, Envelope, Index, Member, Message, NodeId, RoleName, Term};
+use crate::raft::{EntryId, Envelope, Extension, Index, Member, Message, NodeId, RoleName, Term};
 use crate::wire::replica::gauge;
 
-/// Marks a `round` that is a Unix time in microseconds.
-const REPORT: u64 = 1 << 63;
 /// Later times, after the year 4000, are ignored, so that no sum overflows.
 const MAX_UNIX_US: u64 = 1 << 56;
 /// A follower reports at most this often within a term.
@@ -115,8 +110,8 @@ impl<W> Replica<W> {
             && let Some(unix_us) = self.own_unix_us()
         {
             let mut report = messages[place].clone();
-            if let Message::HeartbeatReply { round, .. } = &mut report.message {
-                *round = REPORT | unix_us;
+            if let Message::HeartbeatReply { level, .. } = report.message {
+                report.message = Extension::ClockReport { unix_us }.into_message(level);
             }
             messages.insert(place, report);
             self.unix_clock.reported = Some((term, now));
@@ -125,16 +120,12 @@ impl<W> Replica<W> {
 
     /// Returns whether the message is a report.
     pub(super) fn take_clock_report(&mut self, envelope: &Envelope) -> bool {
-        let Message::HeartbeatReply {
-            round: round @ REPORT..,
-            ..
-        } = envelope.message
-        else {
+        let Some(Extension::ClockReport { unix_us }) = Extension::of(&envelope.message) else {
             return false;
         };
         let members = &self.raft.configuration().configuration;
         if envelope.term == self.raft.term() && members.contact(envelope.from).is_some() {
-            self.unix_clock.note(envelope.from, round - REPORT);
+            self.unix_clock.note(envelope.from, unix_us);
             self.propose_unix_offset();
         }
         true

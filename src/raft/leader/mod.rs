@@ -31,7 +31,7 @@ use super::common::Common;
 use super::entry::Payload;
 use super::error::{ProposeError, ReadError};
 use super::event::{Fault, Reason};
-use super::follower_reads::READ_REQUEST;
+use super::extension::Extension;
 use super::log::arena;
 use super::message::{Message, Sender};
 use super::role::transition::Transition;
@@ -227,13 +227,9 @@ impl Leader {
             Message::Accepted { matched } => self.accepted(common, sender, matched),
             // The follower's log may have grown since: `Progress` filters stale rejections.
             Message::Rejected { prev, conflict } => self.rejected(common, sender, prev, conflict),
-            Message::HeartbeatReply {
-                round: id @ READ_REQUEST..,
-                ..
-            } => {
+            _ if let Some(Extension::ReadIndexRequest { id }) = Extension::of(&message) => {
                 if let Some(progress) = self.progress.get_mut(&sender)
                     && progress.read_request.is_none_or(|it| it.id != id)
-                    && id < 2 * READ_REQUEST
                 {
                     progress.read_request = Some(ReadRequest { id, round: None });
                 }

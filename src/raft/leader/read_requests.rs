@@ -5,14 +5,14 @@ use super::progress::Progress;
 use super::replication::receiver;
 use crate::raft::common::Common;
 use crate::raft::configuration::Member;
-use crate::raft::message::Message;
+use crate::raft::extension::{Extension, RequestId};
 use crate::raft::types::{Index, NodeId};
 
 /// A follower's unanswered request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadRequest {
     /// The `round` of the request, which the response repeats.
-    pub id: u64,
+    pub id: RequestId,
     /// The round that confirms it and its read index, once that round has begun.
     pub round: Option<(u64, Index)>,
 }
@@ -61,13 +61,16 @@ impl Leader {
         if let Some(progress) = self.progress.get_mut(&id)
             && let Some(request) = progress.read_request.take()
         {
-            let response = Message::Heartbeat {
+            let response = Extension::ReadIndexReply {
                 commit: common.log.committed().min(progress.matched()),
-                matched_by_all: index,
-                round: request.id,
+                index,
+                id: request.id,
                 time_ms: common.time.ms(),
             };
-            common.send_request(receiver(id, progress), response);
+            common.send_request(
+                receiver(id, progress),
+                response.into_message(common.config.level),
+            );
         }
     }
 }

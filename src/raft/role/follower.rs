@@ -10,7 +10,7 @@ use super::transition::Transition;
 use crate::raft::common::Common;
 use crate::raft::entry::{Entry, Payload};
 use crate::raft::event::{Fault, Reason};
-use crate::raft::follower_reads::READ_REQUEST;
+use crate::raft::extension::Extension;
 use crate::raft::message::{Message, Sender};
 use crate::raft::snapshot::SnapshotChunk;
 use crate::raft::types::{EntryId, Index, NodeId, RoleName};
@@ -141,14 +141,15 @@ impl Follower {
             // The commit index of a heartbeat refers to the log of the directory that acknowledged
             // it. A directory that may not respond has acknowledged nothing.
             Message::Heartbeat { .. } if !common.may_respond(from) => {}
-            Message::Heartbeat {
+            _ if let Some(Extension::ReadIndexReply {
+                id,
+                index,
                 commit,
-                matched_by_all: index,
-                round: round @ READ_REQUEST..,
                 time_ms,
-            } => {
+            }) = Extension::of(&message) =>
+            {
                 common.log.commit_to(commit.min(common.log.last().index));
-                common.read_index_received(round, index, time_ms);
+                common.read_index_received(id, index, time_ms);
             }
             Message::Heartbeat {
                 commit,

@@ -1,0 +1,128 @@
+//! Messages that were added after [`Message`] was released.
+//!
+//! That type can get no new variant, so these travel as heartbeats and their responses, with a mark
+//! in the `round`. An older leader ignores such a round. Only this file knows the marks.
+
+use super::message::Message;
+use super::types::Index;
+
+/// Marks a `round` that is the id of a read index request.
+const READ_INDEX: u64 = 1 << 62;
+/// Marks a `round` that is a Unix time.
+const CLOCK: u64 = 1 << 63;
+
+/// Identifies a request for a read index. It is random, so that a delayed response cannot match a
+/// request made after a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RequestId(u64);
+
+impl RequestId {
+    pub(super) fn new(random: u64) -> Self {
+        Self(READ_INDEX | (random % READ_INDEX))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extension {
+    /// A follower asks for a read index (thesis 6.4).
+    ReadIndexRequest { id: RequestId },
+    /// The leader's response, once a quorum has confirmed its term.
+    ReadIndexReply {
+        id: RequestId,
+        index: Index,
+        /// As in a [heartbeat](Message::Heartbeat).
+        commit: Index,
+        time_ms: u64,
+    },
+    /// A follower reports its wall clock. The node consumes these; the core ignores them.
+    ClockReport { unix_us: u64 },
+}
+
+impl Extension {
+    /// `None` for a message that is what its variant says.
+    pub fn of(message: &Message) -> Option<Self> {
+        match *message {
+            Message::HeartbeatReply {
+                round: round @ CLOCK..,
+                ..
+            } => Some(Self::ClockReport {
+                unix_us: round - CLOCK,
+            }),
+            Message::HeartbeatReply {
+                round: id @ READ_INDEX..,
+                ..
+            } => Some(Self::ReadIndexRequest { id: RequestId(id) }),
+            Message::Heartbeat {
+                commit,
+                matched_by_all: index,
+                round: id @ READ_INDEX..,
+                time_ms,
+            } => Some(Self::ReadIndexReply {
+                id: RequestId(id),
+                index,
+                commit,
+                time_ms,
+            }),
+            _ => None,
+        }
+    }
+
+    /// The form on the wire. A follower's messages also carry its `level`, as its heartbeat
+    /// responses do.
+    pub fn into_message(self, level: u32) -> Message {
+        match self {
+            Self::ReadIndexRequest { id } => Message::HeartbeatReply { round: id.0, level },
+            Self::ReadIndexReply {
+                id,
+                index,
+                commit,
+                time_ms,
+            } => Message::Heartbeat {
+                commit,
+                matched_by_all: index,
+                round: id.0,
+                time_ms,
+            },
+            Self::ClockReport { unix_us } => Message::HeartbeatReply {
+                round: CLOCK | unix_us,
+                level,
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn extensions_have_the_form_of_release_0_4_0() {
+        let id = RequestId::new(u64::MAX - 1);
+        let (round, level) = ((1 << 63) - 2, 6);
+        let reply = Extension::ReadIndexReply {
+            id,
+            index: 8,
+            commit: 7,
+            time_ms: 9,
+        };
+        let heartbeat = Message::Heartbeat {
+            commit: 7,
+            matched_by_all: 8,
+            round,
+            time_ms: 9,
+        };
+        let response = |round| Message::HeartbeatReply { round, level };
+        for (extension, message) in [
+            (Extension::ReadIndexRequest { id }, response(round)),
+            (
+                Extension::ClockReport { unix_us: 5 },
+                response((1 << 63) + 5),
+            ),
+            (reply, heartbeat),
+        ] {
+            assert_eq!(Extension::of(&message), Some(extension));
+            assert_eq!(extension.into_message(level), message);
+        }
+        assert_eq!(Extension::of(&response((1 << 62) - 1)), None);
+    }
+}
