@@ -516,7 +516,7 @@ impl<S: StateMachine> Shared<S> {
             return Err(Stale::Removed);
         }
         raft.leader()
-            .filter(|_| raft.hears_leader())
+            .filter(|_| raft.hears_leader() && !raft.is_unknown_to_leader())
             .ok_or(Stale::NoLeader)
     }
 }

@@ -198,12 +198,16 @@ impl Raft {
 
     /// As [`read`](Self::read), at a follower that hears its leader and is a member.
     pub(crate) fn read_at_follower(&mut self, id: ReadId) -> Result<(), ReadError> {
-        match self.heard_leader() {
-            Some(leader) if self.common.may_respond(leader) && !self.is_removed() => {
-                self.common.add_follower_read(id)
-            }
-            _ => Err(ReadError::NotLeader),
+        if self.heard_leader().is_none() || self.is_unknown_to_leader() || self.is_removed() {
+            return Err(ReadError::NotLeader);
         }
+        self.common.add_follower_read(id)
+    }
+
+    /// Whether the node hears a leader to which it may not respond. That leader does not keep the
+    /// node's log up to date.
+    pub(crate) fn is_unknown_to_leader(&self) -> bool {
+        (self.heard_leader()).is_some_and(|leader| !self.common.may_respond(leader))
     }
 
     fn heard_leader(&self) -> Option<Sender> {

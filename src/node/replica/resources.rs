@@ -235,8 +235,8 @@ impl<W> Replica<W> {
         if self.own_space() != Space::Low {
             return None;
         }
-        let (members, active) = (&self.raft.configuration().configuration, self.raft.active());
-        let is_able = |it: &Member| self.space_of(it) == Space::Enough && active.contains(&it.id);
+        let (members, heard) = (&self.raft.configuration().configuration, self.raft.heard());
+        let is_able = |it: &Member| self.space_of(it) == Space::Enough && heard.contains(&it.id);
         let able = members.voters().filter(|voter| is_able(voter));
         let best = self.raft.best_successor(able.map(|voter| voter.id))?;
         members.has_quorum(is_able).then_some(best)

@@ -237,6 +237,7 @@ fn an_unadmitted_node_ignores_the_commit_index_of_a_heartbeat() {
         new.hears(4, heartbeat);
         assert_eq!(new.raft.commit(), 0, "an unverified entry was committed");
         assert_eq!(new.raft.fault(), None);
+        assert!(new.raft.is_unknown_to_leader());
     }
 }
 

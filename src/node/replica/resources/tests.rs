@@ -173,17 +173,30 @@ fn only_deletes_are_taken_while_the_leader_or_a_quorum_lacks_disk_space() {
 
 #[test]
 fn a_leader_that_is_low_on_disk_space_chooses_the_successor_with_the_longest_log() {
+    for (ahead, lagging) in [(3, 2), (2, 3)] {
+        let mut leader = Leader::new();
+        let delete = numbered(1, Op::Delete { key: "k".into() });
+        let entry = leader.replica.submit(delete, 1000, "delete");
+        let matched = entry.unwrap().index;
+        leader.hears(ahead, 1, Message::Accepted { matched });
+        leader.replica.note_space(Space::Low);
+        leader.is_told(lagging, Space::Enough, 8);
+        let mut messages = leader.replica.output(ReadyFilter::MESSAGES).messages;
+        messages.retain(|it| it.message == Message::TimeoutNow);
+        let asked: Vec<_> = messages.iter().map(|it| it.to).collect();
+        assert_eq!(asked, [ahead], "it waits for the voter that lags");
+    }
+}
+
+#[test]
+fn a_quorum_check_does_not_refuse_the_writes_that_wait_for_a_successor() {
     let mut leader = Leader::new();
-    let delete = numbered(1, Op::Delete { key: "k".into() });
-    let entry = leader.replica.submit(delete, 1000, "delete");
-    let matched = entry.unwrap().index;
-    leader.hears(3, 1, Message::Accepted { matched });
     leader.replica.note_space(Space::Low);
-    leader.is_told(2, Space::Enough, 8);
-    let mut messages = leader.replica.output(ReadyFilter::MESSAGES).messages;
-    messages.retain(|it| it.message == Message::TimeoutNow);
-    let asked: Vec<_> = messages.iter().map(|it| it.to).collect();
-    assert_eq!(asked, [3], "it waits for the voter that lags");
+    for _ in 0..3 * leader.replica.raft().election_ticks() {
+        leader.is_told(2, Space::Enough, 8);
+        leader.is_told(3, Space::Enough, 8);
+        assert_eq!(leader.replica.resources.cluster_space, Space::Compacting);
+    }
 }
 
 #[test]

@@ -150,8 +150,6 @@ pub struct Stats {
     pub changes: u64,
     /// Handshakes that were refused.
     pub refused: u64,
-    /// Nodes that stopped because they lacked entries that their lost directory had acknowledged.
-    pub denied: u64,
     /// Bits that flipped on disks.
     pub rotted: u64,
     /// Files and directories with a failed read.
