@@ -50,6 +50,12 @@ pub(super) const REPLY_DROPPED: Status = Status {
     ),
 };
 
+/// Not [`NO_LEADER`], after which the Go client ends its watches instead of resuming them.
+pub(super) const STALLED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("raftkv: this node lags behind the leader: try another node"),
+};
+
 /// A status with a text that etcd lacks.
 pub(super) fn other(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
     let message = message.into();

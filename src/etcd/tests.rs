@@ -214,6 +214,7 @@ fn a_large_read_takes_no_local_copy_before_the_leaders_index_is_applied() {
         copy: Arc::new(move || copies.try_send(None).ok().and(None)),
         confirm: Arc::new(drop),
         has_leader: Arc::new(|| true),
+        is_stalled: Arc::new(|| false),
         identity: Arc::new(|| None),
         memory_limit: None,
     });

@@ -83,6 +83,11 @@ impl Frontend {
         }))
     }
 
+    /// Whether clients that wait for this node's log should go to another node. Ask repeatedly.
+    pub fn is_stalled(&self) -> bool {
+        (self.forwarder.node()).is_some_and(|node| (node.is_stalled)())
+    }
+
     /// Queues a task for the next [`flush`](Self::flush), from any thread.
     pub fn on_event_loop(&self, task: impl FnOnce(&mut dyn Service) + Send + 'static) {
         if !self.workers.is_stopping() {

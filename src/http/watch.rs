@@ -14,9 +14,9 @@ use super::exchange::Exchange;
 use super::request::Method;
 use super::response::{Response, Status};
 use crate::client::{Completion, Multiplexer};
+use crate::frontend::Frontend;
 use crate::kv::{Change, Changed, Changes, Position, Reply, Revision, Watch};
-use crate::net::{Deduplicator, NodeContext, Replies};
-use crate::raft::RoleName;
+use crate::net::{Deduplicator, Replies};
 use crate::users::Principal;
 use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
@@ -43,7 +43,7 @@ const PAGE: u32 = 64 << 10;
 const MAX_ON_ADMIN_PORT: usize = 32;
 
 pub struct Streams {
-    context: NodeContext,
+    frontend: Arc<Frontend>,
     is_on_admin_port: bool,
     open: BTreeMap<usize, Stream>,
     /// Each waiting call of the etcd gateway holds a clone.
@@ -75,10 +75,10 @@ struct Stream {
 }
 
 impl Streams {
-    pub fn new(context: &NodeContext) -> Self {
+    pub fn new(frontend: &Arc<Frontend>) -> Self {
         Self {
-            context: context.clone(),
-            is_on_admin_port: context.admin.is_some(),
+            frontend: frontend.clone(),
+            is_on_admin_port: frontend.context.admin.is_some(),
             open: BTreeMap::new(),
             etcd_places: Arc::default(),
             idle: Vec::new(),
@@ -217,7 +217,7 @@ impl Streams {
             self.deliver(&ids, changes);
             return self.idle.extend(ids.into_iter().map(|id| (at, id)));
         }
-        let is_cut_off = self.is_cut_off(at);
+        let is_cut_off = self.is_cut_off(at) || self.frontend.is_stalled();
         for id in ids {
             let stream = self.open.get_mut(&id).expect("a polling stream is open");
             let failing_since = *stream.failing_since.get_or_insert(at);
@@ -250,8 +250,7 @@ impl Streams {
     fn is_cut_off(&mut self, now: Duration) -> bool {
         let checked_at = self.leader_checked_at;
         if checked_at.is_none_or(|at| now >= at + RETRY_DELAY) {
-            let has_leader = (self.context.leader_elsewhere)().is_some()
-                || (self.context.look)().status.role == RoleName::Leader;
+            let has_leader = self.frontend.forwarder.has_leader();
             // There may have been a leader while no poll failed.
             let is_recent = checked_at.is_some_and(|at| now < at + MAX_LEADERLESS);
             let since = self.leaderless_since.filter(|_| is_recent).unwrap_or(now);

@@ -205,7 +205,7 @@ impl Worker {
     ) -> io::Result<()> {
         let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
         let own_address = self.context().listens.to_string();
-        let mut streams = Streams::new(self.context());
+        let mut streams = Streams::new(&self.frontend);
         while !self.is_stopping.load(Ordering::SeqCst) {
             let jobs = std::mem::take(&mut *self.inbox.lock());
             let mut inbox = Vec::new();

@@ -36,6 +36,7 @@ use super::runtime::clock::Clock;
 use super::runtime::scheduling::Scheduling;
 use super::runtime::sync::{self, AtomicBool, Condvar, Mutex, MutexGuard};
 use super::watch::inbox::Inbox;
+use super::watch::stall::Stall;
 use super::{NodeError, Transport, evaluator};
 use crate::machine::StateMachine;
 use crate::net::Replies;
@@ -90,6 +91,7 @@ pub struct Shared<S: StateMachine> {
     /// The next state to write as a snapshot. The replica allows one snapshot at a time.
     copied: Mutex<Option<StateCopy<S>>>,
     pub(super) watches: Inbox<S::Reply>,
+    pub(super) stall: Mutex<Stall>,
     pub(super) verification: Verification<S>,
     pub(super) evaluator: evaluator::Signal,
     pub(super) stages: Stages,
@@ -119,6 +121,7 @@ impl<S: StateMachine> Shared<S> {
             history,
             identity,
             slow_log: SlowLog::new(config.slow_request),
+            stall: Mutex::default(),
             has_front_ends: AtomicBool::new(!config.hosts.is_empty()),
             config,
             replica: Mutex::new(replica),

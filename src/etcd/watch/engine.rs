@@ -30,8 +30,8 @@ const MAX_QUEUED: usize = 1 << 20;
 const MAX_CONNECTION_QUEUED: usize = 256 << 20;
 /// How often such a stream is checked.
 const POLL: Duration = Duration::from_millis(4);
-/// How often to look for closed streams and a lost leader.
-const SWEEP: Duration = Duration::from_millis(250);
+/// How often to look for closed streams, a lost leader and a stalled node.
+pub(super) const SWEEP: Duration = Duration::from_millis(250);
 /// How long a stream that requires a leader outlasts it.
 const LEADERLESS: Duration = Duration::from_secs(3);
 /// The interval of `progress_notify`.
@@ -256,7 +256,18 @@ impl Engine {
         }
     }
 
-    fn is_idle(&self) -> bool {
+    /// Ends the streams, so that their clients resume at another node. The waits are fired, and
+    /// their calls ask the leader.
+    pub fn give_up_on_node(&mut self) {
+        for id in Vec::from_iter(self.streams.keys().copied().filter(|id| *id != WAITS)) {
+            self.close(id, Some(status::STALLED));
+        }
+        for id in Vec::from_iter(self.watches.keys().copied()) {
+            self.fire(id);
+        }
+    }
+
+    pub fn is_idle(&self) -> bool {
         self.watches.is_empty() && self.asking.is_empty()
     }
 

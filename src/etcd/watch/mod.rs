@@ -165,6 +165,7 @@ fn next_id(last: &AtomicU64) -> Id {
 /// The body of the thread.
 fn run(shared: &Arc<Shared>, mut engine: Engine) {
     let (began, mut due, mut is_open) = (Instant::now(), None, true);
+    let mut check_at = began;
     while is_open {
         let inputs;
         (inputs, is_open) = shared.inbox.take(due);
@@ -176,6 +177,15 @@ fn run(shared: &Arc<Shared>, mut engine: Engine) {
             engine.stop();
         }
         if let Some(node) = shared.node.get().filter(|_| is_open) {
+            if !engine.is_idle() {
+                if began + now >= check_at {
+                    check_at = began + now + engine::SWEEP;
+                    if (node.is_stalled)() {
+                        engine.give_up_on_node();
+                    }
+                }
+                due = Some(due.map_or(check_at, |due| due.min(check_at)));
+            }
             while let Some(ask) = engine.ask(now) {
                 forward(ask, node, shared);
             }

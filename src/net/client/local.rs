@@ -23,6 +23,9 @@ pub struct LocalNode {
     pub(crate) copy: Arc<dyn Fn() -> Option<Box<dyn Any + Send>> + Send + Sync>,
     /// Whether the node leads, or hears a leader.
     pub(crate) has_leader: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Whether the node has lagged behind its leader for seconds without any progress. The node
+    /// checks only while it is asked, so ask repeatedly.
+    pub(crate) is_stalled: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(crate) identity: Arc<dyn Fn() -> Option<Identity> + Send + Sync>,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::stall::is_stalled;
 use crate::machine::StateMachine;
 use crate::net::{ConfirmTimeout, LocalNode};
 use crate::node::auth::confirmer;
@@ -13,7 +14,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result does not keep the node alive, because the node holds its callbacks.
 pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode {
-    let [watched, confirmed, copied, led, named] = [(); 5].map(|()| Arc::downgrade(shared));
+    let [watched, confirmed, copied, led, probed, named] = [(); 6].map(|()| Arc::downgrade(shared));
     // The gauges need no lock on the machine, which may be busy.
     let mut gauges = shared.execution.gauges().into_iter();
     let memory = gauges.find(|(name, bytes)| *name == "memory_limit_bytes" && *bytes > 0);
@@ -32,6 +33,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
         }),
         copy: Arc::new(move || Some(Box::new(copied.upgrade()?.execution.with_machine(S::copy)?))),
         has_leader: Arc::new(move || led.upgrade().is_some_and(|it| it.followed_leader().is_ok())),
+        is_stalled: Arc::new(move || probed.upgrade().is_some_and(|it| is_stalled(&it))),
         identity: Arc::new(move || {
             let shared = named.upgrade()?;
             let (id, history) = (shared.config.id, &shared.history);

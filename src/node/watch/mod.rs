@@ -17,6 +17,7 @@
 pub(crate) mod inbox;
 pub(crate) mod local;
 pub(crate) mod registry;
+pub(crate) mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

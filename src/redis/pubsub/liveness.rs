@@ -1,8 +1,9 @@
 //! Decides what happens to waiting clients while their node may not be following the log.
 //!
 //! A node without a leader may be partitioned, so its subscribers must soon go elsewhere. A node
-//! that hears its leader and still cannot confirm its state is usually behind one long entry or a
-//! snapshot. Its clients lose nothing by waiting, except that their caches go stale.
+//! that hears its leader and still cannot confirm its state is usually behind one long entry. Its
+//! clients lose nothing by waiting, except that their caches go stale. A node that is stalled, such
+//! as by a hung disk, closes them without these limits.
 //!
 //! Blocked clients miss nothing, and most know only this node's address. They wait longest.
 
@@ -52,6 +53,11 @@ impl Liveness {
     pub fn confirmed(&mut self, began: Duration, is_current: bool) {
         self.is_confirming = false;
         self.failing_since = (!is_current).then(|| self.failing_since.unwrap_or(began));
+    }
+
+    /// Whether the last confirmation has failed.
+    pub fn is_failing(&self) -> bool {
+        self.failing_since.is_some()
     }
 
     /// Forgets earlier failures, when there are no listeners.

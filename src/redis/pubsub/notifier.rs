@@ -339,7 +339,9 @@ impl Listeners {
             }));
         }
         let why = "this node does not follow the log, so the client would miss changes";
-        match self.liveness.check(self.now, (node.has_leader)()) {
+        let action = self.liveness.check(self.now, (node.has_leader)());
+        let is_stalled = self.liveness.is_failing() && (node.is_stalled)();
+        match is_stalled.then_some(Action::CloseAll).or(action) {
             None => {}
             Some(Action::InvalidateCaches) => self.invalidate_caches(replies),
             Some(Action::CloseTrackers) => self.subscriptions.close_trackers(why),

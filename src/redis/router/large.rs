@@ -237,6 +237,7 @@ impl Router {
     fn current_state(&self, principal: Principal) -> Result<Box<Kv>, Value> {
         let revision = self.empty_write(principal)?;
         let deadline = Instant::now() + PATIENCE;
+        let is_stalled = || self.forwarder.node().is_some_and(|it| (it.is_stalled)());
         while Instant::now() < deadline && !self.workers.is_stopping() {
             let copy = self.forwarder.node().and_then(|node| (node.copy)());
             let copy = copy.and_then(|it| it.downcast::<Kv>().ok());
@@ -245,6 +246,9 @@ impl Router {
                 return Ok(copy);
             }
             drop(copy);
+            if is_stalled() {
+                break;
+            }
             thread::sleep(SHORT_POLL);
         }
         Err(try_again("this node is behind the leader"))
