@@ -37,6 +37,7 @@ pub(crate) use cause::{Cause, LEADER_DIED};
 pub use clerk::{Canceller, CasOutcome, Clerk, Pages};
 pub use error::{AttemptError, EndpointError, Error, Kind};
 pub use options::{Options, Stats};
+pub(crate) use retry::call::LONGEST_CALL;
 pub(crate) use retry::fence::Fence;
 pub(crate) use retry::reroute::{OVERDUE, Rerouter};
 pub(crate) use transport::LARGE_REQUEST;

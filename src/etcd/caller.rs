@@ -10,7 +10,7 @@ use super::load::{Load, Loads, Permit};
 use super::server::Server;
 use super::status::{self, status_of, status_of_error};
 use super::{large_reads, pb};
-use crate::frontend::forwarder::Outgoing;
+use crate::frontend::forwarder::{Delay, Outgoing};
 use crate::grpc::{Code, Status};
 use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
@@ -27,6 +27,14 @@ pub(super) struct Caller {
     pub server: Server,
     pub principal: Principal,
     pub sink: Arc<dyn Sink>,
+}
+
+/// What becomes of a write that may have been executed when its call ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum InDoubt {
+    GiveUp,
+    /// It is sent until its result is known, so that the caller can undo it.
+    Resolve,
 }
 
 type Header = Option<pb::ResponseHeader>;
@@ -54,10 +62,21 @@ impl Caller {
         self.sink.connection_queued_bytes() > MAX_UNREAD
     }
 
-    /// Executes a request. `then` runs on any thread, possibly at once, and must not block.
+    /// Executes a request, unless the call ends first. `then` runs on any thread, possibly at once,
+    /// and must not block.
     pub fn execute(
         self,
         request: &Request,
+        then: impl FnOnce(Self, Result<Response, Status>, &mut Replies) + Send + 'static,
+    ) {
+        self.execute_with(request, InDoubt::GiveUp, then);
+    }
+
+    /// As [`execute`](Self::execute), with a choice for a write that outlives its call.
+    pub fn execute_with(
+        self,
+        request: &Request,
+        in_doubt: InDoubt,
         then: impl FnOnce(Self, Result<Response, Status>, &mut Replies) + Send + 'static,
     ) {
         let body = request.encode();
@@ -74,18 +93,29 @@ impl Caller {
             false => (Outgoing::Query(request::query(&body)), Some(body)),
         };
         let (server, principal) = (self.server.clone(), self.principal);
-        (server.frontend.forwarder).request(principal, outgoing, move |reply, replies| {
-            let result = match (reply.map(|it| response::decode(&it)), read) {
-                (Ok(Some(Err(Refusal::ReadLocally { index }))), Some(body)) => {
-                    return large_reads::start(self, (body, index), permits, then);
-                }
-                (Ok(Some(result)), _) => result.map_err(status_of),
-                (Ok(None), _) => Err(status::unexpected()),
-                (Err(error), _) => Err(status_of_error(&error)),
-            };
-            drop(permits);
-            then(self, result, replies);
+        let sink = self.sink.clone();
+        let has_left = Box::new(move |delay: Delay| {
+            let has_hung_up = || sink.connection().is_some_and(|it| it.client.has_hung_up());
+            (in_doubt == InDoubt::GiveUp || !delay.is_in_doubt)
+                && (sink.is_closed() || delay.is_outage && has_hung_up())
         });
+        (server.frontend.forwarder).request_for(
+            principal,
+            outgoing,
+            Some(has_left),
+            move |reply, replies| {
+                let result = match (reply.map(|it| response::decode(&it)), read) {
+                    (Ok(Some(Err(Refusal::ReadLocally { index }))), Some(body)) => {
+                        return large_reads::start(self, (body, index), permits, then);
+                    }
+                    (Ok(Some(result)), _) => result.map_err(status_of),
+                    (Ok(None), _) => Err(status::unexpected()),
+                    (Err(error), _) => Err(status_of_error(&error)),
+                };
+                drop(permits);
+                then(self, result, replies);
+            },
+        );
         server.frontend.wake();
     }
 

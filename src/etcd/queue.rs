@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::caller::{Caller, Permits};
+use super::caller::{Caller, InDoubt, Permits};
 use super::methods::Started;
 use super::{pb, status, watch};
 use crate::frontend::forwarder::Outgoing;
@@ -201,7 +201,7 @@ impl Contender {
         then: impl FnOnce(&Arc<Self>, Response) -> Result<(), Status> + Send + 'static,
     ) {
         let contender = self.clone();
-        (self.caller.clone()).execute(request, move |caller, result, _| {
+        (self.caller.clone()).execute_with(request, InDoubt::Resolve, move |caller, result, _| {
             if let Err(status) = result.and_then(|response| then(&contender, response)) {
                 contender.leave();
                 caller.sink.finish(status);

@@ -4,10 +4,12 @@
 //! stale node grants nothing" in `SECURITY.md`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Frontend;
-use super::forwarder::REQUEST_TIMEOUT;
-use crate::net::{ConfirmTimeout, ConnectionHandle, LoginError};
+use super::forwarder::{OUTAGE, REQUEST_TIMEOUT};
+use crate::client::LONGEST_CALL;
+use crate::net::{ConfirmTimeout, ConnectionHandle, LoginCallback, LoginError};
 use crate::users::ConnectionIdentity;
 use crate::wire::handshake::Login;
 
@@ -22,6 +24,16 @@ pub(crate) enum Client {
     /// One of many calls on a connection.
     #[cfg(feature = "cli")]
     Call(crate::net::LoginClient),
+}
+
+impl Client {
+    fn has_hung_up(&self) -> bool {
+        match self {
+            Self::Connection(conn) => conn.has_hung_up(),
+            #[cfg(feature = "cli")]
+            Self::Call(client) => client.has_hung_up(),
+        }
+    }
 }
 
 impl Frontend {
@@ -51,15 +63,50 @@ impl Frontend {
         login: Option<Login>,
         then: impl FnOnce(Verdict) + Send + 'static,
     ) {
-        let frontend = self.clone();
+        let (frontend, began) = (self.clone(), self.forwarder.now());
+        let had_leader = self.forwarder.has_leader();
         let confirmed = move |verdict| match (verdict, login) {
+            // The forwarder would not know that the request has already waited out an outage.
+            _ if !had_leader
+                && client.has_hung_up()
+                && frontend.forwarder.now() >= began + OUTAGE =>
+            {
+                then(Err(LoginError::NotNow("the node has had no leader".into())));
+            }
             (Err(LoginError::Wrong(_)), Some(login)) => {
                 frontend.log_in(client, login, |verdict| then(unless_provisional(verdict)));
             }
             (verdict, _) => then(verdict),
         };
+        self.await_current_users(who, began + LONGEST_CALL, Box::new(confirmed));
+    }
+
+    /// Like a forwarded request, this waits beyond its timeout for a leader that is busy.
+    fn await_current_users(
+        self: &Arc<Self>,
+        who: ConnectionIdentity,
+        deadline: Duration,
+        then: LoginCallback,
+    ) {
+        let (frontend, began) = (self.clone(), self.forwarder.now());
+        let answered = move |verdict: Verdict| {
+            let timed_out = began + REQUEST_TIMEOUT / 2..deadline;
+            if !matches!(verdict, Err(LoginError::NotNow(_)))
+                || !timed_out.contains(&frontend.forwarder.now())
+            {
+                return then(verdict);
+            }
+            // The node may call back under a lock that these checks need.
+            frontend.clone().on_event_loop(move |_| {
+                if frontend.forwarder.has_leader() && !frontend.is_stalled() {
+                    frontend.await_current_users(who, deadline, then);
+                } else {
+                    then(verdict);
+                }
+            });
+        };
         let timeout = ConfirmTimeout::AcrossElections(REQUEST_TIMEOUT);
-        self.on_event_loop(move |node| node.confirm(who, timeout, Box::new(confirmed)));
+        self.on_event_loop(move |node| node.confirm(who, timeout, Box::new(answered)));
     }
 
     /// [Logs in](Self::log_in), and [confirms](Self::confirm) a provisional identity.

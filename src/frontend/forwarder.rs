@@ -2,6 +2,9 @@
 //!
 //! The event loop submits a read, and on the leader any request, to its own node. Attempts on other
 //! nodes go through the `forward` thread. [`Dispatcher`] handles sessions and retries.
+//!
+//! A request whose client has left is not sent again: a lock that is taken late would have a holder
+//! that never releases it.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +32,10 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait for one node before trying another, on a fast network.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// TCP does not tell a client that has left from one that only closed its sending half. Such a
+/// client counts as waiting until its request has lasted this long and the node has no leader.
+pub const OUTAGE: Duration = Duration::from_millis(500);
+
 /// The connections to each node: large writes have their own, so that small requests pass them.
 const LANES: usize = 2;
 
@@ -40,7 +47,9 @@ pub struct Forwarder {
     context: NodeContext,
     pub dial_address: OnceLock<DialAddress>,
     node: OnceLock<LocalNode>,
-    dispatcher: Mutex<Dispatcher<Then>>,
+    dispatcher: Mutex<Dispatcher<Pending>>,
+    /// When the node was last found without a leader.
+    leaderless_at: Mutex<Duration>,
     clock: Clock,
     /// Attempts on this node, for the event loop.
     inbox: Mutex<Vec<Attempt>>,
@@ -66,6 +75,25 @@ pub enum Outgoing {
 /// Takes a request's result. It runs on any thread and must not block.
 type Then = Box<dyn FnOnce(Result<Reply, Error>, &mut Replies) + Send>;
 
+/// Tells whether a request's client has left. It is asked before each delayed attempt, and must not
+/// call the forwarder.
+pub type HasLeft = Box<dyn Fn(Delay) -> bool + Send>;
+
+/// The state of a request that is about to be sent late.
+#[derive(Clone, Copy)]
+pub struct Delay {
+    /// Whether an earlier attempt may have been executed.
+    pub is_in_doubt: bool,
+    /// Whether the request has met an [`OUTAGE`].
+    pub is_outage: bool,
+}
+
+struct Pending {
+    began: Duration,
+    has_left: Option<HasLeft>,
+    then: Then,
+}
+
 impl Forwarder {
     /// The connections for [`Self::forward`].
     pub fn multiplexer(context: &NodeContext) -> io::Result<Multiplexer> {
@@ -84,6 +112,7 @@ impl Forwarder {
                     .patient()
                     .reading_at(0),
             ),
+            leaderless_at: Mutex::default(),
             dial_address: OnceLock::new(),
             node: OnceLock::new(),
             clock,
@@ -104,15 +133,31 @@ impl Forwarder {
         request: Outgoing,
         then: impl FnOnce(Result<Reply, Error>, &mut Replies) + Send + 'static,
     ) {
-        let (now, then) = (self.now(), Box::new(then));
+        self.request_for(principal, request, None, then);
+    }
+
+    /// As [`request`](Self::request). Once `has_left` says so, the request ends as at its deadline.
+    pub fn request_for(
+        &self,
+        principal: Principal,
+        request: Outgoing,
+        has_left: Option<HasLeft>,
+        then: impl FnOnce(Result<Reply, Error>, &mut Replies) + Send + 'static,
+    ) {
+        let now = self.now();
+        let pending = Pending {
+            began: now,
+            has_left,
+            then: Box::new(then),
+        };
         let mut dispatcher = self.dispatcher.lock();
         match request {
             _ if self.is_stopping.load(Ordering::SeqCst) => {}
-            Outgoing::Native(request) => dispatcher.begin_for(principal, now, request, then),
-            Outgoing::Query(query) => dispatcher.begin_query(principal, now, query, then),
-            Outgoing::Write(body) => dispatcher.begin_redis(principal, now, body, then),
+            Outgoing::Native(request) => dispatcher.begin_for(principal, now, request, pending),
+            Outgoing::Query(query) => dispatcher.begin_query(principal, now, query, pending),
+            Outgoing::Write(body) => dispatcher.begin_redis(principal, now, body, pending),
             #[cfg(feature = "cli")]
-            Outgoing::Etcd(body) => dispatcher.begin_etcd(principal, now, body, then),
+            Outgoing::Etcd(body) => dispatcher.begin_etcd(principal, now, body, pending),
         }
     }
 
@@ -121,7 +166,8 @@ impl Forwarder {
         self.node.get()
     }
 
-    fn has_leader(&self) -> bool {
+    /// Whether the node leads, or hears a leader.
+    pub fn has_leader(&self) -> bool {
         self.node().is_some_and(|node| (node.has_leader)())
     }
 
@@ -153,10 +199,9 @@ impl Forwarder {
     fn drain(&self, replies: &mut Replies) -> bool {
         let (mut has_local, mut has_remote) = (false, false);
         loop {
-            let step = self.dispatcher.lock().step();
-            match step {
+            match self.next_step() {
                 None => break,
-                Some(Step::Done(then, result)) => then(result, replies),
+                Some(Step::Done(pending, result)) => (pending.then)(result, replies),
                 Some(Step::Ask(attempt)) if self.context.is_at(&attempt.address) => {
                     self.inbox.lock().push(attempt);
                     has_local = true;
@@ -171,6 +216,33 @@ impl Forwarder {
             self.wake();
         }
         has_local
+    }
+
+    /// The dispatcher's next step, without the attempts for clients that have left.
+    fn next_step(&self) -> Option<Step<Pending>> {
+        let mut dispatcher = self.dispatcher.lock();
+        loop {
+            match dispatcher.step()? {
+                Step::Ask(attempt) if self.is_abandoned(&dispatcher, attempt.errand) => {
+                    dispatcher.give_up(self.now(), attempt.errand);
+                }
+                step => return Some(step),
+            }
+        }
+    }
+
+    fn is_abandoned(&self, dispatcher: &Dispatcher<Pending>, id: usize) -> bool {
+        let Some((Some(pending), is_in_doubt)) = dispatcher.look_up(id) else {
+            return false;
+        };
+        let Some(has_left) = &pending.has_left else {
+            return false;
+        };
+        self.now() >= pending.began + OVERDUE
+            && has_left(Delay {
+                is_in_doubt,
+                is_outage: *self.leaderless_at.lock() >= pending.began + OUTAGE,
+            })
     }
 
     /// [`Self::drain`] for callers outside the event loop.
@@ -215,7 +287,7 @@ impl Forwarder {
         );
     }
 
-    fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Duration {
         (self.clock)()
     }
 
@@ -279,6 +351,9 @@ impl Forwarder {
             )?;
             let now = multiplexer.now();
             let leader = (now >= check_at).then(|| self.leader());
+            if leader == Some(None) {
+                *self.leaderless_at.lock() = now;
+            }
             let mut dispatcher = self.dispatcher.lock();
             if let Some(leader) = leader {
                 let is_own = |address: &str| self.context.is_at(address);

@@ -8,7 +8,7 @@ use super::preview;
 use super::watch::Streams;
 use super::worker::{Job, Worker};
 use crate::client::{Database, Error, RequestKind};
-use crate::frontend::forwarder::Outgoing;
+use crate::frontend::forwarder::{Delay, Outgoing};
 use crate::kv::Reply;
 use crate::users::Principal;
 
@@ -36,13 +36,20 @@ impl KeyRequest {
             StoreRequest::Redis(query) => Outgoing::Query(query),
         };
         let (frontend, worker) = (&worker.frontend, worker.clone());
-        (frontend.forwarder).request(self.principal, outgoing, move |result, _| {
-            worker.queue(Job::Result {
-                request: self,
-                result,
-                is_wrapped,
-            });
-        });
+        let conn = self.exchange.conn.clone();
+        let has_left = Box::new(move |delay: Delay| delay.is_outage && conn.has_hung_up());
+        (frontend.forwarder).request_for(
+            self.principal,
+            outgoing,
+            Some(has_left),
+            move |result, _| {
+                worker.queue(Job::Result {
+                    request: self,
+                    result,
+                    is_wrapped,
+                });
+            },
+        );
         frontend.wake();
     }
 

@@ -21,9 +21,9 @@ use super::legacy;
 use super::pipeline::{MAX_BATCH_BYTES, MAX_BATCH_STEPS};
 use super::pubsub::tracking::Tracking;
 use super::time::{now_us, random_number};
-use crate::client::{Cause, Error, RequestKind, WINDOW};
+use crate::client::{Cause, Error, Kind, RequestKind, WINDOW};
 use crate::frontend::Frontend;
-use crate::frontend::forwarder::{Forwarder, Outgoing};
+use crate::frontend::forwarder::{Forwarder, HasLeft, Outgoing};
 use crate::frontend::workers::Workers;
 use crate::kv::redis::request::{self, Job, Mode, Numbers, Request, Tail};
 use crate::kv::redis::response::{self, End, JobResult};
@@ -162,6 +162,10 @@ impl Task {
                 .all(|call| call.flags().is_some_and(is_cheap))
     }
 
+    fn has_hung_up(&self) -> bool {
+        (self.responder()).is_some_and(|it| it.connection().has_hung_up())
+    }
+
     /// The request that logs this body for the task.
     fn as_write(&self, body: Vec<u8>) -> Outgoing {
         match self.once {
@@ -296,11 +300,18 @@ impl Router {
             self.clone(),
             request::query(&new_request(Vec::new()).encode()),
         );
-        self.forwarder.request(
+        self.forwarder.request_for(
             group.principal,
             Outgoing::Query(query),
+            has_left(group.needs, &group.tasks),
             move |answer, replies| {
-                let tasks = group.tasks.into_iter();
+                let tasks = match &answer {
+                    Ok(_) => group.tasks,
+                    Err(error) => {
+                        router.resend_for_present_clients(group.needs, group.tasks, error)
+                    }
+                };
+                let tasks = tasks.into_iter();
                 match answer {
                     Ok(_) => {
                         router.is_upgraded.store(true, Ordering::Relaxed);
@@ -351,13 +362,36 @@ impl Router {
             tasks[0].as_write(body)
         };
         let router = self.clone();
-        self.forwarder
-            .request(principal, outgoing, move |answer, replies| match answer {
+        let has_left = has_left(needs, &tasks);
+        (self.forwarder).request_for(principal, outgoing, has_left, move |answer, replies| {
+            match answer {
                 Ok(reply) => router.distribute(tasks, reply, replies),
-                Err(error) => tasks
-                    .into_iter()
-                    .for_each(|task| router.refused(task, &error, replies)),
-            });
+                Err(error) => {
+                    for task in router.resend_for_present_clients(needs, tasks, &error) {
+                        router.refused(task, &error, replies);
+                    }
+                }
+            }
+        });
+    }
+
+    /// If a batch may have been given up because some of its clients have left, runs the tasks of
+    /// the others again. Returns the tasks that have failed.
+    fn resend_for_present_clients(
+        &self,
+        needs: Flags,
+        tasks: Vec<Task>,
+        error: &Error,
+    ) -> Vec<Task> {
+        let is_unexecuted = matches!(error.kind(), Kind::Unavailable | Kind::Refused);
+        if needs & WRITE == 0 || !is_unexecuted || !tasks.iter().any(Task::has_hung_up) {
+            return tasks;
+        }
+        let (failed, present): (Vec<_>, _) = tasks.into_iter().partition(Task::has_hung_up);
+        for task in present {
+            self.run_and_wake(task);
+        }
+        failed
     }
 
     fn distribute(&self, mut tasks: Vec<Task>, reply: Reply, replies: &mut Replies) {
@@ -473,6 +507,21 @@ impl Router {
         let large = mem::take(&mut *self.large.lock());
         drop((groups, paused, large));
     }
+}
+
+/// When to give up a batch of writes. One that may have been executed cannot be split, so it goes
+/// on for as long as any of its clients waits.
+fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
+    if needs & WRITE == 0 {
+        return None;
+    }
+    let clients = tasks.iter().filter_map(Task::responder);
+    let clients: Vec<_> = clients.map(|it| it.connection().clone()).collect();
+    let count = tasks.len();
+    Some(Box::new(move |delay| {
+        let needed = if delay.is_in_doubt { count } else { 1 };
+        delay.is_outage && clients.iter().filter(|it| it.has_hung_up()).count() >= needed
+    }))
 }
 
 pub fn new_request(jobs: Vec<Job>) -> Request {

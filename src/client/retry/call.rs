@@ -46,7 +46,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// The limit for a prolonged call. It exceeds the longest script and the time to apply it.
-const LONGEST_CALL: Duration = Duration::from_secs(45);
+pub(crate) const LONGEST_CALL: Duration = Duration::from_secs(45);
 
 /// The time allowed for sending, replicating and syncing this many bytes: a second for each MiB.
 pub(crate) fn transfer_time(bytes: usize) -> Duration {

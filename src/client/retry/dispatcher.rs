@@ -303,6 +303,15 @@ impl<T> Dispatcher<T> {
         self.begin_work(0, now, (Idempotency::Once, work), context);
     }
 
+    /// Ends a request instead of making the attempt that [`step`](Self::step) has just returned.
+    pub(crate) fn give_up(&mut self, now: Duration, id: usize) {
+        if let Some(request) = self.in_flight.get(&id) {
+            let (client, error) = (request.client, request.call.give_up(now, &self.routes));
+            self.end(now, id, Err(error));
+            self.number_waiting(now, client);
+        }
+    }
+
     /// Removes the contexts of all requests. Those in flight then end without being reported.
     pub(crate) fn take_contexts(&mut self) -> Vec<T> {
         let done = self.steps.drain(..).filter_map(|step| match step {
