@@ -13,10 +13,10 @@ use super::methods::Started;
 use super::server::Server;
 use super::{cluster, pb, status, token};
 use crate::audit::ETCD;
-use crate::frontend::access::Client;
+use crate::frontend::access::{Client, Verdict};
 use crate::grpc::Status;
 use crate::net::{LoginClient, LoginError};
-use crate::users::{ConnectionIdentity, Principal, UserId};
+use crate::users::{ConnectionIdentity, Principal, UserId, Users};
 use crate::wire::handshake::Login;
 
 /// Some clients never log in again, and rely on etcd to extend a token while it is used.
@@ -27,6 +27,7 @@ const MAX_TOKENS: usize = 8192;
 #[derive(Default)]
 pub(super) struct Tokens(Mutex<HashMap<String, Verified>>);
 
+#[derive(Clone)]
 struct Verified {
     user: UserId,
     /// The user's password hash at the time.
@@ -36,14 +37,32 @@ struct Verified {
 
 pub(super) enum Identity {
     Known(Principal),
-    /// An intact token that this node sees for the first time.
-    Unverified(Box<Unverified>),
+    /// A token that is valid by this node's users, which may be outdated.
+    Token(Box<Token>),
 }
 
-pub(super) struct Unverified {
-    token: String,
-    login: Login,
+pub(super) struct Token {
     claim: Verified,
+    /// The token's text and password, if this node has not verified them yet.
+    unverified: Option<(String, Login)>,
+}
+
+impl Identity {
+    /// Accepts a verified token without a confirmation, which needs a quorum.
+    pub fn by_own_users(self) -> Self {
+        match self {
+            Self::Token(token) if token.unverified.is_none() => {
+                Self::Known(Principal::NodeFor(token.claim.user))
+            }
+            identity => identity,
+        }
+    }
+}
+
+impl Verified {
+    fn has_password_of(&self, users: &Users) -> bool {
+        (users.get(self.user)).is_some_and(|user| user.password == self.hash)
+    }
 }
 
 fn now_s() -> u64 {
@@ -72,17 +91,20 @@ pub(super) fn identify(
     let (token, now_s) = (token.strip_prefix("Bearer ").unwrap_or(token), now_s());
     if let Some(known) = server.tokens.0.lock().get(token)
         && now_s < known.expires_s
-        && (users.get(known.user)).is_some_and(|user| user.password == known.hash)
+        && known.has_password_of(&users)
     {
-        return Ok(Identity::Known(Principal::NodeFor(known.user)));
+        return Ok(Identity::Token(Box::new(Token {
+            claim: known.clone(),
+            unverified: None,
+        })));
     }
     let opened = token::open(token, |id| users.get(id), now_s).ok_or(status::INVALID_TOKEN)?;
-    Ok(Identity::Unverified(Box::new(Unverified {
-        token: token.into(),
-        login: Login {
-            user: opened.user.name.clone(),
-            password: opened.password,
-        },
+    let login = Login {
+        user: opened.user.name.clone(),
+        password: opened.password,
+    };
+    Ok(Identity::Token(Box::new(Token {
+        unverified: Some((token.into(), login)),
         claim: Verified {
             user: opened.user.id,
             hash: opened.user.password.clone(),
@@ -91,60 +113,71 @@ pub(super) fn identify(
     })))
 }
 
-impl Unverified {
-    /// Verifies the token's password. If it is right, `then` gets the caller as that user.
+impl Token {
+    /// Checks the token against confirmed users. If it is valid, `then` gets the caller as its user.
     pub fn verify(
         self,
         caller: Caller,
         address: Option<SocketAddr>,
         then: impl FnOnce(Caller) + Send + 'static,
     ) -> Result<(), Status> {
-        let Self {
-            token,
-            login,
-            claim,
-        } = self;
-        let permits = caller.admit(|it| &it.requests, token.len())?;
-        log_in(caller, address, login, move |mut caller, user| {
+        let Self { claim, unverified } = self;
+        let (text, login) = unverified.unzip();
+        let permits = caller.admit(|it| &it.requests, text.as_ref().map_or(0, String::len))?;
+        let user = claim.user;
+        let checked = move |mut caller: Caller, user: Result<Option<UserId>, Status>| {
             drop(permits);
+            let is_current = claim.has_password_of(&(caller.server.context.users)());
             match user {
-                Ok(Some(user)) if user == claim.user => caller.principal = Principal::NodeFor(user),
+                Ok(Some(user)) if user == claim.user && is_current => {
+                    caller.principal = Principal::NodeFor(user);
+                }
                 Ok(_) => return caller.sink.finish(status::INVALID_TOKEN),
                 Err(status) => return caller.sink.finish(status),
             }
-            let mut tokens = caller.server.tokens.0.lock();
-            // Verifying a token again is cheap, because the node remembers right passwords.
-            if tokens.len() >= MAX_TOKENS {
-                tokens.clear();
+            if let Some(text) = text {
+                let mut tokens = caller.server.tokens.0.lock();
+                // Verifying a token again is cheap, because the node remembers right passwords.
+                if tokens.len() >= MAX_TOKENS {
+                    tokens.clear();
+                }
+                tokens.insert(text, claim);
             }
-            tokens.insert(token, claim);
-            drop(tokens);
             then(caller);
-        });
+        };
+        let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
+        let then = resume(caller, checked);
+        match login {
+            Some(login) => frontend.authenticate(client, login, then),
+            None => frontend.confirm(client, ConnectionIdentity::User(user), None, then),
+        }
         Ok(())
     }
 }
 
-/// Runs the node's login, which throttles and audits failures. `None`: the password is wrong.
-fn log_in(
-    caller: Caller,
-    address: Option<SocketAddr>,
-    login: Login,
-    then: impl FnOnce(Caller, Result<Option<UserId>, Status>) + Send + 'static,
-) {
+fn client_of(caller: &Caller, address: Option<SocketAddr>) -> Client {
     let client = match caller.sink.connection() {
         Some(connection) => connection.client.clone(),
         None => LoginClient::at(address.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into())),
     };
-    let frontend = caller.server.frontend.clone();
-    frontend.authenticate(Client::Call(client.speaking(ETCD)), login, move |verdict| {
+    Client::Call(client.speaking(ETCD))
+}
+
+/// Continues a call with its user; `None`: the password is wrong. The verdict may come from the
+/// thread that applies the log, so the call returns to the event loop first.
+fn resume(
+    caller: Caller,
+    then: impl FnOnce(Caller, Result<Option<UserId>, Status>) + Send + 'static,
+) -> impl FnOnce(Verdict) + Send + 'static {
+    move |verdict| {
         let user = match verdict {
             Ok(ConnectionIdentity::User(id)) => Ok(Some(id)),
             Ok(_) | Err(LoginError::Wrong(_)) => Ok(None),
             Err(LoginError::NotNow(_)) => Err(status::NO_LEADER),
         };
-        then(caller, user);
-    });
+        let frontend = caller.server.frontend.clone();
+        frontend.on_event_loop(move |_| then(caller, user));
+    }
 }
 
 pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message: Bytes) -> Started {
@@ -163,7 +196,8 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
         user: name,
         password: password.clone(),
     };
-    log_in(caller, address, login, move |caller, user| {
+    let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
+    let then = resume(caller, move |caller, user| {
         drop(permits);
         let (users, expires_s) = ((caller.server.context.users)(), now_s() + TOKEN_LIFETIME_S);
         let seal = |id| token::seal(users.get(id)?, &password, expires_s);
@@ -176,6 +210,7 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
             Err(status) => caller.sink.finish(status),
         }
     });
+    frontend.authenticate(client, login, then);
     Ok(None)
 }
 

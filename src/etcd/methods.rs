@@ -15,6 +15,8 @@ pub(super) type Handler = fn(Caller, Bytes) -> Started;
 pub(super) enum Method {
     /// Needs a login if there are users, as the streams do.
     Private(Handler),
+    /// Needs a login, but shows only diagnostics, so the node's own users decide.
+    Diagnostic(Handler),
     /// Serves anonymous clients too.
     Public(Handler),
     Authenticate,
@@ -23,7 +25,7 @@ pub(super) enum Method {
 }
 
 pub(super) fn find(path: &str) -> Result<Method, Status> {
-    use Method::{Private, Public};
+    use Method::{Diagnostic, Private, Public};
     Ok(match path {
         "/etcdserverpb.KV/Range" => Private(kv::range),
         "/etcdserverpb.KV/Put" => Private(kv::put),
@@ -37,12 +39,12 @@ pub(super) fn find(path: &str) -> Result<Method, Status> {
         "/etcdserverpb.Lease/LeaseTimeToLive" => Private(leases::time_to_live),
         "/etcdserverpb.Lease/LeaseLeases" => Private(leases::list),
         "/etcdserverpb.Cluster/MemberList" => Public(cluster::member_list),
-        "/etcdserverpb.Maintenance/Status" => Private(cluster::status),
-        "/etcdserverpb.Maintenance/Alarm" => Private(cluster::alarm),
-        "/etcdserverpb.Maintenance/Defragment" => Private(cluster::defragment),
+        "/etcdserverpb.Maintenance/Status" => Diagnostic(cluster::status),
+        "/etcdserverpb.Maintenance/Alarm" => Diagnostic(cluster::alarm),
+        "/etcdserverpb.Maintenance/Defragment" => Diagnostic(cluster::defragment),
         "/etcdserverpb.Maintenance/MoveLeader" => Private(cluster::move_leader),
         "/etcdserverpb.Auth/Authenticate" => Method::Authenticate,
-        "/etcdserverpb.Auth/AuthStatus" => Private(auth::auth_status),
+        "/etcdserverpb.Auth/AuthStatus" => Diagnostic(auth::auth_status),
         "/v3lockpb.Lock/Lock" => Private(locks::lock),
         "/v3lockpb.Lock/Unlock" => Private(locks::unlock),
         "/v3electionpb.Election/Campaign" => Private(election::campaign),

@@ -61,7 +61,9 @@ impl Server {
 impl State {
     fn new(method: Method, caller: Caller, credentials: &Credentials) -> Self {
         match method {
-            Method::Private(handler) | Method::Public(handler) => Self::Unary(caller, handler),
+            Method::Private(handler) | Method::Diagnostic(handler) | Method::Public(handler) => {
+                Self::Unary(caller, handler)
+            }
             Method::Authenticate => Self::Authenticate(caller, credentials.address),
             Method::KeepAlive => Self::KeepAlive(KeepAlive::new(caller)),
             Method::Watch => {
@@ -94,6 +96,10 @@ impl OpenCall {
             Method::Public(_) => auth::identify(server, &credentials, false)?,
             _ => auth::identify(server, &credentials, true)?,
         };
+        let identity = match method {
+            Method::Public(_) | Method::Diagnostic(_) => identity.by_own_users(),
+            _ => identity,
+        };
         if !matches!(identity, Identity::Known(Principal::Nobody)) {
             self.sink.connection().inspect(|it| it.trust());
         }
@@ -102,7 +108,7 @@ impl OpenCall {
                 caller.principal = principal;
                 State::new(method, caller, &credentials)
             }
-            Identity::Unverified(token) => {
+            Identity::Token(token) => {
                 let backlog = Arc::new(Mutex::new(Backlog::default()));
                 let wanted = Arc::downgrade(&backlog);
                 token.verify(caller.clone(), credentials.address, move |caller| {
