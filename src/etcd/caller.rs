@@ -6,19 +6,23 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::call::Sink;
+use super::large_reads::{self, Position};
 use super::load::{Load, Loads, Permit};
+use super::pb;
 use super::server::Server;
 use super::status::{self, status_of, status_of_error};
-use super::{large_reads, pb};
 use crate::frontend::forwarder::{Delay, Outgoing};
 use crate::grpc::{Code, Status};
+use crate::kv::Reply;
 use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
 use crate::net::Replies;
 use crate::users::Principal;
 
-/// A connection with this many unread bytes gets no large replies.
+/// Reads with large replies wait while their connection has this many unread bytes.
 const MAX_UNREAD: usize = 64 << 20;
+/// A write cannot wait, so its large reply is dropped above this many.
+const MAX_UNREAD_FOR_WRITES: usize = 256 << 20;
 const LARGE_REPLY: usize = 16 << 10;
 
 /// A call, and on whose behalf it runs.
@@ -104,15 +108,26 @@ impl Caller {
             outgoing,
             Some(has_left),
             move |reply, replies| {
+                drop(permits);
+                let is_large =
+                    matches!(&reply, Ok(Reply::Value(Some(it))) if it.len() > LARGE_REPLY);
                 let result = match (reply.map(|it| response::decode(&it)), read) {
                     (Ok(Some(Err(Refusal::ReadLocally { index }))), Some(body)) => {
-                        return large_reads::start(self, (body, index), permits, then);
+                        return large_reads::start(
+                            self,
+                            body,
+                            Position::Index(index),
+                            Box::new(then),
+                        );
+                    }
+                    (Ok(Some(Ok(response))), Some(body)) if is_large && self.is_behind() => {
+                        let position = Position::Revision(response.revision);
+                        return large_reads::start(self, body, position, Box::new(then));
                     }
                     (Ok(Some(result)), _) => result.map_err(status_of),
                     (Ok(None), _) => Err(status::unexpected()),
                     (Err(error), _) => Err(status_of_error(&error)),
                 };
-                drop(permits);
                 then(self, result, replies);
             },
         );
@@ -130,11 +145,11 @@ impl Caller {
             let result = result.and_then(|response| {
                 let header = caller.server.headers.at(response.revision);
                 let message = encode(&answer(Some(header), response.outcome)?);
-                match message.len() > LARGE_REPLY && caller.is_behind() {
-                    false => Ok(message),
-                    true if writes => Err(status::REPLY_DROPPED),
-                    true => Err(status::TOO_MANY_REQUESTS),
+                let is_full = || caller.sink.connection_queued_bytes() > MAX_UNREAD_FOR_WRITES;
+                if writes && message.len() > LARGE_REPLY && is_full() {
+                    return Err(status::REPLY_DROPPED);
                 }
+                Ok(message)
             });
             caller.sink.respond_in(result, replies);
         });

@@ -129,6 +129,7 @@ pub(super) fn move_leader(caller: Caller, message: Bytes) -> Started {
                 let (caller, deadline) = (caller.clone(), Instant::now() + REQUEST_TIMEOUT);
                 let claim = Claim {
                     user,
+                    client: None,
                     kind: Kind::Wait,
                     bytes: 0,
                 };

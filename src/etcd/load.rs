@@ -6,9 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// No valid login is larger.
 const SMALL_LOGIN: usize = 2 << 10;
 
+/// The most large reads on a node.
+pub(super) const MAX_READS: usize = 16_384;
+
 /// The limits of a connection or of the node.
 pub(super) struct Loads {
     pub requests: Arc<Load>,
+    /// Large reads, which wait for a thread and must not use up the room for other requests.
+    pub reads: Arc<Load>,
     /// Anyone can try to log in, so logins must not use up the room for requests.
     pub logins: Arc<Load>,
     /// Contenders and observers, which can wait for ever.
@@ -19,6 +24,7 @@ impl Loads {
     pub fn of_node() -> Self {
         Self {
             requests: Load::new(32_768, 256 << 20),
+            reads: Load::new(MAX_READS, 64 << 20),
             logins: Load::new(4096, 8 << 20),
             waits: Load::new(65_536, 128 << 20),
         }
@@ -27,6 +33,7 @@ impl Loads {
     pub fn of_connection() -> Self {
         Self {
             requests: Load::new(4096, 64 << 20),
+            reads: Load::new(4096, 32 << 20),
             logins: Load::new(64, 128 << 10),
             waits: Load::new(4096, 32 << 20),
         }

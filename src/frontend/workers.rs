@@ -1,7 +1,8 @@
 //! The `large` threads, which run the requests that would stall the event loop. A thread starts
-//! when there is work, and ends when there is none.
+//! when there is work, and ends when there is none. Clients take turns.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -31,13 +32,23 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
     pub user: Option<UserId>,
+    /// The address of the connection. Its work starts in order.
+    pub client: Option<SocketAddr>,
     pub kind: Kind,
     pub bytes: usize,
 }
 
+/// The waiting work of one kind and client. Never empty.
+struct Queue {
+    /// With the bytes of all its work.
+    claim: Claim,
+    work: VecDeque<(usize, Work)>,
+}
+
 #[derive(Default)]
 struct State {
-    queue: VecDeque<(Claim, Work)>,
+    /// In the order of their turns.
+    queues: VecDeque<Queue>,
     running: Vec<Claim>,
 }
 
@@ -57,9 +68,37 @@ impl State {
         }
     }
 
+    fn push(&mut self, claim: Claim, work: Work) {
+        let key = |it: &Claim| (it.kind, it.user, it.client);
+        let entry = (claim.bytes, work);
+        match self
+            .queues
+            .iter_mut()
+            .find(|it| key(&it.claim) == key(&claim))
+        {
+            Some(queue) => {
+                queue.claim.bytes += claim.bytes;
+                queue.work.push_back(entry);
+            }
+            None => self.queues.push_back(Queue {
+                claim,
+                work: [entry].into(),
+            }),
+        }
+    }
+
     fn start_next(&mut self) -> Option<(Claim, Work)> {
-        let place = self.queue.iter().position(|(it, _)| self.may_start(*it))?;
-        let (claim, work) = self.queue.remove(place)?;
+        let place = self.queues.iter().position(|it| self.may_start(it.claim))?;
+        let mut queue = self.queues.remove(place)?;
+        let (bytes, work) = queue.work.pop_front()?;
+        let claim = Claim {
+            bytes,
+            ..queue.claim
+        };
+        queue.claim.bytes -= bytes;
+        if !queue.work.is_empty() {
+            self.queues.push_back(queue);
+        }
         self.running.push(claim);
         Some((claim, work))
     }
@@ -76,7 +115,11 @@ impl Workers {
     /// The bytes that the unfinished work of these kinds holds: that of this user, and all of it.
     pub fn bytes(&self, kinds: &[Kind], user: Option<UserId>) -> (usize, usize) {
         let state = self.state.lock();
-        let all = state.queue.iter().map(|(it, _)| it).chain(&state.running);
+        let all = state
+            .queues
+            .iter()
+            .map(|it| &it.claim)
+            .chain(&state.running);
         let all = all.filter(|it| kinds.contains(&it.kind));
         let own = all.clone().filter(|it| it.user == user);
         (own.map(|it| it.bytes).sum(), all.map(|it| it.bytes).sum())
@@ -90,8 +133,12 @@ impl Workers {
     /// cannot be created.
     pub fn submit(&self, claim: Claim, work: impl FnOnce() + Send + 'static) -> bool {
         let mut state = self.state.lock();
+        // Checked under the lock: after the stop, nothing would drop the work.
+        if self.is_stopping() {
+            return false;
+        }
         if !state.may_start(claim) {
-            state.queue.push_back((claim, Box::new(work)));
+            state.push(claim, Box::new(work));
             return true;
         }
         state.running.push(claim);
@@ -118,7 +165,7 @@ impl Workers {
     /// [`is_stopping`](Self::is_stopping).
     pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
-        let waiting = std::mem::take(&mut self.state.lock().queue);
+        let waiting = std::mem::take(&mut self.state.lock().queues);
         drop(waiting);
         let threads = std::mem::take(&mut *self.threads.lock());
         // A thread that held the node's last reference stops the node itself.
@@ -155,6 +202,7 @@ mod tests {
             let (gate, sender) = (gate.clone(), sender.clone());
             let claim = Claim {
                 user: Some(user),
+                client: None,
                 kind,
                 bytes: 1,
             };
@@ -171,5 +219,25 @@ mod tests {
         assert_eq!(finished.iter().take(7).count(), 7);
         workers.stop();
         assert_eq!(workers.bytes(&[Kind::Stream, Kind::Wait], Some(1)), (0, 0));
+    }
+
+    #[test]
+    fn clients_take_turns() {
+        let mut state = State::default();
+        for port in [1, 1, 1, 2, 3, 3] {
+            let claim = Claim {
+                user: None,
+                client: Some(([127, 0, 0, 1], port).into()),
+                kind: Kind::Stream,
+                bytes: 1,
+            };
+            state.push(claim, Box::new(|| {}));
+        }
+        let next = || {
+            let (claim, _) = state.start_next()?;
+            state.finish(claim);
+            Some(claim.client?.port())
+        };
+        assert_eq!(Vec::from_iter(std::iter::from_fn(next)), [1, 2, 3, 1, 3, 1]);
     }
 }

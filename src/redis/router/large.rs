@@ -135,6 +135,7 @@ impl Router {
             let conn = task.responder().map(|it| it.connection().clone());
             let claim = Claim {
                 user,
+                client: conn.as_ref().map(ConnectionHandle::address),
                 kind: if is_stream { Kind::Stream } else { Kind::Wait },
                 bytes,
             };
