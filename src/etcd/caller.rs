@@ -17,6 +17,7 @@ use crate::kv::Reply;
 use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
 use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
 use crate::net::Replies;
+use crate::net::requests::{self, Protocol};
 use crate::users::Principal;
 
 /// Reads with large replies wait while their connection has this many unread bytes.
@@ -83,6 +84,15 @@ impl Caller {
         in_doubt: InDoubt,
         then: impl FnOnce(Self, Result<Response, Status>, &mut Replies) + Send + 'static,
     ) {
+        let (writes, began) = (request.writes(), self.server.frontend.forwarder.now());
+        let then = move |caller: Self, result: Result<Response, Status>, replies: &mut Replies| {
+            let outcome = result
+                .as_ref()
+                .err()
+                .map_or(requests::Outcome::Ok, status::outcome_of);
+            (caller.server.frontend.forwarder).count(Protocol::Etcd, writes, began, outcome);
+            then(caller, result, replies);
+        };
         let body = request.encode();
         let permits = match body.len() {
             bytes if bytes > MAX_REQUEST => Err(status::TOO_LARGE),
@@ -92,7 +102,7 @@ impl Caller {
             Ok(permits) => permits,
             Err(status) => return then(self, Err(status), &mut Replies::new()),
         };
-        let (outgoing, read) = match request.writes() {
+        let (outgoing, read) = match writes {
             true => (Outgoing::Etcd(body), None),
             false => (Outgoing::Query(request::query(&body)), Some(body)),
         };

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use crate::client::{Cause, Error, Kind};
 use crate::grpc::{Code, Status};
 use crate::kv::etcd::response::Refusal;
+use crate::net::requests::Outcome;
 
 macro_rules! statuses {
     ($($name:ident: $code:ident $text:literal,)*) => {$(
@@ -111,5 +112,18 @@ pub(super) fn status_of_error(error: &Error) -> Status {
             Kind::Unavailable => NO_LEADER,
             Kind::Unknown => TIMED_OUT,
         },
+    }
+}
+
+/// How a request that ends with this status counts in the metrics.
+pub(super) fn outcome_of(status: &Status) -> Outcome {
+    match status.code {
+        _ if *status == TOO_MANY_REQUESTS => Outcome::Busy,
+        _ if *status == TIMED_OUT => Outcome::Unknown,
+        Code::PermissionDenied | Code::Unauthenticated => Outcome::Denied,
+        Code::InvalidArgument => Outcome::Invalid,
+        Code::Unavailable => Outcome::NotLeader,
+        Code::Unknown | Code::Internal => Outcome::Unknown,
+        _ => Outcome::Refused,
     }
 }

@@ -216,6 +216,7 @@ fn a_large_read_takes_no_local_copy_before_the_leaders_index_is_applied() {
         has_leader: Arc::new(|| true),
         is_stalled: Arc::new(|| false),
         identity: Arc::new(|| None),
+        requests: Arc::default(),
         memory_limit: None,
     });
     assert_eq!(front.keys(), Err(status::STOPPED));

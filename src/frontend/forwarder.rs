@@ -287,7 +287,7 @@ impl Forwarder {
         );
     }
 
-    pub(super) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         (self.clock)()
     }
 

@@ -7,10 +7,12 @@
 //! | --- | --- |
 //! | [`access`] | whether a login is still valid |
 //! | [`forwarder`] | how a request reaches the leader, and when it is given up |
+//! | [`metrics`] | how a request is counted |
 //! | [`workers`] | which long work runs off the event loop |
 
 pub(crate) mod access;
 pub(crate) mod forwarder;
+pub(crate) mod metrics;
 pub(crate) mod workers;
 
 use std::cell::Cell;

@@ -1,6 +1,7 @@
 //! Sends the requests of the key routes to the store, and turns the results into responses.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::exchange::Exchange;
 use super::keys::{self, KeyOp, StoreRequest};
@@ -9,7 +10,9 @@ use super::watch::Streams;
 use super::worker::{Job, Worker};
 use crate::client::{Database, Error, RequestKind};
 use crate::frontend::forwarder::{Delay, Outgoing};
+use crate::frontend::metrics::outcome_of;
 use crate::kv::Reply;
+use crate::net::requests::{Outcome, Protocol};
 use crate::users::Principal;
 
 /// A request on keys. A connection has at most one.
@@ -19,11 +22,19 @@ pub struct KeyRequest {
     pub principal: Principal,
 }
 
+/// How a request was sent to the store.
+pub struct Sent {
+    writes: bool,
+    /// In a database other than 0, a native request is the argument of a Redis command.
+    is_wrapped: bool,
+    at: Duration,
+}
+
 impl KeyRequest {
     /// Forwards the request. Its result returns to the `http` thread, because encoding a large
     /// response would hold up the thread that applies the log.
     pub fn send(self, worker: &Arc<Worker>, request: StoreRequest) {
-        // In a database other than 0, a native request is the argument of a Redis command.
+        let writes = matches!(request, StoreRequest::Write(..));
         let is_wrapped = matches!(
             request,
             StoreRequest::Read(Some(_), _) | StoreRequest::Write(Some(_), _)
@@ -36,6 +47,11 @@ impl KeyRequest {
             StoreRequest::Redis(query) => Outgoing::Query(query),
         };
         let (frontend, worker) = (&worker.frontend, worker.clone());
+        let sent = Sent {
+            writes,
+            is_wrapped,
+            at: frontend.forwarder.now(),
+        };
         let conn = self.exchange.conn.clone();
         let has_left = Box::new(move |delay: Delay| delay.is_outage && conn.has_hung_up());
         (frontend.forwarder).request_for(
@@ -43,11 +59,7 @@ impl KeyRequest {
             outgoing,
             Some(has_left),
             move |result, _| {
-                worker.queue(Job::Result {
-                    request: self,
-                    result,
-                    is_wrapped,
-                });
+                worker.queue(Job::Result(self, sent, result));
             },
         );
         frontend.wake();
@@ -58,12 +70,14 @@ impl KeyRequest {
         self,
         worker: &Arc<Worker>,
         streams: &mut Streams,
+        sent: Sent,
         mut result: Result<Reply, Error>,
-        is_wrapped: bool,
     ) {
-        if is_wrapped {
+        if sent.is_wrapped {
             result = Database::native_result(result);
         }
+        let outcome = result.as_ref().err().map_or(Outcome::Ok, outcome_of);
+        (worker.frontend.forwarder).count(Protocol::Http, sent.writes, sent.at, outcome);
         let response = match (self.op, result) {
             (KeyOp::Watch(watch), Ok(Reply::Transacted(read))) => {
                 return streams.open(self.exchange, self.principal, watch, read.revision);

@@ -6,6 +6,7 @@ use std::fmt::{Display, Write};
 
 use super::process;
 use crate::health::{Health, State};
+use crate::net::requests::{OUTCOMES, Requests};
 use crate::net::{Buckets, Overview};
 use crate::raft::RoleName;
 use crate::wire::replica::gauge;
@@ -20,12 +21,17 @@ const ONE: f64 = 1.0;
 
 /// Renders all metrics.
 pub fn text(overview: &Overview) -> String {
+    text_with(overview, None)
+}
+
+/// As [`text`]. With `requests`, the request metrics have a label for the protocol.
+pub(super) fn text_with(overview: &Overview, requests: Option<&Requests>) -> String {
     let mut page = Page(String::with_capacity(32 << 10));
     page.node(overview);
     page.raft(overview);
     page.health(overview);
     page.members(overview);
-    page.requests(overview);
+    page.requests(overview, requests);
     page.disk(overview);
     page.access(overview);
     page.audit();
@@ -88,14 +94,25 @@ impl Page {
         unit: f64,
         all: impl IntoIterator<Item = (&'a str, &'a Buckets<FIRST>)>,
     ) {
+        let labelled = all.into_iter().map(|(of, buckets)| match label {
+            "" => (String::new(), *buckets),
+            label => (format!("{label}=\"{of}\""), *buckets),
+        });
+        self.labelled_histogram((name, help), unit, labelled);
+    }
+
+    /// Each series comes with the text of its labels, which may be empty.
+    fn labelled_histogram<const FIRST: u64>(
+        &mut self,
+        (name, help): (&str, &str),
+        unit: f64,
+        all: impl IntoIterator<Item = (String, Buckets<FIRST>)>,
+    ) {
         self.head((name, "histogram", help));
-        for (of, buckets) in all {
-            let (own, all) = match label {
+        for (labels, buckets) in all {
+            let (own, all) = match &*labels {
                 "" => (String::new(), String::new()),
-                label => (
-                    format!("{label}=\"{of}\","),
-                    format!("{{{label}=\"{of}\"}}"),
-                ),
+                labels => (format!("{labels},"), format!("{{{labels}}}")),
             };
             for (bound, below) in buckets.cumulative() {
                 let bound = bound as f64 / unit;
@@ -211,28 +228,37 @@ impl Page {
         );
     }
 
-    fn requests(&mut self, overview: &Overview) {
+    fn requests(&mut self, overview: &Overview, requests: Option<&Requests>) {
+        let (mut counts, mut times) = (Vec::new(), Vec::new());
+        let labels = |kind, outcome| format!("kind=\"{kind}\",outcome=\"{outcome}\"");
         let totals = &overview.totals;
+        if let Some(requests) = requests {
+            for (protocol, kind, all) in requests.all() {
+                let protocol = format!("protocol=\"{protocol}\"");
+                for (outcome, count) in OUTCOMES.into_iter().zip(all.outcomes) {
+                    counts.push((format!("{},{protocol}", labels(kind, outcome)), count));
+                }
+                times.push((format!("kind=\"{kind}\",{protocol}"), all.times));
+            }
+        } else {
+            for (kind, executed) in &totals.executed {
+                counts.push((labels(kind, "ok"), executed.count()));
+                times.push((format!("kind=\"{kind}\""), *executed));
+            }
+            counts.extend(
+                (totals.ended.iter()).map(|(kind, outcome, count)| (labels(kind, outcome), *count)),
+            );
+        }
         self.head((
             "raftkv_requests_total",
             "counter",
-            "Requests by kind and outcome. Redirects count as not_leader.",
+            "Requests of this node's clients. Redirects count as not_leader.",
         ));
-        let executed = totals.executed.iter();
-        let executed = executed.map(|(kind, times)| (*kind, "ok", times.count()));
-        for (kind, outcome, count) in executed.chain(totals.ended.iter().copied()) {
-            let labels = format!("kind=\"{kind}\",outcome=\"{outcome}\"");
+        for (labels, count) in counts {
             self.line(&format_args!("raftkv_requests_total{{{labels}}} {count}"));
         }
-        self.histogram(
-            (
-                "raftkv_request_duration_seconds",
-                "kind",
-                "Latency of executed requests, from arrival to reply.",
-            ),
-            NS,
-            totals.executed.iter().map(|(kind, times)| (*kind, times)),
-        );
+        let help = "Latency of successful requests, from arrival to reply.";
+        self.labelled_histogram(("raftkv_request_duration_seconds", help), NS, times);
         let (writes, reads) = overview.waiting;
         self.each(
             ("raftkv_requests_waiting", "kind", "Requests in flight."),

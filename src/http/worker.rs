@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::exchange::Exchange;
 use super::gateway::{Gateway, Responder};
-use super::key_requests::KeyRequest;
+use super::key_requests::{KeyRequest, Sent};
 use super::response::{Response, Status};
 use super::watch::{self, Streams};
 use super::{hosts, keys, metrics, status};
@@ -77,11 +77,7 @@ pub enum Job {
     /// A new request, or one whose credentials the node has checked.
     Request(Route, Exchange),
     /// The store's result for a request on keys.
-    Result {
-        request: KeyRequest,
-        result: Result<Reply, Error>,
-        is_wrapped: bool,
-    },
+    Result(KeyRequest, Sent, Result<Reply, Error>),
 }
 
 /// A handle to the thread.
@@ -212,11 +208,9 @@ impl Worker {
             for job in jobs {
                 match job {
                     Job::Request(route, exchange) => inbox.push((route, exchange)),
-                    Job::Result {
-                        request,
-                        result,
-                        is_wrapped,
-                    } => request.finish(self, &mut streams, result, is_wrapped),
+                    Job::Result(request, sent, result) => {
+                        request.finish(self, &mut streams, sent, result)
+                    }
                 }
             }
             if !inbox.is_empty() {
@@ -357,9 +351,14 @@ impl Batch<'_> {
                 return self.ready.push((verbosity, exchange));
             }
             Route::Metrics => {
-                let text = self
-                    .metrics
-                    .get_or_insert_with(|| metrics::text(overview).into());
+                let requests = self
+                    .worker
+                    .frontend
+                    .forwarder
+                    .node()
+                    .map(|it| &*it.requests);
+                let text = (self.metrics)
+                    .get_or_insert_with(|| metrics::text_with(overview, requests).into());
                 Response::new(Status::Ok, metrics::MEDIA_TYPE, text.clone())
             }
             Route::Status => json(

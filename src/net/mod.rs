@@ -35,6 +35,7 @@ mod conn;
 mod error;
 mod event_loop;
 mod peer;
+pub(crate) mod requests;
 mod service;
 mod stats;
 #[cfg(test)]

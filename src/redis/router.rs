@@ -10,6 +10,7 @@ mod large;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -24,11 +25,13 @@ use super::time::{now_us, random_number};
 use crate::client::{Cause, Error, Kind, RequestKind, WINDOW};
 use crate::frontend::Frontend;
 use crate::frontend::forwarder::{Forwarder, HasLeft, Outgoing};
+use crate::frontend::metrics::outcome_of;
 use crate::frontend::workers::Workers;
 use crate::kv::redis::request::{self, Job, Mode, Numbers, Request, Tail};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V6, SLOW, WRITE};
 use crate::kv::{MAX_STEPS, NOT_UPGRADED, RESPONSE_LOST, Reply, Revision, SessionId};
+use crate::net::requests::{Outcome, Protocol};
 use crate::net::{NodeContext, Replies};
 use crate::resp::Value;
 use crate::users::Principal;
@@ -45,6 +48,9 @@ const HARMLESS_BYTES: usize = 16 << 10;
 
 /// Takes a job's result, or an error reply. It runs on any thread and must not block.
 pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Send>;
+
+/// The flags of a request, and when it was sent.
+type Sent = (Flags, Duration);
 
 enum Sink {
     /// Gets the replies of a pipeline as they come.
@@ -320,7 +326,12 @@ impl Router {
                     Err(Error::No { .. }) => {
                         tasks.for_each(|task| router.run_legacy(task, replies))
                     }
-                    Err(error) => tasks.for_each(|task| task.fail(cluster_error(&error), replies)),
+                    Err(error) => {
+                        for task in tasks {
+                            router.count((group.needs, Duration::ZERO), outcome_of(&error));
+                            task.fail(cluster_error(&error), replies);
+                        }
+                    }
                 }
             },
         );
@@ -362,12 +373,13 @@ impl Router {
             tasks[0].as_write(body)
         };
         let router = self.clone();
-        let has_left = has_left(needs, &tasks);
+        let (has_left, began) = (has_left(needs, &tasks), self.forwarder.now());
         (self.forwarder).request_for(principal, outgoing, has_left, move |answer, replies| {
             match answer {
-                Ok(reply) => router.distribute(tasks, reply, replies),
+                Ok(reply) => router.distribute(tasks, (needs, began), reply, replies),
                 Err(error) => {
                     for task in router.resend_for_present_clients(needs, tasks, &error) {
+                        router.count((needs, began), outcome_of(&error));
                         router.refused(task, &error, replies);
                     }
                 }
@@ -394,7 +406,11 @@ impl Router {
         failed
     }
 
-    fn distribute(&self, mut tasks: Vec<Task>, reply: Reply, replies: &mut Replies) {
+    fn count(&self, (needs, began): Sent, outcome: Outcome) {
+        (self.forwarder).count(Protocol::Redis, needs & WRITE != 0, began, outcome);
+    }
+
+    fn distribute(&self, mut tasks: Vec<Task>, sent: Sent, reply: Reply, replies: &mut Replies) {
         let is_relayed = |place| {
             tasks
                 .get(place)
@@ -415,6 +431,7 @@ impl Router {
             if let Some(tracking) = task.tracking.as_ref().filter(|_| task.needs() & WRITE != 0) {
                 tracking.has_written(result.revision);
             }
+            self.count(sent, outcome_of_job(&result));
             self.deliver(task, result, replies);
         }
     }
@@ -522,6 +539,20 @@ fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
         let needed = if delay.is_in_doubt { count } else { 1 };
         delay.is_outage && clients.iter().filter(|it| it.has_hung_up()).count() >= needed
     }))
+}
+
+/// A job counts as refused if any of its commands was. The store tells that by error codes alone.
+fn outcome_of_job(result: &JobResult) -> Outcome {
+    let refusal = |reply: &Value| match reply {
+        Value::Error(text) if text.starts_with("NOPERM ") => Some(Outcome::Denied),
+        Value::Error(text) if text.starts_with("OOM ") => Some(Outcome::Refused),
+        _ => None,
+    };
+    result
+        .replies
+        .iter()
+        .find_map(refusal)
+        .unwrap_or(Outcome::Ok)
 }
 
 pub fn new_request(jobs: Vec<Job>) -> Request {

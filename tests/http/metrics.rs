@@ -45,15 +45,18 @@ fn client_requests_show_in_the_leaders_metrics() {
     }
     let grown = |name: &str| after[name] - before[name];
     assert_eq!(
-        grown("raftkv_requests_total{kind=\"write\",outcome=\"ok\"}"),
+        grown("raftkv_requests_total{kind=\"write\",outcome=\"ok\",protocol=\"native\"}"),
         10.0
     );
-    assert!(grown("raftkv_requests_total{kind=\"read\",outcome=\"ok\"}") >= 10.0);
+    assert!(
+        grown("raftkv_requests_total{kind=\"read\",outcome=\"ok\",protocol=\"native\"}") >= 10.0
+    );
     assert_eq!(
-        grown("raftkv_request_duration_seconds_count{kind=\"write\"}"),
+        grown("raftkv_request_duration_seconds_count{kind=\"write\",protocol=\"native\"}"),
         10.0
     );
-    assert!(grown("raftkv_request_duration_seconds_sum{kind=\"write\"}") > 0.0);
+    let seconds = "raftkv_request_duration_seconds_sum{kind=\"write\",protocol=\"native\"}";
+    assert!(grown(seconds) > 0.0);
     assert!(grown("raftkv_write_entries_sum") >= 10.0);
     assert!(grown("raftkv_commit_index") >= 10.0);
     assert_eq!(after["raftkv_keys"], 1.0);

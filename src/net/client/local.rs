@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
+use crate::net::requests::Requests;
 use crate::raft::{Index, NodeId, Term};
 
 /// Receives a copy of the machine's events, and the applied index. Must not block.
@@ -29,6 +30,8 @@ pub struct LocalNode {
     /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]
     pub(crate) identity: Arc<dyn Fn() -> Option<Identity> + Send + Sync>,
+    /// Where the front ends count their requests.
+    pub(crate) requests: Arc<Requests>,
     /// How much memory the node's process may use, if that is known.
     pub(crate) memory_limit: Option<u64>,
 }

@@ -30,6 +30,7 @@ use super::replica::output::ReadyFilter;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
 use crate::machine::StateMachine;
+use crate::net::requests::Protocol;
 use crate::raft::Write;
 use state::{Machine, StateCopy};
 
@@ -173,6 +174,10 @@ fn finish<S: StateMachine>(
     // Before the replies, so that a client finds its own write in the node's statistics.
     publish(machine, shared);
     let executed = sync::now();
+    for (asked, outcome) in machine.native.drain(..) {
+        let took = executed.saturating_duration_since(asked.at);
+        (shared.counters.requests).count(Protocol::Native, asked.kind, outcome, took);
+    }
     let replied = (!machine.replies.is_empty()).then(|| {
         machine.replies.flush();
         sync::now()

@@ -7,7 +7,9 @@ use super::marker::Observations;
 use super::tracker::Tracker;
 use crate::audit::Record;
 use crate::machine::{Gate, StateMachine};
+use crate::net::requests;
 use crate::net::{Replies, RequestInfo};
+use crate::node::metrics::counters::{native_request, outcome_of};
 use crate::node::outcome::{Waiter, reply};
 use crate::node::replica::apply_batch::{
     ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, ReadyReads,
@@ -96,6 +98,8 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(super) replies: Replies,
     /// The requests answered in this batch, for metrics.
     pub(super) asked: Vec<(RequestInfo, Bytes)>,
+    /// Those among them that are of this node's native clients, with their outcomes.
+    pub(super) native: Vec<(RequestInfo, requests::Outcome)>,
     /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,
     /// Set if installing a snapshot has failed. Nothing may use the state until the node stops.
@@ -110,6 +114,7 @@ impl<S: StateMachine> Machine<S> {
             taken: None,
             replies: Replies::new(),
             asked: Vec::new(),
+            native: Vec::new(),
             slow: false,
             is_invalid: false,
         }
@@ -167,6 +172,8 @@ impl<S: StateMachine> Machine<S> {
                 if let (Some(asked), Payload::Command(command)) = (waiter.asked(), entry.payload) {
                     self.asked.push((asked, command));
                 }
+                self.native
+                    .extend(native_request(&waiter).map(|it| (it, outcome_of(&result))));
                 reply::<S>(waiter, result, &mut self.replies);
             }
         }
@@ -177,13 +184,14 @@ impl<S: StateMachine> Machine<S> {
             // Write replies must not wait for large reads.
             self.replies.flush();
         }
-        let (replies, asked) = (&mut self.replies, &mut self.asked);
+        let (replies, asked, native) = (&mut self.replies, &mut self.asked, &mut self.native);
         reads.answer(
             &self.state,
             work.now_ms,
             budget,
             |(waiter, query), answer| {
                 asked.extend(waiter.asked().map(|asked| (asked, query)));
+                native.extend(native_request(&waiter).map(|it| (it, outcome_of(&answer))));
                 reply::<S>(waiter, answer, replies);
             },
         );

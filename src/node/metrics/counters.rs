@@ -1,27 +1,23 @@
-//! Counts elections, snapshots and refused requests; [`stages`](super::stages) counts the rest.
+//! Counts elections, snapshots and the requests of clients.
 
+use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::net::{Kind, Spans, Totals};
+use crate::kv::Reply;
+use crate::net::requests::{Outcome, Protocol, Requests};
+use crate::net::{RequestInfo, Spans, Totals};
 use crate::node::outcome::Waiter;
 use crate::node::replica::output::End;
 use crate::raft::{Event, NodeId, RoleName};
-
-/// The metric labels for requests that were not executed.
-const OUTCOMES: [&str; 5] = ["not_leader", "busy", "no_space", "unknown", "invalid"];
-
-/// An index into [`OUTCOMES`].
-const INVALID: usize = 4;
-
-/// The metric labels for request kinds.
-pub(crate) const KINDS: [(Kind, &str); 2] = [(Kind::Write, "write"), (Kind::Read, "read")];
+use crate::users::ConnectionIdentity;
 
 #[derive(Default)]
 pub(crate) struct Counters {
-    ended: [[AtomicU64; OUTCOMES.len()]; KINDS.len()],
+    pub requests: Arc<Requests>,
     seen: Mutex<Elections>,
     snapshots_taken: AtomicU64,
     /// From the copy of the state to the final rename.
@@ -52,17 +48,17 @@ impl Counters {
     /// A request ends without having been executed here.
     pub fn ended<R>(&self, waiter: &Waiter<R>, end: &End) {
         let outcome = match end {
-            End::NotLeader { .. } => 0,
-            End::Busy | End::NotYet { .. } => 1,
-            End::NoSpace => 2,
-            End::Unknown(_) => 3,
+            End::NotLeader { .. } => Outcome::NotLeader,
+            End::Busy | End::NotYet { .. } => Outcome::Busy,
+            End::NoSpace => Outcome::NoSpace,
+            End::Unknown(_) => Outcome::Unknown,
         };
         self.count(waiter, outcome);
     }
 
     /// Counts a command that failed validation.
     pub fn invalid<R>(&self, waiter: &Waiter<R>) {
-        self.count(waiter, INVALID);
+        self.count(waiter, Outcome::Invalid);
     }
 
     pub fn snapshot_taken(&self, took: Duration) {
@@ -74,19 +70,14 @@ impl Counters {
         self.snapshots_received.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn count<R>(&self, waiter: &Waiter<R>, outcome: usize) {
-        if let Some(asked) = waiter.asked() {
-            self.ended[asked.kind as usize][outcome].fetch_add(1, Ordering::Relaxed);
+    fn count<R>(&self, waiter: &Waiter<R>, outcome: Outcome) {
+        if let Some(asked) = native_request(waiter) {
+            (self.requests).count(Protocol::Native, asked.kind, outcome, Duration::ZERO);
         }
     }
 
     pub fn totals(&self) -> Totals {
         let seen = self.seen.lock();
-        let kinds = KINDS.iter().zip(&self.ended);
-        let ended = kinds.flat_map(|((_, kind), counts)| {
-            let counts = OUTCOMES.iter().zip(counts);
-            counts.map(|(outcome, count)| (*kind, *outcome, count.load(Ordering::Relaxed)))
-        });
         let taken = self.snapshots_taken.load(Ordering::Relaxed);
         let received = self.snapshots_received.load(Ordering::Relaxed);
         Totals {
@@ -94,9 +85,28 @@ impl Counters {
             elections: seen.elections,
             snapshots: [("taken", taken), ("received", received)],
             snapshot_times: *self.snapshot_times.lock(),
-            ended: ended.collect(),
+            ended: self.requests.failures(),
             ..Totals::default()
         }
+    }
+}
+
+/// `None` for the request of a node, whose front end counts it.
+pub(crate) fn native_request<R>(waiter: &Waiter<R>) -> Option<RequestInfo> {
+    match waiter {
+        Waiter::Remote(to) if to.who() != ConnectionIdentity::Node => to.asked(),
+        _ => None,
+    }
+}
+
+/// Only the replies of the key/value store are known to hold refusals.
+pub(crate) fn outcome_of(reply: &dyn Any) -> Outcome {
+    match reply.downcast_ref() {
+        Some(Reply::Denied(_)) => Outcome::Denied,
+        Some(Reply::Refused(_) | Reply::Failed { .. } | Reply::NoSession(_)) => Outcome::Refused,
+        Some(Reply::NotYet | Reply::TooManyInFlight) => Outcome::Busy,
+        Some(Reply::AnswerDropped) => Outcome::Unknown,
+        _ => Outcome::Ok,
     }
 }
 

@@ -16,9 +16,9 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::counters::KINDS;
 use super::histogram::{self, Recent};
 use super::round_trips::Rounds;
+use crate::net::requests::KINDS;
 use crate::net::{RequestInfo, Sizes, Times, Totals};
 use crate::node::runtime::sync::{self, AtomicU64, Mutex};
 use crate::raft::Envelope;
@@ -183,7 +183,7 @@ impl Stages {
         let execution = self.execution.lock();
         let [apply, reply] = [&execution.apply, &execution.reply].map(Recent::total);
         let kinds = KINDS.iter().zip(execution.requests);
-        totals.executed = kinds.map(|((_, name), times)| (*name, times)).collect();
+        totals.executed = kinds.map(|(name, times)| (*name, times)).collect();
         drop(execution);
         let all = [queue, write, sync, round, heartbeat, apply, reply];
         totals.stages = NAMES.into_iter().zip(all).collect();

@@ -39,6 +39,7 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
             let (id, history) = (shared.config.id, &shared.history);
             Some(shared.with_raft(|raft| (id, raft.term(), history.lineage(raft))))
         }),
+        requests: shared.counters.requests.clone(),
         memory_limit: memory.map(|(_, bytes)| bytes),
     }
 }

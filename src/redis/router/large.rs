@@ -185,6 +185,7 @@ impl Router {
 
     fn upload(&self, mut task: Task) {
         let (principal, replies) = (task.principal, &mut Replies::new());
+        let began = self.forwarder.now();
         task.must_not_stream = task.tail.count() > 0;
         let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
         let body = request.encode_with(&std::mem::take(&mut task.tail));
@@ -215,7 +216,7 @@ impl Router {
         let execution = task.as_write(name.execution(&body));
         drop(body);
         match self.ask(principal, execution) {
-            Some(Ok(reply)) => self.distribute(vec![task], reply, replies),
+            Some(Ok(reply)) => self.distribute(vec![task], (WRITE, began), reply, replies),
             // The refusal has used up the number of a `ONCE` write, so a retry would get it again.
             Some(Err(error)) if task.once.is_some() => task.fail(cluster_error(&error), replies),
             Some(Err(error)) => task.fail(upload_error(&error), replies),

@@ -31,6 +31,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
         has_leader: Arc::new(|| true),
         is_stalled: Arc::new(|| false),
         identity: Arc::new(|| None),
+        requests: Arc::default(),
         memory_limit: None,
     });
     let patience = Duration::from_secs(30);

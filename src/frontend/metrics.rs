@@ -1,0 +1,30 @@
+//! Counts a front end's requests at the node of their client.
+
+use std::time::Duration;
+
+use super::forwarder::Forwarder;
+use crate::client::{self, Error};
+use crate::net::Kind;
+use crate::net::requests::{Outcome, Protocol};
+
+impl Forwarder {
+    /// Counts a request that began at this time of the forwarder's [clock](Self::now).
+    pub fn count(&self, protocol: Protocol, writes: bool, began: Duration, outcome: Outcome) {
+        if let Some(node) = self.node() {
+            let kind = if writes { Kind::Write } else { Kind::Read };
+            (node.requests).count(protocol, kind, outcome, self.now().saturating_sub(began));
+        }
+    }
+}
+
+pub(crate) fn outcome_of(error: &Error) -> Outcome {
+    match (error, error.kind()) {
+        (Error::Denied { .. }, _) => Outcome::Denied,
+        (Error::NoSpace { .. }, _) => Outcome::NoSpace,
+        (_, client::Kind::No) => Outcome::Refused,
+        (_, client::Kind::Usage) => Outcome::Invalid,
+        (_, client::Kind::Refused) => Outcome::Busy,
+        (_, client::Kind::Unavailable) => Outcome::NotLeader,
+        (_, client::Kind::Unknown) => Outcome::Unknown,
+    }
+}
