@@ -114,7 +114,7 @@ pub(super) fn identify(
 }
 
 impl Token {
-    /// Checks the token against confirmed users. If it is valid, `then` gets the caller as its user.
+    /// Checks the token against confirmed users. `then` gets the caller as the token's user.
     pub fn verify(
         self,
         caller: Caller,

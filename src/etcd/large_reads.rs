@@ -18,7 +18,6 @@ use crate::grpc::Status;
 use crate::kv::etcd::request::Request;
 use crate::kv::etcd::response::{Refusal, Response};
 use crate::kv::{Kv, Revision};
-use crate::machine::StateMachine;
 use crate::net::Replies;
 use crate::raft::Index;
 
@@ -139,7 +138,11 @@ impl Read {
         self.check_wanted()?;
         let index = match self.position {
             Position::Index(index) => index,
-            Position::Revision(revision) => revision.saturating_sub(copy()?.index_offset()),
+            Position::Revision(revision) => {
+                let copy = copy()?;
+                // After a fork, revisions are ahead of log indexes.
+                revision.saturating_sub(copy.revision() - copy.last().index)
+            }
         };
         let (sender, applied) = mpsc::sync_channel(1);
         (node.events)(index, Box::new(move |_, _| _ = sender.try_send(())));

@@ -1,10 +1,12 @@
 //! Whole calls, without a transport and without consensus.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, bounded};
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::call::{Credentials, Sink};
@@ -224,6 +226,102 @@ fn a_large_read_takes_no_local_copy_before_the_leaders_index_is_applied() {
         Vec::from_iter(asked.try_iter()),
         [Some(front.node.last_index())]
     );
+}
+
+impl FrontEnd {
+    /// Gives the front end a node whose state is the store's, once `gate` is free.
+    fn serve_large_reads(&self, gate: &Arc<Mutex<()>>) {
+        let (node, gate) = (self.node.clone(), gate.clone());
+        self.server.headers.node.get_or_init(|| LocalNode {
+            events: Arc::new(move |index, then| {
+                drop(gate.lock());
+                then(index, Box::new(()));
+            }),
+            copy: Arc::new(move || Some(Box::new(node.store()))),
+            confirm: Arc::new(drop),
+            has_leader: Arc::new(|| true),
+            is_stalled: Arc::new(|| false),
+            identity: Arc::new(|| None),
+            requests: Arc::default(),
+            memory_limit: None,
+        });
+    }
+}
+
+fn range_of(key: &'static str) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: key.into(),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_burst_of_large_reads_waits_and_is_served() {
+    let (mut front, gate) = (FrontEnd::new(false), Arc::default());
+    front.put("k", 300_000).unwrap();
+    front.serve_large_reads(&gate);
+    let closed = gate.lock();
+    let calls = [(); 600].map(|()| front.begin("/etcdserverpb.KV/Range", &range_of("k")));
+    front.run();
+    assert!(
+        calls.iter().all(|(_, it)| it.is_empty()),
+        "a read was refused"
+    );
+    drop(closed);
+    for (_call, answer) in calls {
+        assert!(answer.recv().unwrap().unwrap().len() > 300_000);
+    }
+}
+
+/// A call on a connection with this many unread bytes.
+struct Behind(Sender<Answer>, Arc<AtomicUsize>);
+
+impl Sink for Behind {
+    fn send(&self, message: Bytes) {
+        Sink::send(&self.0, message);
+    }
+
+    fn finish(&self, status: Status) {
+        self.0.finish(status);
+    }
+
+    fn respond(&self, result: Answer) {
+        self.0.respond(result);
+    }
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    fn queued_bytes(&self) -> usize {
+        self.1.load(Ordering::SeqCst)
+    }
+}
+
+#[test]
+fn reads_wait_until_their_client_has_read_a_large_reply() {
+    let mut front = FrontEnd::new(false);
+    front.put("medium", 20_000).unwrap();
+    front.put("large", 300_000).unwrap();
+    front.serve_large_reads(&Arc::default());
+    let unread = Arc::new(AtomicUsize::new(100 << 20));
+    let calls = ["medium", "large"].map(|key| {
+        let (sink, answer) = bounded(1);
+        let sink = Arc::new(Behind(sink, unread.clone()));
+        let mut call = (front.server).open("/etcdserverpb.KV/Range", Credentials::default(), sink);
+        call.message(encode(&range_of(key)));
+        (call, answer)
+    });
+    // The large read of another client passes them.
+    (front.call::<()>("/etcdserverpb.KV/Range", &range_of("large"))).unwrap();
+    assert!(
+        calls.iter().all(|(_, it)| it.is_empty()),
+        "a read did not wait"
+    );
+    unread.store(0, Ordering::SeqCst);
+    for (_call, answer) in calls {
+        assert!(answer.recv().unwrap().unwrap().len() > 20_000);
+    }
 }
 
 /// Clients repeat a write after "no leader".

@@ -76,7 +76,7 @@ impl Frontend {
             (Err(LoginError::Wrong(_)), Some(login)) => {
                 frontend.log_in(client, login, |verdict| then(unless_provisional(verdict)));
             }
-            (verdict, _) => then(verdict),
+            (verdict, _) => then(unless_provisional(verdict)),
         };
         self.await_current_users(who, began + LONGEST_CALL, Box::new(confirmed));
     }

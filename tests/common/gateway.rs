@@ -22,7 +22,8 @@ impl Client {
         }
     }
 
-    fn post(&mut self, path: &str, body: &str) {
+    /// Sends a request without waiting for the response.
+    pub fn post(&mut self, path: &str, body: &str) {
         let header = self.authorization.as_deref();
         self.http.ask(
             self.address,

@@ -58,6 +58,11 @@ impl Client {
 
     /// Calls an etcd method, such as `KV/Put`. Returns the response, or the escaped trailers.
     pub fn call(&mut self, method: &str, request: &[u8]) -> Result<Vec<u8>, String> {
+        self.send(method, request);
+        self.receive()
+    }
+
+    pub fn send(&mut self, method: &str, request: &[u8]) {
         let stream = self.next_stream;
         self.next_stream += 2;
         // The indexes of `:method: POST` and `:scheme: http`.
@@ -73,6 +78,9 @@ impl Client {
             self.frame(DATA, 0, stream, piece);
         }
         self.frame(DATA, END_STREAM, stream, b"");
+    }
+
+    pub fn receive(&mut self) -> Result<Vec<u8>, String> {
         let mut response = Vec::new();
         loop {
             let mut head = [0; 9];

@@ -6,7 +6,9 @@ use crate::testkit::FakeNode;
 
 /// A follower whose leader executes a write and falls silent, and whose requests never time out.
 pub(crate) fn at_silent_leader(node: &FakeNode) -> Arc<Frontend> {
-    let (routes, context) = failover(node);
+    let (routes, mut context) = failover(node);
+    // Accepts the name that the test's servers have.
+    context.cluster.clear();
     let frontend = Frontend::start(context, |it| Ok(it.clone())).unwrap();
     *frontend.forwarder.dispatcher.lock() = Dispatcher::new(routes, NEVER, NEVER);
     frontend

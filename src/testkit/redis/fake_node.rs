@@ -46,6 +46,11 @@ impl FakeNode {
         self.leader.lock().execute(command)
     }
 
+    #[cfg(feature = "cli")]
+    pub fn store(&self) -> crate::kv::Kv {
+        self.leader.lock().kv.clone()
+    }
+
     pub fn last_index(&self) -> u64 {
         self.leader.lock().kv.last().index
     }

@@ -1,5 +1,8 @@
 //! Tests that span the protocols.
 
+mod client;
+mod promises;
+
 use serde_json::json;
 
 use crate::common::grpc::field;
