@@ -430,9 +430,20 @@ fn the_leader_keeps_the_file_that_it_is_sending_until_the_transfer_ends() {
     let sent = node.with_raft(Raft::snapshots_sending)[0].2.meta.last.index;
     (0..2).for_each(|_| take_snapshot());
     assert_eq!(files(), 3, "the file that is being sent was removed");
-    cluster.network().set_filter(|_| true);
+    let other = Arc::new(AtomicU64::new(0));
+    let seen = other.clone();
+    cluster.network().set_filter(move |envelope| {
+        if let Message::Snapshot { meta, .. } = &envelope.message
+            && meta.last.index != sent
+        {
+            seen.store(meta.last.index, Ordering::Relaxed);
+        }
+        true
+    });
     cluster.wait_for_agreement();
-    assert_eq!(cluster.node(behind).status().snapshot_index, sent);
+    assert_eq!(other.load(Ordering::Relaxed), 0, "another file was sent");
+    // The follower may have taken a snapshot of its own since, of the entries after the file.
+    assert!(cluster.node(behind).status().snapshot_index >= sent);
     take_snapshot();
     assert_eq!(files(), 2);
 }
