@@ -84,10 +84,11 @@ fn a_node_waits_for_its_name_and_is_found_when_the_name_moves() {
 
 #[test]
 fn requests_are_forwarded_through_the_addresses_in_reach() {
-    let mut cables = Default::default();
-    let cluster = Cluster::start_as(3, |cluster| cables = cluster.link_all().unwrap());
-    cluster.settle();
     for request in [(SET, "+OK"), (PUT, "HTTP/1.1 204 No Content")] {
+        // The protocols share a connection, which only the first request opens.
+        let mut cables = Default::default();
+        let cluster = Cluster::start_as(3, |cluster| cables = cluster.link_all().unwrap());
+        cluster.settle();
         let leader = cluster.leader();
         let follower = leader % 3 + 1;
         let from_follower = || cables.iter().filter(|((from, _), _)| *from == follower);
