@@ -14,7 +14,7 @@ use super::server::Server;
 use super::{cluster, pb, status, token};
 use crate::audit::ETCD;
 use crate::frontend::access::{Client, Verdict};
-use crate::grpc::Status;
+use crate::grpc::{Code, Status};
 use crate::net::{LoginClient, LoginError};
 use crate::users::{ConnectionIdentity, Principal, UserId, Users};
 use crate::wire::handshake::Login;
@@ -119,11 +119,12 @@ impl Token {
         self,
         caller: Caller,
         address: Option<SocketAddr>,
+        outlasts_outages: bool,
         then: impl FnOnce(Caller) + Send + 'static,
     ) -> Result<(), Status> {
         let Self { claim, unverified } = self;
         let (text, login) = unverified.unzip();
-        let permits = caller.admit(|it| &it.requests, text.as_ref().map_or(0, String::len))?;
+        let permits = caller.admit(|it| &it.tokens, text.as_ref().map_or(0, String::len))?;
         let user = claim.user;
         let checked = move |mut caller: Caller, user: Result<Option<UserId>, Status>| {
             drop(permits);
@@ -146,7 +147,7 @@ impl Token {
             then(caller);
         };
         let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
-        let then = resume(caller, checked);
+        let then = resume(caller, outlasts_outages, checked);
         match login {
             Some(login) => frontend.authenticate(client, login, then),
             None => frontend.confirm(client, ConnectionIdentity::User(user), None, then),
@@ -165,18 +166,27 @@ fn client_of(caller: &Caller, address: Option<SocketAddr>) -> Client {
 
 /// Continues a call with its user; `None`: the password is wrong. The verdict may come from the
 /// thread that applies the log, so the call returns to the event loop first.
+///
+/// The Go client ends its watches for good at "no leader", and resumes them after any other
+/// `Unavailable`. So that error needs a missing leader, and a call that does not outlast outages.
 fn resume(
     caller: Caller,
+    outlasts_outages: bool,
     then: impl FnOnce(Caller, Result<Option<UserId>, Status>) + Send + 'static,
 ) -> impl FnOnce(Verdict) + Send + 'static {
     move |verdict| {
-        let user = match verdict {
-            Ok(ConnectionIdentity::User(id)) => Ok(Some(id)),
-            Ok(_) | Err(LoginError::Wrong(_)) => Ok(None),
-            Err(LoginError::NotNow(_)) => Err(status::NO_LEADER),
-        };
         let frontend = caller.server.frontend.clone();
-        frontend.on_event_loop(move |_| then(caller, user));
+        frontend.on_event_loop(move |_| {
+            let user = match verdict {
+                Ok(ConnectionIdentity::User(id)) => Ok(Some(id)),
+                Ok(_) | Err(LoginError::Wrong(_)) => Ok(None),
+                Err(LoginError::NotNow(why)) if outlasts_outages || caller.server.has_leader() => {
+                    Err(status::other(Code::Unavailable, format!("raftkv: {why}")))
+                }
+                Err(LoginError::NotNow(_)) => Err(status::NO_LEADER),
+            };
+            then(caller, user);
+        });
     }
 }
 
@@ -197,7 +207,7 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
         password: password.clone(),
     };
     let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
-    let then = resume(caller, move |caller, user| {
+    let then = resume(caller, false, move |caller, user| {
         drop(permits);
         let (users, expires_s) = ((caller.server.context.users)(), now_s() + TOKEN_LIFETIME_S);
         let seal = |id| token::seal(users.get(id)?, &password, expires_s);

@@ -14,6 +14,8 @@ pub(super) struct Loads {
     pub requests: Arc<Load>,
     /// Large reads, which wait for a thread and must not use up the room for other requests.
     pub reads: Arc<Load>,
+    /// Calls whose token is being checked. Their messages count as requests meanwhile.
+    pub tokens: Arc<Load>,
     /// Anyone can try to log in, so logins must not use up the room for requests.
     pub logins: Arc<Load>,
     /// Contenders and observers, which can wait for ever.
@@ -25,6 +27,7 @@ impl Loads {
         Self {
             requests: Load::new(32_768, 256 << 20),
             reads: Load::new(MAX_READS, 64 << 20),
+            tokens: Load::new(32_768, 16 << 20),
             logins: Load::new(4096, 8 << 20),
             waits: Load::new(65_536, 128 << 20),
         }
@@ -34,6 +37,7 @@ impl Loads {
         Self {
             requests: Load::new(4096, 64 << 20),
             reads: Load::new(4096, 32 << 20),
+            tokens: Load::new(4096, 4 << 20),
             logins: Load::new(64, 128 << 10),
             waits: Load::new(4096, 32 << 20),
         }

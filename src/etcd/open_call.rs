@@ -111,14 +111,21 @@ impl OpenCall {
             Identity::Token(token) => {
                 let backlog = Arc::new(Mutex::new(Backlog::default()));
                 let wanted = Arc::downgrade(&backlog);
-                token.verify(caller.clone(), credentials.address, move |caller| {
-                    if let Some(backlog) = wanted.upgrade() {
-                        backlog.lock().resume(Self {
-                            sink: caller.sink.clone(),
-                            state: State::new(method, caller, &credentials),
-                        });
-                    }
-                })?;
+                let outlasts_outages =
+                    matches!(method, Method::Watch) && !credentials.requires_leader;
+                token.verify(
+                    caller.clone(),
+                    credentials.address,
+                    outlasts_outages,
+                    move |caller| {
+                        if let Some(backlog) = wanted.upgrade() {
+                            backlog.lock().resume(Self {
+                                sink: caller.sink.clone(),
+                                state: State::new(method, caller, &credentials),
+                            });
+                        }
+                    },
+                )?;
                 State::LoggingIn(caller, backlog)
             }
         };

@@ -66,7 +66,7 @@ impl FrontEnd {
     }
 
     /// Begins a call, which reaches the store with the next [`run`](Self::run).
-    fn begin(&self, path: &str, request: &impl Message) -> (OpenCall, Receiver<Answer>) {
+    pub fn begin(&self, path: &str, request: &impl Message) -> (OpenCall, Receiver<Answer>) {
         let (sink, answer) = bounded::<Answer>(1);
         let mut call = self
             .server

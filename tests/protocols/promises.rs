@@ -136,6 +136,8 @@ fn an_old_password_writes_nothing_through_a_lagging_node() {
         !outcomes.contains(&Outcome::Done),
         "an old credential works: {outcomes:?}"
     );
+    // That error would end the watches of etcd's Go client.
+    assert!(!format!("{outcomes:?}").contains("etcdserver: no leader"));
     assert_eq!(written(&admin, "a/late/"), [""; 0]);
 }
 
@@ -184,6 +186,11 @@ fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
         deadline: Duration::from_millis(100),
         ..writer.clone()
     };
+    // This transaction is logged in parts.
+    let mut uploader = nodes.client(0);
+    uploader.write(&[b"MULTI\r\n", &b"INCR large\r\n".repeat(50_001)[..]].concat());
+    (0..=50_001).for_each(|_| drop(uploader.answer()));
+    uploader.send("EXEC");
     let abandoned = PROTOCOLS.map(|protocol| impatient.begin(protocol, "abandoned/", "v"));
     let (finished, outcomes) = mpsc::sync_channel(1);
     thread::scope(|scope| {
@@ -191,7 +198,7 @@ fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
         scope.spawn(move || finished.send(writer.put_all("awaited/", "v")));
         // The node reads the requests, and then has the time to notice that their clients left.
         assert!(outcomes.recv_timeout(Duration::from_millis(200)).is_err());
-        drop(abandoned);
+        drop((abandoned, uploader));
         assert!(outcomes.recv_timeout(Duration::from_secs(1)).is_err());
         nodes.restart(1);
     });
@@ -207,6 +214,7 @@ fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
         [""; 0],
         "an abandoned write was executed"
     );
+    assert_eq!(clerk.get("large"), Ok(None), "an upload was executed");
 }
 
 #[test]

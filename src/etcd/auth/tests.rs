@@ -174,3 +174,31 @@ fn a_leadership_transfer_is_requested_with_the_callers_rights() {
     assert_eq!(result, Err(status::BAD_TRANSFEREE));
     assert_eq!(front.node.requester, front.node.login);
 }
+
+#[test]
+fn checking_their_tokens_takes_no_room_from_the_requests() {
+    let (mut front, _) = with_token();
+    assert_eq!(front.status(), Ok(()));
+    let request = pb::RangeRequest {
+        key: "a/k".into(),
+        ..Default::default()
+    };
+    // More than half of the node's limit on requests.
+    let calls =
+        Vec::from_iter((0..17_000).map(|_| front.begin("/etcdserverpb.KV/Range", &request)));
+    assert!(
+        calls.iter().all(|(_, answer)| answer.is_empty()),
+        "a call was refused"
+    );
+}
+
+#[test]
+fn a_watch_whose_token_cannot_be_confirmed_gets_an_error_that_clients_retry() {
+    let (mut front, _) = with_token();
+    front.node.login = Some(ConnectionIdentity::provisional(1));
+    let refusal = front
+        .call::<()>("/etcdserverpb.Watch/Watch", &())
+        .unwrap_err();
+    assert_eq!(refusal.code, Code::Unavailable);
+    assert_ne!(refusal, status::NO_LEADER);
+}

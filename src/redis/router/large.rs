@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{Router, Sink, Task, new_request};
+use super::{Router, Sink, Task, has_left, new_request};
 use crate::client::{Cause, Error};
 use crate::frontend::forwarder::Outgoing;
 use crate::frontend::workers::{Claim, Kind};
@@ -27,7 +27,6 @@ use crate::redis::errors::{cluster_error, unexpected_reply};
 use crate::redis::handlers::process::resident_bytes;
 use crate::redis::time::random_number;
 use crate::resp::Value;
-use crate::users::Principal;
 
 /// The most bytes, words, and commands or watched keys of a job that is sent as one message.
 const MAX_JOB: usize = (16 << 20) + (512 << 10);
@@ -173,10 +172,11 @@ impl Router {
         None
     }
 
-    /// Sends a request and waits for its result. `None` if the node stops.
-    fn ask(&self, principal: Principal, request: Outgoing) -> Option<Result<Reply, Error>> {
+    /// Sends a request for the task, and waits for its result. `None` if the node stops.
+    fn ask(&self, task: &Task, request: Outgoing) -> Option<Result<Reply, Error>> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        (self.forwarder).request(principal, request, move |result, _| {
+        let has_left = has_left(WRITE, std::slice::from_ref(task));
+        (self.forwarder).request_for(task.principal, request, has_left, move |result, _| {
             drop(sender.send(result))
         });
         (self.context.wake)();
@@ -184,7 +184,7 @@ impl Router {
     }
 
     fn upload(&self, mut task: Task) {
-        let (principal, replies) = (task.principal, &mut Replies::new());
+        let replies = &mut Replies::new();
         let began = self.forwarder.now();
         task.must_not_stream = task.tail.count() > 0;
         let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
@@ -194,7 +194,7 @@ impl Router {
         for part in name.parts(&body) {
             let error = loop {
                 // The parts need the same owner as the execution, which for `ONCE` is the user.
-                match self.ask(principal, task.as_write(part.clone())) {
+                match self.ask(&task, task.as_write(part.clone())) {
                     None => return,
                     Some(Err(error)) if error.refusal() == Some(Cause::UploadsFull) => {
                         if Instant::now() > deadline {
@@ -210,12 +210,12 @@ impl Router {
             }
         }
         // Parts use no session. The execution would discard them if its session had ended.
-        if let Err(error) = self.empty_write(principal) {
+        if let Err(error) = self.empty_write(&task) {
             return task.fail(error, replies);
         }
         let execution = task.as_write(name.execution(&body));
         drop(body);
-        match self.ask(principal, execution) {
+        match self.ask(&task, execution) {
             Some(Ok(reply)) => self.distribute(vec![task], (WRITE, began), reply, replies),
             // The refusal has used up the number of a `ONCE` write, so a retry would get it again.
             Some(Err(error)) if task.once.is_some() => task.fail(cluster_error(&error), replies),
@@ -226,9 +226,9 @@ impl Router {
 
     /// Logs a write without commands, and returns its revision. The forwarder opens a new session
     /// for it if the old one has ended.
-    fn empty_write(&self, principal: Principal) -> Result<Revision, Value> {
+    fn empty_write(&self, task: &Task) -> Result<Revision, Value> {
         let empty = Outgoing::Write(new_request(vec![Job::empty()]).encode().into());
-        let reply = self.ask(principal, empty).ok_or_else(stopping)?;
+        let reply = self.ask(task, empty).ok_or_else(stopping)?;
         let results = response::decode(&reply.map_err(|error| not_executed(&error))?);
         let result = results.and_then(|mut results| results.pop());
         Ok(result.ok_or(unexpected_reply("wrong reply type"))?.revision)
@@ -236,8 +236,8 @@ impl Router {
 
     /// A copy of this node's state that has every write acknowledged so far. An empty write, unlike
     /// a read, also brings the state's cluster time up to date.
-    fn current_state(&self, principal: Principal) -> Result<Box<Kv>, Value> {
-        let revision = self.empty_write(principal)?;
+    fn current_state(&self, task: &Task) -> Result<Box<Kv>, Value> {
+        let revision = self.empty_write(task)?;
         let deadline = Instant::now() + PATIENCE;
         let is_stalled = || self.forwarder.node().is_some_and(|it| (it.is_stalled)());
         while Instant::now() < deadline && !self.workers.is_stopping() {
@@ -258,7 +258,7 @@ impl Router {
 
     fn stream(self: &Arc<Self>, mut task: Task) {
         let replies = &mut Replies::new();
-        let state = match self.current_state(task.principal) {
+        let state = match self.current_state(&task) {
             Ok(state) => state,
             Err(error) => return task.fail(error, replies),
         };
