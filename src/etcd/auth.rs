@@ -164,11 +164,12 @@ fn client_of(caller: &Caller, address: Option<SocketAddr>) -> Client {
     Client::Call(client.speaking(ETCD))
 }
 
-/// Continues a call with its user; `None`: the password is wrong. The verdict may come from the
-/// thread that applies the log, so the call returns to the event loop first.
+/// Returns a callback that continues a call with its user, or with `None` for a wrong password. The
+/// verdict may arrive on the thread that applies the log, so the call moves to the event loop.
 ///
-/// The Go client ends its watches for good at "no leader", and resumes them after any other
-/// `Unavailable`. So that error needs a missing leader, and a call that does not outlast outages.
+/// The Go client ends its watches for good at "no leader", but resumes them after any other
+/// `Unavailable`. A call therefore gets "no leader" only if the node has none, and never if the
+/// call `outlasts_outages`.
 fn resume(
     caller: Caller,
     outlasts_outages: bool,

@@ -38,7 +38,7 @@ pub(super) struct Caller {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum InDoubt {
     GiveUp,
-    /// It is sent until its result is known, so that the caller can undo it.
+    /// The forwarder resends the write until the result is known, so that the caller can undo it.
     Resolve,
 }
 

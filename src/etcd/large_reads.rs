@@ -25,7 +25,7 @@ use crate::raft::Index;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// How often a read that waits for the node checks whether it is still wanted.
 const POLL: Duration = Duration::from_millis(50);
-/// How long a read that waits for its client keeps its thread in one turn.
+/// How long a read waits for a slow client before it yields its thread to other clients.
 const TURN: Duration = Duration::from_millis(5);
 /// Reads run in parallel if each fits one of this many shares of the budget.
 const SHARES: u64 = 8;
@@ -34,7 +34,7 @@ const SHARES: u64 = 8;
 /// the memory, so one on each thread would take all of it.
 static WHOLE_BUDGET: Mutex<()> = Mutex::new(());
 
-/// How far the node's state must be.
+/// The log position that the node must have applied before it reads.
 #[derive(Clone, Copy)]
 pub(super) enum Position {
     Index(Index),
@@ -95,7 +95,7 @@ impl Read {
         let needs_more = matches!(result, Ok(Err(Refusal::Exceeded(_))));
         let turn = needs_more.then(|| WHOLE_BUDGET.lock());
         if needs_more {
-            // The read that had the budget may have been for the same client.
+            // The previous holder of the budget may have just filled this client's buffer.
             if self.must_wait_for_client() {
                 drop(turn);
                 return self.queue();

@@ -1,7 +1,7 @@
 //! Turns a credential into an identity that the node has confirmed.
 //!
-//! A node's users may be outdated, so nothing but diagnostics is granted by them alone. See "A
-//! stale node grants nothing" in `SECURITY.md`.
+//! A node's users may be outdated, so unconfirmed users grant only diagnostics. See "A stale
+//! node grants nothing" in `SECURITY.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,8 +54,8 @@ impl Frontend {
 
     /// Waits until the node's users are current, and passes on an identity that is not provisional.
     ///
-    /// `login` is the credential of a provisional `who`. If the confirmation rejects that, it is
-    /// verified once more: the same password may have been set again, with another salt.
+    /// `login` is the credential of a provisional `who`. If the confirmation rejects `who`, the
+    /// node verifies `login` again: the same password may have been set again, with another salt.
     pub fn confirm(
         self: &Arc<Self>,
         client: Client,
@@ -66,7 +66,7 @@ impl Frontend {
         let (frontend, began) = (self.clone(), self.forwarder.now());
         let had_leader = self.forwarder.has_leader();
         let confirmed = move |verdict| match (verdict, login) {
-            // The forwarder would not know that the request has already waited out an outage.
+            // The forwarder drops abandoned requests, but cannot see an outage that passed here.
             _ if !had_leader
                 && client.has_hung_up()
                 && frontend.forwarder.now() >= began + OUTAGE =>
@@ -81,7 +81,8 @@ impl Frontend {
         self.await_current_users(who, began + LONGEST_CALL, Box::new(confirmed));
     }
 
-    /// Like a forwarded request, this waits beyond its timeout for a leader that is busy.
+    /// Repeats a confirmation that has timed out while the leader is busy, because forwarded
+    /// requests wait for such a leader too.
     fn await_current_users(
         self: &Arc<Self>,
         who: ConnectionIdentity,

@@ -36,7 +36,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// client counts as waiting until its request has lasted this long and the node has no leader.
 pub const OUTAGE: Duration = Duration::from_millis(500);
 
-/// The connections to each node: large writes have their own, so that small requests pass them.
+/// The connections to each node. Large writes use the second, so that small requests need not wait.
 const LANES: usize = 2;
 
 /// Tells the time, from any origin.
@@ -75,8 +75,8 @@ pub enum Outgoing {
 /// Takes a request's result. It runs on any thread and must not block.
 type Then = Box<dyn FnOnce(Result<Reply, Error>, &mut Replies) + Send>;
 
-/// Tells whether a request's client has left. It is asked before each delayed attempt, and must not
-/// call the forwarder.
+/// Tells whether a request's client has left. The forwarder calls this function under its lock
+/// before each delayed attempt, so the function must not call the forwarder.
 pub type HasLeft = Box<dyn Fn(Delay) -> bool + Send>;
 
 /// The state of a request that is about to be sent late.

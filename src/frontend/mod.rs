@@ -35,8 +35,8 @@ thread_local! {
 /// Work that needs the event loop's access to the node.
 type Task = Box<dyn FnOnce(&mut dyn Service) + Send>;
 
-/// The shared layer of one node. Its queued work refers to it, so its users must
-/// [`stop`](Self::stop) it.
+/// The shared layer of one node. Queued work holds references to the layer, so a front end must
+/// call [`stop`](Self::stop) to break that cycle.
 pub(crate) struct Frontend {
     pub context: NodeContext,
     pub forwarder: Arc<Forwarder>,

@@ -16,7 +16,7 @@ const MAX_THREADS: usize = 4;
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Each kind of work has threads of its own, so that it never waits for a slow one of another.
+/// Each kind of work has its own threads, so that slow work of one kind delays no other kind.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A read whose reply is sent in pieces, as fast as its client takes them.
@@ -40,7 +40,7 @@ pub struct Claim {
 
 /// The waiting work of one kind and client. Never empty.
 struct Queue {
-    /// With the bytes of all its work.
+    /// Its `bytes` are the sum over the queued work.
     claim: Claim,
     work: VecDeque<(usize, Work)>,
 }

@@ -23,7 +23,7 @@ pub(crate) enum Outcome {
     Ok,
     /// The user lacks a permission.
     Denied,
-    /// The store has refused it, such as for its quota.
+    /// The store has refused the request, such as for its quota.
     Refused,
     NotLeader,
     Busy,
@@ -51,7 +51,7 @@ pub(crate) const OUTCOMES: [&str; 8] = [
 pub(crate) struct Counts {
     /// In the order of [`OUTCOMES`].
     pub outcomes: [u64; OUTCOMES.len()],
-    /// How long those took that ended well.
+    /// The latency of the successful requests.
     pub times: Times,
 }
 
@@ -68,6 +68,7 @@ impl Requests {
     }
 
     /// Each protocol and kind, with its counts.
+    #[cfg(feature = "cli")]
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, Counts)> {
         PROTOCOLS
             .into_iter()
@@ -78,7 +79,7 @@ impl Requests {
             })
     }
 
-    /// The kind, outcome and number of the requests that have not ended well, over all protocols.
+    /// The kind, outcome and number of the unsuccessful requests, over all protocols.
     pub fn failures(&self) -> Vec<(&'static str, &'static str, u64)> {
         let mut failures = Vec::new();
         for (kind, name) in KINDS.into_iter().enumerate() {

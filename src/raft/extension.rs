@@ -39,7 +39,7 @@ pub(crate) enum Extension {
 }
 
 impl Extension {
-    /// `None` for a message that is what its variant says.
+    /// `None` for an ordinary Raft message.
     pub fn of(message: &Message) -> Option<Self> {
         match *message {
             Message::HeartbeatReply {

@@ -387,8 +387,8 @@ impl Router {
         });
     }
 
-    /// If a batch may have been given up because some of its clients have left, runs the tasks of
-    /// the others again. Returns the tasks that have failed.
+    /// The forwarder gives up a whole batch when one of its clients has left, so this runs the
+    /// tasks of the other clients again. Returns the tasks that have failed.
     fn resend_for_present_clients(
         &self,
         needs: Flags,
@@ -526,8 +526,8 @@ impl Router {
     }
 }
 
-/// When to give up a batch of writes. One that may have been executed cannot be split, so it goes
-/// on for as long as any of its clients waits.
+/// Tells the forwarder when to give up a batch of writes. A batch that may have been executed
+/// cannot be split, so the forwarder resends it for as long as any of its clients waits.
 fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
     if needs & WRITE == 0 {
         return None;
@@ -541,7 +541,7 @@ fn has_left(needs: Flags, tasks: &[Task]) -> Option<HasLeft> {
     }))
 }
 
-/// A job counts as refused if any of its commands was. The store tells that by error codes alone.
+/// A job counts as refused if any of its commands was. Only the error codes show a refusal.
 fn outcome_of_job(result: &JobResult) -> Outcome {
     let refusal = |reply: &Value| match reply {
         Value::Error(text) if text.starts_with("NOPERM ") => Some(Outcome::Denied),

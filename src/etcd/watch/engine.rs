@@ -256,8 +256,8 @@ impl Engine {
         }
     }
 
-    /// Ends the streams, so that their clients resume at another node. The waits are fired, and
-    /// their calls ask the leader.
+    /// Ends the streams, so that their clients resume at another node. Also ends the waits of locks
+    /// and elections, whose calls then ask the leader.
     pub fn give_up_on_node(&mut self) {
         for id in Vec::from_iter(self.streams.keys().copied().filter(|id| *id != WAITS)) {
             self.close(id, Some(status::STALLED));

@@ -312,7 +312,7 @@ struct Reader<'a> {
     input: BufReader<&'a mut dyn Read>,
     limits: &'a Limits,
     is_forked: bool,
-    /// That of the state, once [`version`](Self::version) has read it.
+    /// Set by [`version`](Self::version), from the format version of the state.
     cluster_version: u32,
     etcd: Option<etcd::State>,
 }

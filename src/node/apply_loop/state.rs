@@ -98,7 +98,7 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(super) replies: Replies,
     /// The requests answered in this batch, for metrics.
     pub(super) asked: Vec<(RequestInfo, Bytes)>,
-    /// Those among them that are of this node's native clients, with their outcomes.
+    /// The answered requests of this node's native clients, with their outcomes, for metrics.
     pub(super) native: Vec<(RequestInfo, requests::Outcome)>,
     /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,

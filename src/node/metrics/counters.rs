@@ -91,7 +91,7 @@ impl Counters {
     }
 }
 
-/// `None` for the request of a node, whose front end counts it.
+/// `None` for a forwarded request, which the front end at its client's node counts.
 pub(crate) fn native_request<R>(waiter: &Waiter<R>) -> Option<RequestInfo> {
     match waiter {
         Waiter::Remote(to) if to.who() != ConnectionIdentity::Node => to.asked(),
@@ -99,7 +99,7 @@ pub(crate) fn native_request<R>(waiter: &Waiter<R>) -> Option<RequestInfo> {
     }
 }
 
-/// Only the replies of the key/value store are known to hold refusals.
+/// Recognizes the refusals of the key/value store. Other machines' replies count as successful.
 pub(crate) fn outcome_of(reply: &dyn Any) -> Outcome {
     match reply.downcast_ref() {
         Some(Reply::Denied(_)) => Outcome::Denied,

@@ -138,8 +138,8 @@ impl Follower {
                 entries,
                 commit,
             } => append(common, from, prev, entries, commit),
-            // The commit index of a heartbeat refers to the log of the directory that acknowledged
-            // it. A directory that may not respond has acknowledged nothing.
+            // The leader caps the commit index at what this node's id has acknowledged. A directory
+            // that may not respond has acknowledged nothing, so that index is its predecessor's.
             Message::Heartbeat { .. } if !common.may_respond(from) => {}
             _ if let Some(Extension::ReadIndexReply {
                 id,
