@@ -128,6 +128,7 @@ impl Checks {
         };
         let is_own = raft.role() == RoleName::Leader && entry.id.term == raft.term();
         if !is_own {
+            self.members.found(entry.id, &newest.configuration);
             return Ok(());
         }
         let index = raft.commit();

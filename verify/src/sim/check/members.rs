@@ -43,6 +43,8 @@ pub struct Members {
     founders: BTreeMap<NodeId, FolderId>,
     /// The configurations that leaders have appended and that may still be committed.
     made: BTreeMap<EntryId, Configuration>,
+    /// The entries of all configurations that were ever in `made`.
+    seen: BTreeSet<EntryId>,
     /// How many configurations leaders have appended.
     pub changes: u64,
 }
@@ -141,6 +143,14 @@ impl Members {
                 term,
                 configuration: (**configuration).clone(),
             });
+        }
+    }
+
+    /// Records a configuration in a node's log as pending, unless it was recorded before. A leader
+    /// can append one and step down within one step, and is then never seen to lead with it.
+    pub fn found(&mut self, id: EntryId, configuration: &Configuration) {
+        if self.seen.insert(id) {
+            self.made.insert(id, configuration.clone());
         }
     }
 
@@ -293,6 +303,7 @@ impl Members {
                 return fail(FIRST_COMMITTED, detail);
             }
         }
+        self.seen.insert(id);
         self.made.insert(id, next.clone());
         self.changes += 1;
         Ok(())
