@@ -28,6 +28,8 @@ use crate::latency::RoundTrip;
 use crate::raft::Index;
 use crate::tls::Stream;
 use crate::wire::client::{Ask, Request, Response};
+use crate::wire::members::MemberList;
+use crate::wire::routing::Routing;
 use crate::wire::versioned::Version;
 use crate::wire::{codec, frame, v3};
 
@@ -75,11 +77,16 @@ struct Inbox {
     reader: Option<Frames>,
     /// Why the connection was closed; `None` as long as it can be used.
     broken: Option<String>,
+    /// A member list that no call has received yet. The server sends each list only once, and a
+    /// call that missed it would not notice that the server belongs to another cluster.
+    unseen_members: Option<Box<MemberList>>,
 }
 
 /// The place into which the reader puts the answer to one request.
 struct Slot {
     is_large: bool,
+    /// Whether the request only looks for a new leader, on behalf of other calls.
+    is_probe: bool,
     /// The thread that waits for the answer.
     thread: Thread,
     /// Whether the thread has begun to wait for the answer. Before that it still writes its
@@ -104,6 +111,7 @@ impl Connection {
                 is_receiving: false,
                 reader: Some(frames),
                 broken: None,
+                unseen_members: None,
             }),
         }
     }
@@ -128,7 +136,10 @@ impl Connection {
         {
             return Ok(answer.into());
         }
-        let id = self.register(is_large(ask)).map_err(CallError::NotSent)?;
+        let is_probe = matches!(Routing::decode(known).0, Routing::AwaitLeader(_));
+        let id = self
+            .register(is_large(ask), is_probe)
+            .map_err(CallError::NotSent)?;
         let bytes = request(self.speaks, id, ask, known, deadline.at);
         let allowance = self.inbox.lock().round_trip.allowance();
         let until = deadline.extended(allowance).at;
@@ -174,7 +185,7 @@ impl Connection {
     }
 
     /// Creates a slot for a request of this thread. Returns the request's id.
-    fn register(&self, is_large: bool) -> Result<u64, String> {
+    fn register(&self, is_large: bool, is_probe: bool) -> Result<u64, String> {
         let mut inbox = self.inbox.lock();
         if let Some(why) = &inbox.broken {
             return Err(why.clone());
@@ -191,6 +202,7 @@ impl Connection {
                 thread: thread::current(),
                 listening: false,
                 is_large,
+                is_probe,
                 answer: None,
             },
         );
@@ -348,7 +360,12 @@ impl Inbox {
                     "the server answers request {id}, which was never sent"
                 ));
             }
-            if let Some(slot) = self.waiting.get_mut(&id) {
+            let members = members.or(self.unseen_members.take());
+            let slot = self.waiting.get_mut(&id);
+            if slot.as_ref().is_none_or(|slot| slot.is_probe) {
+                self.unseen_members.clone_from(&members);
+            }
+            if let Some(slot) = slot {
                 slot.answer = Some(Answered { answer, members });
                 slot.thread.unpark();
             }
@@ -427,7 +444,7 @@ mod tests {
         let stream = Stream::new(socket, None);
         let connection = Connection::new(stream, Frames::new(), Version::default());
         for _ in 0..requests {
-            let id = connection.register(false).unwrap();
+            let id = connection.register(false, false).unwrap();
             let mut inbox = connection.inbox.lock();
             inbox.waiting.get_mut(&id).unwrap().listening = true;
         }
@@ -460,6 +477,34 @@ mod tests {
             .lock()
             .deliver(responses)
             .unwrap()));
+    }
+
+    #[test]
+    fn a_member_list_for_a_probe_or_a_lost_request_also_reaches_the_next_call() {
+        let list = Some(Box::new(MemberList {
+            index: 8,
+            lineage: 1,
+            members: Vec::new(),
+        }));
+        for is_probe in [true, false] {
+            let connection = waiting(3);
+            let mut inbox = connection.inbox.lock();
+            if is_probe {
+                inbox.waiting.get_mut(&1).unwrap().is_probe = true;
+            } else {
+                inbox.leave(1);
+            }
+            let responses =
+                [(1, list.clone()), (2, None), (3, None)].map(|(id, members)| Response {
+                    id,
+                    answer: Answer::Busy,
+                    members,
+                });
+            inbox.deliver(responses.into()).unwrap();
+            let members_of = |id| &inbox.waiting[&id].answer.as_ref().unwrap().members;
+            assert_eq!(members_of(2), &list, "a call has missed the member list");
+            assert_eq!(members_of(3), &None);
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ use crate::raft::Index;
 use crate::tls::{self, Session};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{Caller, HandshakeError, MAX_HELLO, Welcome, client_hello};
+use crate::wire::members::MemberList;
 use crate::wire::versioned::Version;
 use crate::wire::{codec, frame};
 
@@ -35,6 +36,8 @@ const OVERHEAD: usize = 64;
 
 pub(super) struct Link {
     server: usize,
+    /// The member list of a dropped answer, for the next one. The server sends each list only once.
+    unseen_members: Option<Box<MemberList>>,
     stream: TcpStream,
     /// When the link began to connect.
     opened: Duration,
@@ -87,6 +90,7 @@ impl Link {
         };
         let mut link = Link {
             server,
+            unseen_members: None,
             stream: connect().map_err(|error: std::io::Error| error.kind().to_string())?,
             opened: now,
             round_trip: RoundTrip::default(),
@@ -297,6 +301,7 @@ impl Link {
                     "the server answers request {id}, which was never sent"
                 ));
             }
+            let members = members.or(self.unseen_members.take());
             // A late answer to a request that timed out is dropped.
             if let Some(waiting) = self.waiting.remove(&id) {
                 self.round_trip
@@ -307,6 +312,8 @@ impl Link {
                     at: self.heard,
                     result: Ok(Answered { answer, members }),
                 });
+            } else {
+                self.unseen_members = members;
             }
         }
     }
