@@ -179,6 +179,10 @@ fn status_works_without_a_quorum_and_marks_unreachable_nodes() {
         assert!(table.contains(&format!("node {id} at {address} does not answer: ")));
     }
     assert!(table.contains("1 of 3 voters answers") && table.contains("start the others"));
+    // A leader would hold the read instead of answering.
+    cluster.await_that("node 1 does not lead", || {
+        cluster.status(1).role != raftkv::raft::RoleName::Leader
+    });
     let output = cluster.run(&["--timeout", "1s", "get", "key"]);
     assert_eq!(output.status.code(), UNAVAILABLE, "{output:?}");
     let error = text(&output.stderr);

@@ -414,6 +414,15 @@ impl Call {
                 }
                 self.retry(server, AttemptError::NotSent(why))
             }
+            // The deadline has cut this read short, so the server's earlier answer says more.
+            Err(CallError::Lost(_))
+                if !self.can_be_in_doubt()
+                    && now >= self.deadline
+                    && now.saturating_sub(self.asked_at) < self.attempt_timeout / 2
+                    && self.failures.contains_key(&server) =>
+            {
+                AttemptOutcome::GoOn
+            }
             // The request was sent, and the server may have executed it.
             Err(CallError::Lost(why)) => {
                 self.unknown_outcome(now, server, AttemptError::Lost(why), routes)

@@ -518,3 +518,25 @@ fn an_attempt_that_the_deadline_cuts_short_does_not_hide_an_earlier_refusal() {
     let error = call.give_up(DEADLINE, &routes).to_string();
     assert!(error.contains("cannot confirm access"), "{error}");
 }
+
+#[test]
+fn a_read_that_the_deadline_cuts_short_does_not_hide_an_earlier_answer() {
+    for (left, is_kept) in [(SECOND / 100, true), (SECOND, false)] {
+        let mut routes = Routes::new(["a:1"], 7).unwrap();
+        let mut call = Call::new(Idempotency::Harmless, Duration::ZERO, DEADLINE, SECOND);
+        call.next(Duration::ZERO, &mut routes);
+        call.heard(Duration::ZERO, 0, not_leader(None), &mut routes);
+        call.next(Duration::ZERO, &mut routes);
+        assert!(matches!(
+            call.next(DEADLINE - left, &mut routes),
+            Next::Ask { .. }
+        ));
+        call.heard(DEADLINE, 0, lost(), &mut routes);
+        let last = call.last_words(&routes).remove(0).word;
+        assert_eq!(
+            matches!(last, AttemptError::NotLeader(_)),
+            is_kept,
+            "{last:?}"
+        );
+    }
+}
