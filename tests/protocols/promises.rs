@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -81,7 +81,8 @@ fn a_denied_key_and_a_full_quota_refuse_every_protocol_and_are_counted() {
     admin.put("filler", vec![0; 2 << 20]).unwrap();
     admin.set_quota(Quota::Bytes(1 << 20)).unwrap();
     assert_eq!(writer.put_all("a/more/", "v"), [const { Outcome::Full }; 5]);
-    assert_eq!(written(&admin, "b/"), written(&admin, "a/more/"));
+    assert_eq!(written(&admin, "b/"), [""; 0]);
+    assert_eq!(written(&admin, "a/more/"), [""; 0]);
     // A Clerk goes to the leader itself. gRPC and the gateway are both etcd.
     for outcome in ["denied", "refused"] {
         assert_eq!(
@@ -237,6 +238,7 @@ fn a_follower_with_a_hung_disk_ends_the_calls_that_wait_for_its_log() {
     subscriber.ask("SUBSCRIBE news");
 
     let _hung = syncs[follower].lock();
+    let hung_at = Instant::now();
     // The leader sends a limited number of appends that are not acknowledged.
     for _ in 0..400 {
         clerk.put("k", "v").unwrap();
@@ -255,4 +257,6 @@ fn a_follower_with_a_hung_disk_ends_the_calls_that_wait_for_its_log() {
     let end = lines.find(|line| line.get("next").is_none()).unwrap();
     assert_eq!(end["error"], "unavailable");
     assert_eq!(subscriber.rest(), "");
+    // Without the stall check, HTTP and Redis would also end these calls, but only after 60 s.
+    assert!(hung_at.elapsed() < Duration::from_secs(55));
 }
