@@ -43,12 +43,14 @@ pub(super) enum Identity {
 
 pub(super) struct Token {
     claim: Verified,
-    /// The token's text and password, if this node has not verified them yet.
+    /// The token's text, and the login sealed in it. Anyone with a backup can seal a token, so the
+    /// node must verify that password once. `None` if the node has done so and cached the result.
     unverified: Option<(String, Login)>,
 }
 
 impl Identity {
-    /// Accepts a verified token without a confirmation, which needs a quorum.
+    /// Accepts a cached token by this node's users alone. A confirmation would need a quorum, and
+    /// diagnostics must work without one.
     pub fn by_own_users(self) -> Self {
         match self {
             Self::Token(token) if token.unverified.is_none() => {

@@ -15,7 +15,8 @@ pub(super) type Handler = fn(Caller, Bytes) -> Started;
 pub(super) enum Method {
     /// Needs a login if there are users, as the streams do.
     Private(Handler),
-    /// Needs a login, but shows only diagnostics, so the node's own users decide.
+    /// Needs a login, but reveals no keys. The node accepts a cached token without asking the
+    /// leader, so that operators can still see the status when the cluster has no quorum.
     Diagnostic(Handler),
     /// Serves anonymous clients too.
     Public(Handler),

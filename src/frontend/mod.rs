@@ -85,7 +85,8 @@ impl Frontend {
         }))
     }
 
-    /// Whether clients that wait for this node's log should go to another node. Ask repeatedly.
+    /// Whether the node's log has stopped advancing, so that waiting clients should use another
+    /// node. The node probes the leader only when asked, so a caller must poll.
     pub fn is_stalled(&self) -> bool {
         (self.forwarder.node()).is_some_and(|node| (node.is_stalled)())
     }

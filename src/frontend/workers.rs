@@ -16,7 +16,8 @@ const MAX_THREADS: usize = 4;
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Each kind of work has its own threads, so that slow work of one kind delays no other kind.
+/// The pool limits the threads for each kind separately. A stream holds its thread while a slow
+/// client reads, and with one shared limit a few such clients would block all reads and uploads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A read whose reply is sent in pieces, as fast as its client takes them.

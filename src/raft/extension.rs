@@ -67,8 +67,8 @@ impl Extension {
         }
     }
 
-    /// The form on the wire. A follower's messages also carry its `level`, as its heartbeat
-    /// responses do.
+    /// Encodes the extension as the heartbeat or heartbeat response that released nodes can parse.
+    /// A heartbeat response has a field for the sender's highest cluster version, which is `level`.
     pub fn into_message(self, level: u32) -> Message {
         match self {
             Self::ReadIndexRequest { id } => Message::HeartbeatReply { round: id.0, level },

@@ -203,7 +203,8 @@ fn a_write_whose_client_left_during_an_outage_is_not_executed_afterwards() {
         assert!(outcomes.recv_timeout(Duration::from_secs(1)).is_err());
         nodes.restart(1);
     });
-    // A write that the node still had would be sent no later than these.
+    // The forwarder resends waiting writes as soon as it knows a leader. Once later writes have
+    // succeeded, an abandoned write that the forwarder had kept would have been sent too.
     wait_for(|| {
         (writer.put_all("after/", "v") == DONE)
             .then_some(())

@@ -414,7 +414,8 @@ impl Call {
                 }
                 self.retry(server, AttemptError::NotSent(why))
             }
-            // The deadline has cut this read short, so the server's earlier answer says more.
+            // The deadline left this read almost no time, so the timeout says nothing about the
+            // server. Recording it would hide the server's earlier answer from the final error.
             Err(CallError::Lost(_))
                 if !self.can_be_in_doubt()
                     && now >= self.deadline

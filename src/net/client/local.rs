@@ -24,8 +24,8 @@ pub struct LocalNode {
     pub(crate) copy: Arc<dyn Fn() -> Option<Box<dyn Any + Send>> + Send + Sync>,
     /// Whether the node leads, or hears a leader.
     pub(crate) has_leader: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Whether the node has lagged behind its leader for seconds without any progress. The node
-    /// checks only while it is asked, so ask repeatedly.
+    /// Whether the node has lagged behind its leader for seconds without any progress. Each call
+    /// may start a probe whose result only later calls see, so a caller must poll.
     pub(crate) is_stalled: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The node's id, its term and its cluster's lineage; `None` once the node has stopped.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))]

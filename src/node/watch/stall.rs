@@ -50,8 +50,10 @@ impl Stall {
     }
 }
 
-/// Whether the node is stalled. The answer comes from the probes that earlier calls have started,
-/// so a waiting client must ask repeatedly.
+/// Returns whether the node has lagged behind the leader for [`LIMIT`] without committing anything.
+///
+/// This function must not block, so it only starts a probe of the leader, and later calls see the
+/// result. A caller that asks once never learns of a stall.
 pub(super) fn is_stalled<S: StateMachine>(shared: &Arc<Shared<S>>) -> bool {
     let (commit, applied) = shared.with_raft(|raft| (raft.commit(), raft.applied_index()));
     let (now, mut stall) = (shared.uptime(), shared.stall.lock());
