@@ -140,7 +140,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Only the leader calls this, on a [copy](Self::copy) that has applied its whole log. If the
     /// result is logged at all, it is applied to exactly that state, at exactly `at`. Other
-    /// commands wait meanwhile, for at most 20 seconds.
+    /// commands wait meanwhile, for at most 20 seconds, unless they
+    /// [commute](Self::commutes_with_evaluation) with it.
     fn evaluate(&self, at: At, command: &Bytes) -> Bytes {
         let _ = at;
         command.clone()
@@ -151,6 +152,14 @@ pub trait StateMachine: Send + 'static {
     /// Only the last may have a visible effect, because a new leader may lack it.
     fn evaluate_in_parts(&self, at: At, command: &Bytes) -> Vec<Bytes> {
         vec![self.evaluate(at, command)]
+    }
+
+    /// Whether this command may be logged during a long [evaluation](Self::evaluate), at cluster
+    /// version `level`. The evaluation's result then follows it in the log, with a later index and
+    /// time, and must still have the effect for which it was computed.
+    fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
+        let _ = (command, level);
+        false
     }
 
     /// A copy of the machine, made in O(1), to which commands can be applied ahead of their commit.

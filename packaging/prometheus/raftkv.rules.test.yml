@@ -312,6 +312,43 @@ tests:
             exp_annotations:
               summary: "raftkv uses 90% of its memory quota"
               action: "Delete keys, or give every node more memory. See `kvcli help quota`."
+  - name: One database is nearly full, and another is a full cache.
+    interval: 15s
+    input_series:
+      - series: 'raftkv_quota_used_bytes{job="raftkv",instance="n1"}'
+        values: "1910x20"
+      - series: 'raftkv_quota_bytes{job="raftkv",instance="n1"}'
+        values: "2100x20"
+      - series: 'raftkv_shared_quota_used_bytes{job="raftkv",instance="n1"}'
+        values: "10x20"
+      - series: 'raftkv_shared_quota_bytes{job="raftkv",instance="n1"}'
+        values: "100x20"
+      - series: 'raftkv_database_used_bytes{job="raftkv",instance="n1",db="1"}'
+        values: "900x20"
+      - series: 'raftkv_database_quota_bytes{job="raftkv",instance="n1",db="1"}'
+        values: "1000x20"
+      - series: 'raftkv_database_evictable_percent{job="raftkv",instance="n1",db="1"}'
+        values: "0x20"
+      - series: 'raftkv_database_used_bytes{job="raftkv",instance="n1",db="2"}'
+        values: "1000x20"
+      - series: 'raftkv_database_quota_bytes{job="raftkv",instance="n1",db="2"}'
+        values: "1000x20"
+      - series: 'raftkv_database_evictable_percent{job="raftkv",instance="n1",db="2"}'
+        values: "100x20"
+    alert_rule_test:
+      - alertname: RaftkvQuotaNearlyUsed
+        eval_time: 2m
+        exp_alerts: []
+      - alertname: RaftkvDatabaseQuotaNearlyUsed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels:
+              job: "raftkv"
+              db: "1"
+              severity: "warning"
+            exp_annotations:
+              summary: "Database 1 uses 90% of its quota"
+              action: "Delete keys, or raise it with `kvcli --db 1 quota SIZE`."
   - name: The next snapshot of a node may find no room.
     interval: 15s
     input_series:

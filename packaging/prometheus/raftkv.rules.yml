@@ -117,7 +117,8 @@ groups:
       # At the quota, writes that add data are refused, unless keys can be evicted.
       - alert: RaftkvQuotaNearlyUsed
         expr: >-
-          max by (job) (raftkv_quota_used_bytes / (raftkv_quota_bytes > 0)) > 0.8
+          max by (job) ((raftkv_shared_quota_used_bytes or raftkv_quota_used_bytes)
+          / ((raftkv_shared_quota_bytes or raftkv_quota_bytes) > 0)) > 0.8
           unless max by (job) (raftkv_quota_evictable_percent) >= 20
         for: 1m
         labels:
@@ -125,6 +126,17 @@ groups:
         annotations:
           summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its memory quota"
           action: "Delete keys, or give every node more memory. See `kvcli help quota`."
+
+      - alert: RaftkvDatabaseQuotaNearlyUsed
+        expr: >-
+          max by (job, db) (raftkv_database_used_bytes / raftkv_database_quota_bytes) > 0.8
+          unless max by (job, db) (raftkv_database_evictable_percent) >= 20
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Database {{ $labels.db }} uses {{ $value | humanizePercentage }} of its quota"
+          action: "Delete keys, or raise it with `kvcli --db {{ $labels.db }} quota SIZE`."
 
       # A snapshot is written beside the two existing ones, and the log grows meanwhile.
       - alert: RaftkvLittleSpace

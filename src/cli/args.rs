@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use super::commands::backup::contents::Contents;
-use super::commands::help;
+use super::commands::{database, help};
 use super::dispatch::{Backend, Session};
 use super::error::{UsageError, exit, write_line};
 use super::interrupt::Interrupt;
@@ -45,8 +45,8 @@ pub struct Args {
     #[arg(long, env = "RAFTKV_CLUSTER_NAME", value_name = "NAME")]
     cluster_name: Option<String>,
 
-    /// Select a database for the key commands: 0 to 15
-    #[arg(short = 'n', long, value_name = "N", value_parser = database)]
+    /// Select a database for the key commands, quota and the grants of user: 0 to 15
+    #[arg(short = 'n', long, value_name = "N", value_parser = database_number)]
     db: Option<u8>,
 
     /// Read from this backup file instead of a cluster
@@ -144,6 +144,12 @@ fn run(args: &Args) -> Result<u8, UsageError> {
         _ => {}
     }
     let request = args.request()?;
+    if let Some(request) = &request
+        && let Some(number) = database::chosen(request, args.db)
+        && let Some(warning) = database::check_option(request, number)?
+    {
+        write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
+    }
     let options = args.options(request.as_ref().and_then(Invocation::command))?;
     let backup = args.backup.as_deref().map(Contents::open);
     let backup = backup.transpose().map_err(UsageError)?;
@@ -214,6 +220,16 @@ impl Args {
         if self.db.is_some_and(|number| number != 0) {
             return Err(UsageError("bench uses only database 0: omit --db".into()));
         }
+        if self.backup.is_some() {
+            return Err(UsageError(
+                "bench writes to a cluster: omit --backup".into(),
+            ));
+        }
+        if self.timing || self.stats || self.stop_on_error {
+            let text =
+                "kvcli: warning: --timing, --stats and --stop-on-error have no effect on bench";
+            write_line(&mut io::stderr(), text);
+        }
         let options = self.options(None)?;
         let format = self.output.unwrap_or(Format::Table);
         let ended = bench::run(&args, &self.servers()?, &options, format);
@@ -278,7 +294,7 @@ impl Args {
     }
 }
 
-fn database(text: &str) -> Result<u8, String> {
+fn database_number(text: &str) -> Result<u8, String> {
     values::database(text.as_bytes())
 }
 

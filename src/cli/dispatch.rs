@@ -128,7 +128,16 @@ impl Session {
     ) -> Result<Outcome, Failure> {
         let database = database::resolve(invocation, self.selected)?;
         self.clerk.select(database);
+        let chosen = database::chosen(invocation, self.selected);
         match &invocation.action {
+            Action::Command(Command::User(command)) => {
+                let answer = user::execute_in(&self.clerk, command, chosen, printer.is_piped())?;
+                printer.answer(&answer)?;
+                Ok(Outcome {
+                    note: user::note(&self.clerk, command).filter(|_| !printer.is_single()),
+                    ..Outcome::default()
+                })
+            }
             Action::Command(command) => self.execute(command, database, printer),
             Action::Count => {
                 printer.answer(&Answer::Number(database::count(&self.clerk, database)?))?;
@@ -144,7 +153,7 @@ impl Session {
                 Ok(Outcome::default())
             }
             Action::Verify => print(verify::run(&self.clerk, &self.interrupt), printer),
-            Action::Quota(args) => print(quota::run(&self.clerk, *args), printer),
+            Action::Quota(args) => print(quota::run(&self.clerk, *args, chosen), printer),
             Action::History(args) => print(history::run(&self.clerk, *args), printer),
             Action::Show(args) => print(show::run(&self.clerk, database, args), printer),
             Action::Export(args) => self.export(args, printer),
@@ -234,11 +243,6 @@ impl Session {
             outcome.note = Some(defaults::HINT.into());
         }
         printer.answer(&answer)?;
-        if let Command::User(subcommand) = command
-            && !printer.is_single()
-        {
-            outcome.note = user::note(&self.clerk, subcommand);
-        }
         if let Command::Lease(LeaseCommand::Keep { lease, once: false }) = command {
             return Err(lease::keep(&self.clerk, *lease, &self.interrupt));
         }
@@ -290,11 +294,11 @@ impl Session {
             Command::Doctor => of(doctor::run(clerk, matches!(self.backend, Backend::Tcp))?),
             Command::Members => Answer::Members(Listing::new(clerk.members()?)),
             Command::ChangeMembers { change, force } => self.change_members(change, *force)?,
-            Command::User(subcommand) => user::execute(clerk, subcommand, printer.is_piped())?,
             Command::Tls(args) => of(tls::init(args)?),
             Command::Help(name) => help::answer(*name),
-            // Handled by `execute`.
-            Command::Scan(_)
+            // Handled by the callers.
+            Command::User(_)
+            | Command::Scan(_)
             | Command::Watch(_)
             | Command::Hold(_)
             | Command::Top

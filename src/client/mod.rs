@@ -33,7 +33,7 @@ pub(crate) use api::preview::{Preview, Start};
 pub(crate) use api::redis::{Replies, transaction};
 pub use api::txn::Txn;
 pub use api::watch::{Changeset, Ended, WatchStop, Watcher};
-pub(crate) use cause::{Cause, LEADER_DIED};
+pub(crate) use cause::Cause;
 pub use clerk::{Canceller, CasOutcome, Clerk, Pages};
 pub use error::{AttemptError, EndpointError, Error, Kind};
 pub use options::{Options, Stats};

@@ -1,39 +1,29 @@
 //! Decides on whose behalf a call runs, and serves the Auth service.
 
-use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::call::Credentials;
-use super::caller::{Caller, decode};
-use super::methods::Started;
+use super::caller::{Caller, Started, decode};
 use super::server::Server;
-use super::{cluster, pb, status, token};
+use super::token::{self, Signer, Verified, sealed};
+use super::{cluster, pb, status};
 use crate::audit::ETCD;
+use crate::client::RequestKind;
 use crate::frontend::access::{Client, Verdict};
+use crate::frontend::forwarder::Outgoing;
 use crate::grpc::{Code, Status};
+use crate::kv::Administration;
+use crate::kv::policy::cluster_version;
 use crate::net::{LoginClient, LoginError};
-use crate::users::{ConnectionIdentity, Principal, UserId, Users};
+use crate::users::{ConnectionIdentity, Principal, TokenKey, User, UserId, Users};
 use crate::wire::handshake::Login;
 
 /// Some clients never log in again, and rely on etcd to extend a token while it is used.
 const TOKEN_LIFETIME_S: u64 = 24 * 3600;
 const MAX_TOKENS: usize = 8192;
-
-/// The tokens whose passwords this node has verified.
-#[derive(Default)]
-pub(super) struct Tokens(Mutex<HashMap<String, Verified>>);
-
-#[derive(Clone)]
-struct Verified {
-    user: UserId,
-    /// The user's password hash at the time.
-    hash: String,
-    expires_s: u64,
-}
 
 pub(super) enum Identity {
     Known(Principal),
@@ -43,9 +33,16 @@ pub(super) enum Identity {
 
 pub(super) struct Token {
     claim: Verified,
-    /// The token's text, and the login sealed in it. Anyone with a backup can seal a token, so the
-    /// node must verify that password once. `None` if the node has done so and cached the result.
-    unverified: Option<(String, Login)>,
+    /// The token's text, and what is left to check. `None` if the node has cached the result.
+    unverified: Option<(String, Proof)>,
+}
+
+/// Anyone with a backup can sign or seal a token, so the node checks one of these once.
+enum Proof {
+    /// The cluster must know the key of the signature.
+    Key(TokenKey),
+    /// The sealed password must be right.
+    Password(Login),
 }
 
 impl Identity {
@@ -58,12 +55,6 @@ impl Identity {
             }
             identity => identity,
         }
-    }
-}
-
-impl Verified {
-    fn has_password_of(&self, users: &Users) -> bool {
-        (users.get(self.user)).is_some_and(|user| user.password == self.hash)
     }
 }
 
@@ -91,7 +82,7 @@ pub(super) fn identify(
         };
     };
     let (token, now_s) = (token.strip_prefix("Bearer ").unwrap_or(token), now_s());
-    if let Some(known) = server.tokens.0.lock().get(token)
+    if let Some(known) = server.tokens.verified.lock().get(token)
         && now_s < known.expires_s
         && known.has_password_of(&users)
     {
@@ -100,17 +91,24 @@ pub(super) fn identify(
             unverified: None,
         })));
     }
-    let opened = token::open(token, |id| users.get(id), now_s).ok_or(status::INVALID_TOKEN)?;
-    let login = Login {
-        user: opened.user.name.clone(),
-        password: opened.password,
+    let find = |id| users.get(id);
+    let (user, expires_s, proof) = match token::verify(token, find, now_s) {
+        Some(signed) => (signed.user, signed.expires_s, Proof::Key(signed.key)),
+        None => {
+            let opened = sealed::open(token, find, now_s).ok_or(status::INVALID_TOKEN)?;
+            let login = Login {
+                user: opened.user.name.clone(),
+                password: opened.password,
+            };
+            (opened.user, opened.expires_s, Proof::Password(login))
+        }
     };
     Ok(Identity::Token(Box::new(Token {
-        unverified: Some((token.into(), login)),
+        unverified: Some((token.into(), proof)),
         claim: Verified {
-            user: opened.user.id,
-            hash: opened.user.password.clone(),
-            expires_s: opened.expires_s,
+            user: user.id,
+            hash: user.password.clone(),
+            expires_s,
         },
     })))
 }
@@ -125,12 +123,18 @@ impl Token {
         then: impl FnOnce(Caller) + Send + 'static,
     ) -> Result<(), Status> {
         let Self { claim, unverified } = self;
-        let (text, login) = unverified.unzip();
+        let (text, key, login) = match unverified {
+            Some((text, Proof::Key(key))) => (Some(text), Some(key), None),
+            Some((text, Proof::Password(login))) => (Some(text), None, Some(login)),
+            None => (None, None, None),
+        };
         let permits = caller.admit(|it| &it.tokens, text.as_ref().map_or(0, String::len))?;
         let user = claim.user;
         let checked = move |mut caller: Caller, user: Result<Option<UserId>, Status>| {
             drop(permits);
-            let is_current = claim.has_password_of(&(caller.server.context.users)());
+            let users = (caller.server.context.users)();
+            let is_current = claim.has_password_of(&users)
+                && key.is_none_or(|key| users.token_keys().contains(&key));
             match user {
                 Ok(Some(user)) if user == claim.user && is_current => {
                     caller.principal = Principal::NodeFor(user);
@@ -139,8 +143,8 @@ impl Token {
                 Err(status) => return caller.sink.finish(status),
             }
             if let Some(text) = text {
-                let mut tokens = caller.server.tokens.0.lock();
-                // Verifying a token again is cheap, because the node remembers right passwords.
+                let mut tokens = caller.server.tokens.verified.lock();
+                // Verifying a token again is cheap.
                 if tokens.len() >= MAX_TOKENS {
                     tokens.clear();
                 }
@@ -212,19 +216,45 @@ pub(super) fn authenticate(caller: Caller, address: Option<SocketAddr>, message:
     let (frontend, client) = (caller.server.frontend.clone(), client_of(&caller, address));
     let then = resume(caller, false, move |caller, user| {
         drop(permits);
-        let (users, expires_s) = ((caller.server.context.users)(), now_s() + TOKEN_LIFETIME_S);
-        let seal = |id| token::seal(users.get(id)?, &password, expires_s);
-        match user.and_then(|id| id.and_then(seal).ok_or(status::AUTH_FAILED)) {
-            Ok(token) => {
-                caller.sink.connection().inspect(|it| it.trust());
-                let (_, header) = cluster::look(&caller);
-                caller.respond(&pb::AuthenticateResponse { header, token });
-            }
+        let users = (caller.server.context.users)();
+        match user.and_then(|id| id.and_then(|id| users.get(id)).ok_or(status::AUTH_FAILED)) {
+            Ok(user) => issue(caller, user, &users, &password),
             Err(status) => caller.sink.finish(status),
         }
     });
     frontend.authenticate(client, login, then);
     Ok(None)
+}
+
+/// Answers a login with a token, once the cluster knows this node's key.
+fn issue(caller: Caller, user: &User, users: &Users, password: &str) {
+    let (server, expires_s) = (caller.server.clone(), now_s() + TOKEN_LIFETIME_S);
+    let (node, header) = cluster::look(&caller);
+    let respond = move |token: Result<String, Status>| match token {
+        Ok(token) => {
+            caller.sink.connection().inspect(|it| it.trust());
+            caller.respond(&pb::AuthenticateResponse { header, token });
+        }
+        Err(status) => caller.sink.finish(status),
+    };
+    if node.level < cluster_version::DATABASES {
+        return respond(sealed::seal(user, password, expires_s).ok_or(status::AUTH_FAILED));
+    }
+    let Some(signer) = server.tokens.signer.get_or_init(Signer::generate) else {
+        let why = "raftkv: the system provides no random numbers";
+        return respond(Err(status::other(Code::Internal, why)));
+    };
+    let token = signer.sign(user, expires_s);
+    if users.token_keys().contains(&signer.key()) {
+        return respond(Ok(token));
+    }
+    let command = Administration::AddTokenKey(signer.key()).to_bytes();
+    let request = Outgoing::Native(RequestKind::Submit(command));
+    (server.frontend.forwarder).request(Principal::Node, request, move |reply, _| {
+        let added = reply.map_err(|error| status::status_of_error(&error));
+        respond(added.map(|_| token));
+    });
+    server.frontend.wake();
 }
 
 pub(super) fn auth_status(caller: Caller, message: Bytes) -> Started {

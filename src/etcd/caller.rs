@@ -6,12 +6,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::call::Sink;
-use super::large_reads::{self, Position};
+use super::large_reads;
 use super::load::{Load, Loads, Permit};
 use super::pb;
 use super::server::Server;
 use super::status::{self, status_of, status_of_error};
 use crate::frontend::forwarder::{Delay, Outgoing};
+use crate::frontend::local_state::Position;
 use crate::grpc::{Code, Status};
 use crate::kv::Reply;
 use crate::kv::etcd::request::{self, MAX_REQUEST, Request};
@@ -41,6 +42,9 @@ pub(super) enum InDoubt {
     /// The forwarder resends the write until the result is known, so that the caller can undo it.
     Resolve,
 }
+
+/// The result of starting a call. One that waits returns a value whose drop cancels it.
+pub(super) type Started = Result<Option<Box<dyn Send>>, Status>;
 
 type Header = Option<pb::ResponseHeader>;
 

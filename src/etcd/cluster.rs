@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::caller::{Caller, decode};
-use super::methods::Started;
+use super::caller::{Caller, Started, decode};
 use super::{VERSION, pb, status};
 use crate::frontend::forwarder::REQUEST_TIMEOUT;
 use crate::frontend::workers::{Claim, Kind};
@@ -48,19 +47,22 @@ pub(super) fn member_list(caller: Caller, message: Bytes) -> Started {
     Ok(None)
 }
 
-/// Whether the store is full or nearly so. A large write can be refused earlier.
+/// Whether database 0 is full or nearly so. A large write can be refused earlier.
 fn is_full(node: &client::Status) -> bool {
+    let node = node.for_database(0);
     let value = |name| node.gauge(name).unwrap_or(0);
     let quota = value(gauge::QUOTA_BYTES);
     // A write that would exceed the quota is refused, so a full store stays just below it.
     let is_at_quota = quota > 0 && value(gauge::USED_BYTES) >= quota - quota / 100;
-    is_at_quota || value(gauge::DISK_LOW) > 0 || node.disk.no_space.is_some()
+    let can_evict = value(gauge::EVICTABLE_PERCENT) > 0;
+    is_at_quota && !can_evict || value(gauge::DISK_LOW) > 0 || node.disk.no_space.is_some()
 }
 
 pub(super) fn status(caller: Caller, message: Bytes) -> Started {
     let pb::StatusRequest {} = decode(message)?;
     let (node, header) = look(&caller);
-    let bytes = |name| node.gauge(name).unwrap_or(0) as i64;
+    let usage = node.for_database(0);
+    let bytes = |name| usage.gauge(name).unwrap_or(0) as i64;
     let leader = node.leader.filter(|_| caller.server.has_leader());
     let mut errors = Vec::new();
     if leader.is_none() {

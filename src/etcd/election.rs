@@ -5,9 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::caller::{Caller, Permits, decode, encode};
+use super::caller::{Caller, Permits, Started, decode, encode};
 use super::kv::key_value;
-use super::methods::Started;
 use super::{pb, queue, status, watch};
 use crate::grpc::{Code, Status};
 use crate::kv::Revision;

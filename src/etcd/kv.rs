@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use super::caller::{Caller, decode};
-use super::methods::Started;
+use super::caller::{Caller, Started, decode};
 use super::{pb, requests, status};
 use crate::grpc::Status;
 use crate::kv::etcd::request::Request;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::caller::{Caller, decode, encode};
-use super::methods::Started;
+use super::caller::{Caller, Started, decode, encode};
 use super::{pb, status};
 use crate::grpc::Status;
 use crate::kv::etcd::request::{MAX_OPS, Request};

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 
-use super::caller::{Caller, decode, encode};
-use super::methods::Started;
+use super::caller::{Caller, Started, decode, encode};
 use super::{pb, queue};
 use crate::kv::etcd::request::Request;
 

@@ -2,12 +2,10 @@
 
 use bytes::Bytes;
 
-use super::caller::Caller;
+use super::caller::{Caller, Started};
 use super::{auth, cluster, election, kv, leases, locks, status};
 use crate::grpc::{Code, Status};
 
-/// The result of starting a call. One that waits returns a value whose drop cancels it.
-pub(super) type Started = Result<Option<Box<dyn Send>>, Status>;
 /// Starts a call with its only request.
 pub(super) type Handler = fn(Caller, Bytes) -> Started;
 

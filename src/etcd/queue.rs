@@ -12,8 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::caller::{Caller, InDoubt, Permits};
-use super::methods::Started;
+use super::caller::{Caller, InDoubt, Permits, Started};
 use super::{pb, status, watch};
 use crate::frontend::forwarder::Outgoing;
 use crate::grpc::{Code, Status};

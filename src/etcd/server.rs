@@ -4,9 +4,9 @@ use std::io;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::auth::Tokens;
 use super::headers::Headers;
 use super::load::Loads;
+use super::token::Tokens;
 use super::watch::Hub;
 use crate::frontend::Frontend;
 use crate::net::{NodeContext, Service};

@@ -205,16 +205,16 @@ fn only_the_current_leader_of_an_election_can_proclaim_and_resign() {
 }
 
 #[test]
-fn a_large_read_takes_no_local_copy_before_the_leaders_index_is_applied() {
+fn a_large_read_uses_no_local_copy_before_the_leaders_index_is_applied() {
     let mut front = FrontEnd::new(false);
     front.put("k", 300_000).unwrap();
     let (events, asked) = bounded(4);
-    let copies = events.clone();
     // This node stops without applying anything.
     front.server.headers.node.get_or_init(|| LocalNode {
-        events: Arc::new(move |index, _| events.try_send(Some(index)).unwrap()),
-        copy: Arc::new(move || copies.try_send(None).ok().and(None)),
+        events: Arc::new(move |index, _| events.try_send(index).unwrap()),
+        copy: Arc::new(|| Some(Box::new(crate::kv::Kv::new(Default::default())))),
         confirm: Arc::new(drop),
+        time_ms: Arc::new(|| 0),
         has_leader: Arc::new(|| true),
         is_stalled: Arc::new(|| false),
         identity: Arc::new(|| None),
@@ -222,10 +222,7 @@ fn a_large_read_takes_no_local_copy_before_the_leaders_index_is_applied() {
         memory_limit: None,
     });
     assert_eq!(front.keys(), Err(status::STOPPED));
-    assert_eq!(
-        Vec::from_iter(asked.try_iter()),
-        [Some(front.node.last_index())]
-    );
+    assert_eq!(Vec::from_iter(asked.try_iter()), [front.node.last_index()]);
 }
 
 impl FrontEnd {
@@ -233,12 +230,13 @@ impl FrontEnd {
     fn serve_large_reads(&self, gate: &Arc<Mutex<()>>) {
         let (node, gate) = (self.node.clone(), gate.clone());
         self.server.headers.node.get_or_init(|| LocalNode {
-            events: Arc::new(move |index, then| {
+            events: Arc::new(|index, then| then(index, Box::new(()))),
+            copy: Arc::new(move || {
                 drop(gate.lock());
-                then(index, Box::new(()));
+                Some(Box::new(node.store()))
             }),
-            copy: Arc::new(move || Some(Box::new(node.store()))),
             confirm: Arc::new(drop),
+            time_ms: Arc::new(|| 0),
             has_leader: Arc::new(|| true),
             is_stalled: Arc::new(|| false),
             identity: Arc::new(|| None),

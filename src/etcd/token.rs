@@ -1,71 +1,111 @@
 //! The tokens that `Authenticate` issues.
 //!
 //! Every node must accept a token, yet a backup holds all replicated state and must not suffice to
-//! forge one. So a token carries the password, sealed under a key derived from the user's stored
-//! hash, and a node that opens it still has to verify the password. A new password ends all tokens.
+//! forge one. So a node signs tokens with a key that never leaves its memory, and the cluster
+//! stores the public key. The signature covers the user's password hash, so a new password ends all
+//! tokens. A token holds nothing secret.
 //!
-//! The layout is the user's id, the expiry in Unix seconds, a nonce, and the sealed password.
+//! The layout is [`MARK`], then in Base64 the user's id, the expiry in Unix seconds, the public key
+//! and the signature. Below cluster version 7, tokens are [`sealed`] instead.
+
+pub(super) mod sealed;
+
+use std::collections::HashMap;
+use std::sync::OnceLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
+use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 
-use crate::users::{MAX_PASSWORD, User, UserId};
+use crate::users::{TokenKey, User, UserId, Users};
 
-/// Passwords are padded to a multiple of this, to hide their length.
-const BLOCK: usize = 32;
-/// Separates the password from its padding of zeros.
-const END: u8 = 1;
-const MAX_TOKEN: usize = 2 * MAX_PASSWORD + 256;
+/// Its dot is in no sealed token.
+const MARK: &str = "2.";
+/// The bytes that the signature follows.
+const HEAD: usize = 8 + 8 + size_of::<TokenKey>();
+const SIGNATURE: usize = 64;
 
-pub(super) struct Opened<'a> {
-    pub user: &'a User,
-    pub password: String,
+/// What a node keeps about tokens.
+#[derive(Default)]
+pub(super) struct Tokens {
+    /// The tokens that this node has verified.
+    pub verified: Mutex<HashMap<String, Verified>>,
+    pub signer: OnceLock<Option<Signer>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Verified {
+    pub user: UserId,
+    /// The user's password hash at the time.
+    pub hash: String,
     pub expires_s: u64,
 }
 
-fn key(user: &User) -> Option<LessSafeKey> {
-    // A user without a password has no secret to derive a key from.
-    let hash = Some(user.password.as_bytes()).filter(|it| !it.is_empty())?;
-    let secret = Salt::new(HKDF_SHA256, b"raftkv etcd token").extract(hash);
-    let key = secret.expand(&[], &CHACHA20_POLY1305).ok()?;
-    Some(LessSafeKey::new(UnboundKey::from(key)))
+impl Verified {
+    pub fn has_password_of(&self, users: &Users) -> bool {
+        (users.get(self.user)).is_some_and(|user| user.password == self.hash)
+    }
 }
 
-pub(super) fn seal(user: &User, password: &str, expires_s: u64) -> Option<String> {
-    let head = [user.id.to_le_bytes(), expires_s.to_le_bytes()].concat();
-    let mut nonce = [0; NONCE_LEN];
-    SystemRandom::new().fill(&mut nonce).ok()?;
-    let mut sealed = [password.as_bytes(), &[END]].concat();
-    sealed.resize(sealed.len().next_multiple_of(BLOCK), 0);
-    let unique = Nonce::assume_unique_for_key(nonce);
-    (key(user)?.seal_in_place_append_tag(unique, Aad::from(&head), &mut sealed)).ok()?;
-    Some(URL_SAFE_NO_PAD.encode([&head, &nonce[..], &sealed].concat()))
+/// A node's key.
+pub(super) struct Signer(Ed25519KeyPair);
+
+/// A token with a correct signature. It is valid only if the cluster knows its key.
+pub(super) struct Signed<'a> {
+    pub user: &'a User,
+    pub expires_s: u64,
+    pub key: TokenKey,
+}
+
+fn message(head: &[u8], user: &User) -> Vec<u8> {
+    [head, user.password.as_bytes()].concat()
+}
+
+impl Signer {
+    /// `None` if the system provides no random numbers.
+    pub fn generate() -> Option<Self> {
+        let mut seed = [0; 32];
+        SystemRandom::new().fill(&mut seed).ok()?;
+        Ed25519KeyPair::from_seed_unchecked(&seed).ok().map(Self)
+    }
+
+    pub fn key(&self) -> TokenKey {
+        let bytes = self.0.public_key().as_ref();
+        bytes.try_into().expect("an Ed25519 key has 32 bytes")
+    }
+
+    pub fn sign(&self, user: &User, expires_s: u64) -> String {
+        let mut token = [user.id.to_le_bytes(), expires_s.to_le_bytes()].concat();
+        token.extend(self.key());
+        let signature = self.0.sign(&message(&token, user));
+        token.extend(signature.as_ref());
+        format!("{MARK}{}", URL_SAFE_NO_PAD.encode(token))
+    }
 }
 
 /// `None` unless the token is intact, has not expired, and is for a current password hash.
-pub(super) fn open<'a>(
+pub(super) fn verify<'a>(
     token: &str,
     find: impl FnOnce(UserId) -> Option<&'a User>,
     now_s: u64,
-) -> Option<Opened<'a>> {
-    let token = Some(token).filter(|it| it.len() <= MAX_TOKEN)?;
-    let mut bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
-    let (head, rest) = bytes.split_first_chunk_mut::<16>()?;
-    let (nonce, sealed) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
-    let user = find(UserId::from_le_bytes(*head.first_chunk()?))?;
-    let expires_s = u64::from_le_bytes(*head.last_chunk()?);
-    let nonce = Nonce::assume_unique_for_key(*nonce);
-    let padded = (key(user)?.open_in_place(nonce, Aad::from(head), sealed)).ok()?;
-    let end = padded.iter().rposition(|byte| *byte == END)?;
-    let password = String::from_utf8(padded[..end].to_vec()).ok()?;
-    // An empty password would be taken for a verified client certificate.
-    (now_s < expires_s && !password.is_empty()).then_some(Opened {
+) -> Option<Signed<'a>> {
+    let mut bytes = [0; HEAD + SIGNATURE];
+    let len = URL_SAFE_NO_PAD.decode_slice(token.strip_prefix(MARK)?, &mut bytes);
+    let (head, signature) = bytes[..len.ok()?].split_at_checked(HEAD)?;
+    let (id, rest) = head.split_first_chunk()?;
+    let (expires_s, key) = rest.split_first_chunk()?;
+    let (user, expires_s) = (
+        find(u64::from_le_bytes(*id))?,
+        u64::from_le_bytes(*expires_s),
+    );
+    let verifier = UnparsedPublicKey::new(&ED25519, key);
+    verifier.verify(&message(head, user), signature).ok()?;
+    (now_s < expires_s).then_some(Signed {
         user,
-        password,
         expires_s,
+        key: key.try_into().ok()?,
     })
 }
 
@@ -73,7 +113,7 @@ pub(super) fn open<'a>(
 mod tests {
     use super::*;
 
-    fn user(hash: &str) -> User {
+    pub(super) fn user(hash: &str) -> User {
         User {
             id: 7,
             name: "ann".into(),
@@ -82,36 +122,30 @@ mod tests {
         }
     }
 
-    fn password(token: &str, user: &User, now_s: u64) -> Option<String> {
-        open(token, |_| Some(user), now_s).map(|it| it.password)
+    fn is_valid(token: &str, user: &User, now_s: u64) -> bool {
+        verify(token, |_| Some(user), now_s).is_some()
     }
 
     #[test]
     fn a_token_ends_at_its_expiry_and_with_its_password() {
-        for secret in ["secret", "\u{1}\0", &"x".repeat(MAX_PASSWORD)] {
-            let token = seal(&user("hash"), secret, 100).unwrap();
-            assert_eq!(password(&token, &user("hash"), 99).unwrap(), secret);
-            assert_eq!(password(&token, &user("hash"), 100), None);
-            assert_eq!(password(&token, &user("new hash"), 99), None);
-        }
+        let token = Signer::generate().unwrap().sign(&user("hash"), 100);
+        assert!(is_valid(&token, &user("hash"), 99));
+        assert!(!is_valid(&token, &user("hash"), 100));
+        assert!(!is_valid(&token, &user("new hash"), 99));
     }
 
     #[test]
-    fn a_changed_token_is_refused() {
+    fn a_changed_or_shortened_token_is_refused() {
         let user = user("hash");
-        let token = seal(&user, "secret", 100).unwrap();
-        let bytes = URL_SAFE_NO_PAD.decode(token).unwrap();
+        let token = Signer::generate().unwrap().sign(&user, 100);
+        let bytes = URL_SAFE_NO_PAD.decode(&token[MARK.len()..]).unwrap();
         for place in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[place] ^= 1;
-            assert_eq!(password(&URL_SAFE_NO_PAD.encode(changed), &user, 0), None);
+            for wrong in [&changed[..], &bytes[..place]] {
+                let wrong = format!("{MARK}{}", URL_SAFE_NO_PAD.encode(wrong));
+                assert!(!is_valid(&wrong, &user, 0));
+            }
         }
-    }
-
-    #[test]
-    fn a_token_cannot_stand_for_a_certificate() {
-        assert_eq!(seal(&user(""), "secret", 100), None);
-        let token = seal(&user("hash"), "", 100).unwrap();
-        assert_eq!(password(&token, &user("hash"), 0), None);
     }
 }

@@ -6,6 +6,8 @@
 //! A request whose client has left is not sent again: a lock that is taken late would have a holder
 //! that never releases it.
 
+pub(crate) mod policy;
+
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,13 +19,15 @@ use parking_lot::Mutex;
 
 use crate::client::{
     Attempt, Dispatcher, Error, Fence, LARGE_REQUEST, Multiplexer, OVERDUE, Options, RequestKind,
-    Rerouter, Routes, Step,
+    Routes, Step,
 };
 use crate::kv::Reply;
 use crate::net::{DialAddress, LocalNode, NodeContext, Replies, ReplyTo, Service};
 use crate::users::Principal;
 use crate::wire::client::{Ask, Request};
 use crate::wire::handshake::Caller;
+use policy::Policy;
+pub use policy::{Delay, OUTAGE};
 
 /// Longer than an election, but shorter than most client timeouts: a client that times out cannot
 /// know whether its write was applied.
@@ -31,10 +35,6 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long to wait for one node before trying another, on a fast network.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// TCP does not tell a client that has left from one that only closed its sending half. Such a
-/// client counts as waiting until its request has lasted this long and the node has no leader.
-pub const OUTAGE: Duration = Duration::from_millis(500);
 
 /// The connections to each node. Large writes use the second, so that small requests need not wait.
 const LANES: usize = 2;
@@ -48,8 +48,8 @@ pub struct Forwarder {
     pub dial_address: OnceLock<DialAddress>,
     node: OnceLock<LocalNode>,
     dispatcher: Mutex<Dispatcher<Pending>>,
-    /// When the node was last found without a leader.
-    leaderless_at: Mutex<Duration>,
+    /// Locked after the dispatcher.
+    policy: Mutex<Policy>,
     clock: Clock,
     /// Attempts on this node, for the event loop.
     inbox: Mutex<Vec<Attempt>>,
@@ -79,17 +79,7 @@ type Then = Box<dyn FnOnce(Result<Reply, Error>, &mut Replies) + Send>;
 /// before each delayed attempt, so the function must not call the forwarder.
 pub type HasLeft = Box<dyn Fn(Delay) -> bool + Send>;
 
-/// The state of a request that is about to be sent late.
-#[derive(Clone, Copy)]
-pub struct Delay {
-    /// Whether an earlier attempt may have been executed.
-    pub is_in_doubt: bool,
-    /// Whether the request has met an [`OUTAGE`].
-    pub is_outage: bool,
-}
-
 struct Pending {
-    began: Duration,
     has_left: Option<HasLeft>,
     then: Then,
 }
@@ -107,12 +97,13 @@ impl Forwarder {
         let routes = Routes::new([context.address.clone()], Options::default().seed);
         let routes = routes.map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Arc::new(Self {
-            dispatcher: Mutex::new(
-                Dispatcher::new(routes, REQUEST_TIMEOUT, ATTEMPT_TIMEOUT)
-                    .patient()
-                    .reading_at(0),
-            ),
-            leaderless_at: Mutex::default(),
+            dispatcher: Mutex::new(Policy::dispatcher(
+                routes,
+                0,
+                REQUEST_TIMEOUT,
+                ATTEMPT_TIMEOUT,
+            )),
+            policy: Mutex::default(),
             dial_address: OnceLock::new(),
             node: OnceLock::new(),
             clock,
@@ -146,7 +137,6 @@ impl Forwarder {
     ) {
         let now = self.now();
         let pending = Pending {
-            began: now,
             has_left,
             then: Box::new(then),
         };
@@ -221,28 +211,9 @@ impl Forwarder {
     /// The dispatcher's next step, without the attempts for clients that have left.
     fn next_step(&self) -> Option<Step<Pending>> {
         let mut dispatcher = self.dispatcher.lock();
-        loop {
-            match dispatcher.step()? {
-                Step::Ask(attempt) if self.is_abandoned(&dispatcher, attempt.errand) => {
-                    dispatcher.give_up(self.now(), attempt.errand);
-                }
-                step => return Some(step),
-            }
-        }
-    }
-
-    fn is_abandoned(&self, dispatcher: &Dispatcher<Pending>, id: usize) -> bool {
-        let Some((Some(pending), is_in_doubt)) = dispatcher.look_up(id) else {
-            return false;
-        };
-        let Some(has_left) = &pending.has_left else {
-            return false;
-        };
-        self.now() >= pending.began + OVERDUE
-            && has_left(Delay {
-                is_in_doubt,
-                is_outage: *self.leaderless_at.lock() >= pending.began + OUTAGE,
-            })
+        let has_left =
+            |pending: &Pending, delay| pending.has_left.as_ref().is_some_and(|it| it(delay));
+        (self.policy.lock()).step(|| self.now(), &mut dispatcher, has_left)
     }
 
     /// [`Self::drain`] for callers outside the event loop.
@@ -258,8 +229,8 @@ impl Forwarder {
         let reply = ReplyTo::function(move |answer, replies| {
             let now = forwarder.now();
             let mut dispatcher = forwarder.dispatcher.lock();
-            dispatcher.prolong(now, of.0, Ok(&answer), || forwarder.has_leader());
-            dispatcher.heard(now, of, Ok(answer));
+            let has_leader = || forwarder.has_leader();
+            Policy::heard(now, &mut dispatcher, of, Ok(answer.into()), has_leader);
             let has_backoff = dispatcher.due().is_some();
             drop(dispatcher);
             forwarder.drain_and_wake(replies);
@@ -321,7 +292,7 @@ impl Forwarder {
     /// The body of the `forward` thread.
     pub fn forward(self: &Arc<Self>, mut multiplexer: Multiplexer) -> io::Result<()> {
         let (mut completions, mut replies) = (Vec::new(), Replies::new());
-        let (mut fence, mut rerouter) = (Fence::default(), Rerouter::default());
+        let mut fence = Fence::default();
         while !self.is_stopping.load(Ordering::SeqCst) {
             // Clear the flag first, so that an attempt queued after the drain wakes this thread.
             self.is_woken.store(false, Ordering::SeqCst);
@@ -343,7 +314,7 @@ impl Forwarder {
                 );
             }
             let dispatcher = self.dispatcher.lock();
-            let (check_at, due) = (rerouter.due(&dispatcher), dispatcher.due());
+            let (check_at, due) = (self.policy.lock().due(&dispatcher), dispatcher.due());
             drop(dispatcher);
             multiplexer.wait(
                 due.map_or(check_at, |it| it.min(check_at)),
@@ -351,25 +322,21 @@ impl Forwarder {
             )?;
             let now = multiplexer.now();
             let leader = (now >= check_at).then(|| self.leader());
-            if leader == Some(None) {
-                *self.leaderless_at.lock() = now;
-            }
             let mut dispatcher = self.dispatcher.lock();
             if let Some(leader) = leader {
                 let is_own = |address: &str| self.context.is_at(address);
-                for server in rerouter.check(now, &mut dispatcher, leader, is_own) {
+                let former = (self.policy.lock()).follow(now, &mut dispatcher, leader, is_own);
+                for server in former {
                     multiplexer.abandon(server, OVERDUE);
                 }
             }
             dispatcher.wake(now);
             for completion in completions.drain(..) {
-                let answer = completion.result.as_ref().map(|it| &it.answer);
-                dispatcher.prolong(completion.at, completion.tag, answer, || self.has_leader());
-                dispatcher.heard(
-                    completion.at,
-                    (completion.tag, completion.server),
-                    fence.check(completion.server, completion.result),
-                );
+                let of = (completion.tag, completion.server);
+                let result = fence.check(completion.server, completion.result);
+                Policy::heard(completion.at, &mut dispatcher, of, result, || {
+                    self.has_leader()
+                });
             }
             drop(dispatcher);
             self.drain_and_wake(&mut replies);

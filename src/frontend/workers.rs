@@ -1,5 +1,6 @@
 //! The `large` threads, which run the requests that would stall the event loop. A thread starts
-//! when there is work, and ends when there is none. Clients take turns.
+//! when there is work, and ends when there is none. Users take turns, and so do a user's
+//! clients.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::users::UserId;
 
@@ -23,7 +24,6 @@ pub enum Kind {
     /// A read whose reply is sent in pieces, as fast as its client takes them.
     Stream,
     /// A read whose reply is one message.
-    #[cfg(feature = "cli")]
     Read,
     /// Work that waits for the cluster, such as an upload.
     Wait,
@@ -100,6 +100,8 @@ impl State {
         if !queue.work.is_empty() {
             self.queues.push_back(queue);
         }
+        // The sort is stable, so it only moves this user's queues to the end.
+        (self.queues.make_contiguous()).sort_by_key(|it| it.claim.user == claim.user);
         self.running.push(claim);
         Some((claim, work))
     }
@@ -109,10 +111,17 @@ impl State {
 pub struct Workers {
     state: Arc<Mutex<State>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    whole_budget: Mutex<()>,
     is_stopping: AtomicBool,
 }
 
 impl Workers {
+    /// Held by the read that has the whole budget. With its encoded reply it takes up to a quarter
+    /// of the memory, so one on each thread would take all of it.
+    pub fn whole_budget(&self) -> MutexGuard<'_, ()> {
+        self.whole_budget.lock()
+    }
+
     /// The bytes that the unfinished work of these kinds holds: that of this user, and all of it.
     pub fn bytes(&self, kinds: &[Kind], user: Option<UserId>) -> (usize, usize) {
         let state = self.state.lock();
@@ -222,13 +231,13 @@ mod tests {
         assert_eq!(workers.bytes(&[Kind::Stream, Kind::Wait], Some(1)), (0, 0));
     }
 
-    #[test]
-    fn clients_take_turns() {
+    /// The order in which the work of these users and ports starts.
+    fn turns(clients: &[(UserId, u16)]) -> Vec<u16> {
         let mut state = State::default();
-        for port in [1, 1, 1, 2, 3, 3] {
+        for (user, port) in clients {
             let claim = Claim {
-                user: None,
-                client: Some(([127, 0, 0, 1], port).into()),
+                user: Some(*user),
+                client: Some(([127, 0, 0, 1], *port).into()),
                 kind: Kind::Stream,
                 bytes: 1,
             };
@@ -239,6 +248,18 @@ mod tests {
             state.finish(claim);
             Some(claim.client?.port())
         };
-        assert_eq!(Vec::from_iter(std::iter::from_fn(next)), [1, 2, 3, 1, 3, 1]);
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn clients_take_turns() {
+        let clients = [1, 1, 1, 2, 3, 3].map(|port| (1, port));
+        assert_eq!(turns(&clients), [1, 2, 3, 1, 3, 1]);
+    }
+
+    #[test]
+    fn a_user_with_many_clients_gets_no_more_turns() {
+        let clients = [(1, 11), (1, 12), (1, 13), (2, 21), (2, 21), (3, 31)];
+        assert_eq!(turns(&clients), [11, 21, 31, 12, 21, 13]);
     }
 }

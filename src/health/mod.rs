@@ -254,8 +254,14 @@ impl Health {
     }
 }
 
-/// The usage and the quota in bytes, if the store has reached 80% of it and is no cache.
+/// The usage and the quota in bytes of the databases without their own quota, if they have reached
+/// 80% of it and are no cache.
 pub(crate) fn near_quota(status: &Status) -> Option<(u64, u64)> {
+    near_its_quota(&status.for_shared_quota())
+}
+
+/// As [`near_quota`], for the gauges of the quota as they are.
+pub(crate) fn near_its_quota(status: &Status) -> Option<(u64, u64)> {
     let quota = status.gauge(gauge::QUOTA_BYTES).filter(|it| *it > 0)?;
     let used = status.gauge(gauge::USED_BYTES)?;
     let is_cache = status.gauge(gauge::EVICTABLE_PERCENT) >= Some(20);

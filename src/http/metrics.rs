@@ -9,7 +9,9 @@ use crate::health::{Health, State};
 use crate::net::requests::{OUTCOMES, Requests};
 use crate::net::{Buckets, Overview};
 use crate::raft::RoleName;
+use crate::wire::client::Status;
 use crate::wire::replica::gauge;
+use crate::wire::usage::DatabaseUsage;
 
 /// The media type of the text.
 pub const MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -38,6 +40,7 @@ pub(super) fn text_with(overview: &Overview, requests: Option<&Requests>) -> Str
     page.snapshots(overview);
     page.backups(overview);
     page.store(overview);
+    page.databases(&overview.status);
     page.process();
     page.0
 }
@@ -385,6 +388,25 @@ impl Page {
         }
     }
 
+    fn databases(&mut self, status: &Status) {
+        let shared = status.for_shared_quota();
+        self.optional(
+            "raftkv_shared_quota_used_bytes",
+            "What the databases without a quota of their own take.",
+            shared.gauge(gauge::USED_BYTES),
+        );
+        self.optional(
+            "raftkv_shared_quota_bytes",
+            "What the quotas of single databases leave to the others; 0 if there is no limit.",
+            shared.gauge(gauge::QUOTA_BYTES),
+        );
+        let all = status.databases();
+        for (name, help, value) in DATABASE_METRICS {
+            let values = all.iter().filter_map(|it| Some((it.number, value(it)?)));
+            self.each((name, "db", help), values);
+        }
+    }
+
     fn process(&mut self) {
         for (name, help, value) in process::metrics() {
             self.one(name, help, value);
@@ -399,6 +421,39 @@ fn kind_of(name: &str) -> &'static str {
         "gauge"
     }
 }
+
+type DatabaseMetric = (
+    &'static str,
+    &'static str,
+    fn(&DatabaseUsage) -> Option<u64>,
+);
+
+/// The name, help text and value of each metric of a database.
+const DATABASE_METRICS: &[DatabaseMetric] = &[
+    ("raftkv_database_keys", "Keys in a database.", |it| {
+        Some(it.keys)
+    }),
+    (
+        "raftkv_database_used_bytes",
+        "What a database counts against its quota, or the shared one.",
+        |it| Some(it.used),
+    ),
+    (
+        "raftkv_database_quota_bytes",
+        "A database's own quota.",
+        |it| it.quota,
+    ),
+    (
+        "raftkv_database_evictable_percent",
+        "The share of a database's keys that its eviction policy can remove.",
+        |it| Some(it.evictable_percent),
+    ),
+    (
+        "raftkv_database_evicted_keys_total",
+        "Keys that a database's own policy has evicted.",
+        |it| it.policy.map(|_| it.evicted),
+    ),
+];
 
 /// The status gauge, metric name and help text of each store metric.
 const GAUGES: &[(&str, &str, &str)] = &[
@@ -420,12 +475,12 @@ const GAUGES: &[(&str, &str, &str)] = &[
     (
         "evictable_percent",
         "raftkv_quota_evictable_percent",
-        "The share of keys that the eviction policy can remove.",
+        "The share of keys that eviction can remove, in the databases without their own quota.",
     ),
     (
         "evicted_keys",
         "raftkv_evicted_keys_total",
-        "Keys that were evicted to make room.",
+        "Keys that the cluster's policy has evicted.",
     ),
     (
         "memory_limit_bytes",

@@ -6,6 +6,7 @@ use super::hosts::host;
 use super::request::Request;
 use crate::client::CallError;
 use crate::health::{self, Health};
+use crate::kv::keyspace::eviction::Policy;
 use crate::net::{NodeContext, Overview, Times};
 use crate::raft::NodeId;
 use crate::users::{ConnectionIdentity, Grant, Principal, Users};
@@ -13,6 +14,7 @@ use crate::wire::client::{Answer, Doubt};
 use crate::wire::json::fields;
 use crate::wire::members::MemberReport;
 use crate::wire::replica::gauge;
+use crate::wire::usage::DatabaseUsage;
 
 /// The node's `kvcli -o json status` fields, plus health, member progress and latencies.
 pub fn json(context: &NodeContext, overview: &Overview) -> Value {
@@ -39,6 +41,20 @@ pub fn json(context: &NodeContext, overview: &Overview) -> Value {
     all.insert("keys".into(), json!(status.keys()));
     let is_near_quota = health::near_quota(status).is_some();
     all.insert("near_quota".into(), json!(is_near_quota));
+    let database = |it: &DatabaseUsage| {
+        let policy = Policy::from_gauge(it.policy.or(status.gauge(Policy::GAUGE)));
+        let is_near_quota = health::near_its_quota(&status.for_database(it.number)).is_some();
+        json!({
+            "db": it.number,
+            "keys": it.keys,
+            "used": it.used,
+            "quota": it.quota,
+            "policy": policy.name(),
+            "near_quota": is_near_quota,
+        })
+    };
+    let databases = status.databases().iter().map(database).collect();
+    all.insert("databases".into(), databases);
     all.insert("durable".into(), json!(overview.durable));
     all.insert("change".into(), json!(report.blocker));
     all.insert("clients".into(), json!(overview.clients));
@@ -102,7 +118,14 @@ pub fn user(users: &Users, principal: Principal, request: &Request) -> Value {
         let prefix = String::from_utf8_lossy(grant.key_prefix().map_or(&[][..], |it| &it[..]));
         json!({"right": grant.right_name(), "prefix": prefix})
     };
-    let grants = user.map(|user| user.grants.iter().map(grant).collect::<Vec<_>>());
+    let grants = user.map(|user| {
+        let limited = users.database_grants(user.id).iter().map(|it| {
+            let mut object = grant(&it.grant);
+            object["db"] = it.database.into();
+            object
+        });
+        Vec::from_iter(user.grants.iter().map(grant).chain(limited))
+    });
     json!({"user": user.map(|user| &user.name), "grants": grants})
 }
 

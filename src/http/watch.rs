@@ -1,5 +1,6 @@
-//! Streams changes to HTTP clients as JSON Lines. The streams long-poll this node's store.
-//! Those of one user and key range share a poll, so a large value is read and encoded once.
+//! Streams changes to HTTP clients as JSON Lines. The streams long-poll this node's `watch`
+//! thread. Those of one user and key range share a poll, so a large value is read and
+//! encoded once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +14,13 @@ use serde_json::{Value, json};
 use super::exchange::Exchange;
 use super::request::Method;
 use super::response::{Response, Status};
-use crate::client::{Completion, Multiplexer};
+use super::worker::{Job, Worker};
 use crate::frontend::Frontend;
 use crate::kv::{Change, Changed, Changes, Position, Reply, Revision, Watch};
-use crate::net::{Deduplicator, Replies};
+use crate::net::{Deduplicator, Replies, ReplyTo};
 use crate::users::Principal;
-use crate::wire::client::{Answer, Ask};
+use crate::wire::client::{Answer, Ask, Request};
 use crate::wire::codec;
-
-/// The multiplexer's server index for the polls.
-pub const SERVER: usize = 1;
 
 /// Each poll ends with a progress line. Only a failed write shows that a client has disconnected.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -137,9 +135,8 @@ impl Streams {
         self.idle.push((Duration::ZERO, self.last_id));
     }
 
-    /// Sends the polls that are due to `address`, which is this node's.
-    pub fn poll(&mut self, address: &str, multiplexer: &mut Multiplexer) {
-        let now = multiplexer.now();
+    /// Sends the polls that are due. Their answers come to the worker as [`Job::Polled`].
+    pub fn poll(&mut self, now: Duration, worker: &Arc<Worker>) {
         let due: Vec<_> = self.idle.extract_if(.., |(at, _)| *at <= now).collect();
         for (_, id) in due {
             let stream = &self.open[&id];
@@ -148,13 +145,13 @@ impl Streams {
             } else if stream.exchange.conn.queued() > PAGE as usize {
                 self.idle.push((now + RETRY_DELAY, id));
             } else {
-                self.join_poll(id, address, multiplexer);
+                self.join_poll(id, worker);
             }
         }
     }
 
     /// Adds a stream to a poll that covers its position, and sends one if there is none.
-    fn join_poll(&mut self, id: usize, address: &str, multiplexer: &mut Multiplexer) {
+    fn join_poll(&mut self, id: usize, worker: &Arc<Worker>) {
         let Stream {
             principal,
             watch,
@@ -184,9 +181,7 @@ impl Streams {
             .next_back()
             .unwrap_or_else(|| {
                 self.last_id += 1;
-                // `u64::MAX` suppresses member lists in replies.
-                let ask = (Ask::Watch(request(watch.from)), u64::MAX);
-                multiplexer.ask(0, (SERVER, address), self.last_id, ask, POLL_TIMEOUT);
+                send_poll(worker, self.last_id, request(watch.from));
                 self.last_id
             });
         let (_, streams) = self.polls.entry(tag).or_insert_with(|| {
@@ -201,15 +196,14 @@ impl Streams {
         times.min().unwrap_or(Duration::MAX)
     }
 
-    pub fn on_completion(&mut self, completion: Completion) {
-        let Completion { tag, at, .. } = completion;
+    pub fn on_answer(&mut self, at: Duration, tag: usize, answer: Answer) {
         let Some((key, ids)) = self.polls.remove(&tag) else {
             return;
         };
         self.tags.remove(&key);
-        let reply = match completion.result.map(|answered| answered.answer) {
-            Ok(Answer::Reply(bytes)) => codec::decode(&bytes).ok(),
-            Ok(Answer::Denied(why)) => Some(Reply::Denied(why)),
+        let reply = match answer {
+            Answer::Reply(bytes) => codec::decode(&bytes).ok(),
+            Answer::Denied(why) => Some(Reply::Denied(why)),
             _ => None,
         };
         if let Some(Reply::Changes(changes)) = &reply {
@@ -290,6 +284,18 @@ impl Streams {
             }
         }
     }
+}
+
+fn send_poll(worker: &Arc<Worker>, tag: usize, watch: Bytes) {
+    // The node holds the poll, and must not keep the worker alive.
+    let receiver = Arc::downgrade(worker);
+    let reply = ReplyTo::function(move |answer, _| {
+        if let Some(worker) = receiver.upgrade() {
+            worker.queue(Job::Polled(tag, answer));
+        }
+    });
+    let request = Request::new(0, Ask::Watch(watch), 0, POLL_TIMEOUT);
+    (worker.frontend).on_event_loop(move |node| node.request(request, reply));
 }
 
 impl Stream {

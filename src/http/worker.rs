@@ -15,7 +15,7 @@ use super::exchange::Exchange;
 use super::gateway::{Gateway, Responder};
 use super::key_requests::{KeyRequest, Sent};
 use super::response::{Response, Status};
-use super::watch::{self, Streams};
+use super::watch::Streams;
 use super::{hosts, keys, metrics, status};
 use crate::client::{Completion, Error, Multiplexer};
 use crate::frontend::Frontend;
@@ -24,7 +24,7 @@ use crate::kv::{Query, Reply};
 use crate::latency::{MAX_ROUND_TRIP, allowance};
 use crate::net::{ConfirmTimeout, LoginError, NodeContext, Overview};
 use crate::users::{ConnectionIdentity, LOG_IN, Principal};
-use crate::wire::client::Ask;
+use crate::wire::client::{Answer, Ask};
 use crate::wire::codec;
 use crate::wire::handshake::Login;
 
@@ -78,6 +78,8 @@ pub enum Job {
     Request(Route, Exchange),
     /// The store's result for a request on keys.
     Result(KeyRequest, Sent, Result<Reply, Error>),
+    /// The answer to the watch poll with this tag.
+    Polled(usize, Answer),
 }
 
 /// A handle to the thread.
@@ -200,7 +202,6 @@ impl Worker {
         mut gateway: Option<Box<dyn Gateway>>,
     ) -> io::Result<()> {
         let (mut completions, mut waiting, mut last) = (Vec::new(), Waiting::new(), 0);
-        let own_address = self.context().listens.to_string();
         let mut streams = Streams::new(&self.frontend);
         while !self.is_stopping.load(Ordering::SeqCst) {
             let jobs = std::mem::take(&mut *self.inbox.lock());
@@ -211,6 +212,7 @@ impl Worker {
                     Job::Result(request, sent, result) => {
                         request.finish(self, &mut streams, sent, result)
                     }
+                    Job::Polled(tag, answer) => streams.on_answer(multiplexer.now(), tag, answer),
                 }
             }
             if !inbox.is_empty() {
@@ -234,13 +236,11 @@ impl Worker {
                     waiting.insert(last, (overview, ready));
                 }
             }
-            streams.poll(&own_address, &mut multiplexer);
+            streams.poll(multiplexer.now(), self);
             let due = (gateway.as_mut()).map_or(Duration::MAX, |it| it.poll(multiplexer.now()));
             multiplexer.wait(due.min(streams.due()), &mut completions)?;
             for completion in completions.drain(..) {
-                if completion.server == watch::SERVER {
-                    streams.on_completion(completion);
-                } else if let Some((overview, probes)) = waiting.remove(&completion.tag) {
+                if let Some((overview, probes)) = waiting.remove(&completion.tag) {
                     respond_to_probes(&overview, completion, probes);
                 }
             }

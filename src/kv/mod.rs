@@ -22,9 +22,9 @@
 //! Replicas must agree even during a rolling upgrade, so the log decides which commands are
 //! allowed. Version 1 is the store of 0.1.0, 2 adds transactions and all that builds on them, 3
 //! adds [`Maintenance`], 4 the [`Quota`] and expiry in the order of deadlines, 5 the Redis
-//! commands (`redis`) with their types (`collection`) and databases, and 6 the limit on a request's
-//! work and memory (`budget`) and the etcd requests. The leader proposes [`Command::Raise`] when
-//! all members support a version.
+//! commands (`redis`) with their types (`collection`) and databases, 6 the limit on a request's
+//! work and memory (`budget`) and the etcd requests, and 7 the grants and quotas of single
+//! databases. The leader proposes [`Command::Raise`] when all members support a version.
 //!
 //! Two properties hold for the whole state machine:
 //! - It is deterministic: the same commands at the same indexes give the same state on every
@@ -59,6 +59,8 @@ mod store;
 pub(crate) use crate::lua::fit_scripts_into;
 #[cfg(feature = "lua")]
 pub use crate::lua::isolate_script_compiler;
+#[cfg(feature = "cli")]
+pub(crate) use api::administration::{Administration, DatabaseOp, GRANTS_QUERY};
 pub use api::command::{Command, CommandOf, Lease, Op, OpOf, Query, Reply, SessionId};
 pub use api::maintenance::Maintenance;
 pub use api::scan::{Item, Page, Scan};

@@ -108,7 +108,7 @@ pub fn to_lua(lua: &Lua, reply: Value, run: &Run) -> mlua::Result<mlua::Value> {
     };
     match reply {
         Value::Simple(text) => tagged("ok", text.into_lua(lua)?),
-        Value::Error(text) => tagged("err", text.into_lua(lua)?),
+        Value::Error(text) | Value::Failed(_, text) => tagged("err", text.into_lua(lua)?),
         Value::Int(number) => Ok(mlua::Value::Number(number as f64)),
         Value::Bool(flag) => Ok(mlua::Value::Boolean(flag)),
         Value::Double(number) if is_new => tagged("double", mlua::Value::Number(number)),

@@ -128,7 +128,7 @@ impl Account<'_> {
 
     /// Enters the error for a command that was not started. An unknown command has no label.
     pub fn refused(&self, label: Option<Label>, reply: &Value) {
-        if let Value::Error(text) = reply {
+        if let Some(text) = reply.error_text() {
             self.records.stats.count_error(text);
             if let Some(label) = label {
                 self.records.stats.count_rejection(label);
@@ -147,7 +147,7 @@ impl Account<'_> {
         let stats = &self.records.stats;
         while let ([label, ..], [reply, ..]) = (labels, replies) {
             let mut run = 1;
-            if let Value::Error(text) = reply {
+            if let Some(text) = reply.error_text() {
                 if stats.count_error(text) {
                     stats.count_rejection(*label);
                 } else {
@@ -156,7 +156,7 @@ impl Account<'_> {
                 self.log_denial(stats.name(*label), text, context);
             } else {
                 let is_alike = |(other, reply): &(&Label, &Value)| {
-                    *other == label && !matches!(reply, Value::Error(_))
+                    *other == label && reply.error_text().is_none()
                 };
                 run = labels.iter().zip(replies).take_while(is_alike).count();
                 stats.count_calls(*label, run as u64, false, timing);

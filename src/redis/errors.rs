@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::client::{Cause, Error, Kind};
 use crate::kv::NOT_UPGRADED;
 use crate::kv::redis::NEEDS_V6;
-use crate::resp::Value;
+use crate::resp::{Failure, Value};
 
 /// Clients match this text to detect features.
 pub fn unknown_command(args: &[Bytes]) -> Value {
@@ -33,24 +33,33 @@ pub fn unexpected_reply(what: &str) -> Value {
     Value::error(format!("ERR unexpected reply from the cluster: {what}"))
 }
 
+/// The reply to a request that got no result from the store.
+pub fn failed(failure: Failure, why: impl std::fmt::Display) -> Value {
+    let code = match failure {
+        Failure::NoLeader => "CLUSTERDOWN",
+        Failure::Refused => "TRYAGAIN",
+        Failure::Withdrawn => "ERR",
+        Failure::Unknown => "UNKNOWN",
+    };
+    Value::Failed(failure, format!("{code} {why}").into())
+}
+
 /// The reply for a failed cluster request.
 pub fn cluster_error(error: &Error) -> Value {
-    let kind = match error.kind() {
-        Kind::No | Kind::Usage => "ERR",
-        Kind::Refused => "TRYAGAIN",
-        Kind::Unavailable => "CLUSTERDOWN",
-        Kind::Unknown => "UNKNOWN",
-    };
-    Value::error(match error {
-        Error::No { reason, .. } => match error.refusal() {
+    Value::error(match (error, error.kind()) {
+        (Error::No { reason, .. }, _) => match error.refusal() {
+            Some(Cause::LeaderDied) => return failed(Failure::Withdrawn, reason),
             Some(Cause::StoreFull) => format!("OOM {reason}"),
             Some(Cause::WrongType) => crate::resp::WRONG_TYPE.into(),
             Some(Cause::UnknownCommand) => format!("ERR {NOT_UPGRADED}"),
             Some(Cause::UnknownRedisRequest) => NEEDS_V6.into(),
-            _ => format!("{kind} {reason}"),
+            _ => format!("ERR {reason}"),
         },
-        Error::Denied { reason, .. } => format!("NOPERM {reason}"),
-        error => format!("{kind} {error}"),
+        (Error::Denied { reason, .. }, _) => format!("NOPERM {reason}"),
+        (_, Kind::No | Kind::Usage) => format!("ERR {error}"),
+        (_, Kind::Refused) => return failed(Failure::Refused, error),
+        (_, Kind::Unavailable) => return failed(Failure::NoLeader, error),
+        (_, Kind::Unknown) => return failed(Failure::Unknown, error),
     })
 }
 

@@ -27,6 +27,7 @@ mod denials;
 mod errors;
 mod failover;
 mod handlers;
+mod known_version;
 mod legacy;
 mod outage;
 mod parser;
@@ -45,7 +46,6 @@ mod test_acceptor;
 mod time;
 mod unsupported;
 mod upkeep;
-mod version_6;
 
 #[cfg(feature = "cli")]
 pub(crate) use acceptor::serve;

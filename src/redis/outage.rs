@@ -5,8 +5,7 @@
 
 use std::borrow::Cow;
 
-use crate::kv::RESPONSE_LOST;
-use crate::resp::Value;
+use crate::resp::{Failure, Value};
 
 /// The errors that plain clients get while the cluster has no leader or is overloaded. Clients in
 /// Cluster mode and `ONCE` always get those of [`Cluster`](Self::Cluster).
@@ -20,37 +19,8 @@ pub enum OutageErrors {
     Standalone,
 }
 
-/// Why a request got no result from the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
-    /// Not executed: no leader answered.
-    NoLeader,
-    /// Not executed: the leader cannot take the request now.
-    Refused,
-    /// The request may have been executed.
-    Unknown,
-}
-
 /// The reason for closing a connection instead of replying `-UNKNOWN`.
 pub const UNKNOWN_OUTCOME: &str = "the outcome of its last command is unknown";
-
-impl Failure {
-    /// Recognizes the replies of [`cluster_error`](super::errors::cluster_error). The code alone
-    /// does not suffice, because a script can return an error with any code.
-    pub fn of(reply: &Value) -> Option<Self> {
-        let Value::Error(text) = reply else {
-            return None;
-        };
-        match text.split_once(' ')? {
-            ("CLUSTERDOWN", why) if why.contains("not executed") => Some(Self::NoLeader),
-            ("TRYAGAIN", why) if why.starts_with("not executed: ") => Some(Self::Refused),
-            ("UNKNOWN", why) if why.contains("outcome unknown") || why.contains(RESPONSE_LOST) => {
-                Some(Self::Unknown)
-            }
-            _ => None,
-        }
-    }
-}
 
 impl OutageErrors {
     /// The error for a command that was not executed and may be retried. `code` is that for Cluster
@@ -64,12 +34,12 @@ impl OutageErrors {
 
     /// The replies that the client gets. `None` if its connection has to be closed instead.
     pub(super) fn translate(self, replies: &[Value]) -> Option<Cow<'_, [Value]>> {
-        if self == Self::Cluster || replies.iter().all(|reply| Failure::of(reply).is_none()) {
+        if self == Self::Cluster || replies.iter().all(|reply| reply.failure().is_none()) {
             return Some(Cow::Borrowed(replies));
         }
-        let translate = |reply: &Value| match (Failure::of(reply), reply) {
-            (Some(Failure::Unknown), _) => None,
-            (Some(_), Value::Error(text)) => {
+        let translate = |reply: &Value| match reply {
+            Value::Failed(Failure::Unknown, _) => None,
+            Value::Failed(Failure::NoLeader | Failure::Refused, text) => {
                 let (code, why) = text.split_once(' ')?;
                 Some(self.not_executed(code, why))
             }

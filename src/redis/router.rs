@@ -6,6 +6,7 @@
 //! limits the work per request; the router resends the commands that the store did not execute.
 
 mod large;
+mod local;
 
 use std::mem;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use parking_lot::Mutex;
 use super::accounting::Records;
 use super::client::exec_reply::ExecReply;
 use super::client::responder::Responder;
-use super::errors::{cluster_error, unexpected_reply};
+use super::errors::{cluster_error, failed, unexpected_reply};
+use super::known_version::KnownVersion;
 use super::legacy;
 use super::pipeline::{MAX_BATCH_BYTES, MAX_BATCH_STEPS};
 use super::pubsub::tracking::Tracking;
@@ -27,14 +29,16 @@ use crate::frontend::Frontend;
 use crate::frontend::forwarder::{Forwarder, HasLeft, Outgoing};
 use crate::frontend::metrics::outcome_of;
 use crate::frontend::workers::Workers;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{self, Job, Mode, Numbers, Request, Tail};
 use crate::kv::redis::response::{self, End, JobResult};
 use crate::kv::redis::table::{self, Flags, SCRIPT, SINCE_V6, SLOW, WRITE};
 use crate::kv::{MAX_STEPS, NOT_UPGRADED, RESPONSE_LOST, Reply, Revision, SessionId};
 use crate::net::requests::{Outcome, Protocol};
 use crate::net::{NodeContext, Replies};
-use crate::resp::Value;
+use crate::resp::{Failure, Value};
 use crate::users::Principal;
+use local::LocalRead;
 
 /// A blocking command of more bytes gets a request of its own.
 const LONG_WAIT: usize = 64 << 10;
@@ -74,6 +78,8 @@ pub struct Task {
     later: Vec<request::Step<bytes::Bytes>>,
     /// Whether a read has to go through the log, which removes overdue keys.
     is_logged: bool,
+    /// Set if the next attempt of a read runs on a copy of this node's state.
+    local: Option<LocalRead>,
     /// Whether the next result must not be retried as a stream: it comes from one, or the upload
     /// has consumed the tail.
     must_not_stream: bool,
@@ -100,7 +106,10 @@ pub struct Router {
     paused: Mutex<Vec<Task>>,
     /// Large tasks with their bytes, until the event loop hands them to the workers.
     large: Mutex<Vec<(usize, Task)>>,
+    /// Likewise, the expensive reads.
+    local: Mutex<Vec<(LocalRead, Task)>>,
     workers: Arc<Workers>,
+    pub version: KnownVersion,
     /// Set once the cluster is known to be at cluster version 5.
     is_upgraded: AtomicBool,
     last_revision: AtomicU64,
@@ -115,6 +124,7 @@ impl Task {
             sink,
             later: Vec::new(),
             is_logged: false,
+            local: None,
             tail: Tail::default(),
             must_not_stream: false,
             tracking: None,
@@ -149,13 +159,21 @@ impl Task {
 
     /// The flags that all jobs of a batch must share. Otherwise a read would wait for the log, a
     /// full disk would refuse a delete with a growing write, a write would wait for a script, or an
-    /// old command would be refused with a new one during an upgrade.
+    /// old command would be refused with a new one during an upgrade. A read is [`SLOW`] if it may
+    /// be expensive.
     fn needs(&self) -> Flags {
         let flags = self
             .job
             .calls()
             .fold(0, |all, call| all | call.flags().unwrap_or(0));
-        flags & (SCRIPT | SINCE_V6) | if self.is_logged { WRITE } else { 0 }
+        let kind = if self.is_logged || flags & WRITE != 0 {
+            WRITE
+        } else if flags & SLOW != 0 || self.job.size() > HARMLESS_BYTES {
+            SLOW
+        } else {
+            0
+        };
+        flags & (SCRIPT | SINCE_V6) | kind
     }
 
     /// Whether the task costs too little to kill a leader.
@@ -203,6 +221,8 @@ impl Router {
             groups: Mutex::default(),
             paused: Mutex::default(),
             large: Mutex::default(),
+            local: Mutex::default(),
+            version: KnownVersion::default(),
             workers: frontend.workers.clone(),
             is_upgraded: AtomicBool::new(false),
             last_revision: AtomicU64::new(0),
@@ -241,6 +261,9 @@ impl Router {
             return self.run_large(task);
         }
         task.responder().inspect(|it| it.renew_words());
+        if let Some(read) = task.local.take() {
+            return self.local.lock().push((read, task));
+        }
         // A logged read gets its own entry, so that no later change shares its revision.
         // So does a long blocking command: at cluster version 5 its response, which repeats it,
         // could push the replies of other clients out of the message.
@@ -289,8 +312,12 @@ impl Router {
         let resumed: Vec<Task> = self.paused.lock().extract_if(.., is_ready).collect();
         resumed.into_iter().for_each(|task| self.run(task));
         self.start_large();
+        let local = mem::take(&mut *self.local.lock());
         let groups = mem::take(&mut *self.groups.lock());
-        let has_work = !groups.is_empty();
+        let has_work = !groups.is_empty() || !local.is_empty();
+        for (read, task) in local {
+            self.start_local(task, read);
+        }
         for group in groups {
             match self.is_upgraded.load(Ordering::Relaxed) {
                 true => self.send(group.principal, group.needs, group.tasks),
@@ -367,7 +394,11 @@ impl Router {
             .iter_mut()
             .zip(request.jobs)
             .for_each(|(task, job)| task.job = job);
-        let outgoing = if needs & WRITE == 0 {
+        let is_brief = needs & SLOW != 0 && self.can_read_locally();
+        let needs = if is_brief { needs } else { needs & !SLOW };
+        let outgoing = if is_brief {
+            Outgoing::Query(request::brief_query(&body))
+        } else if needs & WRITE == 0 {
             Outgoing::Query(request::query(&body))
         } else {
             tasks[0].as_write(body)
@@ -387,6 +418,11 @@ impl Router {
         });
     }
 
+    fn can_read_locally(&self) -> bool {
+        self.forwarder.node().is_some()
+            && (self.version).has_reached(cluster_version::DATABASES, &self.context)
+    }
+
     /// The forwarder gives up a whole batch when one of its clients has left, so this runs the
     /// tasks of the other clients again. Returns the tasks that have failed.
     fn resend_for_present_clients(
@@ -399,11 +435,11 @@ impl Router {
         if needs & WRITE == 0 || !is_unexecuted || !tasks.iter().any(Task::has_hung_up) {
             return tasks;
         }
-        let (failed, present): (Vec<_>, _) = tasks.into_iter().partition(Task::has_hung_up);
+        let (departed, present): (Vec<_>, _) = tasks.into_iter().partition(Task::has_hung_up);
         for task in present {
             self.run_and_wake(task);
         }
-        failed
+        departed
     }
 
     fn count(&self, (needs, began): Sent, outcome: Outcome) {
@@ -426,12 +462,19 @@ impl Router {
                 .drain(..)
                 .for_each(|task| task.fail(error.clone(), replies));
         };
-        for (task, result) in tasks.into_iter().zip(results) {
+        for (place, (mut task, result)) in tasks.into_iter().zip(results).enumerate() {
             // A read has the revision of some other write.
             if let Some(tracking) = task.tracking.as_ref().filter(|_| task.needs() & WRITE != 0) {
                 tracking.has_written(result.revision);
             }
-            self.count(sent, outcome_of_job(&result));
+            let is_left_out =
+                sent.0 & SLOW != 0 && result.end == End::Stopped && result.replies.is_empty();
+            if !is_left_out {
+                self.count(sent, outcome_of_job(&result));
+            } else if place == 0 {
+                // The later tasks have not been tried.
+                task.local = Some(LocalRead::At(result.revision));
+            }
             self.deliver(task, result, replies);
         }
     }
@@ -439,8 +482,8 @@ impl Router {
     /// Handles a request that failed as a whole.
     pub fn refused(&self, mut task: Task, error: &Error, replies: &mut Replies) {
         if error.refusal() == Some(Cause::ResponseLost) {
-            let error = format!("UNKNOWN {RESPONSE_LOST}; the command may have been executed");
-            return task.fail(Value::error(error), replies);
+            let why = format!("{RESPONSE_LOST}; the command may have been executed");
+            return task.fail(failed(Failure::Unknown, why), replies);
         }
         let is_withdrawn = error.refusal() == Some(Cause::LeaderDied);
         // Such a task was not executed, and has only shared a batch with the suspect.
@@ -485,7 +528,16 @@ impl Router {
             }
             // Even an empty transaction is resent: its watched keys were not checked.
             if !task.job.steps.is_empty() || matches!(task.job.mode, Mode::Transaction(_)) {
-                task.is_logged = result.end == End::Overdue;
+                task.is_logged = false;
+                if result.end == End::Overdue {
+                    // Every replica would run a logged read.
+                    let is_v7 = self.version.last() >= cluster_version::DATABASES;
+                    if task.needs() & SLOW != 0 && is_v7 && self.forwarder.node().is_some() {
+                        task.local = Some(LocalRead::AfterWrite);
+                    } else {
+                        task.is_logged = true;
+                    }
+                }
                 return self.resume(task, result.replies);
             }
         }
@@ -522,7 +574,8 @@ impl Router {
         let groups = mem::take(&mut *self.groups.lock());
         let paused = mem::take(&mut *self.paused.lock());
         let large = mem::take(&mut *self.large.lock());
-        drop((groups, paused, large));
+        let local = mem::take(&mut *self.local.lock());
+        drop((groups, paused, large, local));
     }
 }
 
@@ -561,6 +614,18 @@ pub fn new_request(jobs: Vec<Job>) -> Request {
         seed: random_number() >> 32,
         jobs,
     }
+}
+
+/// A write without commands. It brings the state's cluster time up to date, and the forwarder opens
+/// a new session for it if the old one has ended.
+fn empty_write() -> Outgoing {
+    Outgoing::Write(new_request(vec![Job::empty()]).encode().into())
+}
+
+/// The revision in the reply to an [`empty_write`].
+fn revision_of(reply: &Reply) -> Result<Revision, Value> {
+    let result = response::decode(reply).and_then(|mut results| results.pop());
+    Ok(result.ok_or(unexpected_reply("wrong reply type"))?.revision)
 }
 
 /// The numbers of a `ONCE` write. The last [`WINDOW`] of them are deduplicated.

@@ -21,7 +21,6 @@ use super::pubsub::tracked_keys::TrackedKeys;
 use super::router::Router;
 use super::saves::Saves;
 use super::upkeep::Upkeep;
-use super::version_6::Version6;
 use crate::frontend::Frontend;
 use crate::net::{ConnectionHandle, NodeContext};
 
@@ -33,7 +32,6 @@ pub struct Server {
     pub records: Arc<Records>,
     pub outage_errors: OutageErrors,
     pub cursors: Cursors,
-    pub version_6: Version6,
     /// The encoding thresholds that `CONFIG SET` has stored, by name.
     pub thresholds: Mutex<BTreeMap<&'static str, i64>>,
     pub coordinator: Coordinator,
@@ -63,7 +61,6 @@ impl Server {
             records,
             outage_errors: OutageErrors::default(),
             cursors: Cursors::default(),
-            version_6: Version6::default(),
             thresholds: Mutex::default(),
             saves: Saves::default(),
             upkeep: Upkeep::default(),
@@ -111,5 +108,10 @@ impl Server {
         self.notifier.stop();
         self.frontend.stop();
         self.router.stop();
+    }
+
+    /// Whether this node has applied the raise to a cluster version.
+    pub fn has_reached(&self, version: u32) -> bool {
+        self.router.version.has_reached(version, &self.context)
     }
 }

@@ -205,7 +205,7 @@ pub fn put_value(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Simple(text) if text == "OK" => out.push(b'k'),
         Value::Simple(text) => string(out, b'+', text.as_bytes()),
-        Value::Error(text) => string(out, b'-', text.as_bytes()),
+        Value::Error(text) | Value::Failed(_, text) => string(out, b'-', text.as_bytes()),
         Value::Int(integer) => number(out, b':', *integer as u64),
         Value::Double(float) => number(out, b',', float.to_bits()),
         Value::Bool(flag) => number(out, b'#', u64::from(*flag)),

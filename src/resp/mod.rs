@@ -6,7 +6,7 @@ pub(crate) mod glob;
 pub(crate) mod number;
 pub(crate) mod value;
 
-pub(crate) use value::{Value, Version};
+pub(crate) use value::{Failure, Value, Version};
 
 pub const SYNTAX: &str = "ERR syntax error";
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";

@@ -18,6 +18,19 @@ pub enum Version {
     Three,
 }
 
+/// Why a request got no result from the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// Not executed: no leader answered.
+    NoLeader,
+    /// Not executed: the leader cannot take the request now.
+    Refused,
+    /// Not executed, and not to be repeated: the request may have killed a leader.
+    Withdrawn,
+    /// The request may have been executed.
+    Unknown,
+}
+
 /// A RESP value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
@@ -25,6 +38,8 @@ pub enum Value {
     Simple(Cow<'static, str>),
     /// The first word is the error code.
     Error(Cow<'static, str>),
+    /// An error of a front end whose request got no result. A script cannot produce one.
+    Failed(Failure, Cow<'static, str>),
     Int(i64),
     /// A bulk string in RESP2.
     Double(f64),
@@ -97,6 +112,21 @@ impl Value {
         Self::Error(text.into())
     }
 
+    /// The text of an error of either kind.
+    pub fn error_text(&self) -> Option<&str> {
+        match self {
+            Self::Error(text) | Self::Failed(_, text) => Some(text),
+            _ => None,
+        }
+    }
+
+    pub fn failure(&self) -> Option<Failure> {
+        match self {
+            Self::Failed(failure, _) => Some(*failure),
+            _ => None,
+        }
+    }
+
     /// 1 for true, 0 for false.
     pub fn flag(flag: bool) -> Self {
         Self::Int(flag.into())
@@ -125,7 +155,7 @@ impl Value {
     fn size_with(&self, overhead: usize) -> usize {
         let size = |value: &Self| value.size_with(overhead);
         let content = match self {
-            Self::Simple(text) | Self::Error(text) => text.len(),
+            Self::Simple(text) | Self::Error(text) | Self::Failed(_, text) => text.len(),
             Self::Bulk(bytes) | Self::Encoded(bytes) | Self::Packed(bytes) => bytes.len(),
             Self::Text(text) | Self::BigNumber(text) => text.len(),
             Self::Int(_) | Self::Double(_) => 6,
@@ -145,7 +175,7 @@ impl Value {
         let is_new = version == Version::Three;
         match self {
             Self::Simple(text) => line(out, b'+', text),
-            Self::Error(text) => line(out, b'-', text),
+            Self::Error(text) | Self::Failed(_, text) => line(out, b'-', text),
             Self::Int(number) => head(out, b':', *number),
             Self::Double(number) if is_new => line(out, b',', &format_shortest(*number)),
             Self::Double(number) => bulk(out, format_shortest(*number).as_bytes()),

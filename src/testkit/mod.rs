@@ -47,6 +47,8 @@ pub mod store;
 mod transport;
 pub mod waiters;
 
+#[cfg(feature = "unstable")]
+pub use crate::frontend::forwarder::policy::{Delay, Policy as ForwardingPolicy};
 pub use cluster::Cluster;
 pub use hooked_disk::{Access, HookedDisk};
 pub use model::Model;

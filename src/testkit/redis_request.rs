@@ -84,6 +84,12 @@ impl RedisRequest {
         Envelope::open(command).map(|it| (it.numbers.session, it.numbers.seq))
     }
 
+    /// The cluster time at which a command's scripts ran, if that need not be its entry's.
+    #[cfg(feature = "unstable")]
+    pub fn evaluated_ms(command: &[u8]) -> Option<u64> {
+        Envelope::open(command)?.evaluated_ms
+    }
+
     /// Whether a command is a Redis request without commands. The leader logs one in place of a
     /// script that it has executed already.
     pub fn is_empty(command: &[u8]) -> bool {

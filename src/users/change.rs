@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Grant, Principal, Right, User, UserId, Users};
+use super::{Grant, Principal, Right, Table, User, UserId, Users};
 
 // Command results depend on these limits, so changing one needs a new cluster version.
 
@@ -67,37 +67,22 @@ impl Change {
     /// # Errors
     /// If a field is invalid.
     pub fn check(&self) -> Result<(), String> {
-        let (password, grants) = match self {
-            Self::Add {
-                password, grants, ..
-            } => (&**password, &grants[..]),
-            Self::Password { password, .. } => (&**password, &[][..]),
-            Self::Grant { grant, .. } | Self::Revoke { grant, .. } => {
-                ("", std::slice::from_ref(grant))
-            }
-            Self::Remove { .. } => ("", &[][..]),
+        let password = match self {
+            Self::Add { password, .. } | Self::Password { password, .. } => password,
+            Self::Grant { .. } | Self::Revoke { .. } | Self::Remove { .. } => "",
         };
         User {
             id: 0,
             name: self.name().into(),
             password: password.into(),
-            grants: grants
-                .iter()
-                .cloned()
-                .collect::<BTreeSet<_>>()
-                .into_iter()
-                .collect(),
+            grants: Vec::from_iter(BTreeSet::from_iter(self.grants().iter().cloned())),
         }
         .check()
     }
 
     /// Whether the change names [`Grant::backup`], which needs cluster version 6.
     pub(crate) fn names_backup(&self) -> bool {
-        match self {
-            Self::Add { grants, .. } => grants.iter().any(Grant::is_backup),
-            Self::Grant { grant, .. } | Self::Revoke { grant, .. } => grant.is_backup(),
-            Self::Password { .. } | Self::Remove { .. } => false,
-        }
+        self.grants().iter().any(Grant::is_backup)
     }
 
     /// The user who is changed.
@@ -125,7 +110,10 @@ impl Users {
         {
             return Err("the ids of the users are out of order, or too large".into());
         }
-        let all = Self(Arc::new(users));
+        let all = Self(Arc::new(Table {
+            users,
+            ..Table::default()
+        }));
         let mut names = BTreeSet::new();
         for user in all.iter() {
             user.check()?;
@@ -219,7 +207,8 @@ impl Users {
             }
             Change::Remove { name } => {
                 let place = self.place(name)?;
-                Arc::make_mut(&mut self.0).remove(place);
+                let table = Arc::make_mut(&mut self.0);
+                table.database_grants.remove(&table.users.remove(place).id);
                 Ok(())
             }
         }
@@ -245,18 +234,18 @@ impl Users {
             grants,
         };
         user.check()?;
-        Arc::make_mut(&mut self.0).push(user);
+        Arc::make_mut(&mut self.0).users.push(user);
         Ok(())
     }
 
     fn with(&mut self, name: &str, change: impl FnOnce(&mut User)) -> Result<(), String> {
         let place = self.place(name)?;
-        let user = &mut Arc::make_mut(&mut self.0)[place];
+        let user = &mut Arc::make_mut(&mut self.0).users[place];
         change(user);
         user.check()
     }
 
-    fn place(&self, name: &str) -> Result<usize, String> {
+    pub(super) fn place(&self, name: &str) -> Result<usize, String> {
         let place = self.iter().position(|user| user.name == name);
         place.ok_or_else(|| format!("there is no user \"{name}\""))
     }
@@ -264,7 +253,7 @@ impl Users {
 
 /// Checks the table's invariants. Without an administrator it could never change again.
 fn check(users: &Users) -> Result<(), String> {
-    if users.0.len() > MAX_USERS {
+    if users.0.users.len() > MAX_USERS {
         return Err(format!("there are {MAX_USERS} users, which is the limit"));
     }
     if users.is_empty() || users.iter().any(User::is_admin) {

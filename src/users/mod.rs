@@ -13,10 +13,13 @@
 //! Error texts of logged commands are kept in sessions, so they are replicated state, too.
 
 mod change;
+mod databases;
 mod password;
 mod principal;
 mod range;
+mod token_keys;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -25,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use change::is_name;
 pub use change::{Change, MAX_GRANTS, MAX_NAME, MAX_PREFIX, MAX_USERS};
+pub(crate) use databases::{DATABASES, DatabaseGrant};
 pub(crate) use password::UNMATCHED;
 pub use password::{MAX_PASSWORD, hash, is_password};
 #[doc(hidden)]
@@ -32,6 +36,7 @@ pub use principal::ConnectionIdentity;
 pub use principal::{Principal, UserId};
 pub use range::Range;
 pub(crate) use range::{at_prefixes, prefix_end};
+pub(crate) use token_keys::TokenKey;
 
 // The names in 0.2.0.
 #[doc(hidden)]
@@ -123,23 +128,31 @@ pub struct User {
 
 /// All users of a cluster, ascending by their ids. A copy is made in O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Users(Arc<Vec<User>>);
+pub struct Users(Arc<Table>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Table {
+    users: Vec<User>,
+    /// Each list is ascending, and not empty.
+    database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
+    token_keys: Vec<TokenKey>,
+}
 
 impl Users {
     /// Whether there are no users, so that anonymous clients have full access.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.users.is_empty()
     }
 
     /// All users, ascending by their ids.
     pub fn iter(&self) -> impl Iterator<Item = &User> {
-        self.0.iter()
+        self.0.users.iter()
     }
 
     /// The user with this id.
     pub fn get(&self, id: UserId) -> Option<&User> {
-        let place = self.0.binary_search_by_key(&id, |user| user.id).ok()?;
-        Some(&self.0[place])
+        let users = &self.0.users;
+        Some(&users[users.binary_search_by_key(&id, |user| user.id).ok()?])
     }
 
     /// The user with this name.
@@ -166,7 +179,7 @@ impl Users {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Requires a permission on every key of the range.
+    /// Requires a permission on every key of the range, in database 0.
     ///
     /// # Errors
     /// The reason for the denial.
@@ -176,10 +189,21 @@ impl Users {
         right: Right,
         range: Range<'_>,
     ) -> Result<(), String> {
+        self.allow_in(Some(0), principal, right, range)
+    }
+
+    /// As [`allow`](Self::allow), in any database. `None` stands for what all databases share,
+    /// such as channels, which only a grant for all of them covers.
+    pub(crate) fn allow_in(
+        &self,
+        database: Option<u8>,
+        principal: Principal,
+        right: Right,
+        range: Range<'_>,
+    ) -> Result<(), String> {
         self.authorize(principal, |user| {
-            let held = user.grants.iter();
-            let mut held = held.filter(|grant| grant.right >= right && !grant.is_backup());
-            if held.any(|grant| range.is_within(&grant.prefix)) {
+            let mut held = self.key_grants(user, database);
+            if held.any(|grant| grant.right >= right && range.is_within(&grant.prefix)) {
                 return Ok(());
             }
             let start = shortened(range.start);
@@ -188,7 +212,15 @@ impl Users {
                 Some(end) => format!("all names from \"{start}\" to \"{}\"", shortened(end)),
                 None => format!("all names from \"{start}\" on"),
             };
-            Err(format!("user \"{}\" may not {right} {names}", user.name))
+            let place = match database {
+                _ if self.database_grants(user.id).is_empty() => String::new(),
+                Some(number) => format!(" in database {number}"),
+                None => ": that needs a grant for all databases".into(),
+            };
+            Err(format!(
+                "user \"{}\" may not {right} {names}{place}",
+                user.name
+            ))
         })
     }
 
@@ -231,7 +263,9 @@ impl Users {
     /// Whether the principal is a user who may access no key at all.
     pub(crate) fn lacks_grants(&self, principal: Principal) -> bool {
         let user = principal.user().and_then(|id| self.get(id));
-        user.is_some_and(|user| user.grants.iter().all(Grant::is_backup))
+        user.is_some_and(|user| {
+            user.grants.iter().all(Grant::is_backup) && self.database_grants(user.id).is_empty()
+        })
     }
 
     fn authorize(

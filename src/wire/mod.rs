@@ -16,6 +16,7 @@ pub mod members;
 pub mod replica;
 pub(crate) mod routing;
 pub(crate) mod split_response;
+pub(crate) mod usage;
 #[doc(hidden)]
 pub mod v3;
 mod version;

@@ -29,8 +29,13 @@ pub fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
 
 /// A literal HPACK header.
 fn header(name: &str, value: &str) -> Vec<u8> {
-    assert!(value.len() < 127, "the length needs more than a byte");
-    let string = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
+    let string = |text: &str| {
+        let mut bytes = vec![text.len().min(127) as u8];
+        if let Some(rest) = text.len().checked_sub(127) {
+            encode_varint(rest as u64, &mut bytes);
+        }
+        [&bytes, text.as_bytes()].concat()
+    };
     [vec![0], string(name), string(value)].concat()
 }
 

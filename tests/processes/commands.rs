@@ -1,5 +1,6 @@
 //! `kvcli` on a cluster of processes.
 
+mod database_settings;
 mod databases;
 mod deleting;
 mod escaping;

@@ -34,6 +34,8 @@ pub enum Outcome {
     /// For the credential or for a permission.
     Denied,
     Full,
+    /// Not executed, and safe to repeat.
+    Overloaded,
     Failed(String),
 }
 
@@ -170,6 +172,8 @@ impl Put {
             Outcome::Denied
         } else if says(&["quota", "database space exceeded"]) {
             Outcome::Full
+        } else if says(&["word: Busy", "-TRYAGAIN", "too busy", "too many requests"]) {
+            Outcome::Overloaded
         } else {
             Outcome::Failed(error)
         }

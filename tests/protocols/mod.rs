@@ -1,6 +1,7 @@
 //! Tests that span the protocols.
 
 mod client;
+mod neighbours;
 mod promises;
 
 use serde_json::json;

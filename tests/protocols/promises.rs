@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use raftkv::client::Clerk;
-use raftkv::kv::{Kv, Limits, Quota};
+use raftkv::kv::{Command, Kv, Limits, Quota};
 use raftkv::node::Config;
 use raftkv::raft::Raft;
 use raftkv::storage::SimDisk;
@@ -26,8 +26,12 @@ const DENIED: [Outcome; 5] = [const { Outcome::Denied }; 5];
 
 /// A cluster, and for each node a lock that holds up the syncs of its disk.
 fn with_disks(size: usize) -> (Nodes, Vec<Arc<Mutex<()>>>) {
+    with_disks_and(size, steady)
+}
+
+fn with_disks_and(size: usize, adjust: fn(&mut Config)) -> (Nodes, Vec<Arc<Mutex<()>>>) {
     let syncs: Vec<Arc<Mutex<()>>> = (0..size).map(|_| Arc::default()).collect();
-    let nodes = Nodes::start_as(size, steady, |config: Config| {
+    let nodes = Nodes::start_as(size, adjust, |config: Config| {
         let syncs = syncs[config.id as usize - 1].clone();
         let disk = HookedDisk::new(SimDisk::new(config.id), move |_, access| {
             if access == Access::Sync {
@@ -161,6 +165,34 @@ fn every_protocol_waits_for_a_slow_commit() {
         assert!(early.is_err(), "a write was given up: {early:?}");
     });
     assert_eq!(Vec::from_iter(outcomes.try_iter()), DONE);
+}
+
+#[test]
+fn an_overloaded_leader_refuses_every_protocol_without_executing_anything() {
+    let (nodes, syncs) = with_disks_and(1, |config| config.max_waiting = 1);
+    let (writer, node) = (
+        Writer::new(nodes.address(0), Credential::default()),
+        &nodes.nodes[0],
+    );
+    let clerk = clerk_at(vec![nodes.address(0).to_string()], PATIENCE);
+    for protocol in PROTOCOLS {
+        assert_eq!(
+            writer.begin(protocol, "before/", "v").finish(),
+            Outcome::Done
+        );
+    }
+    let slow = syncs[0].lock();
+    let last = node.with_raft(Raft::last);
+    let _waiting = node.start(Command::OpenSession.to_bytes(), PATIENCE);
+    assert_ne!(node.with_raft(Raft::last), last);
+    let impatient = Writer {
+        deadline: Duration::from_secs(1),
+        ..writer
+    };
+    let outcomes = impatient.put_all("refused/", "v");
+    assert_eq!(outcomes, [const { Outcome::Overloaded }; 5]);
+    drop(slow);
+    assert_eq!(written(&clerk, "refused/"), [""; 0]);
 }
 
 #[test]

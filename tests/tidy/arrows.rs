@@ -125,6 +125,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "testkit",
         &[
             "resp",
+            "frontend::forwarder::policy",
             "client",
             "node",
             "redis",

@@ -2,10 +2,11 @@
 
 use crate::cli::error::{Failure, UsageError};
 use crate::cli::parse::invocation::{Action, Invocation, Target};
-use crate::cli::parse::request::Command;
+use crate::cli::parse::request::{BackupCommand, Command, UserCommand};
 use crate::cli::parse::spec::{Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
 use crate::resp::Value;
+use crate::users::Change;
 
 pub const DB: Opt = Opt::taking("--db", "N", "the database; default: the selected one, or 0");
 
@@ -16,13 +17,17 @@ pub const DB_0: Opt = Opt::taking(
     "use database 0, the only one that supports this",
 );
 
+/// For the commands whose settings hold for the cluster unless a database is chosen.
+pub const DB_ONLY: Opt = Opt::taking("--db", "N", "only for this database, not for all");
+
 pub const SELECT: Spec = Spec {
     name: "select",
     usage: "select N",
     summary: "select the database for later commands",
     details: "There are 16 databases, 0 to 15, the same that Redis clients see. Add --db N to a \
               command to override the selection once. Leases, locks and watches exist only in \
-              database 0. In a pipe, an invalid select ends kvcli.",
+              database 0. quota and the grants of user hold for the selected database, until \
+              select 0. In a pipe, an invalid select ends kvcli.",
     examples: &["select 3", "select 0"],
     operands: &[Operand::Value],
     required: 1,
@@ -45,6 +50,52 @@ pub fn count(clerk: &Clerk, database: u8) -> Result<i64, Error> {
         [Value::Int(count)] => Ok(count),
         _ => Err(Error::BadAnswer("the key count is not a number".into())),
     }
+}
+
+/// The database to which the user has limited a command, if any.
+pub fn chosen(invocation: &Invocation, selected: Option<u8>) -> Option<u8> {
+    match invocation.target {
+        Target::Named(number) => Some(number),
+        Target::Selected | Target::All(_) => selected,
+    }
+}
+
+/// Checks a single command that has `--db`. Refuses it if it would reach further than that option
+/// says. Returns a warning if the option has no effect: scripts pass it to all their commands.
+pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String>, UsageError> {
+    let refusal = |why| Err(UsageError(format!("{why}: omit --db")));
+    let Action::Command(command) = &invocation.action else {
+        return match invocation.action {
+            Action::History(_) if number != 0 => refusal("only database 0 has a history"),
+            Action::Verify => Ok(Some(no_effect(number))),
+            _ => Ok(None),
+        };
+    };
+    match command {
+        Command::User(UserCommand::Change(Change::Remove { .. })) => {
+            refusal("user remove ends the user's access to all databases")
+        }
+        Command::User(UserCommand::Change(Change::Grant { .. } | Change::Revoke { .. })) => {
+            Ok(None)
+        }
+        Command::User(UserCommand::Add { grants, .. }) if !grants.is_empty() => Ok(None),
+        Command::Backup(BackupCommand::Make { .. }) => refusal("a backup holds all databases"),
+        Command::Backup(BackupCommand::Restore { .. }) => Ok(None),
+        Command::User(_)
+        | Command::Status { .. }
+        | Command::Top
+        | Command::Doctor
+        | Command::Transfer { .. }
+        | Command::Snapshot { .. }
+        | Command::Members
+        | Command::ChangeMembers { .. }
+        | Command::Tls(_) => Ok(Some(no_effect(number))),
+        _ => Ok(None),
+    }
+}
+
+fn no_effect(number: u8) -> String {
+    format!("--db {number} has no effect: this command concerns the whole cluster")
 }
 
 /// The database in which a command runs. Fails if the command would ignore the user's choice and

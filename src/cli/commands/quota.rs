@@ -2,17 +2,19 @@
 
 use serde_json::{Value, json};
 
+use super::database::DB_ONLY;
 use super::status::Report;
 use crate::cli::error::{Failure, exit};
 use crate::cli::output::Forms;
-use crate::cli::output::format::size;
+use crate::cli::output::format::{new_table, size};
 use crate::cli::parse::lexer;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
 use crate::client::{Clerk, transaction};
 use crate::kv::keyspace::eviction::Policy;
-use crate::kv::{MIN_QUOTA, Quota, Transaction};
+use crate::kv::{DatabaseOp, MIN_QUOTA, Quota, Transaction};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
+use crate::wire::usage::DatabaseUsage;
 
 pub const SPEC: Spec = Spec {
     name: "quota",
@@ -24,18 +26,21 @@ pub const SPEC: Spec = Spec {
               SIZE is in bytes, or has a unit such as MB or GiB. The policies are those of Redis: \
               noeviction, the default; allkeys-lru, allkeys-lfu and allkeys-random; and for keys \
               with a TTL only, volatile-lru, volatile-lfu, volatile-random and volatile-ttl. None \
-              evicts a key with a lease. Changes need an administrator.",
+              evicts a key with a lease. With --db N, the quota and the policy are that \
+              database's own: its quota is reserved, and the cluster's policy no longer evicts its \
+              keys. There, off keeps only its policy, and auto removes both. Changes need an \
+              administrator.",
     examples: &[
         "quota",
         "quota 2GiB",
         "quota auto",
         "quota --policy volatile-lru",
+        "quota --db 1 256MiB --policy allkeys-lru",
     ],
-    options: &[Opt::taking(
-        "--policy",
-        "P",
-        "which keys to evict at the quota",
-    )],
+    options: &[
+        Opt::taking("--policy", "P", "which keys to evict at the quota"),
+        DB_ONLY,
+    ],
     operands: &[Operand::OneOf(&["auto", "off"])],
     ..Spec::BASE
 };
@@ -76,33 +81,89 @@ fn setting(arguments: &mut Arguments) -> Result<Option<Quota>, String> {
     }))
 }
 
-/// The store's usage and quota, in bytes.
-#[derive(Clone, Copy, Debug)]
+/// The usage and the quota of the store or of one database, in bytes.
+#[derive(Clone, Debug)]
 pub struct Usage {
+    /// `None` for the whole store.
+    database: Option<u8>,
     pub used: u64,
     pub quota: Option<u64>,
+    /// Whether the database has no quota of its own, so that `quota` also covers others.
+    is_shared: bool,
     pub automatic: Option<u64>,
-    policy: Policy,
+    pub policy: Policy,
     evicted: u64,
+    /// Empty for one database.
+    pub databases: Vec<DatabaseUsage>,
 }
 
 impl Usage {
     /// As the node that has applied most has it; `None` if that runs 0.2.0.
     pub fn of(report: &Report) -> Option<Self> {
-        let status: &Status = report.statuses().max_by_key(|status| status.applied)?;
+        Self::of_status(report.most_applied()?)
+    }
+
+    fn of_status(status: &Status) -> Option<Self> {
         let limit = |name| status.gauge(name).filter(|bytes| *bytes > 0);
         Some(Self {
+            database: None,
             used: status.gauge(gauge::USED_BYTES)?,
             quota: limit(gauge::QUOTA_BYTES),
+            is_shared: false,
             automatic: limit(gauge::AUTOMATIC_QUOTA_BYTES),
             policy: Policy::from_gauge(status.gauge(Policy::GAUGE)),
             evicted: status.gauge(gauge::EVICTED_KEYS).unwrap_or(0),
+            databases: status.databases(),
         })
+    }
+
+    fn of_database(report: &Report, number: u8) -> Option<Self> {
+        let status = report.most_applied()?;
+        let (own, limits) = (status.database(number), status.for_database(number));
+        let limits = Self::of_status(&limits)?;
+        // A node lists no database while all keys are in the first.
+        let unlisted = match number == 0 && limits.databases.is_empty() {
+            true => limits.used,
+            false => 0,
+        };
+        Some(Self {
+            database: Some(number),
+            used: own.map_or(unlisted, |it| it.used),
+            is_shared: own.is_none_or(|it| it.quota.is_none()),
+            automatic: None,
+            databases: Vec::new(),
+            ..limits
+        })
+    }
+
+    /// The policy that applies to one of the databases.
+    pub fn policy_of(&self, database: &DatabaseUsage) -> Policy {
+        (database.policy.and_then(Policy::from_number)).unwrap_or(self.policy)
     }
 }
 
-/// Changes the given settings, and reads the usage.
-pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
+/// Changes the given settings of the cluster or of a database, and reads the usage.
+pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Failure> {
+    match database {
+        None => set_for_cluster(clerk, args)?,
+        Some(_) if args.quota.is_none() && args.policy.is_none() => {}
+        Some(number) => {
+            let (quota, policy) = (args.quota, args.policy.map(Policy::number));
+            clerk.administer(number, &DatabaseOp::SetQuota { quota, policy })?;
+        }
+    }
+    // The leader publishes its gauges before it answers a later request.
+    clerk.transact(Transaction::default())?;
+    let report = Report::ask(clerk)?;
+    let usage = database.map_or_else(|| Usage::of(&report), |it| Usage::of_database(&report, it));
+    usage.ok_or_else(|| Failure::Unfinished {
+        sentence: "no node reports a quota: see kvcli status, and upgrade nodes that run 0.2.0"
+            .into(),
+        code: exit::UNAVAILABLE,
+    })
+}
+
+fn set_for_cluster(clerk: &Clerk, args: Args) -> Result<(), Failure> {
     // The policy comes first, so that a lower quota evicts nothing under the old one.
     if let Some(policy) = args.policy {
         let words = ["setmemory", "maxmemory-policy", policy.name()].map(Into::into);
@@ -113,42 +174,69 @@ pub fn run(clerk: &Clerk, args: Args) -> Result<Usage, Failure> {
     if let Some(quota) = args.quota {
         clerk.set_quota(quota)?;
     }
-    // The leader publishes its gauges before it answers a later request.
-    clerk.transact(Transaction::default())?;
-    Usage::of(&Report::ask(clerk)?).ok_or_else(|| Failure::Unfinished {
-        sentence: "no node reports a quota: see kvcli status, and upgrade nodes that run 0.2.0"
-            .into(),
-        code: exit::UNAVAILABLE,
-    })
+    Ok(())
 }
 
 impl Forms for Usage {
     fn raw(&self) -> Vec<String> {
         let shown = |bytes: Option<u64>| bytes.map_or("none".into(), |bytes| bytes.to_string());
         let (quota, automatic) = (shown(self.quota), shown(self.automatic));
-        vec![format!(
+        let mut line = format!(
             "used={} quota={quota} automatic={automatic} policy={} evicted={}",
             self.used,
             self.policy.name(),
             self.evicted
-        )]
+        );
+        if let Some(number) = self.database {
+            line += &format!(" db={number} shared={}", self.is_shared);
+        }
+        for it in &self.databases {
+            let (db, policy) = (it.number, self.policy_of(it).name());
+            let quota = it.quota.map_or("shared".into(), |bytes| bytes.to_string());
+            line += &format!(
+                " db{db}_used={} db{db}_quota={quota} db{db}_policy={policy}",
+                it.used
+            );
+        }
+        vec![line]
     }
 
     fn json(&self) -> Value {
-        json!({
+        let mut all = json!({
             "used": self.used,
             "quota": self.quota,
             "automatic": self.automatic,
             "policy": self.policy.name(),
             "evicted": self.evicted,
-        })
+        });
+        let database = |it: &DatabaseUsage| {
+            json!({
+                "db": it.number,
+                "keys": it.keys,
+                "used": it.used,
+                "quota": it.quota,
+                "policy": self.policy_of(it).name(),
+                "evicted": it.policy.map(|_| it.evicted),
+            })
+        };
+        if let Some(number) = self.database {
+            (all["db"], all["shared"]) = (number.into(), self.is_shared.into());
+        } else if !self.databases.is_empty() {
+            all["databases"] = self.databases.iter().map(database).collect();
+        }
+        all
     }
 
     fn table(&self) -> String {
-        let mut text = match self.quota {
-            Some(quota) => format!("{} used of a quota of {}", size(self.used), size(quota)),
-            None => format!("{} used, no quota", size(self.used)),
+        let used = size(self.used);
+        let mut text = match self.quota.map(size) {
+            Some(quota) if self.is_shared => format!("{used} used of a shared quota of {quota}"),
+            Some(quota) => format!("{used} used of a quota of {quota}"),
+            None => format!("{used} used, no quota"),
         };
+        if let Some(number) = self.database {
+            text = format!("database {number}: {text}");
+        }
         match self.automatic {
             Some(_) if self.automatic == self.quota => text += " (automatic)",
             Some(bytes) => text += &format!("; the automatic quota would be {}", size(bytes)),
@@ -157,6 +245,21 @@ impl Forms for Usage {
         if self.policy != Policy::default() {
             text += &format!("; {} has evicted {} keys", self.policy.name(), self.evicted);
         }
-        text
+        if self.databases.is_empty() {
+            return text;
+        }
+        let mut table = new_table();
+        table.set_header(["database", "keys", "used", "quota", "policy", "evicted"]);
+        for it in &self.databases {
+            table.add_row([
+                it.number.to_string(),
+                it.keys.to_string(),
+                size(it.used),
+                it.quota.map_or("shared".into(), size),
+                self.policy_of(it).name().into(),
+                it.policy.map_or("-".into(), |_| it.evicted.to_string()),
+            ]);
+        }
+        format!("{text}\n{table}")
     }
 }

@@ -17,6 +17,7 @@ use crate::raft::{NodeId, RoleName};
 use crate::wire::client::Status;
 use crate::wire::json;
 use crate::wire::replica::gauge;
+use crate::wire::usage::is_database_gauge;
 
 /// A report about the cluster: its nodes, which of them leads, and which of them vote.
 #[derive(Clone, Debug)]
@@ -70,6 +71,7 @@ fn has_column(name: &str) -> bool {
     ];
     !others.contains(&name)
         && !name.starts_with(health::gauges::PREFIX)
+        && !is_database_gauge(name)
         && !name.starts_with("verify_")
         && !name.ends_with("mean_ttl_ms")
 }
@@ -312,7 +314,12 @@ impl Report {
 
     /// The usage and the quota in bytes, if the store has reached 80% of it and is no cache.
     pub fn near_quota(&self) -> Option<(u64, u64)> {
-        health::near_quota(self.statuses().max_by_key(|status| status.applied)?)
+        health::near_quota(self.most_applied()?)
+    }
+
+    /// The status of the node that has applied most.
+    pub(crate) fn most_applied(&self) -> Option<&Status> {
+        self.statuses().max_by_key(|status| status.applied)
     }
 
     fn quota_line(&self) -> Option<String> {

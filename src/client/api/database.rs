@@ -4,6 +4,8 @@
 //! which gives it sessions, permissions and the quota. Writes need cluster version 6. Leases and
 //! watches exist only in database 0.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::redis::{replies, request_of, transaction};
@@ -13,11 +15,14 @@ use crate::client::error::Error;
 use crate::kv::redis::native;
 use crate::kv::redis::request::{self, Job};
 use crate::kv::redis::response;
-use crate::kv::{Op, Query, Reply};
+use crate::kv::{Administration, DatabaseOp, GRANTS_QUERY, Op, Query, Reply};
 use crate::resp::Value;
+use crate::users::{DatabaseGrant, UserId};
 use crate::wire::codec;
 
 const NEEDS_UPGRADE: &str = "databases other than 0 need cluster version 6: upgrade all nodes";
+const NEEDS_V7: &str =
+    "grants and quotas of single databases need cluster version 7: upgrade all nodes";
 
 /// One of the databases 1 to 15. It encodes requests for a caller that does not block.
 #[derive(Clone, Copy, Debug)]
@@ -70,12 +75,16 @@ fn native_reply(replies: &[Value]) -> Result<Reply, Error> {
 }
 
 /// A leader of an earlier release does not know the internal commands.
-fn explain_old_leader(mut error: Error) -> Error {
+fn explain_old_leader(error: Error) -> Error {
+    explain_with(error, NEEDS_UPGRADE)
+}
+
+fn explain_with(mut error: Error, explanation: &str) -> Error {
     if let Some(Cause::UnknownCommand | Cause::UnknownRedisRequest | Cause::NotUpgraded) =
         error.refusal()
         && let Error::No { reason, .. } = &mut error
     {
-        *reason = NEEDS_UPGRADE.into();
+        *reason = explanation.into();
     }
     error
 }
@@ -85,6 +94,39 @@ impl Clerk {
     /// fail. The caller must refuse watches, which would follow database 0.
     pub(crate) fn select(&mut self, number: u8) {
         self.database = Database::other_than_0(number);
+    }
+
+    /// Changes the settings of a database, or grants in it.
+    pub(crate) fn administer(&self, database: u8, op: &DatabaseOp) -> Result<(), Error> {
+        let reply = self.shared.execute_encoded(&|ticket| {
+            let command = Administration::Execute {
+                session: ticket.session,
+                seq: ticket.seq,
+                lowest_unanswered: ticket.lowest_unanswered,
+                database,
+                op: op.clone(),
+            };
+            command.to_bytes()
+        });
+        match reply.map_err(|error| explain_with(error, NEEDS_V7))? {
+            Reply::Done => Ok(()),
+            other => Err(Error::bad_answer(&other, "a change of a database")),
+        }
+    }
+
+    /// The grants in single databases of the users that [`users`](Self::users) lists.
+    pub(crate) fn database_grants(&self) -> Result<BTreeMap<UserId, Vec<DatabaseGrant>>, Error> {
+        let reply = match self.shared.query(Bytes::from_static(GRANTS_QUERY)) {
+            // An earlier release does not know the query, and has no such grants.
+            Err(Error::No { .. }) => return Ok(BTreeMap::new()),
+            reply => reply?,
+        };
+        let grants = match &reply {
+            Reply::Value(Some(encoded)) => codec::decode::<Vec<_>>(encoded).ok(),
+            _ => None,
+        };
+        let grants = grants.ok_or_else(|| Error::bad_answer(&reply, "a query for grants"))?;
+        Ok(grants.into_iter().collect())
     }
 
     pub(in crate::client) fn query_in(&self, at: Database, query: &Query) -> Result<Reply, Error> {

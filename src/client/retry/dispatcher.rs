@@ -232,6 +232,11 @@ impl<T> Dispatcher<T> {
         Some(self.in_flight.first_key_value()?.1.call.started())
     }
 
+    /// When a request began; `None` if it has ended.
+    pub(crate) fn started(&self, id: usize) -> Option<Duration> {
+        Some(self.in_flight.get(&id)?.call.started())
+    }
+
     /// Routes later attempts to the leader at `address`, and returns its index. If it `is_new`,
     /// requests that pause between two rounds go there at once.
     pub(crate) fn follow(&mut self, now: Duration, address: &str, is_new: bool) -> Option<usize> {

@@ -42,6 +42,12 @@ impl FrontEnd {
         Ok(response.token)
     }
 
+    /// Presents a token of cluster version 6.
+    fn seal_token(&mut self) {
+        let users = (self.server.context.users)();
+        self.credentials.token = sealed::seal(users.named("ann").unwrap(), "secret", u64::MAX);
+    }
+
     /// A call that only the front end authorizes.
     fn status(&mut self) -> Result<(), Status> {
         self.call("/etcdserverpb.Maintenance/Status", &())
@@ -103,11 +109,13 @@ fn a_verified_token_ends_with_its_password_or_its_user() {
 #[test]
 fn a_verification_is_remembered_only_until_the_token_expires() {
     let (mut front, _) = with_token();
+    // Only a sealed token needs a login, which shows whether it is verified again.
+    front.seal_token();
     assert_eq!(front.status(), Ok(()));
     front.node.login = None;
     assert_eq!(front.status(), Ok(()));
-    for verified in front.server.tokens.0.lock().values_mut() {
-        verified.expires_s -= TOKEN_LIFETIME_S;
+    for verified in front.server.tokens.verified.lock().values_mut() {
+        verified.expires_s = 0;
     }
     assert_eq!(front.status(), Err(status::INVALID_TOKEN));
 }
@@ -116,6 +124,8 @@ fn a_verification_is_remembered_only_until_the_token_expires() {
 #[test]
 fn an_intact_token_is_refused_unless_its_password_logs_in_its_user() {
     let (mut front, admin) = with_token();
+    front.seal_token();
+    let ann = front.node.login;
     for (login, expected) in [
         (None, status::INVALID_TOKEN),
         (Some(ConnectionIdentity::User(admin)), status::INVALID_TOKEN),
@@ -124,6 +134,25 @@ fn an_intact_token_is_refused_unless_its_password_logs_in_its_user() {
         front.node.login = login;
         assert_eq!(front.status(), Err(expected), "an unverified token works");
     }
+    front.node.login = ann;
+    assert_eq!(front.status(), Ok(()));
+}
+
+/// Anyone with a backup can sign a token, but not with a key that the cluster knows.
+#[test]
+fn a_token_is_refused_unless_the_cluster_knows_its_key() {
+    let (mut front, _) = with_token();
+    let users = (front.server.context.users)();
+    let issued = front.credentials.token.as_deref().unwrap();
+    assert!(sealed::open(issued, |id| users.get(id), 0).is_none());
+    assert_eq!(front.status(), Ok(()));
+    let forged = (Signer::generate().unwrap()).sign(users.named("ann").unwrap(), u64::MAX);
+    front.credentials.token = Some(forged);
+    assert_eq!(
+        front.status(),
+        Err(status::INVALID_TOKEN),
+        "a forged token works"
+    );
 }
 
 #[test]
@@ -195,6 +224,7 @@ fn checking_their_tokens_takes_no_room_from_the_requests() {
 #[test]
 fn a_watch_whose_token_cannot_be_confirmed_gets_an_error_that_clients_retry() {
     let (mut front, _) = with_token();
+    front.seal_token();
     front.node.login = Some(ConnectionIdentity::provisional(1));
     let refusal = front
         .call::<()>("/etcdserverpb.Watch/Watch", &())

@@ -120,7 +120,8 @@ impl Engine {
         self.streams[&stream_id].send(self.header_for(&watch), created);
         let id = next_id(&self.last_id);
         self.add(id, watch);
-        if let Some(first) = events.first_watchable().filter(|first| start < *first) {
+        let first = events.first_watchable_by(self.streams[&stream_id].principal());
+        if let Some(first) = first.filter(|first| start < *first) {
             self.cancel(id, first, "");
         }
     }
@@ -173,6 +174,10 @@ impl Engine {
 }
 
 impl Stream {
+    fn principal(&self) -> Principal {
+        (self.client.as_ref()).map_or(Principal::Node, |it| it.principal)
+    }
+
     fn choose_watch_id(&mut self) -> i64 {
         while self.watches.contains_key(&self.next_watch_id) {
             self.next_watch_id += 1;
@@ -190,7 +195,7 @@ fn about(watch_id: i64) -> pb::WatchResponse {
 }
 
 fn allow(users: &Users, stream: &Stream, keys: &Keys) -> Result<(), &'static str> {
-    let principal = (stream.client.as_ref()).map_or(Principal::Node, |it| it.principal);
+    let principal = stream.principal();
     let allowed = users.allow(principal, Right::Read, keys.for_users());
     allowed.map_err(|_| match principal.user() {
         None => NO_LOGIN,

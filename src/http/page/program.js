@@ -198,6 +198,22 @@ function store(known) {
   show(byId("memory"), isKnown && used != null ? size(used) + share : "–");
   byId("memory").className = status.near_quota ? "warn" : "";
   Object.assign(byId("quota"), { hidden: !isKnown || !quota, value: quota ? used / quota : 0 });
+  databases(isKnown && status.databases || []);
+}
+
+/** The usage of each database, once more than the first is in use. */
+function databases(all) {
+  const section = byId("databases"), body = section.querySelector("tbody");
+  section.hidden = !all.length;
+  while (body.children.length > all.length) body.lastElementChild.remove();
+  all.forEach((it, place) => {
+    const texts = [String(it.db), number(it.keys), size(it.used),
+      it.quota ? size(it.quota) : "shared", it.policy];
+    if (!body.children[place]) body.append(make("tr", "", ...texts.map(() => make("td", ""))));
+    const cells = body.children[place].children;
+    texts.forEach((text, column) => show(cells[column], text));
+    cells[2].className = it.near_quota ? "warn" : "";
+  });
 }
 
 const keysOf = (status) => status.keys ?? status.gauges.keys;
@@ -234,7 +250,9 @@ function doing(node, known) {
   const { status } = node, sends = status.sending[0];
   if (status.no_space) return "disk full";
   if (status.gauges.disk_low) return "disk full";
-  const share = 100 * status.gauges.used_bytes / status.gauges.quota_bytes;
+  const { gauges } = status;
+  const share = 100 * (gauges.shared_used_bytes ?? gauges.used_bytes)
+    / (gauges.shared_quota_bytes || gauges.quota_bytes);
   if (status.near_quota) return `memory quota ${share | 0} % used`;
   if (status.damage) return "corrupt files";
   if (status.write_ms > 250) return `disk stalled for ${span(status.write_ms)}`;

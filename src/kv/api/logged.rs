@@ -1,5 +1,6 @@
 //! The kinds of commands in the log, which their first byte tells apart.
 
+use super::administration::{self, Administration};
 use super::maintenance::{self, Maintenance};
 use crate::kv::keyspace::read_sample::{self, Read};
 use crate::kv::{etcd, redis};
@@ -12,6 +13,7 @@ pub(in crate::kv) enum Logged<'a> {
     Redis(redis::request::Envelope<'a>),
     Etcd(etcd::request::Envelope<'a>),
     Maintenance(Principal, Maintenance),
+    Administration(Principal, Administration),
     /// A sample of reads, for eviction.
     Reads(Vec<Read<'a>>),
 }
@@ -22,10 +24,14 @@ impl<'a> Logged<'a> {
             return Self::Native;
         };
         let opened = match *prefix {
-            redis::request::PREFIX => redis::request::Envelope::open(command).map(Self::Redis),
+            redis::request::PREFIX | redis::request::EVALUATED => {
+                redis::request::Envelope::open(command).map(Self::Redis)
+            }
             etcd::request::PREFIX => etcd::request::Envelope::open(command).map(Self::Etcd),
             maintenance::PREFIX => Maintenance::decode(command)
                 .map(|(principal, command)| Self::Maintenance(principal, command)),
+            administration::PREFIX => Administration::decode(command)
+                .map(|(principal, command)| Self::Administration(principal, command)),
             read_sample::PREFIX => read_sample::decode(command).map(Self::Reads),
             _ => None,
         };

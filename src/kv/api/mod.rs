@@ -1,5 +1,6 @@
 //! The commands and queries of the store and their replies, as clients and the log see them.
 
+pub(super) mod administration;
 pub(super) mod command;
 pub(in crate::kv) mod logged;
 pub(super) mod maintenance;

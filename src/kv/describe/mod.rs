@@ -14,6 +14,7 @@ use super::redis::native;
 use super::redis::request::{self, Body, Call, Effects, Envelope};
 use super::redis::table;
 use super::redis::upload::Upload;
+use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query};
 use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::{StepOf, TransactionOf};
@@ -42,6 +43,15 @@ pub(crate) fn command(bytes: &[u8]) -> String {
             _ => "a change of the quota".into(),
         };
     }
+    if let Some((_, command)) = Administration::decode(bytes) {
+        return match (&command, command.user_change()) {
+            (_, Some(_)) => "a change of the users".into(),
+            (Administration::Execute { database, .. }, None) => {
+                format!("a change of the quota of database {database}")
+            }
+            (Administration::AddTokenKey(_), None) => "a node's key for login tokens".into(),
+        };
+    }
     if read_sample::decode(bytes).is_some() {
         return "a sample of reads, for eviction".into();
     }
@@ -58,7 +68,7 @@ pub(crate) fn command(bytes: &[u8]) -> String {
 
 /// What a query asks for: `get "user:17"`.
 pub(super) fn query(bytes: &[u8]) -> String {
-    if let [request::PREFIX, body @ ..] = without_header(bytes) {
+    if let [request::PREFIX | request::BRIEF, body @ ..] = without_header(bytes) {
         return redis(body);
     }
     if let [etcd::request::PREFIX, body @ ..] = without_header(bytes) {

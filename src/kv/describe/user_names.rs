@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf};
 use crate::kv::api::maintenance::{Maintenance, fork_revision};
 use crate::kv::{Limits, Snapshot};
@@ -38,6 +39,11 @@ impl UserNames {
         if let Some((Principal::Node, Maintenance::Fork { unix_ms })) = Maintenance::decode(command)
         {
             self.offset = fork_revision(revision, unix_ms) - index;
+        }
+        if let Some((_, command)) = Administration::decode(command)
+            && let Some((_, Change::Add { name, .. })) = command.user_change()
+        {
+            self.names.insert(revision, name.clone());
         }
         if let Ok(
             CommandOf::Begin { name, .. }

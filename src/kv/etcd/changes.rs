@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use super::View;
 use super::request::Keys;
 use super::response::KeyValue;
+use super::{View, compacted_by};
 use crate::kv::Events;
 use crate::kv::api::watch::{Position, Values, Watch};
 use crate::kv::data::stamp::Revision;
 use crate::kv::history::{Event, Now};
-use crate::users::Users;
+use crate::users::{Principal, Users};
 
 /// A change of one key. Its values are copied only on demand.
 #[derive(Clone, Copy)]
@@ -84,6 +84,12 @@ impl Events {
     /// The lowest start revision of a new watch; `None` below cluster version 6.
     pub(crate) fn first_watchable(&self) -> Option<Revision> {
         self.etcd.as_ref().map(View::first_watchable)
+    }
+
+    /// As [`first_watchable`](Self::first_watchable), after the principal's own compaction.
+    pub(crate) fn first_watchable_by(&self, principal: Principal) -> Option<Revision> {
+        let compacted = compacted_by(self.compactions.as_ref()?, principal);
+        Some(self.first_watchable()?.max(compacted))
     }
 
     /// The changes from `revision` on that the history still has.

@@ -48,6 +48,10 @@ impl<'a> Executor<'a> {
             let user = self.principal.user();
             return Err(user.map_or(Refusal::NoLogin, |_| Refusal::UnknownUser));
         }
+        let is_excluded = || self.users.allow_database(self.principal, 0).is_err();
+        if !matches!(request, Request::Revision) && is_excluded() {
+            return Err(Refusal::PermissionDenied);
+        }
         if matches!(request, Request::Compact(_)) && self.only_reads() {
             return Err(Refusal::PermissionDenied);
         }
@@ -63,9 +67,9 @@ impl<'a> Executor<'a> {
 
     /// Whether the principal is a user who may write no key.
     fn only_reads(self) -> bool {
-        let may_write = |grant: &Grant| grant.right >= Right::Write && !grant.is_backup();
+        let may_write = |grant: &Grant| grant.right >= Right::Write;
         let user = self.principal.user().and_then(|id| self.users.get(id));
-        user.is_some_and(|user| !user.grants.iter().any(may_write))
+        user.is_some_and(|user| !self.users.key_grants(user, Some(0)).any(may_write))
     }
 
     fn check_op(self, op: &Op) -> Result<(), Refusal> {

@@ -13,13 +13,27 @@ mod read;
 pub(crate) mod request;
 pub(crate) mod response;
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::kv::data::digest::Digest;
 use crate::kv::data::stamp::{Revision, Stamp};
 use crate::kv::data::value::ValueRef;
 use crate::kv::history::Event;
 use crate::kv::store::Details;
+use crate::users::{Principal, UserId};
 pub(in crate::kv) use execute::Executor;
 use response::KeyValue;
+
+/// The revision of each user's last `Compact` request, from cluster version 7. It holds for that
+/// user alone. Only an administrator compacts for all users.
+pub(in crate::kv) type Compactions = Arc<BTreeMap<UserId, Revision>>;
+
+/// 0 if the principal has not compacted.
+fn compacted_by(compactions: &Compactions, principal: Principal) -> Revision {
+    let own = principal.user().and_then(|id| compactions.get(&id));
+    own.copied().unwrap_or(0)
+}
 
 /// The replicated state that the etcd API adds.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +41,7 @@ pub(in crate::kv) struct State {
     /// The revision of the raise to cluster version 6. Older snapshots omit the stamps of previous
     /// values, so for etcd clients the history begins here.
     pub since: Revision,
-    /// The revision of the last `Compact` request; 0 before the first.
+    /// The revision of the last `Compact` request that holds for all users; 0 before the first.
     pub compacted: Revision,
     /// Replaces [`Limits::history_bytes`](crate::kv::Limits::history_bytes).
     pub history_bytes: Option<u64>,
@@ -40,6 +54,12 @@ impl State {
             compacted: 0,
             history_bytes: None,
         }
+    }
+
+    /// The state with the principal's own compaction.
+    pub fn seen_by(self, principal: Principal, compactions: &Compactions) -> Self {
+        let compacted = self.compacted.max(compacted_by(compactions, principal));
+        Self { compacted, ..self }
     }
 
     /// The state as snapshots and digests have it.

@@ -322,6 +322,13 @@ impl<'a> Envelope<'a> {
         self.body[0] & GROWS != 0
     }
 
+    /// Whether the body is a [`Request::Renew`], or else malformed.
+    pub fn renews(&self) -> bool {
+        /// The number of that variant.
+        const RENEW: u8 = 4;
+        self.body.get(1) == Some(&RENEW)
+    }
+
     pub fn is_slow(&self) -> bool {
         self.body[0] & SLOW != 0
     }

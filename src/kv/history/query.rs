@@ -15,7 +15,7 @@ use crate::kv::api::command::Reply;
 use crate::kv::api::watch::{Change, Changed, Changes, Position, Values, Watch};
 use crate::kv::data::stamp::Revision;
 use crate::kv::data::value::ValueRef;
-use crate::kv::etcd::View;
+use crate::kv::etcd::{Compactions, View};
 use crate::kv::history::feed::Feed;
 use crate::kv::history::{Event, History, KeyIndex, Now};
 use crate::kv::policy::authorize;
@@ -47,6 +47,7 @@ pub struct Events {
     feed: Feed,
     /// `None` below cluster version 6.
     pub(in crate::kv) etcd: Option<View>,
+    pub(in crate::kv) compactions: Option<Compactions>,
 }
 
 #[derive(Debug, Default)]
@@ -72,11 +73,16 @@ impl Events {
             lookup: Arc::default(),
             feed: feed.clone(),
             etcd: None,
+            compactions: None,
         }
     }
 
-    pub(in crate::kv) fn with_etcd(self, etcd: Option<View>) -> Self {
-        Self { etcd, ..self }
+    pub(in crate::kv) fn with_etcd(self, etcd: Option<View>, compactions: &Compactions) -> Self {
+        Self {
+            etcd,
+            compactions: Some(compactions.clone()),
+            ..self
+        }
     }
 
     /// An empty response that advances the position.

@@ -5,11 +5,16 @@
 //!
 //! Each victim is the best of a few keys, which are drawn by rank with a generator that is seeded
 //! from the state. All replicas therefore choose the same keys, whatever the shape of their trees.
+//!
+//! Only keys of the [share](Share) that is full are evicted. If several policies apply in it, the
+//! one whose databases take the most memory goes first.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::Keyspace;
-use super::eviction::{Order, Scope};
+use super::eviction::{Eviction, Order, Scope};
+use super::shares::Share;
 use crate::kv::data::digest::mix;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::Until;
@@ -63,58 +68,115 @@ impl Write {
     }
 }
 
-/// Whether the store is above its quota and has a key that the policy can evict.
-pub(in crate::kv) fn is_due(keyspace: &Keyspace, quota: u64) -> bool {
-    keyspace.eviction.policy().rule().is_some_and(|(scope, _)| {
-        keyspace.usage() > quota && keyspace.all().any(|it| evictable(it, scope) > 0)
+/// The databases that one policy covers.
+#[derive(Clone, Copy)]
+struct Group {
+    /// One bit for each database.
+    databases: u16,
+    scope: Scope,
+    order: Order,
+    /// How many keys the policy has evicted so far.
+    evicted: u64,
+}
+
+impl Group {
+    /// The groups whose keys may be evicted to make room in a share, in order.
+    fn all_in(keyspace: &Keyspace, share: Share) -> Vec<Self> {
+        let group = |databases: u16, eviction: &Eviction| {
+            let (scope, order) = eviction.policy().rule()?;
+            Some(Self {
+                databases,
+                scope,
+                order,
+                evicted: eviction.evicted,
+            })
+        };
+        let (mut groups, mut others) = (Vec::new(), u16::MAX);
+        for (database, eviction) in &keyspace.settings {
+            others ^= 1 << database;
+            if keyspace.share_of(*database) == share {
+                groups.extend(group(1 << database, eviction));
+            }
+        }
+        groups.extend(group(others, &keyspace.eviction).filter(|_| share == Share::Shared));
+        groups.sort_by_key(|it| Reverse(it.stores(keyspace).map(Store::usage).sum::<u64>()));
+        groups
+    }
+
+    fn has(self, database: u8) -> bool {
+        self.databases >> database & 1 == 1
+    }
+
+    fn stores(self, keyspace: &Keyspace) -> impl Iterator<Item = &Store> {
+        (keyspace.all()).filter(move |store| self.has(store.database()))
+    }
+}
+
+/// Whether a share is above its quota, and has a key that a policy can evict.
+pub(in crate::kv) fn is_due(keyspace: &Keyspace, cluster_quota: Option<u64>) -> bool {
+    keyspace.shares().any(|share| {
+        let quota = keyspace.quota_of(share, cluster_quota);
+        quota.is_some_and(|quota| keyspace.usage_in(share) > quota)
+            && (keyspace.stores_in(share)).any(|store| evictable_by_policy(keyspace, store) > 0)
     })
 }
 
-/// The percentage of all keys that the policy can evict.
-pub(in crate::kv) fn evictable_percent(keyspace: &Keyspace) -> u64 {
-    let keys: usize = keyspace.all().map(Store::len).sum();
-    keyspace.eviction.policy().rule().map_or(0, |(scope, _)| {
-        let count: usize = keyspace.all().map(|it| evictable(it, scope)).sum();
-        (100 * count / keys.max(1)) as u64
-    })
+/// The percentage of these databases' keys that their policies can evict.
+pub(in crate::kv) fn evictable_percent<'a>(
+    keyspace: &Keyspace,
+    stores: impl IntoIterator<Item = &'a Store>,
+) -> u64 {
+    let (mut keys, mut count) = (0, 0);
+    for store in stores {
+        keys += store.len();
+        count += evictable_by_policy(keyspace, store);
+    }
+    (100 * count / keys.max(1)) as u64
 }
 
-/// Evicts keys until the usage is within the quota, or the step has reached its limit. Returns
+fn evictable_by_policy(keyspace: &Keyspace, store: &Store) -> usize {
+    let rule = keyspace.eviction_of(store.database()).policy().rule();
+    rule.map_or(0, |(scope, _)| evictable(store, scope))
+}
+
+/// Evicts keys until a share is within its quota, or the step has reached its limit. Returns
 /// whether the write may stay.
-pub(in crate::kv) fn make_room(keyspace: &mut Keyspace, at: At, quota: u64, write: &Write) -> bool {
-    let growth = keyspace.usage().saturating_sub(write.usage_before);
-    let Some((scope, order)) = keyspace
-        .eviction
-        .policy()
-        .rule()
-        .filter(|_| growth <= quota)
-    else {
+pub(in crate::kv) fn make_room(
+    keyspace: &mut Keyspace,
+    at: At,
+    (share, quota): (Share, u64),
+    write: &Write,
+) -> bool {
+    let growth = keyspace.usage_in(share).saturating_sub(write.usage_before);
+    if !keyspace.may_evict_in(share) || growth > quota {
         return false;
-    };
-    let mut chooser = Chooser {
-        scope,
-        order,
-        spared: &write.keys,
-        random: mix(mix(write.seed) ^ keyspace.eviction.evicted),
-    };
-    let mut left = chooser.count(keyspace);
-    for _ in 0..MAX_VICTIMS.min(MIN_VICTIMS + growth / KEY_OVERHEAD) {
-        if left == 0 || keyspace.usage() <= quota {
-            break;
+    }
+    let (mut tries, mut left) = (MAX_VICTIMS.min(MIN_VICTIMS + growth / KEY_OVERHEAD), 0);
+    for group in Group::all_in(keyspace, share) {
+        let mut chooser = Chooser {
+            group,
+            spared: &write.keys,
+            random: mix(mix(write.seed) ^ group.evicted),
+        };
+        let mut candidates = chooser.count(keyspace);
+        while tries > 0 && candidates > 0 && keyspace.usage_in(share) > quota {
+            tries -= 1;
+            if let Some((database, key)) = chooser.choose(keyspace) {
+                keyspace.database_mut(database).evict(at, &key);
+                let eviction = keyspace.eviction_of_mut(database);
+                eviction.forget(database, &key);
+                eviction.evicted = eviction.evicted.saturating_add(1);
+                candidates -= 1;
+            }
         }
-        if let Some((database, key)) = chooser.choose(keyspace) {
-            keyspace.database_mut(database).evict(at, &key);
-            keyspace.eviction.forget(database, &key);
-            keyspace.eviction.evicted = keyspace.eviction.evicted.saturating_add(1);
-            left -= 1;
-        }
+        left += candidates;
     }
     // The leader's steps evict the rest. The sizes of the remaining keys are unknown, so each
     // counts with the minimum size. The margin keeps large writes from outrunning the steps.
-    let excess = keyspace.usage().saturating_sub(quota);
+    let excess = keyspace.usage_in(share).saturating_sub(quota);
     let can_wait = excess <= left as u64 * KEY_OVERHEAD
         && write.usage_before <= quota.saturating_add(margin(quota));
-    can_wait || keyspace.usage() <= quota.max(write.usage_before)
+    can_wait || keyspace.usage_in(share) <= quota.max(write.usage_before)
 }
 
 /// How many keys of a database are in the scope.
@@ -126,8 +188,7 @@ fn evictable(store: &Store, scope: Scope) -> usize {
 }
 
 struct Chooser<'a> {
-    scope: Scope,
-    order: Order,
+    group: Group,
     spared: &'a BTreeSet<Name>,
     random: u64,
 }
@@ -135,7 +196,10 @@ struct Chooser<'a> {
 impl Chooser<'_> {
     /// How many keys can be chosen.
     fn count(&self, keyspace: &Keyspace) -> usize {
-        let all = keyspace.all().map(|store| evictable(store, self.scope));
+        let all = self
+            .group
+            .stores(keyspace)
+            .map(|store| evictable(store, self.group.scope));
         let is_in_scope = |name: &&Name| self.score(keyspace, name).is_some();
         all.sum::<usize>() - self.spared.iter().filter(is_in_scope).count()
     }
@@ -143,9 +207,13 @@ impl Chooser<'_> {
     /// `None` if none of the drawn keys can be evicted.
     fn choose(&mut self, keyspace: &Keyspace) -> Option<Name> {
         let mut names = Vec::with_capacity(DRAWS);
-        if self.order == Order::Ttl {
+        if self.group.order == Order::Ttl {
             // The index of deadlines has the best key of each database in front.
-            names.extend(keyspace.all().filter_map(|store| self.nth(store, 0)));
+            names.extend(
+                self.group
+                    .stores(keyspace)
+                    .filter_map(|store| self.nth(store, 0)),
+            );
         }
         names.extend((0..DRAWS).filter_map(|_| self.draw(keyspace)));
         let others = names.into_iter().filter(|it| !self.spared.contains(it));
@@ -153,16 +221,16 @@ impl Chooser<'_> {
         scored.min_by_key(|(score, _)| *score).map(|(_, name)| name)
     }
 
-    /// Draws uniformly from the keys of all databases, or from those with a TTL.
+    /// Draws uniformly from the keys of the group, or from those with a TTL.
     fn draw(&mut self, keyspace: &Keyspace) -> Option<Name> {
         self.random = self.random.wrapping_add(1);
-        let len = |store: &Store| match self.scope {
+        let len = |store: &Store| match self.group.scope {
             Scope::AllKeys => store.len(),
-            Scope::Volatile => evictable(store, self.scope),
+            Scope::Volatile => evictable(store, self.group.scope),
         };
-        let total: usize = keyspace.all().map(len).sum();
+        let total: usize = self.group.stores(keyspace).map(len).sum();
         let mut rank = mix(self.random).checked_rem(total as u64)? as usize;
-        for store in keyspace.all() {
+        for store in self.group.stores(keyspace) {
             match rank.checked_sub(len(store)) {
                 Some(rest) => rank = rest,
                 None => return self.nth(store, rank),
@@ -173,7 +241,7 @@ impl Chooser<'_> {
 
     fn nth(&self, store: &Store, rank: usize) -> Option<Name> {
         budget::search(store.len(), 0);
-        let key = match self.scope {
+        let key = match self.group.scope {
             Scope::AllKeys => store.map().nth(rank)?.0,
             Scope::Volatile => store.details()?.deadlines.nth_key(rank)?,
         };
@@ -183,25 +251,21 @@ impl Chooser<'_> {
     /// The key with the lowest score is evicted. `None` if the key is not in the scope.
     fn score(&self, keyspace: &Keyspace, name: &Name) -> Option<(u64, u64)> {
         let (database, key) = (name.0, &name.1[..]);
-        let store = keyspace.database(database)?;
+        let store = keyspace
+            .database(database)
+            .filter(|_| self.group.has(database))?;
+        let eviction = keyspace.eviction_of(database);
         // After a fork, only this form of the stamp is the same on all replicas.
         let stamp = store.details()?.stamp(store.value(key)?);
-        let end = match (stamp.until, self.scope) {
+        let end = match (stamp.until, self.group.scope) {
             (Until::Lease(_), _) | (Until::Deleted, Scope::Volatile) => return None,
             (Until::Deleted, Scope::AllKeys) => u64::MAX,
             (Until::Time(end), _) => end,
         };
-        let last_use = || {
-            stamp
-                .modified
-                .max(keyspace.eviction.last_use(database, key))
-        };
-        Some(match self.order {
+        let last_use = || stamp.modified.max(eviction.last_use(database, key));
+        Some(match self.group.order {
             Order::Lru => (0, last_use()),
-            Order::Lfu => (
-                keyspace.eviction.frequency(database, key).into(),
-                last_use(),
-            ),
+            Order::Lfu => (eviction.frequency(database, key).into(), last_use()),
             Order::Random => (0, 0),
             Order::Ttl => (0, end),
         })

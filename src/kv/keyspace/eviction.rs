@@ -114,7 +114,8 @@ impl Use {
 #[derive(Clone, Default)]
 pub(in crate::kv) struct Eviction {
     policy: Policy,
-    /// Set by `CONFIG SET maxmemory`. Takes the place of the quota.
+    /// A database's own quota. For the cluster, `CONFIG SET maxmemory` sets this in the place of
+    /// the quota.
     pub maxmemory: Option<u64>,
     /// How many keys were ever evicted.
     pub evicted: u64,

@@ -2,6 +2,7 @@
 
 use super::Keyspace;
 use super::evict::{self, Write};
+use super::shares::Share;
 use crate::kv::policy::budget;
 use crate::kv::policy::limits::Limits;
 use crate::kv::store::Store;
@@ -9,7 +10,8 @@ use crate::machine::At;
 
 /// The state before one write to database 0.
 pub(in crate::kv) struct Guard {
-    /// `None` if the write cannot exceed the quota.
+    share: Share,
+    /// The share's quota; `None` if the write cannot exceed the quota.
     quota: Option<u64>,
     usage_before: u64,
     /// Database 0, if the write may have to be undone. A copy makes the write copy tree nodes, so
@@ -17,54 +19,56 @@ pub(in crate::kv) struct Guard {
     pub saved: Option<Store>,
 }
 
-/// A write has grown the store beyond its quota.
-pub(in crate::kv) struct Full {
-    pub usage: u64,
-    pub quota: u64,
-}
-
 impl Guard {
     /// `growth` returns an upper bound on what the write adds to the usage; `None` if it adds
     /// nothing.
     pub fn new(
         keyspace: &Keyspace,
-        quota: Option<u64>,
+        cluster_quota: Option<u64>,
         growth: impl FnOnce() -> Option<u64>,
     ) -> Self {
-        let usage_before = keyspace.usage();
+        let share = keyspace.share_of(0);
+        let usage_before = keyspace.usage_in(share);
+        let quota = keyspace.quota_of(share, cluster_quota);
         let quota = quota.filter(|quota| growth().is_some_and(|it| usage_before + it > *quota));
         Self {
+            share,
             quota,
             usage_before,
             saved: quota.map(|_| keyspace.first.clone()),
         }
     }
 
-    /// Checks the executed write against the quota, and evicts keys if the policy allows it. After
-    /// an error nothing was evicted, and the caller must [undo](Self::undo) the write.
-    pub fn fit(&self, keyspace: &mut Keyspace, at: At, limits: &Limits) -> Result<(), Full> {
+    /// Checks the executed write against the quota, and evicts keys if the policy allows it. The
+    /// error is a refusal: nothing was evicted, and the caller must [undo](Self::undo) the write.
+    pub fn fit(&self, keyspace: &mut Keyspace, at: At, limits: &Limits) -> Result<(), String> {
         let Some((quota, before)) = self.quota.zip(self.saved.as_ref()) else {
             return Ok(());
         };
         let (usage, has_grown) = (
-            keyspace.usage(),
+            keyspace.usage_in(self.share),
             keyspace.first.contents() > before.contents(),
         );
         if usage <= quota || !has_grown || self.make_room(keyspace, at, quota, limits) {
             return Ok(());
         }
-        Err(Full { usage, quota })
+        Err(keyspace.refusal(self.share, usage, quota))
     }
 
     fn make_room(&self, keyspace: &mut Keyspace, at: At, quota: u64, limits: &Limits) -> bool {
-        if !keyspace.eviction.is_on() {
+        if !keyspace.may_evict_in(self.share) {
             return false;
         }
         let write = Write::new(self.usage_before, &keyspace.first.notices);
-        let saved = (keyspace.others.clone(), keyspace.eviction.clone());
-        let may_stay = evict::make_room(keyspace, at, quota, &write) && budget::check().is_ok();
+        let saved = (
+            keyspace.others.clone(),
+            keyspace.eviction.clone(),
+            keyspace.settings.clone(),
+        );
+        let may_stay =
+            evict::make_room(keyspace, at, (self.share, quota), &write) && budget::check().is_ok();
         if !may_stay {
-            (keyspace.others, keyspace.eviction) = saved;
+            (keyspace.others, keyspace.eviction, keyspace.settings) = saved;
         }
         keyspace.first.trim(limits);
         may_stay

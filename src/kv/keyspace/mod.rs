@@ -8,9 +8,13 @@ pub(crate) mod eviction;
 pub(in crate::kv) mod guard;
 pub(crate) mod read_sample;
 pub(in crate::kv) mod removals;
+pub(in crate::kv) mod shares;
+pub(in crate::kv) mod unstamped;
 
 use std::collections::BTreeMap;
+use std::iter::once;
 
+use super::Revision;
 use super::history::feed::{Effect, Notices};
 use super::policy::limits::Limits;
 use super::redis::state::libraries::Libraries;
@@ -20,6 +24,7 @@ use crate::resp::binary::Reader;
 use clock::Clock;
 use eviction::Eviction;
 use removals::Removals;
+use unstamped::{Kind, Unstamped};
 
 /// Everything that counts against the quota. A clone takes O(1).
 #[derive(Clone, Default)]
@@ -29,9 +34,15 @@ pub(in crate::kv) struct Keyspace {
     /// The databases 1 to 15 that have been written to.
     pub others: BTreeMap<u8, Store>,
     pub libraries: Libraries,
+    /// Unchanged from the raise to cluster version 7, for a `WATCH` that began before it.
     pub removals: Removals,
+    /// `None` below cluster version 7.
+    pub unstamped: Option<Unstamped>,
     pub clock: Clock,
+    /// Applies to the databases without [`settings`](Self::settings).
     pub eviction: Eviction,
+    /// The databases that have their own quota or policy.
+    pub settings: BTreeMap<u8, Eviction>,
     /// How many keys this replica has deleted because they expired. Not replicated.
     pub expired_keys: u64,
 }
@@ -71,7 +82,7 @@ impl Keyspace {
     /// The bytes that count against the quota.
     pub fn usage(&self) -> u64 {
         let keys: u64 = self.all().map(Store::usage).sum();
-        keys + self.libraries.size() as u64 + self.eviction.usage()
+        keys + self.libraries.size() as u64 + self.evictions().map(Eviction::usage).sum::<u64>()
     }
 
     /// The part of the usage whose increase counts as growth; see [`Store::contents`].
@@ -87,14 +98,47 @@ impl Keyspace {
             .min()
     }
 
-    /// Deletes up to `count` expired keys of each database.
+    /// Deletes up to `count` expired keys and leases of each database.
     pub fn expire(&mut self, at: At, count: usize, limits: &Limits) {
-        if self.eviction.is_on() {
-            self.eviction.set_time(at.time_ms);
-        }
+        self.age_uses(at);
         for store in self.all_mut() {
             store.expire_earliest(at, count, limits);
         }
+    }
+
+    /// As [`expire`](Self::expire), but leaves the leases.
+    pub fn expire_keys(&mut self, at: At, count: usize, limits: &Limits) {
+        self.age_uses(at);
+        for store in self.all_mut() {
+            store.expire_keys(at, count, limits);
+        }
+    }
+
+    fn age_uses(&mut self, at: At) {
+        for eviction in self.evictions_mut().filter(|it| it.is_on()) {
+            eviction.set_time(at.time_ms);
+        }
+    }
+
+    /// Whether a key may have been deleted after `revision`, or if it `exists`, given another TTL.
+    pub fn has_unstamped_change(
+        &self,
+        (database, key): (u8, &[u8]),
+        exists: bool,
+        revision: Revision,
+    ) -> bool {
+        let kind = if exists { Kind::Ttl } else { Kind::Deletion };
+        let is_recorded = |it: &Unstamped| it.has_since((database, kind), key, revision);
+        self.removals.has_since(database, key, revision)
+            || self.unstamped.as_ref().is_some_and(is_recorded)
+    }
+
+    /// What cluster version 7 adds to snapshots and digests.
+    pub fn numbers_since_v7(&self) -> impl Iterator<Item = u64> {
+        let settings = self.settings.iter();
+        let settings = settings.flat_map(|(number, it)| once((*number).into()).chain(it.numbers()));
+        let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
+        (once(self.settings.len() as u64).chain(settings)).chain(unstamped)
     }
 
     /// Starts a new history.
@@ -112,14 +156,27 @@ impl Keyspace {
         {
             for notice in Notices(Reader(&store.notices)) {
                 self.expired_keys += u64::from(matches!(notice.effect, Effect::Expired));
-                if matches!(
-                    notice.effect,
-                    Effect::Deleted | Effect::Expired | Effect::Evicted | Effect::Ttl
-                ) {
-                    self.removals
-                        .add(notice.database, notice.name, notice.revision);
+                let kind = match notice.effect {
+                    Effect::Deleted | Effect::Expired | Effect::Evicted => Some(Kind::Deletion),
+                    Effect::Ttl => Some(Kind::Ttl),
+                    _ => None,
+                };
+                let (database, key) = (notice.database, notice.name);
+                match (kind, &mut self.unstamped) {
+                    (Some(kind), Some(all)) => all.add((database, kind), key, notice.revision),
+                    (Some(_), None) => self.removals.add(database, key, notice.revision),
+                    (None, _) => {}
                 }
-                self.eviction.follow(&notice);
+                match self.settings.get_mut(&database) {
+                    Some(own) => {
+                        own.follow(&notice);
+                        // The cluster's policy may have recorded uses before this one was set.
+                        if kind == Some(Kind::Deletion) {
+                            self.eviction.follow(&notice);
+                        }
+                    }
+                    None => self.eviction.follow(&notice),
+                }
             }
             store.move_notices(out);
         }

@@ -98,8 +98,14 @@ impl ReadSample {
     /// Notes that a command was applied, which may be that of another leader.
     pub fn applied(&self, command: &Bytes, time_ms: u64, evicted: u64) {
         let mut reads = self.0.lock();
-        reads.waiting.pop_front_if(|first| first == command);
-        (reads.logged_ms, reads.evicted) = (time_ms, evicted);
+        // Another database's sample must not postpone this one.
+        if reads
+            .waiting
+            .pop_front_if(|first| first == command)
+            .is_some()
+        {
+            (reads.logged_ms, reads.evicted) = (time_ms, evicted);
+        }
     }
 }
 

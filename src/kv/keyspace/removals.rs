@@ -1,4 +1,4 @@
-//! Recent deletions and TTL changes, which `WATCH` must notice although no revision shows them.
+//! Recent deletions and TTL changes for `WATCH`, as cluster versions 5 and 6 record them.
 //!
 //! The table has a fixed number of slots. It never misses a change. A false positive needs two
 //! other keys of the same slot to have changed since the `WATCH`.

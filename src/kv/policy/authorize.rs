@@ -32,12 +32,21 @@ impl Authorizer<'_> {
     }
 
     fn one(&self, right: Right, key: &[u8]) -> Verdict {
-        self.users.allow(self.principal, right, Range::one(key))
+        self.allow(right, Range::one(key))
     }
 
     fn range(&self, right: Right, start: &[u8], end: Option<&[u8]>) -> Verdict {
-        self.users
-            .allow(self.principal, right, Range::new(start, end))
+        self.allow(right, Range::new(start, end))
+    }
+
+    fn allow(&self, right: Right, range: Range<'_>) -> Verdict {
+        let database = Some(self.store.database());
+        self.users.allow_in(database, self.principal, right, range)
+    }
+
+    /// For a request that names no key.
+    fn database(&self) -> Verdict {
+        (self.users).allow_database(self.principal, self.store.database())
     }
 
     /// Authorizes an operation. `Users::change` authorizes user changes further.
@@ -66,9 +75,8 @@ impl Authorizer<'_> {
             Query::Scan(Scan { start, end, .. }) => self.range(Right::Read, start, end.as_deref()),
             Query::Transact(transaction) => self.transaction(transaction),
             Query::LeaseKeys { lease, .. } => self.lease(*lease),
-            Query::Leases { .. } | Query::Size | Query::Users => {
-                self.users.allow_any(self.principal)
-            }
+            Query::Leases { .. } | Query::Size => self.database(),
+            Query::Users => self.users.allow_any(self.principal),
         }
     }
 
@@ -111,7 +119,7 @@ impl Authorizer<'_> {
             StepOf::DeleteRange { start, end: to } => {
                 self.range(Right::Write, start.as_ref(), end(to).as_deref())
             }
-            StepOf::Grant { .. } => self.users.allow_any(self.principal),
+            StepOf::Grant { .. } => self.database(),
             StepOf::Renew { lease } => self.lease(*lease),
             StepOf::Revoke { lease } => {
                 self.lease(*lease)?;
@@ -136,7 +144,7 @@ impl Authorizer<'_> {
 
     /// The store reports a missing lease. One that predates the first user is open to all users.
     pub fn lease(&self, id: LeaseId) -> Verdict {
-        self.users.allow_any(self.principal)?;
+        self.database()?;
         let details = self.store.details();
         let lease = details.and_then(|details| details.deadlines.lease(id));
         let owner = lease.map_or(0, |lease| lease.owner);

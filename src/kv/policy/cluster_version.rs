@@ -20,8 +20,12 @@ pub(crate) const REDIS: u32 = 5;
 /// the backup permission, and [etcd requests](crate::kv::etcd).
 pub(crate) const BUDGET: u32 = 6;
 
+/// Also [grants and quotas of single databases](crate::kv::api::administration), compactions per
+/// user, keys for tokens, an exact `WATCH`, and renewals of leases during a script.
+pub(crate) const DATABASES: u32 = 7;
+
 /// The highest cluster version that this release supports.
-pub(in crate::kv) const NEWEST: u32 = BUDGET;
+pub(in crate::kv) const NEWEST: u32 = DATABASES;
 
 /// The variant number of [`CommandOf::Execute`](crate::kv::CommandOf::Execute).
 pub(in crate::kv) const EXECUTE: u32 = 3;

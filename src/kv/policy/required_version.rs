@@ -1,6 +1,9 @@
 //! Finds the cluster version that a command needs.
 
-use super::cluster_version::{BUDGET, DETAILED, EXECUTE, MAINTENANCE, NEWEST, PLAIN, QUOTA, REDIS};
+use super::cluster_version::{
+    BUDGET, DATABASES, DETAILED, EXECUTE, MAINTENANCE, NEWEST, PLAIN, QUOTA, REDIS,
+};
+use crate::kv::api::administration;
 use crate::kv::api::command::{CommandOf, OpOf};
 use crate::kv::api::maintenance::{self, Maintenance};
 use crate::kv::etcd;
@@ -43,6 +46,8 @@ fn of_anonymous(command: &[u8]) -> u32 {
             }
             _ => REDIS,
         },
+        Ok(variant) if variant == u32::from(request::EVALUATED) => DATABASES,
+        Ok(variant) if variant == u32::from(administration::PREFIX) => DATABASES,
         Ok(variant) if variant == u32::from(etcd::request::PREFIX) => BUDGET,
         Ok(variant) if variant == u32::from(read_sample::PREFIX) => BUDGET,
         Ok(variant) if variant == u32::from(maintenance::PREFIX) => {

@@ -16,10 +16,10 @@ use crate::kv::data::value;
 use crate::kv::history::Now;
 use crate::kv::history::feed::Effect;
 use crate::kv::keyspace::Keyspace;
+use crate::kv::keyspace::shares::Share;
 use crate::kv::policy::budget::{self, Exceeded};
-use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::{self, margin};
+use crate::kv::policy::quota::margin;
 use crate::kv::store::Store;
 use crate::machine::At;
 use crate::resp::binary::{Packer, Shape};
@@ -47,8 +47,15 @@ pub(super) const OVER_MAXMEMORY: &str = "OOM command not allowed when used memor
 /// The work of checking one of a principal's permissions.
 pub(super) fn permission_work(users: &Users, principal: Principal) -> usize {
     let user = principal.user().and_then(|id| users.get(id));
-    let grants = user.into_iter().flat_map(|user| &user.grants);
+    let grants = user.into_iter().flat_map(|user| {
+        let limited = users.database_grants(user.id).iter();
+        user.grants.iter().chain(limited.map(|it| &it.grant))
+    });
     grants.map(|grant| 10 + grant.prefix.len() / 16).sum()
+}
+
+pub(super) fn denied(why: String) -> Stop {
+    Stop::Refused(format!("NOPERM {why}"))
 }
 
 pub(super) type Outcome<T = Value> = Result<T, Stop>;
@@ -84,8 +91,6 @@ pub(crate) const NEEDS_V6: &str = "ERR this command needs cluster version 6: upg
 
 /// The maximum reply size of one command or transaction, so that it fits into one message.
 pub(in crate::kv) const MAX_REPLY: usize = 16 << 20;
-/// How many elements a unit may process at cluster version 5. See [`Context::charge_v5`].
-pub(super) const MAX_ELEMENTS_V5: u64 = 20_000_000;
 
 /// What a [`Value`] counts against the budget in a vector, in bytes.
 const VALUE: usize = 40;
@@ -231,6 +236,7 @@ pub(super) struct Context<'a> {
     pub at: At,
     /// See [`unix_us_or`](Self::unix_us_or). It is constant during a request.
     pub unix_ms: i64,
+    /// The cluster's quota.
     pub quota: Option<u64>,
     pub overdue: Overdue,
     pub database: u8,
@@ -249,29 +255,40 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Whether a command must do and reply exactly what it did in 0.3.0.
-    pub fn is_v5(&self) -> bool {
-        self.version < cluster_version::BUDGET
-    }
-
     /// The cluster's Unix time. Below cluster version 6 there is none, and the wall clock of the
     /// client's node counts.
     pub fn unix_us_or(&self, sent_us: u64) -> u64 {
         self.keyspace.clock.unix_us(self.at).unwrap_or(sent_us)
     }
 
+    /// Requires a permission in the selected database.
     pub fn allow(&self, right: Right, range: Range<'_>) -> Outcome<()> {
+        self.allow_in([Some(self.database)], right, range)
+    }
+
+    /// Requires a permission on what all databases share, such as channels.
+    pub fn allow_shared(&self, right: Right, range: Range<'_>) -> Outcome<()> {
+        self.allow_in([None], right, range)
+    }
+
+    /// Requires a permission in each of these databases; see [`Users::allow_in`]. The charge does
+    /// not depend on their number, which keeps it as in cluster version 6.
+    pub fn allow_in(
+        &self,
+        databases: impl IntoIterator<Item = Option<u8>>,
+        right: Right,
+        range: Range<'_>,
+    ) -> Outcome<()> {
         if self.has_full_access {
             return Ok(());
         }
         budget::work(self.permission_work);
-        let allowed = self.users.allow(self.principal, right, range);
-        allowed.map_err(|why| Stop::Refused(format!("NOPERM {why}")))
+        let allow = |database| self.users.allow_in(database, self.principal, right, range);
+        databases.into_iter().try_for_each(allow).map_err(denied)
     }
 
     pub fn allow_admin(&self) -> Outcome<()> {
-        let allowed = self.users.allow_all(self.principal);
-        allowed.map_err(|why| Stop::Refused(format!("NOPERM {why}")))
+        self.users.allow_all(self.principal).map_err(denied)
     }
 
     /// Refuses a name that no key can have.
@@ -279,22 +296,6 @@ impl Context<'_> {
         self.limits
             .check_key(key)
             .map_err(|why| Stop::Refused(format!("ERR {why}")))
-    }
-
-    /// The limit on work of cluster version 5, which is frozen. It counts elements, or 64 bytes as
-    /// one. The [budget] replaces it from cluster version 6, so new commands do not call this.
-    pub fn charge_v5(&self, elements: usize) -> Outcome<()> {
-        let error =
-            || format!("ERR the work exceeds {MAX_ELEMENTS_V5} elements; process fewer at once");
-        let left = self.elements_left.get().checked_sub(elements as u64);
-        self.elements_left
-            .set(left.ok_or_else(|| Stop::Limit(error()))?);
-        Ok(())
-    }
-
-    /// As [`charge_v5`](Self::charge_v5), for one pass over a collection.
-    pub fn charge_pass_v5(&self, collection: &Collection) -> Outcome<()> {
-        self.charge_v5(collection.len() + collection.size() / 64)
     }
 
     /// A number below `bound`, from SplitMix64.
@@ -335,7 +336,7 @@ impl Context<'_> {
             _ => None,
         };
         if value.is_some() {
-            self.keyspace.eviction.note_read(self.database, key);
+            (self.keyspace.eviction_of(self.database)).note_read(self.database, key);
         }
         if let Some(left) = self.uncounted.get().checked_sub(1) {
             self.uncounted.set(left);
@@ -384,34 +385,52 @@ impl Context<'_> {
         self.keyspace.usage()
     }
 
-    /// How many bytes can be added before the quota is exceeded by more than its [`margin`].
+    /// The usage and the quota of a share; `None` if it has no quota.
+    pub fn usage_and_quota(&self, share: Share) -> Option<(u64, u64)> {
+        let quota = self.keyspace.quota_of(share, self.quota)?;
+        Some((self.keyspace.usage_in(share), quota))
+    }
+
+    /// How many bytes can be added to the selected database before its quota is exceeded by more
+    /// than its [`margin`].
     pub fn growth_left(&self) -> usize {
-        let most = self
-            .quota
-            .map_or(u64::MAX, |it| it.saturating_add(margin(it)));
-        usize::try_from(most.saturating_sub(self.usage())).unwrap_or(usize::MAX)
+        self.growth_left_in(self.keyspace.share_of(self.database))
+    }
+
+    pub fn growth_left_in(&self, share: Share) -> usize {
+        let left = self.usage_and_quota(share).map(|(usage, quota)| {
+            let most = quota.saturating_add(margin(quota));
+            most.saturating_sub(usage)
+        });
+        (left.and_then(|left| left.try_into().ok())).unwrap_or(usize::MAX)
     }
 
     /// The refusal of a write. With `maxmemory` set, clients look for the error text of Redis.
-    pub fn over_quota(&self, usage: u64, quota: u64) -> Stop {
-        Stop::Refused(match self.keyspace.eviction.maxmemory {
-            Some(_) => format!("{OVER_MAXMEMORY} The store would take {usage} of {quota} bytes"),
-            None => format!("OOM {}", quota::refusal(usage, quota)),
+    pub fn over_quota(&self, share: Share, usage: u64, quota: u64) -> Stop {
+        Stop::Refused(match (share, self.keyspace.eviction.maxmemory) {
+            (Share::Own(number), _) => {
+                format!("{OVER_MAXMEMORY} Database {number} would take {usage} of {quota} bytes")
+            }
+            (Share::Shared, Some(_)) => {
+                format!("{OVER_MAXMEMORY} The store would take {usage} of {quota} bytes")
+            }
+            (Share::Shared, None) => format!("OOM {}", self.keyspace.refusal(share, usage, quota)),
         })
     }
 
     /// Whether `maxmemory` was lowered so far that the usage is beyond its [`margin`], and nothing
     /// is being evicted.
     pub fn is_beyond_maxmemory(&self) -> bool {
-        let eviction = &self.keyspace.eviction;
+        let eviction = self.keyspace.eviction_of(self.database);
         eviction.maxmemory.is_some() && !eviction.is_on() && self.growth_left() == 0
     }
 
     /// Refuses to add more than [`growth_left`](Self::growth_left).
     pub fn check_growth(&self, bytes: usize) -> Outcome<()> {
-        match self.quota {
-            Some(quota) if bytes > self.growth_left() => {
-                Err(self.over_quota(self.usage() + bytes as u64, quota))
+        let share = self.keyspace.share_of(self.database);
+        match self.usage_and_quota(share) {
+            Some((usage, quota)) if bytes > self.growth_left() => {
+                Err(self.over_quota(share, usage + bytes as u64, quota))
             }
             _ => Ok(()),
         }

@@ -6,6 +6,9 @@
 //! A unit is held to the [budget] unless it is a write whose cost follows from its few arguments.
 //! Such a write saves no state for a rollback, which keeps it fast.
 
+mod estimate;
+mod quota;
+pub(in crate::kv) mod reading;
 pub(crate) mod streaming;
 
 use std::cell::Cell;
@@ -15,48 +18,38 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::audit::Records;
-use super::context::{
-    Caller, Context, MAX_ELEMENTS_V5, MAX_REPLY, Outcome, Overdue, Room, Stop, permission_work,
-};
+use super::context::{Caller, Context, MAX_REPLY, Outcome, Overdue, Room, Stop, permission_work};
 use super::request::{Body, Call, Effects, Job, Mode, Request, Step, Watched};
 use super::response::{End, Wait};
-use super::scripts;
 use super::state::RedisState;
-use super::table::{COMMANDS, DERIVE, GROW, SCRIPT, SLOW, Spec, WRITE};
+use super::table::{COMMANDS, DERIVE, GROW, SCRIPT, Spec, WRITE};
+use super::{scripts, v5};
 use crate::audit::Record;
 use crate::kv::data::digest::mix;
 use crate::kv::data::tree::PREFETCHED;
-use crate::kv::keyspace::{Keyspace, evict};
-use crate::kv::policy::budget::{self, Budget, Running};
+use crate::kv::keyspace::Keyspace;
+use crate::kv::policy::budget::{self, Budget, Exceeded, Running};
+use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::margin;
 use crate::kv::store::{EXPIRED_AT_ONCE, Store};
 use crate::machine::At;
 use crate::resp::Value;
 use crate::resp::binary::{put_number, put_value};
 use crate::users::{Principal, Range, Right, Users};
+use estimate::{Estimate, moves_keys};
+use quota::Before;
+use reading::Query;
 
 /// Once the replies have this many bytes, the remaining commands are left for another request.
 const FULL_REPLY: usize = 512 << 10;
-/// Likewise, once the commands have done this much work, or processed this many elements at cluster
-/// version 5.
+/// Likewise, once the commands have done this much work.
 const FULL_WORK: u64 = 20_000_000;
-const FULL_ELEMENTS_V5: u64 = 200_000;
-/// The work of a quick query, which is one with less room than [`MAX_REPLY`].
-const QUICK_WORK: u64 = 2_000_000;
 /// The work of starting a command and encoding a short reply.
 const COMMAND_WORK: usize = 200;
-/// A write with more words, or a script with more writes, may exceed the budget.
-const FEW_WORDS: usize = 1024;
-const FEW_CALLS: usize = 16;
 /// The most bytes that a unit adds to a response. A command may add a key's name to [`MAX_REPLY`].
 const MAX_UNIT_REPLY: usize = MAX_REPLY + (64 << 10);
-/// Cluster version 5 does not limit notices. A request that has more bytes of them drops them all.
-const MAX_NOTICES_V5: usize = 64 << 20;
 /// An upper bound on the size of a response.
 pub(in crate::kv) const MAX_RESPONSE: usize = crate::kv::MAX_MESSAGE - 1024;
-/// An upper bound on the quota usage that an argument adds, besides three times its length.
-const WORD_GROWTH: u64 = 160;
 
 /// A job with this many commands prefetches their keys itself.
 const LONG_PIPELINE: usize = 8;
@@ -77,47 +70,6 @@ pub(in crate::kv) struct Setting<'a> {
     pub quota: Option<u64>,
     /// `None` at cluster version 5.
     pub budget: Option<Budget>,
-}
-
-/// What a step may cost, judging by its arguments alone.
-#[derive(Default)]
-struct Estimate {
-    /// An upper bound on the bytes that it adds to the quota usage.
-    growth: u64,
-    is_write: bool,
-    /// Whether it may exceed the budget.
-    is_costly: bool,
-}
-
-impl Estimate {
-    fn of(step: &Step<&[u8]>) -> Self {
-        let mut estimate = Self::default();
-        match step {
-            Step::Call(call) => estimate.add(call),
-            Step::Effects(effects) => {
-                let mut calls = 0;
-                let add = |_, call: &Call<&[u8]>| {
-                    calls += 1;
-                    estimate.add(call);
-                    Some(())
-                };
-                Effects::decode(effects).and_then(|it| it.for_each(add));
-                estimate.is_costly |= calls > FEW_CALLS || effects.len() > FULL_REPLY;
-            }
-        }
-        estimate
-    }
-
-    fn add(&mut self, call: &Call<&[u8]>) {
-        let flags = call.flags().unwrap_or(0);
-        self.is_write |= flags & WRITE == WRITE;
-        self.is_costly |= flags & SLOW == SLOW || call.words.len() > FEW_WORDS;
-        self.growth = self.growth.saturating_add(match flags {
-            _ if flags & GROW != GROW => 0,
-            _ if flags & SLOW == SLOW => u64::MAX,
-            _ => 3 * call.size() as u64 + WORD_GROWTH * call.words.len() as u64,
-        });
-    }
 }
 
 /// Keys that are loaded into the CPU's cache together.
@@ -162,8 +114,10 @@ pub(in crate::kv) struct Executor<'a> {
     contents_before: u64,
     /// Whether the first change of the contents in the current unit has freed memory.
     began_by_freeing: Option<bool>,
-    /// The usage and the length of the notices before the current unit, if it may evict keys.
-    evicts_since: Option<(u64, usize)>,
+    /// Empty unless the current unit is checked against the quota, or may evict keys.
+    shares_before: Vec<Before>,
+    /// The length of the notices before the current unit.
+    notices_before: usize,
     seed: u64,
     /// The response so far.
     out: Vec<u8>,
@@ -176,8 +130,9 @@ pub(in crate::kv) struct Executor<'a> {
     budget: Option<Budget>,
     /// The store's contents before the current unit, if that is held to the budget.
     budgeted_since: Option<u64>,
-    /// The room for the replies of a unit, or for all those of a quick query.
-    room: usize,
+    query: Query,
+    /// The part of the budget that the last unit has exceeded.
+    exceeded: Option<Exceeded>,
     /// Whether the remaining commands are left for another request.
     is_full: bool,
     has_met_limit: bool,
@@ -228,7 +183,8 @@ impl<'a> Executor<'a> {
             cx,
             contents_before: u64::MAX,
             began_by_freeing: None,
-            evicts_since: None,
+            shares_before: Vec::new(),
+            notices_before: 0,
             seed: 0,
             out: Vec::with_capacity(BUFFER),
             notices: Vec::new(),
@@ -237,7 +193,8 @@ impl<'a> Executor<'a> {
             work: 0,
             budget,
             budgeted_since: None,
-            room: MAX_REPLY,
+            query: Query::UNLIMITED,
+            exceeded: None,
             is_full: false,
             has_met_limit: false,
             engine: None,
@@ -257,21 +214,6 @@ impl<'a> Executor<'a> {
         let notices = (!self.has_lost_notices).then_some(self.notices);
         // Sessions keep the response.
         (self.out.into_boxed_slice().into(), notices)
-    }
-
-    /// Executes a query on a copy of the state. `None` if it needs more than `room` bytes.
-    pub fn read(mut self, body: &Body, room: usize) -> Option<Bytes> {
-        self.on_overdue(Overdue::Stops);
-        (self.room, self.cx.is_query) = (room.min(MAX_REPLY), true);
-        // Growing the response would copy it several times.
-        let expected = if self.is_quick() {
-            8 * self.cx.source.len()
-        } else {
-            FULL_REPLY + FULL_REPLY / 4
-        };
-        self.out.reserve(expected.min(self.room));
-        self.run(body);
-        (!self.is_quick() || !self.has_met_limit).then(|| self.out.into())
     }
 
     /// Executes a request on a copy of the state, and rewrites it so that it has the same result
@@ -302,15 +244,16 @@ impl<'a> Executor<'a> {
         self.budget.is_some() && self.work > FULL_WORK
     }
 
-    fn is_quick(&self) -> bool {
-        self.room < MAX_REPLY
-    }
-
     /// Removes overdue keys first. A batch has fewer commands than this removes, so expiry keeps
     /// pace with it, but many keys may share one deadline.
     fn expire(&mut self) {
         let count = 2 * EXPIRED_AT_ONCE;
-        self.cx.keyspace.expire(self.cx.at, count, self.cx.limits);
+        if self.cx.version >= cluster_version::DATABASES {
+            // A lease may be renewed between a script's evaluation and its log entry.
+            (self.cx.keyspace).expire_keys(self.cx.at, count, self.cx.limits);
+        } else {
+            self.cx.keyspace.expire(self.cx.at, count, self.cx.limits);
+        }
         self.take_notices();
         self.on_overdue(Overdue::IsMissing);
     }
@@ -386,18 +329,18 @@ impl<'a> Executor<'a> {
         if watches_changes && value.is_some_and(|value| self.cx.has_overdue_fields(value)) {
             return true;
         }
-        let value = value.filter(|value| !matches!(self.cx.is_live(value), Ok(false)));
-        let found = keys.and_then(|keys| Some(keys.details()?.stamp(value?)));
+        let stamp = keys.and_then(|keys| Some(keys.details()?.stamp(value?)));
+        let is_modified = stamp.is_some_and(|stamp| stamp.modified > watched.revision);
+        let is_live = value.is_some_and(|value| !matches!(self.cx.is_live(value), Ok(false)));
+        // Earlier versions overlook a key that was written and has expired, but is still stored.
+        let counts_stamp = is_live || self.cx.version >= cluster_version::DATABASES;
+        let name = (watched.database, watched.key);
         // The answer would tell when a key was changed.
-        self.cx.allow(Right::Read, Range::one(watched.key)).is_err()
-            || found.map_or(watched.left_ms.is_some(), |stamp| {
-                stamp.modified > watched.revision
-            })
-            || self
-                .cx
-                .keyspace
-                .removals
-                .has_since(watched.database, watched.key, watched.revision)
+        let allowed = (self.cx).allow_in([Some(name.0)], Right::Read, Range::one(name.1));
+        allowed.is_err()
+            || is_modified && counts_stamp
+            || !is_live && watched.left_ms.is_some()
+            || (self.cx.keyspace).has_unstamped_change(name, value.is_some(), watched.revision)
     }
 
     fn pipeline(&mut self, job: &mut Job<&[u8]>) -> End {
@@ -427,6 +370,7 @@ impl<'a> Executor<'a> {
                 Ok(()) => continue,
                 Err(Stop::Blocked(wait)) => return End::Blocked(wait),
                 Err(Stop::Overdue) => return End::Overdue,
+                Err(Stop::Limit(_)) if self.query.is_brief => return self.leave_out(start),
                 Err(stop) => self.error_of(stop),
             };
             self.out.truncate(start);
@@ -449,8 +393,7 @@ impl<'a> Executor<'a> {
             return (None, self.begin_unit(true));
         }
         let estimate = Estimate::of(step);
-        let is_above = |quota| self.cx.usage().saturating_add(estimate.growth) > quota;
-        let may_exceed_quota = estimate.growth > 0 && self.cx.quota.is_some_and(is_above);
+        let may_exceed_quota = self.may_exceed_quota(&estimate);
         self.contents_before = match may_exceed_quota {
             true => self.contents(),
             false => u64::MAX,
@@ -468,7 +411,8 @@ impl<'a> Executor<'a> {
         let may_grow = job
             .calls()
             .any(|call| call.flags().is_some_and(|it| it & GROW == GROW))
-            || job.calls().count() < job.steps.len();
+            || job.calls().count() < job.steps.len()
+            || self.cx.keyspace.reserved() > 0 && job.calls().any(moves_keys);
         self.contents_before = if may_grow { self.contents() } else { u64::MAX };
         let unit = self.begin_unit(true);
         let mut steps = job.steps.iter_mut().enumerate();
@@ -488,8 +432,10 @@ impl<'a> Executor<'a> {
         };
         self.out.truncate(start);
         self.undo(saved);
-        if matches!(stop, Stop::Overdue) {
-            return End::Overdue;
+        match stop {
+            Stop::Overdue => return End::Overdue,
+            Stop::Limit(_) if self.query.is_brief => return self.leave_out(start),
+            _ => {}
         }
         let error = self.error_of(stop);
         self.abort(job, &error)
@@ -519,16 +465,15 @@ impl<'a> Executor<'a> {
 
     fn begin_unit(&mut self, is_budgeted: bool) -> Running {
         let mut budget = self.budget.filter(|_| is_budgeted);
-        let may_evict = self.cx.keyspace.eviction.is_on();
-        self.evicts_since = may_evict.then(|| (self.cx.usage(), self.notices.len()));
+        self.measure_shares();
         self.budgeted_since = budget.map(|_| self.contents());
         self.began_by_freeing = None;
-        self.cx.room = Room(self.room);
-        if let Some(budget) = budget.as_mut().filter(|_| self.is_quick()) {
-            self.cx.room = Room(self.room.saturating_sub(self.out.len()));
-            budget.work = QUICK_WORK.saturating_sub(self.work);
+        self.cx.room = Room(self.query.room);
+        if let Some(budget) = budget.as_mut().filter(|_| self.query.is_quick()) {
+            self.cx.room = Room(self.query.room.saturating_sub(self.out.len()));
+            budget.work = self.query.work_after(self.work);
         }
-        let elements = self.budget.map_or(MAX_ELEMENTS_V5, |_| u64::MAX);
+        let elements = self.budget.map_or(v5::MAX_ELEMENTS, |_| u64::MAX);
         self.cx.elements_left.set(elements);
         budget::start(budget.unwrap_or(Budget::UNLIMITED))
     }
@@ -536,12 +481,13 @@ impl<'a> Executor<'a> {
     /// Ends a unit whose replies begin at `start`. Returns its result, or the limit that it has
     /// exceeded.
     fn end_unit(&mut self, unit: Running, start: usize, result: Outcome<()>) -> Outcome<()> {
+        self.exceeded = budget::check().err();
         let work = unit.finish();
         let is_spent = self.engine.as_ref().is_some_and(scripts::Engine::is_spent);
         self.is_full |= is_spent || self.out.len() > FULL_REPLY;
         if self.budget.is_none() {
-            self.work += MAX_ELEMENTS_V5 - self.cx.elements_left.get();
-            self.is_full |= self.work > FULL_ELEMENTS_V5;
+            self.work += v5::MAX_ELEMENTS - self.cx.elements_left.get();
+            self.is_full |= self.work > v5::FULL_ELEMENTS;
             return result;
         }
         self.work = self.work.saturating_add(work);
@@ -668,7 +614,7 @@ impl<'a> Executor<'a> {
 
     fn take_notices(&mut self) {
         self.cx.keyspace.take_notices(&mut self.notices);
-        if self.notices.len() > MAX_NOTICES_V5 && self.budget.is_none() {
+        if self.notices.len() > v5::MAX_NOTICES && self.budget.is_none() {
             (self.notices, self.has_lost_notices) = (Vec::new(), true);
         }
     }
@@ -691,48 +637,6 @@ impl<'a> Executor<'a> {
 
     fn contents(&self) -> u64 {
         self.cx.keyspace.contents()
-    }
-
-    /// Evicts keys for a finished unit, or else checks the quota. Nothing is evicted halfway, which
-    /// would differ between the evaluation of a script and the execution of its effects.
-    fn fit_into_quota(&mut self) -> Outcome<()> {
-        if let Some(((usage, notices), quota)) = self.evicts_since.zip(self.cx.quota)
-            && self.cx.usage() > quota
-        {
-            let write = evict::Write::new(usage, &self.notices[notices..]);
-            let may_stay = evict::make_room(self.cx.keyspace, self.cx.at, quota, &write);
-            self.take_notices();
-            if may_stay {
-                return Ok(());
-            }
-        }
-        self.check_quota(0)
-    }
-
-    /// Refuses a unit that has grown the contents by more than `allowed` and leaves the store above
-    /// its quota. Only the net effect counts, so that a script can drain a queue in a full store.
-    ///
-    /// A unit that began by freeing memory may use the quota's margin, so that a worker can release
-    /// its job and record the result while producers are refused.
-    fn check_quota(&self, allowed: u64) -> Outcome<()> {
-        let is_within_margin = || self.cx.growth_left() > 0;
-        if self.began_by_freeing == Some(true) && !self.cx.is_v5() && is_within_margin() {
-            return Ok(());
-        }
-        let most = self.contents_before.saturating_add(allowed);
-        match self.cx.quota.filter(|_| most < u64::MAX) {
-            Some(quota) if self.cx.usage() > quota && self.contents() > most => {
-                Err(self.cx.over_quota(self.cx.usage(), quota))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Stops a transaction or a script halfway, before it allocates many times the quota.
-    pub(super) fn check_margin(&self) -> Outcome<()> {
-        // Eviction can make room for a whole quota, but only when the unit has ended.
-        let allowed = |quota| self.evicts_since.map_or(margin(quota), |_| quota);
-        self.check_quota(self.cx.quota.map_or(0, allowed))
     }
 }
 

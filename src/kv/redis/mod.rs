@@ -27,6 +27,7 @@ pub(crate) mod state;
 pub(crate) mod table;
 pub(crate) mod trace;
 pub(crate) mod upload;
+mod v5;
 
 pub(crate) use commands::expiry::Unit;
 

@@ -19,11 +19,17 @@ use super::commands::read_only_form;
 use super::table::{self, Flags, GROW, SCRIPT, SINCE_V6, SLOW, WRITE};
 use crate::kv::{Revision, SessionId};
 use crate::resp::binary::{Reader, put_number, put_string};
+pub(crate) use crate::users::DATABASES;
 use crate::users::Principal;
 
 /// The first byte. No variant of `Command` or `Query` has this number.
 pub const PREFIX: u8 = 248;
-pub const DATABASES: u8 = 16;
+/// The first byte of a command whose scripts the leader has evaluated, from cluster version 7. The
+/// cluster time of the evaluation follows, then the command from its [`PREFIX`] on.
+pub const EVALUATED: u8 = 244;
+/// In the place of [`PREFIX`]: a query that leaves out expensive commands. Their sender runs those
+/// on its own copy of the state. Only nodes that support cluster version 7 know it.
+pub const BRIEF: u8 = 243;
 /// The maximum number of words (command names and arguments) in a request, and at cluster version 5
 /// in a script's effects. Each takes 16 bytes once decoded.
 pub const MAX_WORDS: usize = 1 << 20;
@@ -210,13 +216,20 @@ pub struct Envelope<'a> {
     pub numbers: Numbers,
     pub traits: Traits,
     pub body: &'a [u8],
+    /// See [`EVALUATED`].
+    pub evaluated_ms: Option<u64>,
 }
 
 impl<'a> Envelope<'a> {
     /// `None` for a command of another kind.
     pub fn open(command: &'a [u8]) -> Option<Self> {
         let (principal, command) = Principal::read(command).ok()?;
-        let mut input = Reader(command.strip_prefix(&[PREFIX])?);
+        let (mut input, mut evaluated_ms) = (Reader(command), None);
+        if let Some(rest) = command.strip_prefix(&[EVALUATED]) {
+            input = Reader(rest);
+            evaluated_ms = Some(input.number()?);
+        }
+        let mut input = Reader(input.0.strip_prefix(&[PREFIX])?);
         let (session, seq, lowest_unanswered) = (input.number()?, input.number()?, input.number()?);
         let numbers = Numbers {
             session,
@@ -228,6 +241,7 @@ impl<'a> Envelope<'a> {
             numbers,
             traits: Traits(*input.0.first()?),
             body: input.0,
+            evaluated_ms,
         })
     }
 }
@@ -235,7 +249,18 @@ impl<'a> Envelope<'a> {
 impl Numbers {
     /// The command with this body.
     pub fn command(self, body: &[u8]) -> Bytes {
-        let mut head = vec![PREFIX];
+        self.command_after(Vec::new(), body)
+    }
+
+    /// The command with a body that was evaluated at this cluster time.
+    pub(in crate::kv) fn evaluated(self, time_ms: u64, body: &[u8]) -> Bytes {
+        let mut head = vec![EVALUATED];
+        put_number(&mut head, time_ms);
+        self.command_after(head, body)
+    }
+
+    fn command_after(self, mut head: Vec<u8>, body: &[u8]) -> Bytes {
+        head.push(PREFIX);
         for number in [self.session, self.seq, self.lowest_unanswered] {
             put_number(&mut head, number);
         }
@@ -246,6 +271,11 @@ impl Numbers {
 /// The query with this body.
 pub fn query(body: &[u8]) -> Bytes {
     [&[PREFIX], body].concat().into()
+}
+
+/// The [brief](BRIEF) query with this body.
+pub fn brief_query(body: &[u8]) -> Bytes {
+    [&[BRIEF], body].concat().into()
 }
 
 impl<B: AsRef<[u8]>> Call<B> {

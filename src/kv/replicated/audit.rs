@@ -3,9 +3,11 @@
 //! A record is made where a command takes effect, so a retry that its session answers has none.
 
 use crate::audit::{Event, Outcome, Record};
+use crate::kv::api::administration::DatabaseOp;
 use crate::kv::api::command::{OpOf, Reply};
 use crate::kv::api::transaction::{self, StepOf};
 use crate::kv::etcd::response::Refusal;
+use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::quota::Quota;
 use crate::users::{Change, Grant, Principal, Right, Users};
 
@@ -70,15 +72,14 @@ fn concluded(record: Record, reply: &Reply) -> Record {
 }
 
 fn user_change(record: Record, change: &Change) -> Record {
-    let (action, password, grants) = match change {
-        Change::Add {
-            password, grants, ..
-        } => ("add", Some(password), &grants[..]),
-        Change::Password { password, .. } => ("passwd", Some(password), &[][..]),
-        Change::Grant { grant, .. } => ("grant", None, std::slice::from_ref(grant)),
-        Change::Revoke { grant, .. } => ("revoke", None, std::slice::from_ref(grant)),
-        Change::Remove { .. } => ("remove", None, &[][..]),
+    let (action, password) = match change {
+        Change::Add { password, .. } => ("add", Some(password)),
+        Change::Password { password, .. } => ("passwd", Some(password)),
+        Change::Grant { .. } => ("grant", None),
+        Change::Revoke { .. } => ("revoke", None),
+        Change::Remove { .. } => ("remove", None),
     };
+    let grants = change.grants();
     let mut record = record.with("action", action).with("name", change.name());
     if let Some(hash) = password {
         let method = match hash.is_empty() {
@@ -148,10 +149,38 @@ pub(in crate::kv) fn quota(
     reply: &Reply,
 ) -> Record {
     let record = Record::new(Event::Quota, principal, users).with("action", "set");
-    let record = match setting {
+    concluded(with_quota(record, setting), reply)
+}
+
+fn with_quota(record: Record, setting: Quota) -> Record {
+    match setting {
         Quota::Automatic => record.with("quota", "auto"),
         Quota::Bytes(bytes) => record.with("quota", bytes),
         Quota::Unlimited => record.with("quota", "unlimited"),
+    }
+}
+
+/// `users` are those from before the operation.
+pub(super) fn database_op(
+    op: &DatabaseOp,
+    database: u8,
+    principal: Principal,
+    users: &Users,
+    reply: &Reply,
+) -> Record {
+    let record = |event| Record::new(event, principal, users).with("db", database);
+    let record = match op {
+        DatabaseOp::ChangeUsers(change) => user_change(record(Event::User), change),
+        DatabaseOp::SetQuota { quota, policy } => {
+            let mut record = record(Event::Quota).with("action", "set");
+            if let Some(setting) = quota {
+                record = with_quota(record, *setting);
+            }
+            match policy.and_then(Policy::from_number) {
+                Some(policy) => record.with("policy", policy.name()),
+                None => record,
+            }
+        }
     };
     concluded(record, reply)
 }

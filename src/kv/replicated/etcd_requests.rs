@@ -1,6 +1,7 @@
 //! How the state machine admits, applies and answers [etcd requests](crate::kv::etcd).
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use super::{Kv, audit};
 use crate::kv::api::command::Reply;
@@ -10,6 +11,7 @@ use crate::kv::etcd::response::{self, Outcome, Refusal, Response};
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::guard::Guard;
 use crate::kv::policy::budget::{self, Budget};
+use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::check_seq;
 use crate::kv::redis::execute::MAX_RESPONSE;
 use crate::kv::store::{STEP_GROWTH, Store};
@@ -37,8 +39,8 @@ pub(super) fn admit(envelope: &Envelope) -> Result<(), String> {
 
 impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
-        let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));
-        let budget = self.budget();
+        let (quota, budget) = (self.quota_bytes(), self.budget());
+        let is_v7 = self.version >= cluster_version::DATABASES;
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
         };
@@ -51,7 +53,7 @@ impl Kv {
                 limits,
                 users,
                 principal,
-                state: *state,
+                state: state.seen_by(principal, &self.compactions),
                 at,
                 reply_room: &Cell::new(MAX_OUTCOME),
             };
@@ -59,10 +61,20 @@ impl Kv {
                 keyspace: &mut self.keyspace,
                 quota,
                 request_bytes: envelope.body.len(),
+                may_expire: !(is_v7 && envelope.renews()),
             };
             let result = write.execute(executor, budget, &request);
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
-                state.compacted = *revision;
+                match principal.user() {
+                    Some(user) if is_v7 && users.allow_all(principal).is_err() => {
+                        let all = Arc::make_mut(&mut self.compactions);
+                        // Removed users must not make the table grow.
+                        if all.insert(user, *revision).is_none() {
+                            all.retain(|id, _| users.get(*id).is_some());
+                        }
+                    }
+                    _ => state.compacted = *revision,
+                }
             }
             if matches!(&request, Request::Op(op) if deletes_all(op, result.as_ref().ok())) {
                 let record = audit::etcd_flush(principal, users, result.as_ref().err());
@@ -135,7 +147,7 @@ impl Kv {
             limits: &self.limits,
             users: &self.users,
             principal,
-            state: self.etcd.ok_or(Refusal::NotUpgraded)?,
+            state: (self.etcd.ok_or(Refusal::NotUpgraded)?).seen_by(principal, &self.compactions),
             at: At {
                 index: revision,
                 time_ms,
@@ -159,6 +171,8 @@ struct Write<'a> {
     keyspace: &'a mut Keyspace,
     quota: Option<u64>,
     request_bytes: usize,
+    /// False for a [renewal](super::renewals).
+    may_expire: bool,
 }
 
 impl Write<'_> {
@@ -169,9 +183,9 @@ impl Write<'_> {
         request: &Request,
     ) -> Result<Outcome, Refusal> {
         let ops = request.ops();
-        self.keyspace
-            .first
-            .keep_pace_with(executor.at, ops, executor.limits);
+        if self.may_expire {
+            (self.keyspace.first).keep_pace_with(executor.at, ops, executor.limits);
+        }
         let _running = budget::start(budget);
         executor.check(request)?;
         // A key's name is also in the index of a lease.

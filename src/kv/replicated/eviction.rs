@@ -7,34 +7,42 @@ use super::{Kv, LOG_TIME_MS};
 use crate::kv::api::command::{Command, Query, Reply};
 use crate::kv::api::transaction::Step;
 use crate::kv::keyspace::evict::{self, Write};
+use crate::kv::keyspace::eviction::Eviction;
 use crate::kv::keyspace::read_sample::Read;
 use crate::kv::policy::cluster_version;
 use crate::machine::At;
 
 impl Kv {
     pub(super) fn eviction_due(&self) -> Option<(u64, Bytes)> {
-        let keyspace = Some(&self.keyspace).filter(|it| it.eviction.is_on())?;
-        let quota = self.quota()?.bytes(&self.limits)?;
-        let sample = keyspace.eviction.sample.as_ref();
-        let reads = sample.and_then(|sample| sample.due(keyspace.eviction.evicted));
+        let keyspace = Some(&self.keyspace).filter(|it| it.evictions().any(Eviction::is_on))?;
+        let quota = self.quota_bytes();
+        if quota.is_none() && keyspace.reserved() == 0 {
+            return None;
+        }
+        let samples = || (keyspace.evictions()).filter_map(|it| Some((it.sample.as_ref()?, it)));
+        let reads = samples().filter_map(|(sample, eviction)| sample.due(eviction.evicted));
         let step_ms = if evict::is_due(keyspace, quota) {
             Some(self.last.time_ms)
         } else {
             // The node asks what is due only after a command. Without this one, the reads of a
             // period without writes would not be logged.
-            sample.map(|_| self.last.time_ms.saturating_add(LOG_TIME_MS))
+            (samples().next()).map(|_| self.last.time_ms.saturating_add(LOG_TIME_MS))
         };
         let step = step_ms.map(|due_ms| (due_ms, Command::Expire.to_bytes()));
-        reads.into_iter().chain(step).min_by_key(|it| it.0)
+        reads.chain(step).min_by_key(|it| it.0)
     }
 
-    /// Evicts some keys if the store is above its quota, for example because that was lowered.
+    /// Evicts some keys of each share that is above its quota, for example a lowered one.
     pub(super) fn evict_excess(&mut self, at: At) {
-        let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));
-        if let Some(quota) = quota.filter(|_| self.version >= cluster_version::REDIS) {
-            let step = Write::step(self.keyspace.usage(), at);
-            evict::make_room(&mut self.keyspace, at, quota, &step);
-            self.keyspace.first.trim(&self.limits);
+        if self.version < cluster_version::REDIS {
+            return;
+        }
+        for share in Vec::from_iter(self.keyspace.shares()) {
+            if let Some(quota) = self.keyspace.quota_of(share, self.quota_bytes()) {
+                let step = Write::step(self.keyspace.usage_in(share), at);
+                evict::make_room(&mut self.keyspace, at, (share, quota), &step);
+                self.keyspace.first.trim(&self.limits);
+            }
         }
     }
 
@@ -43,17 +51,19 @@ impl Kv {
             return Reply::NotYet;
         }
         let keyspace = &mut self.keyspace;
-        // The policy may have changed since the leader took the sample.
-        let Some(sample) = &keyspace.eviction.sample else {
-            return Reply::Done;
-        };
-        sample.applied(command, at.time_ms, keyspace.eviction.evicted);
-        keyspace.eviction.set_time(at.time_ms);
+        for eviction in keyspace.evictions_mut() {
+            if let Some(sample) = &eviction.sample {
+                sample.applied(command, at.time_ms, eviction.evicted);
+                eviction.set_time(at.time_ms);
+            }
+        }
         for read in reads {
             let keys = keyspace.database(read.database);
-            if keys.is_some_and(|keys| keys.value(read.key).is_some()) {
-                let name = (read.database, read.key);
-                keyspace.eviction.add_uses(name, at.index, read.count);
+            let exists = keys.is_some_and(|keys| keys.value(read.key).is_some());
+            let eviction = keyspace.eviction_of_mut(read.database);
+            // The policy may have changed since the leader took the sample.
+            if exists && eviction.sample.is_some() {
+                eviction.add_uses((read.database, read.key), at.index, read.count);
             }
         }
         Reply::Done
@@ -61,10 +71,10 @@ impl Kv {
 
     /// Offers a key of database 0 to the sample, if it exists.
     pub(super) fn note_read(&self, key: &[u8]) {
-        let keyspace = &self.keyspace;
+        let (store, eviction) = (&self.keyspace.first, self.keyspace.eviction_of(0));
         // A missing key may have any length, so its name could make the sample too large to log.
-        if keyspace.eviction.is_on() && keyspace.first.value(key).is_some() {
-            keyspace.eviction.note_read(0, key);
+        if eviction.is_on() && store.value(key).is_some() {
+            eviction.note_read(0, key);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::kv::api::transaction::Transacted;
 use crate::kv::etcd;
 use crate::kv::history::feed::Feed;
 use crate::kv::policy::cluster_version;
-use crate::kv::policy::quota::Quota;
+use crate::kv::policy::quota::{Quota, QuotaState};
 use crate::kv::replicated::audit;
 use crate::kv::sessions::Sessions;
 use crate::machine::StateMachine;
@@ -36,6 +36,9 @@ impl Kv {
         }
         if level >= cluster_version::BUDGET {
             self.etcd.get_or_insert(etcd::State::new(self.last.index));
+        }
+        if level >= cluster_version::DATABASES {
+            self.keyspace.unstamped.get_or_insert_default();
         }
         Reply::Done
     }
@@ -140,7 +143,11 @@ impl Kv {
         if let Err(why) = self.users.allow_all(principal) {
             return Reply::Denied(why);
         }
-        quota.setting = setting;
+        let changed = QuotaState { setting, ..*quota };
+        if let Err(why) = (self.keyspace).check_cluster_quota(changed.bytes(&self.limits)) {
+            return Reply::Refused(why);
+        }
+        *quota = changed;
         self.keyspace.eviction.maxmemory = None;
         self.empty_transaction()
     }

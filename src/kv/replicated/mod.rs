@@ -13,9 +13,11 @@ use bytes::Bytes;
 use super::describe;
 use super::etcd;
 use super::keyspace::Keyspace;
+use super::redis::execute::reading::Read;
 use super::redis::request;
 use super::redis::state::RedisState;
 use super::redis::table::{GROW, SCRIPT, SLOW};
+use crate::kv::api::administration::{Administration, GRANTS_QUERY};
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
@@ -39,12 +41,15 @@ use crate::wire::codec;
 
 use native_requests::logged_users;
 
+mod administration;
 pub(super) mod audit;
+mod database_gauges;
 mod etcd_requests;
 mod eviction;
 mod maintenance_commands;
 mod native_requests;
 pub(super) mod redis_requests;
+mod renewals;
 
 /// How many bytes a reply counts for in [`Kv::weight`](StateMachine::weight), in addition to the
 /// value or the page in it. Without this overhead, any number of empty replies would count as no
@@ -100,6 +105,7 @@ pub struct Kv {
     redis: RedisState,
     /// `None` below cluster version 6.
     etcd: Option<etcd::State>,
+    compactions: etcd::Compactions,
     /// Not replicated.
     feed: Feed,
     /// A buffer for the notices of one command.
@@ -152,6 +158,7 @@ impl Kv {
             maintenance: None,
             redis: RedisState::default(),
             etcd: None,
+            compactions: Arc::default(),
             feed: Feed::default(),
             notices: Vec::new(),
             audited: Vec::new(),
@@ -258,6 +265,11 @@ impl Kv {
         Some(quota)
     }
 
+    /// The cluster's quota in force.
+    fn quota_bytes(&self) -> Option<u64> {
+        self.quota()?.bytes(&self.limits)
+    }
+
     fn budget(&self) -> Budget {
         Budget::new(self.max_work, self.quota())
     }
@@ -321,6 +333,7 @@ impl StateMachine for Kv {
             Logged::Native => limits.admit(command).map(drop),
             Logged::Redis(envelope) => redis_requests::admit(&envelope),
             Logged::Etcd(envelope) => etcd_requests::admit(&envelope),
+            Logged::Administration(_, command) => command.check(),
             Logged::Maintenance(..) | Logged::Reads(_) => Ok(()),
         })
     }
@@ -340,6 +353,9 @@ impl StateMachine for Kv {
             Logged::Etcd(envelope) => self.apply_etcd(at, &envelope),
             Logged::Redis(envelope) => return self.apply_redis(at, command, &envelope),
             Logged::Maintenance(principal, command) => return self.maintain(principal, command),
+            Logged::Administration(principal, command) => {
+                return self.administer(at, principal, command);
+            }
             Logged::Reads(reads) => return self.apply_reads(at, command, &reads),
         };
         if self.version >= cluster_version::REDIS {
@@ -359,7 +375,7 @@ impl StateMachine for Kv {
             Logged::Redis(envelope) => envelope.traits.are(SLOW) || envelope.traits.is_costly(),
             Logged::Etcd(envelope) => envelope.is_slow(),
             Logged::Maintenance(_, command) => matches!(command, Maintenance::HistorySize { .. }),
-            Logged::Native | Logged::Reads(_) => false,
+            Logged::Native | Logged::Administration(..) | Logged::Reads(_) => false,
         }
     }
 
@@ -377,6 +393,10 @@ impl StateMachine for Kv {
     fn evaluate_in_parts(&self, at: At, command: &Bytes) -> Vec<Bytes> {
         self.evaluate_redis(at, command, true)
             .unwrap_or_else(|| vec![command.clone()])
+    }
+
+    fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
+        level >= cluster_version::DATABASES && renewals::only_renews(command)
     }
 
     fn copy(&self) -> Option<Self> {
@@ -419,7 +439,7 @@ impl StateMachine for Kv {
             unix_offset_ms: self.keyspace.clock.offset_ms,
             // Eviction ranks keys by the reads that the leader sees.
             allows_follower_reads: self.version >= cluster_version::BUDGET
-                && self.keyspace.eviction.sample.is_none(),
+                && self.keyspace.evictions().all(|it| it.sample.is_none()),
         })
     }
 
@@ -443,7 +463,7 @@ impl StateMachine for Kv {
             }
             Logged::Redis(envelope) => envelope.traits.are(GROW),
             Logged::Etcd(envelope) => envelope.may_grow(),
-            Logged::Maintenance(..) | Logged::Reads(_) => false,
+            Logged::Maintenance(..) | Logged::Administration(..) | Logged::Reads(_) => false,
         }
     }
 
@@ -457,7 +477,10 @@ impl StateMachine for Kv {
             }
             Logged::Redis(envelope) => (envelope.numbers.session, envelope.numbers.seq),
             Logged::Etcd(envelope) => (envelope.numbers.session, envelope.numbers.seq),
-            Logged::Maintenance(..) | Logged::Reads(_) => return None,
+            Logged::Administration(_, Administration::Execute { session, seq, .. }) => {
+                (session, seq)
+            }
+            Logged::Maintenance(..) | Logged::Administration(..) | Logged::Reads(_) => return None,
         };
         Some(u128::from(session) << 64 | u128::from(seq))
     }
@@ -492,13 +515,20 @@ impl StateMachine for Kv {
     /// because the answer is one message.
     fn query_within(&self, now_ms: u64, query: &Bytes, room: usize) -> Option<Reply> {
         let room = room.saturating_sub(REPLY_OVERHEAD);
-        if let Ok((principal, [request::PREFIX, body @ ..])) = Principal::read(query) {
-            return self.query_redis(now_ms, (principal, query), body, room);
+        match Principal::read(query) {
+            Ok((principal, [first @ (request::PREFIX | request::BRIEF), body @ ..])) => {
+                let read = match *first {
+                    request::BRIEF => Read::Brief { room },
+                    _ => Read::Whole { room },
+                };
+                self.query_redis(now_ms, (principal, query), body, read)
+            }
+            Ok((principal, [etcd::request::PREFIX, body @ ..])) => {
+                self.query_etcd(now_ms, principal, body, room)
+            }
+            Ok((principal, GRANTS_QUERY)) => Some(self.list_database_grants(principal)),
+            _ => self.query_native(now_ms, query, room),
         }
-        if let Ok((principal, [etcd::request::PREFIX, body @ ..])) = Principal::read(query) {
-            return self.query_etcd(now_ms, principal, body, room);
-        }
-        self.query_native(now_ms, query, room)
     }
 
     fn weight(reply: &Reply) -> usize {
@@ -527,6 +557,7 @@ impl StateMachine for Kv {
             maintenance: self.maintenance,
             redis: self.redis.clone(),
             etcd: self.etcd,
+            compactions: self.compactions.clone(),
         }
     }
 
@@ -565,6 +596,7 @@ impl StateMachine for Kv {
             self.etcd
                 .zip(self.keyspace.first.details())
                 .map(|(it, details)| it.view(details)),
+            &self.compactions,
         )
     }
 
@@ -582,6 +614,7 @@ impl StateMachine for Kv {
             maintenance,
             redis,
             etcd,
+            compactions,
             ..
         } = Snapshot::read(input, &self.limits_with(None))?;
         Ok(Self {
@@ -595,6 +628,7 @@ impl StateMachine for Kv {
             maintenance,
             redis,
             etcd,
+            compactions,
             feed: Feed::after(last.index),
             notices: Vec::new(),
             audited: Vec::new(),
@@ -638,12 +672,16 @@ impl StateMachine for Kv {
         if !self.users.is_empty() {
             digest.bytes(&codec::to_bytes(&self.users.iter().collect::<Vec<_>>()));
         }
+        if self.version >= cluster_version::DATABASES {
+            digest.bytes(&self.snapshot().encode_of_users());
+            (self.keyspace.numbers_since_v7()).for_each(|number| digest.number(number));
+        }
         (self.sessions).digest(self.last.time_ms, self.limits.session_ttl_ms, &mut digest);
         digest.finish()
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        self.redis_counters()
+        self.database_counters()
     }
 
     fn gauges(&self) -> Vec<(&'static str, u64)> {
@@ -678,7 +716,7 @@ impl StateMachine for Kv {
             ("memory_limit_bytes", self.memory_limit.unwrap_or(0)),
             ("history_limit_bytes", self.limits.history_bytes as u64),
         ];
-        self.add_redis_gauges(&mut gauges);
+        self.add_database_gauges(&mut gauges);
         gauges
     }
 }

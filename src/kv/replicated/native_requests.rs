@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::Kv;
+use super::{Kv, renewals};
+use crate::kv::api::administration::Administration;
 use crate::kv::api::command::{CommandOf, OpOf, Query, Reply};
 use crate::kv::api::maintenance::{Maintenance, fork_revision};
 use crate::kv::api::transaction::Transaction;
@@ -12,7 +13,7 @@ use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::budget::{self, Budget};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
-use crate::kv::policy::quota::{self, QuotaState};
+use crate::kv::policy::quota::QuotaState;
 use crate::kv::replicated::audit;
 use crate::kv::store::{EXPIRED_AT_ONCE, most_growth};
 use crate::machine::{At, StateMachine};
@@ -54,6 +55,7 @@ impl Kv {
                 // number.
                 let (keyspace, users) = (&mut self.keyspace, &mut self.users);
                 let bounds = Bounds {
+                    version: self.version,
                     limits,
                     quota,
                     budget,
@@ -179,6 +181,7 @@ fn decode_query(query: &[u8]) -> Result<(Principal, Query), String> {
 /// What limits an operation.
 #[derive(Clone, Copy)]
 struct Bounds<'a> {
+    version: u32,
     limits: &'a Limits,
     quota: Option<QuotaState>,
     budget: Option<Budget>,
@@ -205,7 +208,9 @@ fn execute(
             Err(why) => Reply::Refused(why),
         },
         (Ok(()), op) => {
-            if quota.is_some() {
+            let only_renews =
+                bounds.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
+            if quota.is_some() && !only_renews {
                 keyspace.first.keep_pace(at, &op, limits);
             }
             let growth = || op.may_grow().then(|| most_growth(command, &op, limits));
@@ -216,9 +221,9 @@ fn execute(
                 guard.saved.get_or_insert_with(|| keyspace.first.clone());
             }
             let mut reply = keyspace.first.execute(at, command, op, limits);
-            if let Err(full) = guard.fit(keyspace, at, limits) {
+            if let Err(refusal) = guard.fit(keyspace, at, limits) {
                 guard.undo(keyspace);
-                reply = Reply::Refused(quota::refusal(full.usage, full.quota));
+                reply = Reply::Refused(refusal);
             }
             if running.is_some()
                 && let Err(exceeded) = budget::check()
@@ -250,6 +255,11 @@ pub(super) fn logged_users(kv: &Kv, commands: &mut dyn Iterator<Item = (u64, &By
             offset = fork_revision(revision, unix_ms) - index;
         }
         // A refused change leaves the users as they are.
+        if let Some((principal, command)) = Administration::decode(command)
+            && let Some(change) = command.user_change()
+        {
+            let _ = users.change_in(revision, principal, change);
+        }
         let _ = match kv.limits.admit(command) {
             Ok((_, CommandOf::Begin { name, password })) => users.begin(revision, &name, &password),
             Ok((

@@ -5,13 +5,12 @@ use bytes::Bytes;
 use super::Kv;
 use crate::kv::api::command::Reply;
 use crate::kv::history::feed::Feed;
-use crate::kv::keyspace::evict::evictable_percent;
-use crate::kv::keyspace::eviction::Policy;
-use crate::kv::policy::cluster_version::{BUDGET, REDIS};
+use crate::kv::policy::cluster_version::{BUDGET, DATABASES, REDIS};
 use crate::kv::policy::limits::check_seq;
+use crate::kv::redis::execute::reading::Read;
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::execute::{Executor, MAX_RESPONSE, Setting};
-use crate::kv::redis::request::{Body, Envelope, Request, Traits};
+use crate::kv::redis::request::{Body, Envelope, Job, Request, Traits};
 use crate::kv::redis::state::RedisState;
 use crate::kv::redis::state::uploads::LOST;
 use crate::kv::redis::table::{SCRIPT, WRITE};
@@ -35,14 +34,6 @@ const TOO_MANY_WORDS: &str = "the number of commands and arguments exceeds the b
 /// The most bytes of an evaluated request. Its parts enter the log at once, so they must stay below
 /// the leader's limit on uncommitted commands.
 const MAX_EVALUATED: u64 = 48 << 20;
-
-macro_rules! database_gauges {
-    ($($number:literal)*) => {
-        [$([concat!("db", $number, "_keys"), concat!("db", $number, "_expiring_keys"),
-            concat!("db", $number, "_mean_ttl_ms")]),*]
-    };
-}
-const DATABASE_GAUGES: [[&str; 3]; 15] = database_gauges!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
 
 /// The gate's check. Only the leader's evaluation may see a script, but the gate cannot tell
 /// whether a request is for evaluation. So scripts pass, and the store answers them with an error.
@@ -119,11 +110,12 @@ impl Kv {
             return self.store_part(envelope.principal, name, (number, bytes));
         }
         let memory = self.budget().memory;
-        let quota = self.quota().and_then(|quota| quota.bytes(&self.limits));
-        let budget = self.logged_budget();
-        if self.version < REDIS {
+        let (quota, budget) = (self.quota_bytes(), self.logged_budget());
+        if self.version < envelope.evaluated_ms.map_or(REDIS, |_| DATABASES) {
             return Reply::NotYet;
         }
+        // Renewals of leases may have been logged since the evaluation, at later times.
+        let time_ms = at.time_ms.min(envelope.evaluated_ms.unwrap_or(u64::MAX));
         let state = &mut self.redis;
         let (limits, users, principal) = (&self.limits, &self.users, envelope.principal);
         let source = Source::take(state, entry, envelope);
@@ -144,7 +136,7 @@ impl Kv {
                 users,
                 principal,
                 source,
-                at,
+                at: At { time_ms, ..at },
                 quota,
                 budget,
             };
@@ -166,13 +158,13 @@ impl Kv {
         reply
     }
 
-    /// `None` if the answer would be larger than `room`, or take long.
+    /// `None` if the answer needs more than `read` allows.
     pub(super) fn query_redis(
         &self,
         now_ms: u64,
         (principal, source): (Principal, &Bytes),
         body: &[u8],
-        room: usize,
+        read: Read,
     ) -> Option<Reply> {
         let is_query = |body: &Body| body.traits().is_some_and(|it| !it.are(WRITE));
         let Some(body) = Body::open(body).filter(is_query) else {
@@ -200,8 +192,24 @@ impl Kv {
             budget: Some(self.budget()),
         };
         Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
-            .read(&body, room)
+            .read(&body, read)
             .map(response)
+    }
+
+    /// Answers a query's body on a copy of the state, with one of `parts` of the budget's memory;
+    /// `None` if that is too little. Without `now_ms`, the time is that of the last command.
+    pub(crate) fn read_redis(
+        &self,
+        (principal, body): (Principal, &Bytes),
+        now_ms: Option<u64>,
+        parts: u64,
+    ) -> Option<Reply> {
+        let read = Read::Locally {
+            is_at_log_time: now_ms.is_none(),
+            parts,
+        };
+        let now_ms = self.last.time_ms.max(now_ms.unwrap_or(0));
+        self.query_redis(now_ms, (principal, body), body, read)
     }
 
     /// Streams the reply to a read, as of the last applied command.
@@ -230,54 +238,6 @@ impl Kv {
         };
         Executor::new(&mut self.keyspace.clone(), &mut self.redis.clone(), setting)
             .stream(&body, to)
-    }
-
-    /// Adds the gauges of scripts, of eviction, and of those databases 1 to 15 that have keys.
-    pub(super) fn add_redis_gauges(&self, gauges: &mut Vec<(&'static str, u64)>) {
-        let limit_ms = self
-            .script_time_limit
-            .map_or(0, |limit| limit.as_millis() as u64);
-        gauges.push(("script_time_limit_ms", limit_ms));
-        if self.version < REDIS {
-            // Alerts need these metrics at every cluster version.
-            return gauges.extend([("evicted_keys", 0), ("evictable_percent", 0)]);
-        }
-        let keyspace = &self.keyspace;
-        gauges.push(("scripts", self.redis.scripts.len() as u64));
-        gauges.extend([
-            (Policy::GAUGE, keyspace.eviction.policy().number()),
-            ("evicted_keys", keyspace.eviction.evicted),
-            ("evictable_percent", evictable_percent(keyspace)),
-        ]);
-        for (number, store) in keyspace.others.iter().filter(|(_, store)| store.len() > 0) {
-            let [keys, expiring, _] = DATABASE_GAUGES[usize::from(*number) - 1];
-            let with_ttl = store
-                .details()
-                .map_or(0, |details| details.deadlines.keys());
-            gauges.extend([(keys, store.len() as u64), (expiring, with_ttl as u64)]);
-        }
-    }
-
-    /// The expired keys, and each database's mean TTL at the time of the last command.
-    pub(super) fn redis_counters(&self) -> Vec<(&'static str, u64)> {
-        if self.version < REDIS {
-            return Vec::new();
-        }
-        let name = |number: u8| DATABASE_GAUGES[usize::from(number) - 1][2];
-        let others = self
-            .keyspace
-            .others
-            .iter()
-            .map(|(number, store)| (name(*number), store));
-        let all = [("mean_ttl_ms", &self.keyspace.first)]
-            .into_iter()
-            .chain(others);
-        let ttls = all.filter_map(|(name, store)| {
-            let end = store.details()?.deadlines.mean_end()?;
-            Some((name, end.saturating_sub(self.last.time_ms)))
-        });
-        ttls.chain([("expired_keys", self.keyspace.expired_keys)])
-            .collect()
     }
 
     /// Implements [`evaluate_in_parts`](crate::machine::StateMachine::evaluate_in_parts). Without
@@ -313,7 +273,7 @@ impl Kv {
                 principal,
                 source: &source.bytes,
                 at,
-                quota: self.quota().and_then(|quota| quota.bytes(limits)),
+                quota: self.quota_bytes(),
                 budget: self.logged_budget(),
             };
             let free = state.uploads.free(principal.owner(), memory);
@@ -325,6 +285,10 @@ impl Kv {
             let room = MAX_RESPONSE.max(in_parts as usize);
             let executor = Executor::new(&mut copy.keyspace, state, setting);
             is_costly = executor.evaluate(&mut request, self.script_time_limit, room);
+        } else if self.version >= DATABASES {
+            // A renewal that is logged first can make the session admit the request after all. Its
+            // sender then finds that no command has run, and sends them again.
+            request.jobs.fill_with(Job::empty);
         } else {
             // The session will answer without executing anything, as it does for a retry.
             request.jobs.clear();
@@ -333,7 +297,12 @@ impl Kv {
         if is_costly {
             Traits::mark_costly(&mut body);
         }
-        let command = |body: Vec<u8>| principal.with_header(&numbers.command(&body));
+        let command = |body: Vec<u8>| {
+            principal.with_header(&match self.version {
+                DATABASES.. => numbers.evaluated(at.time_ms, &body),
+                _ => numbers.command(&body),
+            })
+        };
         if !may_split || source.upload.is_none() && body.len() <= MAX_RESPONSE {
             return Some(vec![command(body)]);
         }

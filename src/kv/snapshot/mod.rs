@@ -6,7 +6,7 @@
 //! | bytes | what |
 //! | --- | --- |
 //! | 8 | `rkvstate` |
-//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6 |
+//! | 4 | version of this format: 1 at cluster version 1, as 0.1.0 writes and reads it, 2 at cluster version 2, 3 if there are users; 4 at cluster version 3, 5 at cluster version 4, 6 at cluster version 5, 7 at cluster version 6, 8 at cluster version 7 |
 //! | 8, 8 | *from version 4 on:* revision minus log index; cluster time of the last checkpoint |
 //! | 1 | *from version 5 on:* length of the quota |
 //! | | *from version 5 on:* the quota and the smallest memory limit, in the form of [`codec`] |
@@ -40,6 +40,11 @@
 //! | 8, 8, 8 | *from version 7 on:* the eviction policy; `maxmemory` or 0; number of keys evicted, ever |
 //! | 8, 8 | *from version 7 on:* the period by which counts of uses decay; number of keys with recorded uses |
 //! | 8, 8, 4, 4 | for each, ascending: hash of database and key, revision of the last use, count, its period |
+//! | 4 | *from version 8 on:* length of the grants in single databases, the keys for tokens and the users' compactions; then these, in the form of [`codec`] |
+//! | 8 | *from version 8 on:* number of databases with their own settings; for each, ascending, its number (8) and all from the eviction policy to the recorded uses |
+//! | 8 | *from version 8 on:* number of lists of recent deletions and TTL changes |
+//! | 8, 8, 8 | for each, ascending: twice the database, plus 1 for TTL changes; the last revision dropped; number of keys |
+//! | 8, 8 | for each key, by age in runs of 32,768, ascending within a run: hash, revision |
 //! | 8 | number of repeated operations that sessions answered, ever |
 //! | 8 | number of sessions that have not expired; only these are written |
 //! | | for each session, by ascending id: |
@@ -82,6 +87,7 @@ use crate::wire::codec;
 use collections::COLLECTION;
 
 mod collections;
+mod databases;
 mod details;
 #[cfg(feature = "cli")]
 pub(super) mod records;
@@ -103,6 +109,8 @@ const WITH_QUOTA: usize = 5;
 const WITH_REDIS: usize = 6;
 /// The version of the format at cluster version 6.
 const WITH_BUDGET: usize = 7;
+/// The version of the format at cluster version 7.
+const WITH_DATABASES: usize = 8;
 
 /// How many bytes the users can take.
 const MAX_USERS_BYTES: usize = 512 << 20;
@@ -133,6 +141,7 @@ pub struct Snapshot {
     pub(super) maintenance: Option<MaintenanceState>,
     pub(super) redis: RedisState,
     pub(super) etcd: Option<etcd::State>,
+    pub(super) compactions: etcd::Compactions,
 }
 
 impl Snapshot {
@@ -162,7 +171,7 @@ impl Snapshot {
             _ => {
                 return Err(invalid(format!(
                     "it has the format version {version}; this program reads versions {PLAIN} to \
-                     {WITH_BUDGET}"
+                     {WITH_DATABASES}"
                 )));
             }
         };
@@ -182,19 +191,24 @@ impl Snapshot {
         if (input.etcd).is_some_and(|it| it.since.max(it.compacted) > last.index) {
             return Err(invalid("its last compaction lies in the future"));
         }
-        let sessions = input.sessions(last, !users.is_empty())?;
-        input.end()?;
-        Ok(Self {
+        let mut state = Self {
             last,
             session_ttl_ms: limits.session_ttl_ms,
             version: input.cluster_version,
             keyspace,
             users,
-            sessions,
+            sessions: Sessions::default(),
             maintenance,
             redis,
             etcd: input.etcd,
-        })
+            compactions: Default::default(),
+        };
+        if state.version >= cluster_version::DATABASES {
+            input.databases(&mut state)?;
+        }
+        state.sessions = input.sessions(last, !state.users.is_empty())?;
+        input.end()?;
+        Ok(state)
     }
 }
 
@@ -208,7 +222,8 @@ impl Writer<'_> {
                 ..cluster_version::QUOTA => WITH_MAINTENANCE,
                 cluster_version::QUOTA => WITH_QUOTA,
                 cluster_version::REDIS => WITH_REDIS,
-                cluster_version::BUDGET.. => WITH_BUDGET,
+                cluster_version::BUDGET => WITH_BUDGET,
+                cluster_version::DATABASES.. => WITH_DATABASES,
             })?;
             self.u64(maintenance.offset)?;
             self.u64(maintenance.checkpoint_ms)?;
@@ -240,6 +255,9 @@ impl Writer<'_> {
         }
         if state.version >= cluster_version::REDIS {
             self.redis_state(state)?;
+        }
+        if state.version >= cluster_version::DATABASES {
+            self.databases(state)?;
         }
         self.sessions(state)?;
         self.0.flush()
@@ -349,6 +367,7 @@ impl<'a> Reader<'a> {
             WITH_QUOTA => cluster_version::QUOTA,
             WITH_REDIS => cluster_version::REDIS,
             WITH_BUDGET => cluster_version::BUDGET,
+            WITH_DATABASES => cluster_version::DATABASES,
             _ => cluster_version::PLAIN,
         };
         if self.cluster_version < cluster_version::MAINTENANCE {

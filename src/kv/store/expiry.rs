@@ -98,11 +98,16 @@ impl Deadlines {
 
     /// A key or else a lease that has expired at `now_ms`.
     pub fn due_key_first(&self, now_ms: u64) -> Option<Due> {
-        match (self.keys_by_end.nth(0), self.leases_by_end.nth(0)) {
-            (Some(((end, key), ())), _) if *end < now_ms => Some(Due::Key(key.clone())),
-            (_, Some(((end, id), ()))) if *end < now_ms => Some(Due::Lease(*id)),
-            _ => None,
-        }
+        self.due_key(now_ms).or_else(|| {
+            let ((end, id), ()) = self.leases_by_end.nth(0)?;
+            (*end < now_ms).then_some(Due::Lease(*id))
+        })
+    }
+
+    /// The key that has expired first at `now_ms`.
+    pub fn due_key(&self, now_ms: u64) -> Option<Due> {
+        let ((end, key), ()) = self.keys_by_end.nth(0)?;
+        (*end < now_ms).then(|| Due::Key(key.clone()))
     }
 
     /// Whether more than `count` keys, or more than `count` leases, have expired at `now_ms`.

@@ -179,6 +179,12 @@ impl Store {
         self.expire(at, count, Deadlines::due, limits);
     }
 
+    /// As [`expire_earliest`](Self::expire_earliest), but leaves the leases.
+    pub fn expire_keys(&mut self, at: At, count: usize, limits: &Limits) {
+        self.expire_fields(at, count);
+        self.expire(at, count, Deadlines::due_key, limits);
+    }
+
     fn expire(
         &mut self,
         at: At,

@@ -22,6 +22,8 @@ pub struct LocalNode {
     pub(crate) confirm: Arc<dyn Fn(OnConfirmed) + Send + Sync>,
     /// Returns a copy of the state machine. Blocks while a command is applied.
     pub(crate) copy: Arc<dyn Fn() -> Option<Box<dyn Any + Send>> + Send + Sync>,
+    /// The cluster time for a read, in milliseconds.
+    pub(crate) time_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Whether the node leads, or hears a leader.
     pub(crate) has_leader: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Whether the node has lagged behind its leader for seconds without any progress. Each call

@@ -8,15 +8,18 @@
 //! - snapshot installs and large reads, which would stall the other two threads;
 //! - everything, if the machine is not quick or its last batch was slow.
 //!
-//! Each batch starts with the committed entries, so a write waits for at most a page or two of
-//! scans. A thread that leaves work wakes the `apply` thread after releasing the replica lock.
+//! The `apply` thread answers large reads from a [copy](StateMachine::copy) if the machine has one,
+//! so the other threads apply writes meanwhile. Otherwise a write waits for a page or two of scans.
+//! A thread that leaves work wakes the `apply` thread after releasing the replica lock.
 
+mod answers;
 pub(crate) mod applier;
 pub(crate) mod marker;
 pub(crate) mod state;
 pub(crate) mod tracker;
 pub(crate) mod validation;
 
+use std::ops::DerefMut;
 use std::time::{Duration, Instant};
 
 use super::NodeError;
@@ -25,21 +28,17 @@ use super::auth::confirmer;
 use super::nudge::Task;
 use super::outcome::Waiter;
 use super::replica::Replica;
-use super::replica::apply_batch::{ApplyBudget, ApplyScope, ReadyReads};
+use super::replica::apply_batch::{ApplyBudget, ReadyReads};
 use super::replica::output::ReadyFilter;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
 use crate::machine::StateMachine;
-use crate::net::requests::Protocol;
 use crate::raft::Write;
+use answers::Answers;
 use state::{Machine, StateCopy};
 
 /// After a batch that took longer, the next one goes to the `apply` thread.
 const SLOW_BATCH: Duration = Duration::from_millis(2);
-
-/// After this time, the rest of a batch goes to the `apply` thread too. Short commands can do much
-/// work, such as filling a large value, so the size of a batch does not bound its time.
-const LONGEST_INLINE: Duration = Duration::from_millis(10);
 
 /// Implements [`Shared::begin_apply`].
 pub fn begin_apply<S: StateMachine>(shared: &Shared<S>) -> bool {
@@ -49,19 +48,51 @@ pub fn begin_apply<S: StateMachine>(shared: &Shared<S>) -> bool {
 
 /// Implements [`Shared::finish_apply`].
 pub fn finish_apply<S: StateMachine>(shared: &Shared<S>) -> Result<(), NodeError> {
-    let has_moved = finish(&mut shared.execution.machine.lock(), shared)?;
-    after_batch(shared, has_moved);
-    Ok(())
+    finish_own(shared.execution.machine.lock(), shared)
 }
 
 /// Applies one batch. Returns false if there was none.
 fn apply<S: StateMachine>(shared: &Shared<S>) -> Result<bool, NodeError> {
     let mut machine = shared.execution.machine.lock();
     let has_begun = begin(&mut machine, shared, shared.shares().own);
-    let has_moved = has_begun && finish(&mut machine, shared)?;
+    finish_own(machine, shared)?;
+    Ok(has_begun)
+}
+
+/// Finishes a batch of the `apply` thread, and answers its large reads after releasing the lock.
+fn finish_own<S: StateMachine>(
+    mut machine: impl DerefMut<Target = Machine<S>>,
+    shared: &Shared<S>,
+) -> Result<(), NodeError> {
+    let (mut large, mut now_ms) = (ReadyReads::default(), 0);
+    let Machine { taken, state, .. } = &mut *machine;
+    if let Some((work, _)) = taken
+        && !work.reads.large.is_empty()
+        && state.copy().is_some()
+    {
+        (large.large, now_ms) = (std::mem::take(&mut work.reads.large), work.now_ms);
+    }
+    let has_moved = finish(&mut machine, shared)?;
+    let copy = (!large.is_empty()).then(|| machine.state.copy());
     drop(machine);
     after_batch(shared, has_moved);
-    Ok(has_begun)
+    let Some(copy) = copy else {
+        return Ok(());
+    };
+    if let Some(state) = copy {
+        let (mut answers, now) = (Answers::new(), shared.clock().now);
+        let (began, started, budget) = (sync::now(), now(), shared.shares().own);
+        large.answer(
+            &state,
+            now_ms,
+            &budget,
+            || now() - started,
+            |read, answer| answers.add::<S>(read, answer),
+        );
+        answers.send(shared, Some(began));
+    }
+    shared.update(|replica| replica.give_back(large));
+    Ok(())
 }
 
 /// Runs until the node stops. Entries that are unapplied by then are replayed at the next start.
@@ -163,9 +194,9 @@ fn finish<S: StateMachine>(
         files.unpin();
         shared.verification.note_installed(meta.last.index);
     }
-    let is_overdue = || budget.takes == ApplyScope::Short && now() - started > LONGEST_INLINE;
+    let elapsed = || now() - started;
     let tracker = &shared.execution.tracker;
-    let unanswered = machine.execute(work, &budget, tracker, is_overdue, |id, waiter, records| {
+    let unanswered = machine.execute(work, &budget, tracker, elapsed, |id, waiter, records| {
         auditor::applied(shared, id, waiter, records);
     });
     if machine.taken.is_some() {
@@ -173,22 +204,7 @@ fn finish<S: StateMachine>(
     }
     // Before the replies, so that a client finds its own write in the node's statistics.
     publish(machine, shared);
-    let executed = sync::now();
-    for (asked, outcome) in machine.native.drain(..) {
-        let took = executed.saturating_duration_since(asked.at);
-        (shared.counters.requests).count(Protocol::Native, asked.kind, outcome, took);
-    }
-    let replied = (!machine.replies.is_empty()).then(|| {
-        machine.replies.flush();
-        sync::now()
-    });
-    if is_batch {
-        let moments = (began, executed, replied.unwrap_or(executed));
-        shared.slow_log.executed::<S>(moments, &machine.asked);
-        let asked = machine.asked.iter().map(|(asked, _)| *asked);
-        shared.stages.executed((began, executed, replied), asked);
-    }
-    machine.asked.clear();
+    machine.answers.send(shared, is_batch.then_some(began));
     let moved = report(machine, shared, unanswered);
     machine.slow = now() - started > SLOW_BATCH || machine.slow && !runs_machine;
     Ok(moved)

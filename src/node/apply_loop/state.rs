@@ -1,22 +1,26 @@
 //! The state machine and its lock.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
+use super::answers::Answers;
 use super::applier::Applier;
 use super::marker::Observations;
 use super::tracker::Tracker;
 use crate::audit::Record;
 use crate::machine::{Gate, StateMachine};
-use crate::net::requests;
-use crate::net::{Replies, RequestInfo};
-use crate::node::metrics::counters::{native_request, outcome_of};
-use crate::node::outcome::{Waiter, reply};
+use crate::node::outcome::Waiter;
 use crate::node::replica::apply_batch::{
     ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, ReadyReads,
 };
 use crate::node::runtime::sync::Mutex;
-use crate::raft::{Entry, EntryId, Index, LoggedConfiguration, Payload, SnapshotMeta};
+use crate::raft::{EntryId, Index, LoggedConfiguration, Payload, SnapshotMeta};
 use crate::users::Users;
+
+/// After this time, the rest of a batch goes to the `apply` thread. Short commands can do much
+/// work, such as filling a large value, so the size of a batch does not bound its time.
+const LONGEST_INLINE: Duration = Duration::from_millis(10);
 
 /// The state machine, and what other threads can read without its lock.
 pub(crate) struct ApplyState<S: StateMachine> {
@@ -95,11 +99,7 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(super) applier: Applier,
     /// A batch that is taken but not applied: the rest of a slow one, or any in the simulator.
     pub(super) taken: Option<(ApplyBatch<Waiter<S::Reply>>, ApplyBudget)>,
-    pub(super) replies: Replies,
-    /// The requests answered in this batch, for metrics.
-    pub(super) asked: Vec<(RequestInfo, Bytes)>,
-    /// The answered requests of this node's native clients, with their outcomes, for metrics.
-    pub(super) native: Vec<(RequestInfo, requests::Outcome)>,
+    pub(super) answers: Answers,
     /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,
     /// Set if installing a snapshot has failed. Nothing may use the state until the node stops.
@@ -112,9 +112,7 @@ impl<S: StateMachine> Machine<S> {
             state,
             applier,
             taken: None,
-            replies: Replies::new(),
-            asked: Vec::new(),
-            native: Vec::new(),
+            answers: Answers::new(),
             slow: false,
             is_invalid: false,
         }
@@ -133,25 +131,25 @@ impl<S: StateMachine> Machine<S> {
         }
     }
 
-    /// Applies the entries, then answers reads. Returns the reads that exceeded the budget. Once
-    /// `is_overdue`, or at a slow command that the budget excludes, the rest of the batch is left
-    /// in `taken` instead. `audit` gets an entry's audit records before its client gets the reply.
+    /// Applies the entries, then answers reads. Returns the reads that exceeded the budget. An
+    /// inline batch leaves its rest in `taken` once too much time has `elapsed`, or at a slow
+    /// command. `audit` gets an entry's audit records before its client gets the reply.
     pub(super) fn execute(
         &mut self,
         work: ApplyBatch<Waiter<S::Reply>>,
         budget: &ApplyBudget,
         tracker: &Tracker,
-        is_overdue: impl Fn() -> bool,
+        elapsed: impl Fn() -> Duration,
         audit: impl Fn(EntryId, Option<&Waiter<S::Reply>>, Vec<Record>),
     ) -> ReadyReads<Waiter<S::Reply>> {
         let mut entries = work.entries.into_iter();
-        let is_slow = |entry: &Entry| {
-            budget.takes == ApplyScope::Short
-                && matches!(&entry.payload, Payload::Command(command) if S::is_slow(command))
-        };
+        let is_inline = budget.takes == ApplyScope::Short;
         let (mut is_first, tracked) = (true, tracker.batch());
         while let Some((next, _)) = entries.as_slice().first() {
-            if is_slow(next) || !std::mem::take(&mut is_first) && is_overdue() {
+            let is_slow = matches!(&next.payload, Payload::Command(it) if S::is_slow(it));
+            let has_begun = !std::mem::take(&mut is_first);
+            let is_overdue = || has_begun && elapsed() > LONGEST_INLINE;
+            if is_inline && (is_slow || is_overdue()) {
                 let rest = ApplyBatch {
                     install: None,
                     entries: entries.collect(),
@@ -159,6 +157,10 @@ impl<S: StateMachine> Machine<S> {
                 };
                 self.taken = Some((rest, ApplyBudgets::default().own));
                 return ReadyReads::default();
+            }
+            if is_slow && is_overdue() {
+                // The clients of the earlier commands must not wait for another slow one.
+                self.answers.replies.flush();
             }
             tracked.enter(next.id);
             if let Some((entry, waiter)) = entries.next()
@@ -168,13 +170,9 @@ impl<S: StateMachine> Machine<S> {
                 if !records.is_empty() {
                     audit(entry.id, waiter.as_ref(), records);
                 }
-                let Some(waiter) = waiter else { continue };
-                if let (Some(asked), Payload::Command(command)) = (waiter.asked(), entry.payload) {
-                    self.asked.push((asked, command));
+                if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
+                    self.answers.add::<S>((waiter, command), result);
                 }
-                self.native
-                    .extend(native_request(&waiter).map(|it| (it, outcome_of(&result))));
-                reply::<S>(waiter, result, &mut self.replies);
             }
         }
         // A read that kills the node must not be blamed on the last entry.
@@ -182,19 +180,12 @@ impl<S: StateMachine> Machine<S> {
         let mut reads = work.reads;
         if !reads.large.is_empty() {
             // Write replies must not wait for large reads.
-            self.replies.flush();
+            self.answers.replies.flush();
         }
-        let (replies, asked, native) = (&mut self.replies, &mut self.asked, &mut self.native);
-        reads.answer(
-            &self.state,
-            work.now_ms,
-            budget,
-            |(waiter, query), answer| {
-                asked.extend(waiter.asked().map(|asked| (asked, query)));
-                native.extend(native_request(&waiter).map(|it| (it, outcome_of(&answer))));
-                reply::<S>(waiter, answer, replies);
-            },
-        );
+        let answers = &mut self.answers;
+        reads.answer(&self.state, work.now_ms, budget, elapsed, |read, answer| {
+            answers.add::<S>(read, answer)
+        });
         reads
     }
 }

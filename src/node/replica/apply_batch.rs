@@ -1,6 +1,7 @@
 //! The batches that a replica hands to the state machine, and their size limits.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -9,6 +10,9 @@ use crate::raft::{Entry, Index, Payload, ReadId, SnapshotMeta};
 
 /// Larger answers are left to the `apply` thread. Finding that out costs about ten small reads.
 const LARGE_FROM: usize = 16 << 10;
+
+/// After this time a batch takes no further read of a kind. A short reply can take long to compute.
+const READ_TIME: Duration = Duration::from_millis(2);
 
 /// The limits on one apply batch.
 #[derive(Clone, Copy, Debug)]
@@ -144,10 +148,17 @@ impl<W> ReadyReads<W> {
         machine: &S,
         now_ms: u64,
         budget: &ApplyBudget,
+        clock: impl Fn() -> Duration,
         mut reply: impl FnMut((W, Bytes), S::Reply),
     ) {
-        let mut produced = 0;
-        while produced < budget.reply_bytes
+        if self.is_empty() {
+            return;
+        }
+        let (mut produced, mut began) = (0, clock());
+        let has_room = |produced, began: Duration| {
+            produced == 0 || produced < budget.reply_bytes && clock() < began + READ_TIME
+        };
+        while has_room(produced, began)
             && let Some(read) = self.untried.pop_front()
         {
             if let Some(answer) = machine.query_within(now_ms, &read.query, budget.large_from) {
@@ -160,12 +171,12 @@ impl<W> ReadyReads<W> {
                 self.found_large.push_back(read);
             }
         }
-        produced = 0;
-        while produced < budget.reply_bytes
+        (produced, began) = (0, clock());
+        while has_room(produced, began)
             && let Some(read) = self.large.pop_front()
         {
             let answer = machine.query(now_ms, &read.query);
-            produced += S::weight(&answer);
+            produced += S::weight(&answer).max(1);
             reply((read.waiter, read.query), answer);
         }
     }

@@ -5,6 +5,10 @@
 //! are appended with the time at which the round began. Rounds therefore never conflict, however
 //! contended their keys are. If the log has changed all the same, the round is repeated.
 //!
+//! A long round admits the commands that [commute](StateMachine::commutes_with_evaluation) with it,
+//! so that leases are renewed. Only its first result is then logged: those commands may have ended
+//! its session, and the later results assume that it is executed.
+//!
 //! Each user has a queue, and [`Turns`] chooses among them.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,6 +30,8 @@ const OVERHEAD: usize = 8 << 10;
 /// A round that takes longer loses its reservation, so that other commands go on. The longest
 /// script must fit: it would be repeated for as long as other commands arrive.
 const MAX_ROUND_MS: u64 = 20_000;
+/// After this time, a round admits the commands that commute with it.
+const LONG_ROUND_MS: u64 = 100;
 /// A queued command is dropped this long after its deadline, even between two rounds.
 const MAX_LATE_MS: u64 = 3500;
 
@@ -40,12 +46,16 @@ struct Queue<W> {
 #[derive(Debug)]
 pub(super) struct Evaluations<W> {
     is_needed: fn(&[u8]) -> bool,
+    commutes: fn(&[u8], u32) -> bool,
     queues: BTreeMap<User, Queue<W>>,
     bytes: usize,
     arrived: u64,
     turns: Turns,
     /// The tick at which the current round loses its reservation.
     reserved_until: Option<u64>,
+    round_began_ms: u64,
+    /// The entry that the current round's results may follow.
+    base: EntryId,
 }
 
 /// What a round starts from.
@@ -65,6 +75,7 @@ impl<W> Evaluations<W> {
     pub fn of<S: StateMachine>() -> Self {
         Self {
             is_needed: S::needs_evaluation,
+            commutes: S::commutes_with_evaluation,
             ..Self::default()
         }
     }
@@ -113,11 +124,14 @@ impl<W> Default for Evaluations<W> {
     fn default() -> Self {
         Self {
             is_needed: |_| false,
+            commutes: |_, _| false,
             queues: BTreeMap::new(),
             bytes: 0,
             arrived: 0,
             turns: Turns::default(),
             reserved_until: None,
+            round_began_ms: 0,
+            base: EntryId::ZERO,
         }
     }
 }
@@ -128,6 +142,21 @@ impl<W> Replica<W> {
         (self.evaluations.is_needed)(command)
             && self.raft.role() == RoleName::Leader
             && !self.stopped
+    }
+
+    /// Whether a command that needs no evaluation has to wait for the current round.
+    pub(super) fn awaits_round(&self, command: &[u8]) -> bool {
+        let all = &self.evaluations;
+        let is_long = self.elapsed_ms() >= all.round_began_ms + LONG_ROUND_MS;
+        all.is_reserved() && !(is_long && (all.commutes)(command, self.level()))
+    }
+
+    /// Notes that a command which did not [wait](Self::awaits_round) was logged after `previous`.
+    pub(super) fn note_commuted(&mut self, previous: EntryId, logged: EntryId) {
+        let all = &mut self.evaluations;
+        if all.is_reserved() && all.base == previous {
+            all.base = logged;
+        }
     }
 
     pub(super) fn queue_evaluation(&mut self, command: Bytes, timeout: u64, waiter: W) {
@@ -165,10 +194,6 @@ impl<W> Replica<W> {
         !self.evaluations.queues.is_empty() || self.evaluations.turns.has_paused_users()
     }
 
-    fn elapsed_ms(&self) -> u64 {
-        self.ticks * self.raft.tick_ms().max(1)
-    }
-
     fn max_round_ticks(&self) -> u64 {
         MAX_ROUND_MS / self.raft.tick_ms().max(1)
     }
@@ -183,7 +208,9 @@ impl<W> Replica<W> {
         let unapplied = (applied + 1..=last.index).map(|index| self.raft.entry(index).cloned());
         let unapplied = is_ready.then(|| unapplied.collect::<Option<_>>())??;
         self.evaluations.reserved_until = Some(self.ticks + self.max_round_ticks());
+        self.evaluations.round_began_ms = self.elapsed_ms();
         let all = &mut self.evaluations;
+        all.base = last;
         let users = all.turns.begin_round(all.queues.keys().copied().collect());
         let queued = users.iter().flat_map(|user| &all.queues[user].commands);
         Some(Round {
@@ -211,8 +238,12 @@ impl<W> Replica<W> {
     /// Logs the results for the first commands of a round, and ends the reservation.
     pub(crate) fn finish_round(&mut self, round: &Round, results: Vec<Bytes>) {
         self.evaluations.reserved_until = None;
-        let (mut last, mut left) = (round.last, results.len());
-        for ((number, request), command) in round.commands.iter().zip(results) {
+        let (mut last, mut left) = (self.evaluations.base, results.len());
+        let (time_ms, valid) = match last == round.last {
+            true => (Some(round.time_ms), results.len()),
+            false => (None, 1),
+        };
+        for ((number, request), command) in round.commands.iter().zip(results).take(valid) {
             // Each result assumes that all before it, and nothing else, has entered the log.
             if self.raft.last() != last || self.raft.term() != round.term {
                 break;
@@ -225,7 +256,6 @@ impl<W> Replica<W> {
             let timeout = deadline.saturating_sub(self.ticks).max(1);
             left -= 1;
             let parts = if left == 0 { &round.parts[..] } else { &[] };
-            let time_ms = Some(round.time_ms);
             let Some(id) = self.submit_at(parts, command, time_ms, timeout, waiter) else {
                 break;
             };

@@ -1,4 +1,4 @@
-//! Holds commands of remote clients until the disk can take them. A refusal would make a client
+//! Holds commands of remote clients until the log can take them. A refusal would make a client
 //! send its command again and again.
 
 use bytes::Bytes;
@@ -19,11 +19,23 @@ const MAX_HELD: usize = 36 << 20;
 /// Limits the number of small commands too, since each tick and each write looks at all.
 const HELD_OVERHEAD: usize = 8 << 10;
 
-/// Commands in arrival order, each with its deadline in ticks.
+/// How long a command that waits for its user's slow commands keeps its place without a waiter.
+const RETRY_WAIT_MS: u64 = 2000;
+
+/// Commands in arrival order.
 #[derive(Debug)]
 pub(super) struct Held<W> {
-    commands: Vec<(Bytes, u64, W)>,
+    commands: Vec<Waiting<W>>,
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct Waiting<W> {
+    command: Bytes,
+    /// In ticks.
+    deadline: u64,
+    /// `None` between two attempts of the client.
+    waiter: Option<W>,
 }
 
 impl<W> Default for Held<W> {
@@ -37,9 +49,21 @@ impl<W> Default for Held<W> {
 
 impl<W> Replica<W> {
     /// As [`submit`](Self::submit), for a client that retries. A retry waits for the entry of its
-    /// first copy. A command is held during compaction, during an evaluation, while the
-    /// leader's disk is behind, and until a new leader has set the Unix clock.
+    /// first copy. A command is held during compaction, during an evaluation, while the leader's
+    /// disk is behind, behind its user's [slow commands](super::slow_commands), and until a new
+    /// leader has set the Unix clock.
     pub(crate) fn submit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
+        let is_earlier_copy = |it: &&mut Waiting<W>| it.waiter.is_none() && it.command == command;
+        if self.slow_commands.must_wait(&command)
+            && let Some(place) = self.held.commands.iter_mut().find(is_earlier_copy)
+        {
+            (place.deadline, place.waiter) = (self.ticks + timeout, Some(waiter));
+            return;
+        }
+        self.admit_or_hold(command, timeout, waiter);
+    }
+
+    fn admit_or_hold(&mut self, command: Bytes, timeout: u64, waiter: W) {
         if self.must_evaluate(&command) {
             return self.queue_evaluation(command, timeout, waiter);
         }
@@ -51,20 +75,30 @@ impl<W> Replica<W> {
                 .extend(earlier.map(|waiter| (waiter, superseded)));
             return;
         }
-        let Some(refusal) = self.obstacle(&command) else {
-            self.submit(command, timeout, waiter);
+        let is_behind = || self.slow_commands.must_wait(&command).then_some(End::Busy);
+        let Some(refusal) = self.obstacle(&command).or_else(is_behind) else {
+            let previous = self.raft.last();
+            if let Some(id) = self.submit(command.clone(), timeout, waiter) {
+                self.note_commuted(previous, id);
+                self.slow_commands.note_logged(id.index, &command);
+            }
             return;
         };
         self.evaluations.note_held(&command);
-        let bytes = self.held.bytes + command.len() + HELD_OVERHEAD;
-        if bytes > MAX_HELD {
+        if self.held.bytes + command.len() + HELD_OVERHEAD > MAX_HELD {
             self.refuse(waiter, refusal);
             return;
         }
-        self.held.bytes = bytes;
-        self.held
-            .commands
-            .push((command, self.ticks + timeout, waiter));
+        self.hold(command, self.ticks + timeout, Some(waiter));
+    }
+
+    fn hold(&mut self, command: Bytes, deadline: u64, waiter: Option<W>) {
+        self.held.bytes += command.len() + HELD_OVERHEAD;
+        self.held.commands.push(Waiting {
+            command,
+            deadline,
+            waiter,
+        });
     }
 
     /// If the command has to wait, its answer in case it cannot.
@@ -79,16 +113,27 @@ impl<W> Replica<W> {
         {
             Some(End::Busy)
         } else {
-            (self.has_backlog(BACKLOG) || self.evaluations.is_reserved()).then_some(End::Busy)
+            (self.has_backlog(BACKLOG) || self.awaits_round(command)).then_some(End::Busy)
         }
     }
 
     /// Submits the held commands that need not wait any longer, and refuses those that may not.
     pub(super) fn release_held(&mut self) {
-        for (command, deadline, waiter) in std::mem::take(&mut self.held).commands {
-            match deadline.saturating_sub(self.ticks) {
-                0 => drop(self.refuse(waiter, self.obstacle(&command).unwrap_or(End::Busy))),
-                timeout => self.submit_or_hold(command, timeout, waiter),
+        for waiting in std::mem::take(&mut self.held).commands {
+            let (command, deadline) = (waiting.command, waiting.deadline);
+            match (deadline.saturating_sub(self.ticks), waiting.waiter) {
+                (0, None) => {}
+                (_, None) => self.hold(command, deadline, None),
+                // The client waits on as for a command in the log, and its retry keeps this place.
+                (0, Some(waiter)) if self.slow_commands.must_wait(&command) => {
+                    self.refuse(waiter, End::Unknown(Doubt::Timeout));
+                    let wait = RETRY_WAIT_MS / self.raft.tick_ms().max(1);
+                    self.hold(command, self.ticks + wait, None);
+                }
+                (0, Some(waiter)) => {
+                    self.refuse(waiter, self.obstacle(&command).unwrap_or(End::Busy));
+                }
+                (timeout, Some(waiter)) => self.admit_or_hold(command, timeout, waiter),
             }
         }
     }

@@ -15,6 +15,7 @@
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
 //! | `memory_pressure` | when a copy of the state has retained too much memory |
 //! | `retries` | which entry in the log answers a retried request |
+//! | `slow_commands` | how many slow commands of a user are logged ahead of the state machine |
 //! | `snapshot_policy` | when to take a snapshot |
 //! | `timed_proposal`, `unix_clock` | when the leader proposes expiry and clock commands |
 
@@ -30,6 +31,7 @@ pub(crate) mod memory_pressure;
 pub(crate) mod output;
 pub(crate) mod resources;
 mod retries;
+mod slow_commands;
 pub(crate) mod snapshot_policy;
 pub(crate) mod timed_proposal;
 mod turns;
@@ -58,6 +60,7 @@ use memory_pressure::{Pressure, Resident};
 use output::{End, Ready, ReadyFilter, Remaining, SnapshotJobs};
 use resources::MemberResources;
 use retries::Retries;
+use slow_commands::SlowCommands;
 use snapshot_policy::{Outlook, SnapshotPolicy};
 use timed_proposal::TimedProposal;
 use unix_clock::UnixClock;
@@ -91,6 +94,7 @@ pub struct Replica<W> {
     resident: Resident,
     held: Held<W>,
     evaluations: Evaluations<W>,
+    slow_commands: SlowCommands,
     retries: Retries,
     unix_clock: UnixClock,
     /// The state machine has yet to start a new history after a restore or a recovery. Until then
@@ -126,6 +130,7 @@ impl<W> Replica<W> {
             resident: Resident::default(),
             held: Held::default(),
             evaluations: Evaluations::default(),
+            slow_commands: SlowCommands::default(),
             retries: Retries::default(),
             unix_clock: UnixClock::default(),
             awaits_fork: false,
@@ -147,6 +152,7 @@ impl<W> Replica<W> {
         self.retries = Retries::of::<S>();
         self.unix_clock = UnixClock::of::<S>();
         self.evaluations = Evaluations::of::<S>();
+        self.slow_commands = SlowCommands::of::<S>();
         self.snapshot_policy.restored(machine.resources());
         self.raft
             .limit_log_memory(self.snapshot_policy.log_memory());
@@ -194,6 +200,10 @@ impl<W> Replica<W> {
         self.ticks
     }
 
+    fn elapsed_ms(&self) -> u64 {
+        self.ticks * self.raft.tick_ms().max(1)
+    }
+
     /// Advances one tick.
     pub fn tick(&mut self) {
         self.ticks += 1;
@@ -212,6 +222,7 @@ impl<W> Replica<W> {
         self.replace_stalled_snapshot();
         self.tick_unix_clock();
         self.retries.tick(&self.raft, self.applying);
+        self.slow_commands.tick(self.elapsed_ms());
         self.settle();
         self.expire_evaluations();
         self.release_held();
@@ -413,6 +424,9 @@ impl<W> Replica<W> {
     pub fn applied(&mut self, index: Index, next: Option<(u64, Bytes)>) {
         self.raft.applied(index);
         self.timed.next = next;
+        if self.slow_commands.note_applied(index, self.elapsed_ms()) {
+            self.release_held();
+        }
         self.propose_timed();
     }
 
@@ -614,6 +628,7 @@ impl<W> Replica<W> {
         }
         if let Some(last) = entries.last() {
             self.applying = last.id.index;
+            self.slow_commands.note_batch(self.elapsed_ms());
         }
         self.snapshot_policy.count_entries(entries.len());
         self.snapshot_policy
@@ -651,6 +666,7 @@ impl<W> Replica<W> {
     /// Ends all pending requests, and later ones at once, because no tick would expire them.
     pub fn abandon(&mut self) {
         self.stopped = true;
+        self.slow_commands.clear();
         self.expire_evaluations();
         self.release_held();
         self.release_leader_waiters();
@@ -664,6 +680,7 @@ impl<W> Replica<W> {
         let leads = (self.raft.role() == RoleName::Leader).then(|| self.raft.term());
         if self.led.is_some() && self.led != leads {
             let lost = End::Unknown(Doubt::LeadershipLost);
+            self.slow_commands.clear();
             let waiters = self.writes.take_uncommitted(self.raft.commit());
             self.ended.extend(waiters.map(|waiter| (waiter, lost)));
         }

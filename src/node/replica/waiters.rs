@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::apply_batch::{ApplyBudget, ApplyScope, Read, ReadyReads};
+use super::turns::{User, user_of};
 use crate::raft::{EntryId, Index, ReadId, Term};
 
 /// Bounds a batch's fixed cost per read. The budget bounds the size of the answers.
@@ -103,6 +104,8 @@ pub(crate) struct Reads<W> {
     confirmed: BTreeMap<(Index, ReadId), Read<W>>,
     /// Reads that could be answered and whose answers proved to be large, the oldest first.
     large: VecDeque<Read<W>>,
+    /// Whose large reads were taken last.
+    last_user: User,
     earliest: u64,
 }
 
@@ -113,6 +116,7 @@ impl<W> Reads<W> {
             unconfirmed: BTreeMap::new(),
             confirmed: BTreeMap::new(),
             large: VecDeque::new(),
+            last_user: None,
             earliest: u64::MAX,
         }
     }
@@ -173,11 +177,16 @@ impl<W> Reads<W> {
         {
             ready.untried.push_back(first.remove());
         }
-        if budget.takes == ApplyScope::All {
+        if budget.takes == ApplyScope::All && !self.large.is_empty() {
+            // Users take turns: the stable sort moves the last one's reads to the end.
+            let is_of = |read: &Read<W>, user| user_of(&read.query) == user;
+            (self.large.make_contiguous()).sort_by_key(|read| is_of(read, self.last_user));
+            self.last_user = user_of(&self.large[0].query);
             // More large reads would exceed the budget.
-            let most = budget.reply_bytes / budget.large_from.max(1);
-            let most = most.saturating_add(1).min(self.large.len());
-            ready.large = self.large.drain(..most).collect();
+            let most = (budget.reply_bytes / budget.large_from.max(1)).saturating_add(1);
+            let own = self.large.iter().take_while(|it| is_of(it, self.last_user));
+            let count = own.take(most).count();
+            ready.large = self.large.drain(..count).collect();
         }
         ready
     }

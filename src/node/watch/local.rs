@@ -9,12 +9,14 @@ use crate::net::{ConfirmTimeout, LocalNode};
 use crate::node::auth::confirmer;
 use crate::node::nudge::Task;
 use crate::node::shared::Shared;
+use crate::raft::Raft;
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result does not keep the node alive, because the node holds its callbacks.
 pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode {
-    let [watched, confirmed, copied, led, probed, named] = [(); 6].map(|()| Arc::downgrade(shared));
+    let [watched, confirmed, copied, timed, led, probed, named] =
+        [(); 7].map(|()| Arc::downgrade(shared));
     // The gauges need no lock on the machine, which may be busy.
     let mut gauges = shared.execution.gauges().into_iter();
     let memory = gauges.find(|(name, bytes)| *name == "memory_limit_bytes" && *bytes > 0);
@@ -32,6 +34,9 @@ pub(crate) fn local_node<S: StateMachine>(shared: &Arc<Shared<S>>) -> LocalNode 
             }
         }),
         copy: Arc::new(move || Some(Box::new(copied.upgrade()?.execution.with_machine(S::copy)?))),
+        time_ms: Arc::new(move || {
+            (timed.upgrade()).map_or(0, |shared| shared.with_raft(Raft::read_time_ms))
+        }),
         has_leader: Arc::new(move || led.upgrade().is_some_and(|it| it.followed_leader().is_ok())),
         is_stalled: Arc::new(move || probed.upgrade().is_some_and(|it| is_stalled(&it))),
         identity: Arc::new(move || {

@@ -12,7 +12,6 @@ use super::command;
 use super::keys::Registration;
 use super::read_ahead::MAX_READ_AHEAD;
 use super::waiters::{Change, Demand, Id, Outcome, Output, Wait, Waiters};
-use crate::client::LEADER_DIED;
 use crate::kv::Revision;
 use crate::kv::collection::Kind;
 use crate::kv::history::feed::{Effect, Notice};
@@ -21,12 +20,11 @@ use crate::kv::redis::response::{End, JobResult};
 use crate::net::{LEFT, Replies};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::responder::Responder;
-use crate::redis::outage::Failure;
 use crate::redis::pipeline::detached;
 use crate::redis::pubsub::notifier::Notifier;
 use crate::redis::pubsub::pool::{Claim, no_memory};
 use crate::redis::router::{Router, Task, only_reply};
-use crate::resp::Value;
+use crate::resp::{Failure, Value};
 
 /// The bytes of memory for a client, for each word of its command, and for each of its keys with
 /// their queues, besides their text.
@@ -91,7 +89,7 @@ impl Client {
         }
         let (revision, reply) = (result.revision, only_reply(Ok(result)));
         let named = match &reply {
-            Value::Error(_) => return Outcome::Failed(reply),
+            Value::Error(_) | Value::Failed(..) => return Outcome::Failed(reply),
             Value::Array(parts) => parts.first(),
             Value::Groups(streams) => streams.first().map(|(key, _)| key),
             _ => None,
@@ -142,17 +140,6 @@ impl Client {
             return false;
         }
         true
-    }
-}
-
-/// Why an attempt got no result. An `XREAD` that may have killed its leader must not be sent to the
-/// next one, so it counts as one with an unknown outcome.
-pub(super) fn failure_of(error: &Value) -> Option<Failure> {
-    match error {
-        Value::Error(text) if text.starts_with("ERR") && text.contains(LEADER_DIED) => {
-            Some(Failure::Unknown)
-        }
-        _ => Failure::of(error),
     }
 }
 
@@ -326,9 +313,10 @@ impl BlockedClients {
         let outcome = match result {
             Ok(result) if is_probe => client.probed(result),
             Ok(result) => client.attempted(result),
-            Err(error) => match failure_of(&error) {
+            Err(error) => match error.failure() {
                 Some(Failure::NoLeader | Failure::Refused) => Outcome::NotExecuted,
-                Some(Failure::Unknown) => Outcome::Unknown,
+                // An `XREAD` that may have killed its leader must not be sent to the next one.
+                Some(Failure::Unknown | Failure::Withdrawn) => Outcome::Unknown,
                 None => Outcome::Failed(error),
             },
         };

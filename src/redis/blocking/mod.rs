@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::client::state::ClientState;
-use super::outage::{Failure, UNKNOWN_OUTCOME};
+use super::outage::UNKNOWN_OUTCOME;
 use super::pipeline::detached;
 use super::plan::Plan;
 use super::router::{Task, only_reply};
@@ -34,9 +34,9 @@ use crate::kv::redis::request::{Call, Job, Mode};
 use crate::kv::redis::response::{End, JobResult};
 use crate::kv::redis::table;
 use crate::net::Replies;
-use crate::resp::Value;
+use crate::resp::{Failure, Value};
 use crate::users::{Range, Right};
-use clients::{Client, failure_of};
+use clients::Client;
 use command::Blocking;
 use read_ahead::ReadAhead;
 use waiters::Demand;
@@ -99,7 +99,12 @@ fn is_behind_others(state: &ClientState, call: &Call<Bytes>, command: &Blocking)
     // A probe only reads, so it would not notice that the user may not pop.
     let (users, principal) = ((server.context.users)(), state.info.principal());
     let may_write = |key: &Bytes| {
-        let allowed = users.allow(principal, Right::Write, Range::one(key));
+        let allowed = users.allow_in(
+            Some(wait.database),
+            principal,
+            Right::Write,
+            Range::one(key),
+        );
         allowed.is_ok()
     };
     table::spec(&call.words[0]).is_some_and(|spec| spec.keys(&call.words).all(may_write))
@@ -138,8 +143,8 @@ fn attempt(server: &Arc<Server>, mut client: Client) {
             client.registration = Some(shared.notifier.blocking_keys.register(&client.wait));
             return client.enqueue(&shared.notifier, Some(unseen));
         }
-        match result.as_ref().err().and_then(failure_of) {
-            Some(Failure::Unknown) => client.responder.close(UNKNOWN_OUTCOME),
+        match result.as_ref().err().and_then(Value::failure) {
+            Some(Failure::Unknown | Failure::Withdrawn) => client.responder.close(UNKNOWN_OUTCOME),
             // A leader that refuses may never accept, for example during an upgrade.
             Some(failure) if failure == Failure::NoLeader || !shared.notifier.has_leader() => {
                 client.timeout = client.timeout.map(|it| it.saturating_sub(began.elapsed()));

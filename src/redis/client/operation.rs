@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listing::{Filter, base_of, describe, id_base};
 use super::pause::Scope;
+use crate::kv::policy::cluster_version;
 use crate::raft::NodeId;
 use crate::redis::server::Server;
 use crate::resp::Value;
@@ -101,7 +102,7 @@ impl Operation {
             }
             Self::Unblock { .. } => {}
             Self::Pause { ms, scope } => {
-                server.version_6.check(&server.context);
+                server.has_reached(cluster_version::BUDGET);
                 server.pause.begin(Duration::from_millis(*ms), *scope);
                 server.coordinator.wake();
             }

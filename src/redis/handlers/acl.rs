@@ -13,7 +13,7 @@ use crate::redis::plan::Plan;
 use crate::resp::glob::Pattern;
 use crate::resp::number::{integer, integer_arg};
 use crate::resp::{Value, shown, wrong_arity};
-use crate::users::{Principal, Range, Right, User, Users};
+use crate::users::{DATABASES, DatabaseGrant, Grant, Principal, Range, Right, User, Users};
 
 /// `ACL subcommand ...`
 pub fn acl(client: &mut ClientState, args: &[Bytes]) -> Plan {
@@ -37,7 +37,9 @@ pub fn acl(client: &mut ClientState, args: &[Bytes]) -> Plan {
         (b"USERS", []) => Value::Array(accounts(&users).map(|it| Value::text(it.name())).collect()),
         (b"LIST", []) => Value::Array(accounts(&users).map(|it| it.line()).collect()),
         (b"GETUSER", [name]) => account(&users, name).map_or(Value::Null, |it| it.described()),
-        (b"DRYRUN", [name, call @ ..]) if !call.is_empty() => dry_run(&users, name, call),
+        (b"DRYRUN", [name, call @ ..]) if !call.is_empty() => {
+            dry_run(&users, name, client.info.database(), call)
+        }
         (b"LOG", []) => client.server.records.denials.newest(10),
         (b"LOG", [arg]) if arg.eq_ignore_ascii_case(b"RESET") => {
             client.server.records.denials.clear();
@@ -78,11 +80,17 @@ fn password(bits: Option<&Bytes>) -> Value {
 
 /// A user, or with `None` the anonymous `default` of a cluster without users.
 #[derive(Clone, Copy)]
-struct Account<'a>(Option<&'a User>);
+struct Account<'a> {
+    user: Option<&'a User>,
+    database_grants: &'a [DatabaseGrant],
+}
 
 fn accounts(users: &Users) -> impl Iterator<Item = Account<'_>> {
     let anonymous = users.is_empty().then_some(None);
-    users.iter().map(Some).chain(anonymous).map(Account)
+    users.iter().map(Some).chain(anonymous).map(|user| Account {
+        user,
+        database_grants: user.map_or(&[], |user| users.database_grants(user.id)),
+    })
 }
 
 fn account<'a>(users: &'a Users, name: &[u8]) -> Option<Account<'a>> {
@@ -91,16 +99,20 @@ fn account<'a>(users: &'a Users, name: &[u8]) -> Option<Account<'a>> {
 
 impl<'a> Account<'a> {
     fn name(self) -> &'a str {
-        self.0.map_or(DEFAULT_USER, |user| &user.name)
+        self.user.map_or(DEFAULT_USER, |user| &user.name)
     }
 
     fn flags(self) -> &'static str {
-        if self.0.is_some() { "on" } else { "on nopass" }
+        if self.user.is_some() {
+            "on"
+        } else {
+            "on nopass"
+        }
     }
 
     /// The user, unless it has full access.
     fn restricted(self) -> Option<&'a User> {
-        self.0.filter(|user| !user.is_admin())
+        self.user.filter(|user| !user.is_admin())
     }
 
     fn commands(self) -> &'static str {
@@ -113,22 +125,14 @@ impl<'a> Account<'a> {
             return format!("{write}*");
         };
         let on_keys = user.grants.iter().filter(|grant| !grant.is_backup());
-        let patterns = on_keys.map(|grant| {
-            let mut pattern = String::from(if grant.right == Right::Read {
-                read
-            } else {
-                write
-            });
-            for byte in &grant.prefix {
-                match byte {
-                    b'*' | b'?' | b'[' | b']' | b'\\' => pattern.extend(['\\', char::from(*byte)]),
-                    b'!'..=b'~' => pattern.push(char::from(*byte)),
-                    _ => pattern += &format!("\\x{byte:02x}"),
-                }
-            }
-            pattern + "*"
-        });
+        let patterns = on_keys.map(|grant| pattern(grant, read, write));
         patterns.collect::<Vec<_>>().join(" ")
+    }
+
+    /// The key pattern and the database of each grant in a single database.
+    fn selectors(self) -> impl Iterator<Item = (String, u8)> {
+        let grants = self.database_grants.iter();
+        grants.map(|it| (pattern(&it.grant, "%R~", "~"), it.database))
     }
 
     /// A line of `ACL LIST`.
@@ -142,12 +146,24 @@ impl<'a> Account<'a> {
             &channels,
             self.commands(),
         ];
+        let commands = self.commands();
+        let selector = |(keys, database)| format!("({keys} db={database} {commands})");
+        let selectors: Vec<_> = self.selectors().map(selector).collect();
+        parts.extend(selectors.iter().map(String::as_str));
         parts.retain(|part| !part.is_empty());
         Value::text(parts.join(" "))
     }
 
     /// `ACL GETUSER`. Password hashes are never shown.
     fn described(self) -> Value {
+        let selector = |(keys, database): (String, u8)| {
+            Value::map([
+                ("commands", Value::text(self.commands())),
+                ("keys", Value::text(keys)),
+                ("channels", Value::text("")),
+                ("databases", Value::text(format!("db={database}"))),
+            ])
+        };
         Value::map([
             (
                 "flags",
@@ -157,14 +173,34 @@ impl<'a> Account<'a> {
             ("commands", Value::text(self.commands())),
             ("keys", Value::text(self.patterns("%R~", "~"))),
             ("channels", Value::text(self.patterns("&", "&"))),
-            ("selectors", Value::Array(Vec::new())),
+            (
+                "selectors",
+                Value::Array(self.selectors().map(selector).collect()),
+            ),
         ])
     }
 }
 
+/// A grant as a glob pattern, after `read` or `write` for its permission.
+fn pattern(grant: &Grant, read: &str, write: &str) -> String {
+    let mut pattern = String::from(if grant.right == Right::Read {
+        read
+    } else {
+        write
+    });
+    for byte in &grant.prefix {
+        match byte {
+            b'*' | b'?' | b'[' | b']' | b'\\' => pattern.extend(['\\', char::from(*byte)]),
+            b'!'..=b'~' => pattern.push(char::from(*byte)),
+            _ => pattern += &format!("\\x{byte:02x}"),
+        }
+    }
+    pattern + "*"
+}
+
 /// `ACL DRYRUN username command...`
-fn dry_run(users: &Users, name: &[u8], call: &[Bytes]) -> Value {
-    let Some(Account(user)) = account(users, name) else {
+fn dry_run(users: &Users, name: &[u8], database: u8, call: &[Bytes]) -> Value {
+    let Some(Account { user, .. }) = account(users, name) else {
         return Value::error(format!(
             "ERR User '{}' not found",
             shown(name).escape_ascii()
@@ -181,7 +217,7 @@ fn dry_run(users: &Users, name: &[u8], call: &[Bytes]) -> Value {
         return error;
     }
     let principal = user.map_or(Principal::Nobody, |user| Principal::User(user.id));
-    match check(users, principal, entry, call) {
+    match check(users, (principal, database), entry, call) {
         Ok(()) => Value::OK,
         Err(why) => Value::text(why),
     }
@@ -189,8 +225,17 @@ fn dry_run(users: &Users, name: &[u8], call: &[Bytes]) -> Value {
 
 /// Checks the permissions that follow from a call's arguments. A script's accesses, and the keys
 /// that `SORT` derives from patterns, are known only when the command runs.
-fn check(users: &Users, principal: Principal, entry: Entry, call: &[Bytes]) -> Result<(), String> {
-    let allow = |right, range: Range<'_>| users.allow(principal, right, range);
+fn check(
+    users: &Users,
+    (principal, database): (Principal, u8),
+    entry: Entry,
+    call: &[Bytes],
+) -> Result<(), String> {
+    let is_shared = entry.spec.group == "pubsub" || entry.name().starts_with("function|");
+    let place = (!is_shared).then_some(database);
+    let allow = |right, range: Range<'_>| users.allow_in(place, principal, right, range);
+    let write_in = |number, range| users.allow_in(Some(number), principal, Right::Write, range);
+    let number = |word: &Bytes| integer(word).and_then(|it| u8::try_from(it).ok());
     let each =
         |right, names: &[Bytes]| names.iter().try_for_each(|it| allow(right, Range::one(it)));
     let matching = |pattern: &[u8]| {
@@ -200,7 +245,22 @@ fn check(users: &Users, principal: Principal, entry: Entry, call: &[Bytes]) -> R
     };
     match entry.name() {
         _ if entry.is_admin() => users.allow_all(principal),
-        "flushall" | "flushdb" | "swapdb" => allow(Right::Write, Range::ALL),
+        "dbsize" => users.allow_database(principal, database),
+        "flushdb" => write_in(database, Range::ALL),
+        "flushall" => (0..DATABASES).try_for_each(|it| write_in(it, Range::ALL)),
+        "swapdb" => (call[1..].iter())
+            .try_for_each(|it| write_in(number(it).unwrap_or(database), Range::ALL)),
+        "move" => [database, number(&call[2]).unwrap_or(database)]
+            .into_iter()
+            .try_for_each(|it| write_in(it, Range::one(&call[1]))),
+        "copy" => {
+            let option = call[3..]
+                .windows(2)
+                .rfind(|it| it[0].eq_ignore_ascii_case(b"DB"));
+            let target = option.and_then(|it| number(&it[1]));
+            allow(Right::Read, Range::one(&call[1]))?;
+            write_in(target.unwrap_or(database), Range::one(&call[2]))
+        }
         "function|list" if call.iter().any(|it| it.eq_ignore_ascii_case(b"WITHCODE")) => {
             allow(Right::Read, Range::ALL)
         }
@@ -218,7 +278,7 @@ fn check(users: &Users, principal: Principal, entry: Entry, call: &[Bytes]) -> R
         "pubsub|numsub" | "pubsub|shardnumsub" => each(Right::Read, &call[2..]),
         "once" => match call.get(3..).and_then(catalog::called) {
             Some(inner) if inner.name() != "once" && inner.accepts(call.len() - 3) => {
-                check(users, principal, inner, &call[3..])
+                check(users, (principal, database), inner, &call[3..])
             }
             _ => Ok(()),
         },

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::pubsub::on_notifier;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{Job, Mode};
 use crate::redis::client::info::ClientInfo;
 use crate::redis::client::listing::base_of;
@@ -74,7 +75,7 @@ fn register(client: &mut ClientState, tracking: Arc<Tracking>) -> Plan {
     client.is_after_caching = false;
     client.tracking = Some(tracking.clone());
     let (server, info) = (client.server.clone(), client.info.clone());
-    server.version_6.check(&server.context);
+    server.has_reached(cluster_version::BUDGET);
     // The leader's revision comes first, so that even a lagging node reports only later changes.
     let (principal, job) = (info.principal(), Job::of(Mode::Pipeline, []));
     Plan::handoff(move |responder| {

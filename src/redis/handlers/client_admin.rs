@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::limits::check_names;
+use crate::kv::policy::cluster_version;
 use crate::net::Replies;
 use crate::redis::client::info::DEFAULT_USER;
 use crate::redis::client::listing::{Filter, Kind};
@@ -221,7 +222,7 @@ pub fn monitor(client: &mut ClientState, _: &[Bytes]) -> Plan {
         return Value::OK.into();
     }
     let (server, info) = (client.server.clone(), client.info.clone());
-    server.version_6.check(&server.context);
+    server.has_reached(cluster_version::BUDGET);
     // The reply comes before the first line.
     Plan::handoff(move |responder| {
         responder.send(&[Value::OK], &mut Replies::new());

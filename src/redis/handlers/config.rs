@@ -264,7 +264,7 @@ fn set(client: &ClientState, args: &[Bytes]) -> Plan {
                 let (router, job) = (server.router.clone(), Job::of(Mode::Pipeline, [call]));
                 router.run(Task::new(principal, job, move |result, replies| {
                     let reply = only_reply(result);
-                    if !matches!(reply, Value::Error(_)) {
+                    if reply.error_text().is_none() {
                         local.into_iter().for_each(|change| change(&server));
                     }
                     responder.send(&[reply], replies);

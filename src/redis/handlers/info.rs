@@ -11,6 +11,7 @@ use super::limits::check_names;
 use super::memory::{Usage, human, ratio};
 use super::process;
 use crate::kv::keyspace::eviction::Policy;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::DATABASES;
 use crate::net::Overview;
 use crate::raft::RoleName;
@@ -25,7 +26,7 @@ use crate::wire::replica::gauge::MAX_CLIENTS;
 /// `TIME`. The cluster has a clock from cluster version 6.
 pub fn time(client: &mut ClientState, _: &[Bytes]) -> Plan {
     let server = &client.server;
-    if server.version_6.check(&server.context) {
+    if server.has_reached(cluster_version::BUDGET) {
         return Plan::Call(client.call(vec!["clock".into()]));
     }
     let now = now_us();
@@ -39,7 +40,9 @@ pub fn info(client: &mut ClientState, args: &[Bytes]) -> Plan {
         return error.into();
     }
     let (server, mut text) = (&client.server, String::new());
-    let overview = (server.context.look)();
+    let mut overview = (server.context.look)();
+    // Job queues check `maxmemory_policy`, which must be the one that applies to their keys.
+    overview.status = overview.status.for_database(client.info.database());
     let is_named = |name: &str| {
         args[1..]
             .iter()

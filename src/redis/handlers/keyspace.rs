@@ -56,7 +56,7 @@ fn repeated(
 
 /// Splits the reply to `SCANFROM` into the next cursor, the keys and the next key.
 fn page(reply: Value) -> Result<(Bytes, Vec<Value>, Option<Bytes>), Value> {
-    if let Value::Error(_) = reply {
+    if reply.error_text().is_some() {
         return Err(reply);
     }
     if let Value::Array(mut parts) = reply
@@ -144,9 +144,9 @@ pub fn flush(client: &mut ClientState, args: &[Bytes]) -> Plan {
             record.clone().write();
             Some(Value::OK)
         }
-        Value::Error(error) => {
-            record.clone().refused_by_redis(&error).write();
-            Some(Value::Error(error))
+        Value::Error(ref error) | Value::Failed(_, ref error) => {
+            record.clone().refused_by_redis(error).write();
+            Some(left)
         }
         _ => {
             if !std::mem::replace(&mut has_started, true) {

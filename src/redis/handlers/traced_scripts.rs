@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::kv::Revision;
+use crate::kv::policy::cluster_version;
 use crate::kv::redis::request::{Call, Job, Mode};
 use crate::kv::redis::table::SCRIPT;
 use crate::kv::redis::trace::{Traced, Wanted};
@@ -28,7 +29,7 @@ use crate::resp::Value;
 /// What the node has to learn about a command; `None` if it runs as usual.
 pub fn wanted(client: &ClientState, command: Command) -> Option<Wanted> {
     let server = &client.server;
-    if !command.spec.is(SCRIPT) || !server.version_6.is_known() {
+    if !command.spec.is(SCRIPT) || server.router.version.last() < cluster_version::BUDGET {
         return None;
     }
     let tracking = client.tracking.as_ref();

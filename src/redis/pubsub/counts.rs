@@ -120,7 +120,7 @@ impl Listeners {
         replies: &mut Replies,
     ) {
         let result = result.and_then(|mut result| match result.replies.pop() {
-            Some(error @ Value::Error(_)) => Err(error),
+            Some(error @ (Value::Error(_) | Value::Failed(..))) => Err(error),
             reply => Ok(reply == Some(Value::Int(1))),
         });
         let counts = &mut self.counts;

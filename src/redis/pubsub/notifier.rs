@@ -368,6 +368,8 @@ impl Listeners {
 }
 
 fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replies: &mut Replies) {
+    let is_message = matches!(notice.effect, Effect::Message(_) | Effect::ShardMessage(_));
+    let database = (!is_message).then_some(notice.database);
     // Read permission is checked at delivery time, once for each user.
     let mut allowed = BTreeMap::new();
     let mut may_read = |client: &ClientInfo| {
@@ -377,7 +379,11 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
                 .cut("it subscribed, and its later login is unconfirmed");
         }
         let (principal, name) = (client.principal(), Range::one(notice.name));
-        let allow = || users.allow(principal, Right::Read, name).is_ok();
+        let allow = || {
+            users
+                .allow_in(database, principal, Right::Read, name)
+                .is_ok()
+        };
         *allowed.entry(principal).or_insert_with(allow)
     };
     subscriptions.publish(notice, |client, message| {
@@ -385,7 +391,6 @@ fn deliver(notice: &Notice, users: &Users, subscriptions: &Subscriptions, replie
             client.push_message(message, replies);
         }
     });
-    let is_message = matches!(notice.effect, Effect::Message(_) | Effect::ShardMessage(_));
     if is_message || notice.effect == Effect::StreamEvent || subscriptions.trackers.is_empty() {
         return;
     }

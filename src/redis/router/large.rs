@@ -9,24 +9,24 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{Router, Sink, Task, has_left, new_request};
+use super::{Router, Sink, Task, empty_write, has_left, new_request, revision_of};
 use crate::client::{Cause, Error};
 use crate::frontend::forwarder::Outgoing;
 use crate::frontend::workers::{Claim, Kind};
 use crate::kv::redis::execute::streaming::{Stream, Streamed};
 use crate::kv::redis::request::{Job, Mode, Step};
-use crate::kv::redis::response::{self, End, JobResult};
+use crate::kv::redis::response::{End, JobResult};
 use crate::kv::redis::spool::{can_stream, needs_streaming};
 use crate::kv::redis::state::uploads::NO_ROOM;
 use crate::kv::redis::table::WRITE;
 use crate::kv::redis::upload::Name;
-use crate::kv::{Kv, Reply, Revision};
+use crate::kv::{Reply, Revision};
 use crate::net::{ConnectionHandle, Replies};
 use crate::redis::client::responder::Responder;
-use crate::redis::errors::{cluster_error, unexpected_reply};
+use crate::redis::errors::{cluster_error, failed};
 use crate::redis::handlers::process::resident_bytes;
 use crate::redis::time::random_number;
-use crate::resp::Value;
+use crate::resp::{Failure, Value};
 
 /// The most bytes, words, and commands or watched keys of a job that is sent as one message.
 const MAX_JOB: usize = (16 << 20) + (512 << 10);
@@ -40,7 +40,7 @@ const REQUEST_BYTES: (u64, u64) = (32 << 20, 256 << 20);
 /// the largest request.
 const MAX_PENDING: (usize, usize) = (2, 3);
 
-/// How long a task waits for room for its upload, or for this node to apply the log.
+/// How long a task waits for room for its upload.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// A streamed reply pauses while its client has more unread bytes than this.
 const MAX_UNREAD: usize = 4 << 20;
@@ -210,7 +210,7 @@ impl Router {
             }
         }
         // Parts use no session. The execution would discard them if its session had ended.
-        if let Err(error) = self.empty_write(&task) {
+        if let Err(error) = self.log_empty_write(&task) {
             return task.fail(error, replies);
         }
         let execution = task.as_write(name.execution(&body));
@@ -224,43 +224,20 @@ impl Router {
         }
     }
 
-    /// Logs a write without commands, and returns its revision. The forwarder opens a new session
-    /// for it if the old one has ended.
-    fn empty_write(&self, task: &Task) -> Result<Revision, Value> {
-        let empty = Outgoing::Write(new_request(vec![Job::empty()]).encode().into());
-        let reply = self.ask(task, empty).ok_or_else(stopping)?;
-        let results = response::decode(&reply.map_err(|error| not_executed(&error))?);
-        let result = results.and_then(|mut results| results.pop());
-        Ok(result.ok_or(unexpected_reply("wrong reply type"))?.revision)
-    }
-
-    /// A copy of this node's state that has every write acknowledged so far. An empty write, unlike
-    /// a read, also brings the state's cluster time up to date.
-    fn current_state(&self, task: &Task) -> Result<Box<Kv>, Value> {
-        let revision = self.empty_write(task)?;
-        let deadline = Instant::now() + PATIENCE;
-        let is_stalled = || self.forwarder.node().is_some_and(|it| (it.is_stalled)());
-        while Instant::now() < deadline && !self.workers.is_stopping() {
-            let copy = self.forwarder.node().and_then(|node| (node.copy)());
-            let copy = copy.and_then(|it| it.downcast::<Kv>().ok());
-            let copy = copy.ok_or_else(stopping)?;
-            if copy.revision() >= revision {
-                return Ok(copy);
-            }
-            drop(copy);
-            if is_stalled() {
-                break;
-            }
-            thread::sleep(SHORT_POLL);
-        }
-        Err(try_again("this node is behind the leader"))
+    /// Returns the revision of an [`empty_write`].
+    fn log_empty_write(&self, task: &Task) -> Result<Revision, Value> {
+        let reply = self.ask(task, empty_write()).ok_or_else(stopping)?;
+        revision_of(&reply.map_err(|error| not_executed(&error))?)
     }
 
     fn stream(self: &Arc<Self>, mut task: Task) {
         let replies = &mut Replies::new();
-        let state = match self.current_state(&task) {
+        let revision = self.log_empty_write(&task).map_err(Some);
+        let state = match revision.and_then(|it| self.state_for(&task, it, self.forwarder.now())) {
             Ok(state) => state,
-            Err(error) => return task.fail(error, replies),
+            Err(Some(error)) => return task.fail(error, replies),
+            // Dropping the task closes the connection.
+            Err(None) => return,
         };
         let later = task.job.steps.split_off(task.streamed_steps());
         let mut request = new_request(vec![std::mem::replace(&mut task.job, Job::empty())]);
@@ -347,9 +324,8 @@ fn is_running_out(limit: u64, before: u64, now: u64) -> bool {
     now > limit / 4 * 3 && now.saturating_sub(before) > limit / 16
 }
 
-/// A refusal in the form that [`Failure`](crate::redis::outage::Failure) recognizes.
-fn try_again(why: &str) -> Value {
-    Value::error(format!("TRYAGAIN not executed: {why}"))
+pub(super) fn try_again(why: &str) -> Value {
+    failed(Failure::Refused, format!("not executed: {why}"))
 }
 
 fn stopping() -> Value {
@@ -357,11 +333,12 @@ fn stopping() -> Value {
 }
 
 /// The reply after a failed write that only prepares the task, whose own outcome is thus known.
-fn not_executed(error: &Error) -> Value {
+pub(super) fn not_executed(error: &Error) -> Value {
     match error.kind() {
-        crate::client::Kind::Unknown => {
-            Value::error("CLUSTERDOWN no leader answers; the request was not executed")
-        }
+        crate::client::Kind::Unknown => failed(
+            Failure::NoLeader,
+            "no leader answers; the request was not executed",
+        ),
         _ => upload_error(error),
     }
 }
@@ -378,7 +355,6 @@ fn upload_error(error: &Error) -> Value {
 mod tests {
     use super::*;
     use crate::kv::redis::state::uploads::LOST;
-    use crate::redis::outage::Failure;
 
     #[test]
     fn a_slow_stream_ends_only_if_the_node_has_grown_to_near_its_limit() {
@@ -392,7 +368,7 @@ mod tests {
         let (server, reason) = ("leader".into(), LOST.into());
         let lost = not_executed(&Error::No { server, reason });
         for reply in [try_again(NO_ROOM), stopping(), lost] {
-            assert_eq!(Failure::of(&reply), Some(Failure::Refused), "{reply:?}");
+            assert_eq!(reply.failure(), Some(Failure::Refused), "{reply:?}");
         }
     }
 }

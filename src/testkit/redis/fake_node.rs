@@ -28,7 +28,10 @@ pub(crate) struct FakeNode {
 impl FakeNode {
     pub fn new() -> Self {
         Self {
-            leader: Arc::new(Mutex::new(Leader::new(Limits::default(), 6))),
+            leader: Arc::new(Mutex::new(Leader::new(
+                Limits::default(),
+                crate::kv::policy::cluster_version::DATABASES,
+            ))),
             login: None,
             requester: None,
         }

@@ -1,27 +1,121 @@
-//! Findings about the memory quota.
+//! Findings about the memory quotas and about eviction.
+
+use std::collections::BTreeSet;
 
 use super::{Finding, Severity, finding};
 use crate::cli::commands::quota::Usage;
 use crate::cli::commands::status::Report;
 use crate::cli::output::format::{percent, size};
+use crate::client::Clerk;
+use crate::health;
+use crate::kv::keyspace::eviction::Policy;
+use crate::users::{Grant, Right};
+use crate::wire::replica::gauge;
+use crate::wire::usage::{DatabaseUsage, SHARED_USED_BYTES};
 
 pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
-    near_quota(report).into_iter().chain(unsafe_quota(report))
+    let all = near_quota(report).into_iter().chain(full_databases(report));
+    all.chain(unsafe_quota(report)).chain(shared_policy(report))
 }
+
+fn severity(used: u64, quota: u64) -> Severity {
+    match percent(used, quota) {
+        95.. => Severity::Danger,
+        _ => Severity::Warning,
+    }
+}
+
+const AT_THE_QUOTA: &str =
+    "writes that would exceed the quota are refused; reads and deletes keep working";
 
 fn near_quota(report: &Report) -> Option<Finding> {
     let (used, quota) = report.near_quota()?;
-    let severity = match percent(used, quota) {
-        95.. => Severity::Danger,
-        _ => Severity::Warning,
+    let (severity, used, quota) = (severity(used, quota), size(used), size(quota));
+    let what = match report.most_applied()?.gauge(SHARED_USED_BYTES) {
+        None => format!("the store takes {used} of its memory quota of {quota}"),
+        Some(_) => format!("the databases without a quota take {used} of the {quota} left to them"),
     };
-    let (used, quota) = (size(used), size(quota));
-    Some(finding(
-        severity,
-        format!("the store takes {used} of its memory quota of {quota}"),
-        "writes that would exceed the quota are refused; reads and deletes keep working",
-        "delete keys, or give every node more memory: see kvcli help quota",
-    ))
+    let advice = "delete keys, or give every node more memory: see kvcli help quota";
+    Some(finding(severity, what, AT_THE_QUOTA, advice))
+}
+
+fn full_databases(report: &Report) -> Vec<Finding> {
+    let Some(status) = report.most_applied() else {
+        return Vec::new();
+    };
+    let check = |DatabaseUsage { number, quota, .. }| {
+        let (used, quota) = quota.and(health::near_its_quota(&status.for_database(number)))?;
+        let (severity, used, quota) = (severity(used, quota), size(used), size(quota));
+        Some(finding(
+            severity,
+            format!("database {number} takes {used} of its memory quota of {quota}"),
+            AT_THE_QUOTA,
+            format!("delete keys, or raise it: kvcli --db {number} quota SIZE"),
+        ))
+    };
+    status.databases().into_iter().filter_map(check).collect()
+}
+
+const SEPARATE: &str = "give the cache a database with its own policy: kvcli --db N quota SIZE \
+    --policy P; then turn the cluster's off: kvcli quota --policy noeviction";
+
+/// The cluster's policy can evict the keys of several databases.
+fn shared_policy(report: &Report) -> Option<Finding> {
+    let usage = Usage::of(report)?;
+    let is_exposed = |it: &&DatabaseUsage| it.policy.is_none() && it.evictable_percent > 0;
+    let exposed = usage.databases.iter().filter(is_exposed);
+    let numbers: Vec<_> = exposed.map(|it| it.number.to_string()).collect();
+    let (policy, list) = (usage.policy.name(), numbers.join(", "));
+    (numbers.len() > 1).then(|| {
+        finding(
+            Severity::Warning,
+            format!("the cluster's policy {policy} can evict keys of the databases {list}"),
+            "a write to one database can evict another application's keys",
+            SEPARATE,
+        )
+    })
+}
+
+/// Users who write different keys share a database whose keys can be evicted. Only an administrator
+/// sees the other users.
+pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding> {
+    let (usage, status) = (Usage::of(report)?, report.most_applied()?);
+    let mut exposed = Vec::new();
+    if usage.databases.is_empty() && status.gauge(gauge::EVICTABLE_PERCENT) > Some(0) {
+        exposed.push((0, usage.policy));
+    }
+    let evicting = usage.databases.iter().filter(|it| it.evictable_percent > 0);
+    exposed.extend(evicting.map(|it| (it.number, usage.policy_of(it))));
+    // Without a leader, the queries would only wait for their timeout.
+    if exposed.is_empty() || status.leader.is_none() {
+        return None;
+    }
+    let (users, limited) = (clerk.users().ok()?, clerk.database_grants().ok()?);
+    exposed
+        .into_iter()
+        .find_map(|(number, policy): (u8, Policy)| {
+            let (mut seen, mut names) = (BTreeSet::new(), Vec::new());
+            for user in users.iter().filter(|user| !user.is_admin()) {
+                let own = limited.get(&user.id).into_iter().flatten();
+                let own = own.filter(|it| it.database == number).map(|it| &it.grant);
+                let writes = |grant: &&Grant| grant.right == Right::Write;
+                let grants: BTreeSet<_> = user.grants.iter().chain(own).filter(writes).collect();
+                if !grants.is_empty() && seen.insert(grants) {
+                    names.push(&*user.name);
+                }
+            }
+            let ([one, other, ..], policy) = (&names[..], policy.name()) else {
+                return None;
+            };
+            Some(finding(
+                Severity::Warning,
+                format!(
+                    "{policy} evicts in database {number}, where {one} and {other} may both write"
+                ),
+                "one user's writes can evict the other's keys",
+                "give each application its own database: see kvcli help quota, and kvcli help user",
+            ))
+        })
 }
 
 /// The operator has raised or removed the quota, and the store has grown past the automatic one.

@@ -5,7 +5,7 @@
 //! | `quorum` | the cluster's health, and members that do not work |
 //! | `history` | nodes whose history or state differs |
 //! | `membership` | blocked changes and outdated member lists |
-//! | `memory` | the quota |
+//! | `memory` | the quotas, and eviction |
 //! | `node` | each node's disk, lag, version, clients, clock and security |
 //! | `service` | reads through each node |
 
@@ -100,10 +100,11 @@ pub(crate) fn run(clerk: &Clerk, is_tcp: bool) -> Result<Findings, Error> {
         report = Report::survey(clerk)?;
     }
     let Findings(mut findings) = Findings::of(&report, members.as_ref());
+    findings.extend(memory::shared_database(&report, clerk));
     if is_tcp {
         findings.extend(service::findings(&report, clerk.options()));
-        findings.sort_by_key(|finding| finding.severity);
     }
+    findings.sort_by_key(|finding| finding.severity);
     match report.statuses().next() {
         // A development node is a single voter on purpose.
         Some(status) if defaults::is_dev_node(clerk, status) => {

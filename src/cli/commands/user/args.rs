@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 
+use crate::cli::commands::database::DB_ONLY;
 use crate::cli::parse::lexer;
 use crate::cli::parse::request::{Command, Credential, UserCommand};
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
@@ -20,16 +21,18 @@ pub const SPEC: Spec = Spec {
     details: "Until the first user exists, anonymous clients have full access. The first user must \
               be an administrator; after that, all clients must log in (kvcli --user NAME). read \
               PREFIX allows reading and watching keys with that prefix, write PREFIX also allows \
-              writing, and \"\" matches all keys. admin allows everything, including users, \
-              membership and backups. backup allows only taking backups, which hold every key and \
-              all password hashes. Changes apply immediately, even to open connections. list and \
-              passwd cover only your own user unless you are an administrator. A new password \
-              comes from --new-password-file, RAFTKV_NEW_PASSWORD or a prompt; only its hash is \
-              sent.",
+              writing, and \"\" matches all keys. These grants hold in all databases and for \
+              channels, or with --db N only in that database. admin allows everything, including \
+              users, membership and backups. backup allows only taking backups, which hold every \
+              key and all password hashes. Changes apply immediately, even to open connections. \
+              list and passwd cover only your own user unless you are an administrator. A new \
+              password comes from --new-password-file, RAFTKV_NEW_PASSWORD or a prompt; only its \
+              hash is sent.",
     examples: &[
         "user add root --admin",
         "user add ann --read config/ --write jobs/",
         "user add web --read \"\" --certificate",
+        "user add cache --db 1 --write \"\"",
         "user add nightly --backup",
         "user list",
         "user grant ann write config/",
@@ -38,6 +41,7 @@ pub const SPEC: Spec = Spec {
         "user remove ann",
     ],
     options: &[
+        DB_ONLY,
         Opt::flag("--admin", "add: grant full access"),
         Opt::flag("--backup", "add: allow taking backups"),
         Opt::repeated("--read", "PREFIX", "add: grant read access"),

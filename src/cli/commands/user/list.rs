@@ -1,60 +1,111 @@
 //! Formats the result of `user list`.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, text};
 use crate::cli::parse::lexer;
-use crate::users::{Grant, Right, User};
+use crate::users::{DatabaseGrant, Grant, Right, User, UserId};
 
-/// The answer to `user list`.
+/// A list of users, with the grants that hold in all databases.
 #[derive(Debug)]
 pub struct Listing(pub Vec<User>);
 
+/// The answer to `user list`.
+#[derive(Debug)]
+pub(super) struct Rights {
+    pub users: Vec<User>,
+    pub database_grants: BTreeMap<UserId, Vec<DatabaseGrant>>,
+}
+
+impl Listing {
+    fn rights(&self) -> Rights {
+        Rights {
+            users: self.0.clone(),
+            database_grants: BTreeMap::new(),
+        }
+    }
+}
+
 impl Forms for Listing {
     fn raw(&self) -> Vec<String> {
-        let line = |user: &User| {
-            let grants = user.grants.iter().map(|grant| match grant.key_prefix() {
+        self.rights().raw()
+    }
+
+    fn json(&self) -> Value {
+        self.rights().json()
+    }
+
+    fn table(&self) -> String {
+        self.rights().table()
+    }
+}
+
+impl Rights {
+    /// Shows each of a user's grants. `show` also gets the database to which the grant is limited.
+    fn each<T>(&self, user: &User, show: impl Fn(&Grant, Option<u8>) -> T) -> Vec<T> {
+        let limited = self.database_grants.get(&user.id).into_iter().flatten();
+        let general = user.grants.iter().map(|grant| show(grant, None));
+        (general.chain(limited.map(|it| show(&it.grant, Some(it.database))))).collect()
+    }
+}
+
+impl Forms for Rights {
+    fn raw(&self) -> Vec<String> {
+        let right = |grant: &Grant, database: Option<u8>| {
+            let place = database.map_or(String::new(), |number| format!(" db={number}"));
+            match grant.key_prefix() {
                 None => format!(" {}", grant.right_name()),
-                Some(prefix) => format!(" {} {}", grant.right, lexer::word(prefix)),
-            });
-            let grants: String = grants.collect();
+                Some(prefix) => format!(" {} {}{place}", grant.right, lexer::word(prefix)),
+            }
+        };
+        let line = |user: &User| {
+            let grants = self.each(user, right).concat();
             format!("name={} login={}{grants}", user.name, login(user))
         };
-        if self.0.is_empty() {
+        if self.users.is_empty() {
             vec!["(empty)".into()]
         } else {
-            self.0.iter().map(line).collect()
+            self.users.iter().map(line).collect()
         }
     }
 
     fn json(&self) -> Value {
-        let right = |grant: &Grant| match grant.right {
-            Right::Admin => json!({"right": grant.right_name()}),
-            right => json!({"right": right.to_string(), "prefix": text(&grant.prefix)}),
+        let right = |grant: &Grant, database: Option<u8>| {
+            let (right, prefix) = (grant.right_name(), text(&grant.prefix));
+            match (grant.right, database) {
+                (Right::Admin, _) => json!({"right": right}),
+                (_, None) => json!({"right": right, "prefix": prefix}),
+                (_, Some(number)) => json!({"right": right, "prefix": prefix, "db": number}),
+            }
         };
         let object = |user: &User| {
-            let rights: Vec<_> = user.grants.iter().map(right).collect();
+            let rights = self.each(user, right);
             json!({"name": user.name, "login": login(user), "rights": rights})
         };
-        json!({"users": self.0.iter().map(object).collect::<Vec<_>>()})
+        json!({"users": self.users.iter().map(object).collect::<Vec<_>>()})
     }
 
     fn table(&self) -> String {
-        if self.0.is_empty() {
+        if self.users.is_empty() {
             return "there are no users: anonymous clients have full access".into();
         }
-        let right = |grant: &Grant| match (grant.right, &*grant.prefix) {
-            _ if grant.is_backup() => "take backups".into(),
-            (Right::Admin, _) => "administrator".into(),
-            (right, b"") => format!("{right} all keys"),
-            (right, prefix) => format!("{right} {}", lexer::word(prefix)),
+        let right = |grant: &Grant, database: Option<u8>| {
+            let place = database.map_or(String::new(), |number| format!(" in database {number}"));
+            match (grant.right, &*grant.prefix) {
+                _ if grant.is_backup() => "take backups".into(),
+                (Right::Admin, _) => "administrator".into(),
+                (right, b"") => format!("{right} all keys{place}"),
+                (right, prefix) => format!("{right} {}{place}", lexer::word(prefix)),
+            }
         };
         let mut table = new_table();
         table.set_header(["name", "logs in with", "rights"]);
-        for user in &self.0 {
-            let rights: Vec<_> = user.grants.iter().map(right).collect();
-            table.add_row([user.name.clone(), login(user).into(), rights.join("\n")]);
+        for user in &self.users {
+            let rights = self.each(user, right).join("\n");
+            table.add_row([user.name.clone(), login(user).into(), rights]);
         }
         table.to_string()
     }

@@ -6,18 +6,50 @@ pub mod list;
 use std::io;
 use std::path::Path;
 
-use crate::cli::error::{Failure, exit, write_line};
+use crate::cli::error::{Failure, UsageError, exit, write_line};
 use crate::cli::login;
 use crate::cli::output::Answer;
 use crate::cli::parse::request::{Credential, UserCommand};
 use crate::client::Clerk;
-use crate::users::{Change, Grant, User, hash};
-use list::Listing;
+use crate::kv::DatabaseOp;
+use crate::users::{Change, Grant, Right, User, hash};
+use list::Rights;
 
 /// Runs a subcommand. If `is_piped`, standard input carries commands and cannot supply a password.
 pub fn execute(clerk: &Clerk, command: &UserCommand, is_piped: bool) -> Result<Answer, Failure> {
+    execute_in(clerk, command, None, is_piped)
+}
+
+/// As [`execute`]. With a `database`, the command's grants hold only there.
+pub(crate) fn execute_in(
+    clerk: &Clerk,
+    command: &UserCommand,
+    database: Option<u8>,
+    is_piped: bool,
+) -> Result<Answer, Failure> {
+    let grants = match command {
+        UserCommand::Add { grants, .. } => grants,
+        UserCommand::Change(change) => change.grants(),
+        UserCommand::List | UserCommand::Password { .. } => &[],
+    };
+    let database = database.filter(|_| !grants.is_empty());
+    if let Some(number) = database
+        && let Some(grant) = grants.iter().find(|grant| grant.right == Right::Admin)
+    {
+        return Err(UsageError(format!(
+            "{} covers all databases, not only database {number}: omit --db, or run select 0",
+            grant.right_name()
+        ))
+        .into());
+    }
     let change = match command {
-        UserCommand::List => return Ok(Answer::Of(std::rc::Rc::new(Listing(clerk.users()?)))),
+        UserCommand::List => {
+            let rights = Rights {
+                users: clerk.users()?,
+                database_grants: clerk.database_grants()?,
+            };
+            return Ok(Answer::Of(std::rc::Rc::new(rights)));
+        }
         UserCommand::Add {
             name,
             grants,
@@ -51,7 +83,10 @@ pub fn execute(clerk: &Clerk, command: &UserCommand, is_piped: bool) -> Result<A
         }
         UserCommand::Change(change) => change.clone(),
     };
-    clerk.change_user(change)?;
+    match database {
+        Some(number) => clerk.administer(number, &DatabaseOp::ChangeUsers(change))?,
+        None => clerk.change_user(change)?,
+    }
     Ok(Answer::Done)
 }
 

@@ -28,6 +28,7 @@ fn the_thread_serves_from_its_node_and_ends_streams_when_it_stops() {
         }),
         confirm: Arc::new(|then| then(true)),
         copy: Arc::new(|| None),
+        time_ms: Arc::new(|| 0),
         has_leader: Arc::new(|| true),
         is_stalled: Arc::new(|| false),
         identity: Arc::new(|| None),

@@ -92,7 +92,7 @@ fn allow_code(cx: &Context) -> Outcome<()> {
     if cx.keyspace.libraries.is_empty() {
         return Ok(());
     }
-    cx.allow(Right::Read, Range::ALL)
+    cx.allow_shared(Right::Read, Range::ALL)
 }
 
 fn dump(cx: &mut Context, _: Words) -> Outcome {

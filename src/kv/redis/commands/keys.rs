@@ -5,6 +5,7 @@ use crate::kv::data::stamp::Until;
 use crate::kv::data::value;
 use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::quota::KEY_OVERHEAD;
+use crate::kv::redis::context::denied;
 use crate::resp::number::integer;
 use crate::users::{Range, Right};
 
@@ -61,9 +62,7 @@ fn transferable(cx: &Context, from: &[u8], database: u8) -> Outcome<Option<(valu
             store: &cx.keyspace.first,
         };
         if !cx.has_full_access {
-            authorizer
-                .lease(lease)
-                .map_err(|why| Stop::Refused(format!("NOPERM {why}")))?;
+            authorizer.lease(lease).map_err(denied)?;
         }
     }
     Ok(cx.value(from)?.cloned().zip(until))
@@ -91,6 +90,9 @@ fn move_key(cx: &mut Context, words: Words) -> Outcome {
     if target == cx.database {
         return Err(SAME.into());
     }
+    // A denial after the deletion would lose the key.
+    let allowed = (cx.users).allow_in(Some(target), cx.principal, Right::Write, Range::one(key));
+    allowed.map_err(denied)?;
     let found = transferable(cx, key, target)?;
     let is_free = !cx.within(target, |cx| cx.exists(key))?;
     let Some((value, until)) = found.filter(|_| is_free) else {
@@ -114,7 +116,7 @@ fn copy(cx: &mut Context, words: Words) -> Outcome {
     if (from, cx.database) == (to, target) {
         return Err(SAME.into());
     }
-    cx.allow(Right::Write, Range::one(to))?;
+    cx.allow_in([Some(target)], Right::Write, Range::one(to))?;
     let found = transferable(cx, from, target)?;
     let is_free = replaces || !cx.within(target, |cx| cx.exists(to))?;
     let Some((value, until)) = found.filter(|_| is_free) else {
@@ -161,8 +163,9 @@ fn encoding(value: &value::Value) -> &'static str {
 }
 
 fn object(cx: &mut Context, words: Words) -> Outcome {
-    if words.len() == 3 && is(words[1], "freq") && cx.keyspace.eviction.policy().is_lfu() {
-        let uses = cx.keyspace.eviction.frequency(cx.database, words[2]);
+    let eviction = cx.keyspace.eviction_of(cx.database);
+    if words.len() == 3 && is(words[1], "freq") && eviction.policy().is_lfu() {
+        let uses = eviction.frequency(cx.database, words[2]);
         return Ok(cx
             .value(words[2])?
             .map_or(Value::Null, |_| Value::Int(uses.into())));

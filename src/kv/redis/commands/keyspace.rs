@@ -16,6 +16,7 @@ use crate::kv::data::tree::Tree;
 use crate::kv::data::value;
 use crate::kv::history::Now;
 use crate::kv::history::feed::FLUSH;
+use crate::kv::redis::context::denied;
 use crate::kv::redis::request::DATABASES;
 use crate::kv::{Digest, MAX_DELETED};
 use crate::resp::glob::Pattern;
@@ -169,6 +170,7 @@ fn size(cx: &Context, database: u8) -> usize {
 }
 
 fn dbsize(cx: &mut Context, _: Words) -> Outcome {
+    (cx.users.allow_database(cx.principal, cx.database)).map_err(denied)?;
     Ok(Value::count(size(cx, cx.database)))
 }
 
@@ -187,12 +189,13 @@ fn randomkey(cx: &mut Context, _: Words) -> Outcome {
 
 /// The databases that `FLUSHDB` or `FLUSHALL` empties.
 fn flushed(cx: &Context, command: &[u8]) -> Outcome<Range<u8>> {
-    cx.allow(Right::Write, users::Range::ALL)?;
-    Ok(if is(command, "flushall") {
+    let databases = if is(command, "flushall") {
         0..DATABASES
     } else {
         cx.database..cx.database + 1
-    })
+    };
+    cx.allow_in(databases.clone().map(Some), Right::Write, users::Range::ALL)?;
+    Ok(databases)
 }
 
 /// The keys of a database as they are now.
@@ -263,7 +266,7 @@ fn swapdb(cx: &mut Context, words: Words) -> Outcome {
     integer_arg(words[1]).map_err(|_| "ERR invalid first DB index")?;
     integer_arg(words[2]).map_err(|_| "ERR invalid second DB index")?;
     let pair = [database(words[1])?, database(words[2])?];
-    cx.allow(Right::Write, users::Range::ALL)?;
+    cx.allow_in(pair.map(Some), Right::Write, users::Range::ALL)?;
     if pair[0] == pair[1] {
         return Ok(Value::OK);
     }

@@ -35,7 +35,7 @@ fn get(cx: &mut Context, words: Words) -> Outcome {
 
 fn set(cx: &mut Context, words: Words) -> Outcome {
     cx.allow_admin()?;
-    let eviction = &mut cx.keyspace.eviction;
+    let eviction = &cx.keyspace.eviction;
     let (mut maxmemory, mut policy) = (eviction.maxmemory, eviction.policy());
     for [name, value] in pairs(words)? {
         match *name {
@@ -55,7 +55,9 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
     if policy != Policy::default() && maxmemory.is_some_and(|bytes| bytes < MIN_QUOTA) {
         return Err("ERR with an eviction policy, maxmemory must be 0 or at least 64kb".into());
     }
-    eviction.maxmemory = maxmemory;
-    eviction.set_policy(policy);
+    let checked = cx.keyspace.check_cluster_quota(maxmemory);
+    checked.map_err(|why| format!("ERR {why}"))?;
+    cx.keyspace.eviction.maxmemory = maxmemory;
+    cx.keyspace.eviction.set_policy(policy);
     Ok(Value::OK)
 }

@@ -8,6 +8,7 @@ use std::ops::Deref;
 
 use super::prelude::*;
 use crate::kv::policy::authorize::Authorizer;
+use crate::kv::redis::context::denied;
 use crate::kv::{Life, OpOf, Query, Reply, Step, StepOf, TransactionOf};
 use crate::wire::codec;
 
@@ -69,7 +70,7 @@ fn authorize(
         principal: cx.principal,
         store: cx.keys_mut(),
     };
-    check(&authorizer).map_err(|why| Stop::Refused(format!("NOPERM {why}")))
+    check(&authorizer).map_err(denied)
 }
 
 fn write(cx: &mut Context, words: Words) -> Outcome {
@@ -126,7 +127,9 @@ fn read(cx: &mut Context, words: Words) -> Outcome {
 fn note_reads(cx: &Context, query: &Query) {
     let note = |key: &[u8]| {
         if cx.keys().is_some_and(|keys| keys.value(key).is_some()) {
-            cx.keyspace.eviction.note_read(cx.database, key);
+            cx.keyspace
+                .eviction_of(cx.database)
+                .note_read(cx.database, key);
         }
     };
     match query {

@@ -1,6 +1,6 @@
 //! Publishing, and counting subscribers. A message is a write that changes no key: each node finds
 //! it in its [feed](crate::kv::history::feed), in order with the changes. Permissions treat a
-//! channel like a key of the same name.
+//! channel like a key of the same name, but only grants for all databases count.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const MAX_MATCHING_WORK: usize = 200_000_000;
 
 fn publish(cx: &mut Context, words: Words) -> Outcome {
     let (channel, message, at) = (words[1], words[2], cx.at);
-    cx.allow(Right::Write, Range::one(channel))?;
+    cx.allow_shared(Right::Write, Range::one(channel))?;
     let refusal = |why| Stop::Refused(format!("ERR {why}"));
     cx.limits
         .check_value("the message", channel.len() + message.len())
@@ -85,7 +85,7 @@ fn pubsub(cx: &mut Context, words: Words) -> Outcome {
         ("numsub", channels) => {
             channels
                 .iter()
-                .try_for_each(|name| cx.allow(Right::Read, Range::one(name)))?;
+                .try_for_each(|name| cx.allow_shared(Right::Read, Range::one(name)))?;
             let count =
                 |name| Value::Int(cx.state.subscribers.count(topic, name, cx.at.time_ms) as i64);
             let pairs = channels

@@ -8,6 +8,7 @@ pub(crate) mod uploads;
 use crate::kv::data::digest::Digest;
 use crate::kv::keyspace::Keyspace;
 use crate::kv::keyspace::removals::Removals;
+use crate::kv::keyspace::unstamped::Unstamped;
 use crate::kv::policy::cluster_version::BUDGET;
 use crate::resp::binary::Reader;
 use libraries::Libraries;
@@ -24,9 +25,12 @@ pub(in crate::kv) struct RedisState {
 }
 
 impl RedisState {
-    /// An upper bound on the size of [`encode`](Self::encode), without the libraries.
+    /// An upper bound on the size of [`encode`](Self::encode) without the libraries, plus that of
+    /// the records for `WATCH`.
     pub fn encoded_size(&self, keyspace: &Keyspace) -> u64 {
-        (keyspace.removals.size() + self.scripts.size() + self.subscribers.size()) as u64
+        let unstamped = keyspace.unstamped.as_ref().map_or(0, Unstamped::size);
+        (keyspace.removals.size() + unstamped + self.scripts.size() + self.subscribers.size())
+            as u64
     }
 
     /// Encodes the scripts and the subscribers. The format puts the keyspace's removals and

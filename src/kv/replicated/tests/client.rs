@@ -1,4 +1,4 @@
-//! Sends etcd and Redis requests to one replica at cluster version 6.
+//! Sends etcd and Redis requests to one replica from cluster version 6 on.
 
 use super::*;
 use crate::kv::etcd::request::{self, Keys, Op, Put, Range, Request, Txn};
@@ -20,6 +20,13 @@ impl Client {
         Self::of(Replica::new(Limits::default()))
     }
 
+    /// At the newest cluster version.
+    pub(super) fn newest() -> Self {
+        let (mut client, level) = (Self::new(), cluster_version::NEWEST);
+        client.replica.apply(&Command::Raise { level });
+        client
+    }
+
     pub(super) fn of(mut replica: Replica) -> Self {
         replica.apply(&Command::Raise { level: 6 });
         let open = Principal::Node.with_header(&Command::OpenSession.to_bytes());
@@ -34,7 +41,7 @@ impl Client {
         }
     }
 
-    fn numbers(&mut self) -> Numbers {
+    pub(super) fn numbers(&mut self) -> Numbers {
         self.seq += 1;
         Numbers {
             session: self.session,

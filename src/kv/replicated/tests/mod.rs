@@ -3,6 +3,7 @@
 
 mod bounds;
 mod client;
+mod databases;
 mod etcd;
 mod etcd_permissions;
 mod etcd_rules;
@@ -13,6 +14,7 @@ mod maintenance;
 mod model;
 mod quota;
 mod redis_permissions;
+mod renewals;
 mod snapshots;
 mod transactions;
 mod uploads;

@@ -93,7 +93,9 @@ fn reads(weights: &[usize]) -> Reads<usize> {
 fn answered(reads: &mut Reads<usize>, budget: ApplyBudget) -> Vec<usize> {
     let mut answered = Vec::new();
     let mut ready = reads.take_ready(7, budget);
-    ready.answer(&Echo, 0, &budget, |(place, _), _| answered.push(place));
+    ready.answer(&Echo, 0, &budget, Duration::default, |(place, _), _| {
+        answered.push(place)
+    });
     reads.give_back(ready);
     answered
 }
@@ -141,4 +143,26 @@ fn a_requeued_read_still_ends_at_its_deadline_or_at_shutdown() {
     let mut all = reads(&[5000, 90]);
     assert_eq!(answered(&mut all, IN_PASSING), [1]);
     assert_eq!(all.take_all().collect::<Vec<_>>(), [0]);
+}
+
+#[test]
+fn reads_with_short_answers_end_a_batch_by_their_time() {
+    let (mut all, now) = (reads(&[1; 10]), std::cell::Cell::new(Duration::ZERO));
+    let mut ready = all.take_ready(7, APPLY);
+    let take_time = |_, _| now.set(now.get() + READ_TIME / 2);
+    ready.answer(&Echo, 0, &APPLY, || now.get(), take_time);
+    assert_eq!(ready.untried.len(), 8, "a write waits for all these reads");
+}
+
+#[test]
+fn users_take_turns_with_their_large_reads() {
+    let mut all = Reads::new();
+    for (place, user) in [1, 1, 1, 2, 2, 3].into_iter().enumerate() {
+        let query = crate::users::Principal::User(user).with_header(&vec![0; 5000].into());
+        let id = all.fresh_id();
+        all.add(id, query, DEADLINE, place);
+        all.confirm(id, 7);
+    }
+    let order = (0..7).flat_map(|_| answered(&mut all, APPLY));
+    assert_eq!(Vec::from_iter(order), [0, 3, 5, 1, 4, 2]);
 }

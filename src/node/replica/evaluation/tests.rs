@@ -11,6 +11,7 @@ type Leader = Replica<&'static str>;
 fn leader() -> Leader {
     let mut replica = crate::node::replica::tests::leader();
     replica.evaluations.is_needed = |command| command.ends_with(b"script");
+    replica.evaluations.commutes = |command, _| command.ends_with(b"renewal");
     replica
 }
 
@@ -93,4 +94,53 @@ fn abandoned_scripts_are_dropped_although_rounds_follow_without_a_gap() {
         rounds += 1;
     }
     assert_eq!(rounds, 4);
+}
+
+/// The commands in the log after a round's start, without their headers.
+fn logged_since(replica: &Leader, round: &Round) -> Vec<String> {
+    let indexes = round.last.index + 1..=replica.raft().last().index;
+    let text = |index| match &replica.raft().entry(index).unwrap().payload {
+        crate::raft::Payload::Command(it) => {
+            Principal::read(it).unwrap().1.escape_ascii().to_string()
+        }
+        other => format!("{other:?}"),
+    };
+    indexes.map(text).collect()
+}
+
+#[test]
+fn a_long_round_admits_renewals_and_then_logs_only_its_first_result() {
+    for (took, expected) in [
+        (SECOND / 20, &["first", "second", "renewal", "write"][..]),
+        (SECOND / 5, &["renewal", "first", "write"]),
+    ] {
+        let mut replica = leader();
+        (0..2).for_each(|_| submit(&mut replica, GUEST, "script"));
+        let round = begin(&mut replica).unwrap();
+        submit(&mut replica, ADMIN, "renewal");
+        submit(&mut replica, ADMIN, "write");
+        pass(&mut replica, took);
+        replica.finish_round(&round, vec!["first".into(), "second".into()]);
+        assert_eq!(
+            logged_since(&replica, &round),
+            expected,
+            "the order in the log"
+        );
+    }
+}
+
+#[test]
+fn a_renewal_does_not_hide_another_change_of_the_log_from_a_round() {
+    let mut replica = leader();
+    submit(&mut replica, GUEST, "script");
+    let round = begin(&mut replica).unwrap();
+    pass(&mut replica, SECOND / 5);
+    replica.submit("embedded".into(), 50, "embedded");
+    submit(&mut replica, ADMIN, "renewal");
+    finish(&mut replica, &round, SECOND);
+    assert_eq!(
+        logged_since(&replica, &round),
+        ["embedded", "renewal"],
+        "stale effects are logged"
+    );
 }

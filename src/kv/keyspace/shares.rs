@@ -1,0 +1,198 @@
+//! Divides the cluster's quota among the databases. Settings of databases need cluster version 7.
+//!
+//! A database with its own quota has that much reserved. The other databases share the rest, and so
+//! do the function libraries. A write is checked against each share that it makes larger.
+//!
+//! A database with its own quota or policy is outside the cluster's eviction policy.
+
+use super::Keyspace;
+use super::eviction::{Eviction, Policy};
+use crate::kv::policy::quota::{self, OVER_QUOTA, Quota};
+use crate::kv::store::Store;
+
+/// The databases that one limit covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::kv) enum Share {
+    /// All databases without a quota of their own.
+    Shared,
+    Own(u8),
+}
+
+impl Keyspace {
+    /// The settings and the recorded uses that apply to a database.
+    #[inline]
+    pub fn eviction_of(&self, database: u8) -> &Eviction {
+        self.settings.get(&database).unwrap_or(&self.eviction)
+    }
+
+    pub fn eviction_of_mut(&mut self, database: u8) -> &mut Eviction {
+        (self.settings.get_mut(&database)).unwrap_or(&mut self.eviction)
+    }
+
+    /// Those of the cluster, then those of single databases.
+    pub fn evictions(&self) -> impl Iterator<Item = &Eviction> {
+        [&self.eviction].into_iter().chain(self.settings.values())
+    }
+
+    pub fn evictions_mut(&mut self) -> impl Iterator<Item = &mut Eviction> {
+        ([&mut self.eviction].into_iter()).chain(self.settings.values_mut())
+    }
+
+    /// Each database that has a quota, with that quota.
+    fn own_quotas(&self) -> impl Iterator<Item = (u8, u64)> {
+        let settings = self.settings.iter();
+        settings.filter_map(|(database, it)| Some((*database, it.maxmemory?)))
+    }
+
+    /// The sum of the databases' quotas.
+    pub fn reserved(&self) -> u64 {
+        (self.own_quotas()).fold(0, |sum, (_, quota)| sum.saturating_add(quota))
+    }
+
+    pub fn share_of(&self, database: u8) -> Share {
+        match self.settings.get(&database).and_then(|it| it.maxmemory) {
+            Some(_) => Share::Own(database),
+            None => Share::Shared,
+        }
+    }
+
+    pub fn shares(&self) -> impl Iterator<Item = Share> {
+        let own = self.own_quotas().map(|(database, _)| Share::Own(database));
+        [Share::Shared].into_iter().chain(own)
+    }
+
+    pub fn stores_in(&self, share: Share) -> impl Iterator<Item = &Store> {
+        (self.all()).filter(move |store| self.share_of(store.database()) == share)
+    }
+
+    /// The bytes of one database that count against a quota.
+    pub fn usage_of(&self, database: u8) -> u64 {
+        let uses = self.settings.get(&database).map_or(0, Eviction::usage);
+        self.database(database).map_or(0, Store::usage) + uses
+    }
+
+    pub fn usage_in(&self, share: Share) -> u64 {
+        self.measure(share, Self::usage, Self::usage_of)
+    }
+
+    /// See [`Store::contents`].
+    pub fn contents_in(&self, share: Share) -> u64 {
+        let of = |all: &Self, database| all.database(database).map_or(0, Store::contents);
+        self.measure(share, Self::contents, of)
+    }
+
+    #[inline]
+    fn measure(
+        &self,
+        share: Share,
+        total: impl Fn(&Self) -> u64,
+        of: impl Fn(&Self, u8) -> u64,
+    ) -> u64 {
+        match share {
+            Share::Own(database) => of(self, database),
+            Share::Shared => {
+                let own = self.own_quotas().map(|(database, _)| of(self, database));
+                total(self) - own.sum::<u64>()
+            }
+        }
+    }
+
+    /// How many bytes a share may take, if the cluster has this quota.
+    pub fn quota_of(&self, share: Share, cluster: Option<u64>) -> Option<u64> {
+        let Share::Own(database) = share else {
+            let cluster = cluster?;
+            // A smaller member can lower the automatic quota below the sum. Reserving all of it
+            // would then evict every shared key.
+            let reserves = self.reserved() <= cluster;
+            let taken = self.own_quotas().map(|(database, quota)| {
+                (self.usage_of(database)).max(if reserves { quota } else { 0 })
+            });
+            return Some(cluster.saturating_sub(taken.sum()));
+        };
+        let own = self.eviction_of(database).maxmemory?;
+        let others = self.usage() - self.usage_of(database);
+        Some(cluster.map_or(own, |cluster| own.min(cluster.saturating_sub(others))))
+    }
+
+    /// Whether a policy may evict keys to make room in a share.
+    pub fn may_evict_in(&self, share: Share) -> bool {
+        let is_shared_cache = |it: &Eviction| it.maxmemory.is_none() && it.is_on();
+        match share {
+            Share::Own(database) => self.eviction_of(database).is_on(),
+            Share::Shared => self.eviction.is_on() || self.settings.values().any(is_shared_cache),
+        }
+    }
+
+    /// The refusal of a write after which a share would take `needed` bytes.
+    pub fn refusal(&self, share: Share, needed: u64, quota: u64) -> String {
+        match share {
+            Share::Own(database) => format!(
+                "{OVER_QUOTA}: database {database} would take {needed} bytes, and may take \
+                 {quota}. Delete keys, or raise its quota (kvcli --db {database} quota)"
+            ),
+            Share::Shared if self.reserved() > 0 => format!(
+                "{OVER_QUOTA}: the databases without a quota would take {needed} bytes, and the \
+                 others leave them {quota}. Delete keys, or change a quota (kvcli quota)"
+            ),
+            Share::Shared => quota::refusal(needed, quota),
+        }
+    }
+
+    /// Refuses a quota for the cluster that cannot hold those of the databases.
+    pub fn check_cluster_quota(&self, cluster: Option<u64>) -> Result<(), String> {
+        let reserved = self.reserved();
+        match cluster {
+            Some(cluster) if cluster < reserved => Err(format!(
+                "a quota of {cluster} bytes is below the {reserved} that single databases have; \
+                 lower their quotas first (kvcli --db N quota)"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Changes a database's settings; `None` keeps one. After an error nothing has changed.
+    pub fn configure(
+        &mut self,
+        database: u8,
+        quota: Option<Quota>,
+        policy: Option<Policy>,
+        cluster: Option<u64>,
+    ) -> Result<(), String> {
+        if quota == Some(Quota::Automatic) && policy.is_none() {
+            self.settings.remove(&database);
+            return Ok(());
+        }
+        if quota.is_none() && policy.is_none() {
+            return Ok(());
+        }
+        let mut changed = self.clone();
+        let settings = changed.settings.entry(database).or_default();
+        match quota {
+            Some(Quota::Bytes(bytes)) => settings.maxmemory = Some(bytes),
+            Some(Quota::Automatic | Quota::Unlimited) => settings.maxmemory = None,
+            None => {}
+        }
+        if let Some(policy) = policy {
+            settings.set_policy(policy);
+        }
+        let (reserved, kept) = (changed.reserved(), changed.unevictable_shared_usage());
+        if let Some(cluster) = cluster.filter(|_| reserved > self.reserved())
+            && reserved.saturating_add(kept) > cluster
+        {
+            return Err(format!(
+                "the quotas of single databases would total {reserved} bytes, the other databases \
+                 take {kept}, and the cluster's quota is {cluster}; choose a smaller quota, or \
+                 raise the cluster's (kvcli quota)"
+            ));
+        }
+        *self = changed;
+        Ok(())
+    }
+
+    /// The bytes of the shared databases that have no eviction policy.
+    fn unevictable_shared_usage(&self) -> u64 {
+        let stores = self.stores_in(Share::Shared);
+        let kept = stores.filter(|store| !self.eviction_of(store.database()).is_on());
+        kept.map(Store::usage).sum()
+    }
+}

@@ -1,0 +1,171 @@
+//! Recent deletions and TTL changes, which `WATCH` must notice although no stamp shows them. From
+//! cluster version 7 this table takes the place of [`Removals`](super::removals::Removals).
+//!
+//! Keys are recorded by a 64-bit hash, so another key practically never counts as the watched one.
+//! The table is bounded. A `WATCH` that is older than the records it needs counts as changed. Each
+//! database and kind of change has its own records, and only the most numerous lose their oldest.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use crate::kv::Revision;
+use crate::kv::data::digest::Digest;
+use crate::kv::data::tree::Tree;
+use crate::users::DATABASES;
+
+/// The most keys in the table. Each takes about 24 bytes.
+const MAX_KEYS: usize = 1 << 18;
+/// Keys are dropped this many at a time, so that no index by age is needed.
+const GENERATION: usize = MAX_KEYS / 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::kv) enum Kind {
+    /// Matters for a key that is missing now. A key that was written again has a new stamp.
+    Deletion,
+    /// Matters for a key that exists.
+    Ttl,
+}
+
+#[derive(Clone, Default)]
+struct Generation {
+    /// The revision of each key's last change, by the key's hash. Never empty.
+    keys: Tree<u64, Revision>,
+    /// The highest of these revisions.
+    last: Revision,
+}
+
+#[derive(Clone, Default)]
+struct Records {
+    /// The highest revision of a dropped record.
+    forgotten: Revision,
+    /// Oldest first. All but the last are full.
+    generations: VecDeque<Generation>,
+}
+
+impl Records {
+    fn len(&self) -> usize {
+        self.generations.iter().map(|it| it.keys.len()).sum()
+    }
+
+    /// Returns whether the number of records has grown.
+    fn add(&mut self, hash: u64, revision: Revision) -> bool {
+        let is_full = |it: &Generation| it.keys.len() == GENERATION;
+        if self.generations.back().is_none_or(is_full) {
+            self.generations.push_back(Generation::default());
+        }
+        let newest = self.generations.back_mut().expect("one was just added");
+        newest.last = newest.last.max(revision);
+        newest.keys.insert(hash, revision).is_none()
+    }
+}
+
+/// A clone takes O(1).
+#[derive(Clone, Default)]
+pub(in crate::kv) struct Unstamped {
+    records: Arc<BTreeMap<(u8, Kind), Records>>,
+    len: usize,
+}
+
+fn hash_of(key: &[u8]) -> u64 {
+    let mut digest = Digest::new();
+    digest.bytes(key);
+    digest.finish()
+}
+
+impl Unstamped {
+    pub fn add(&mut self, (database, kind): (u8, Kind), key: &[u8], revision: Revision) {
+        let all = Arc::make_mut(&mut self.records);
+        let records = all.entry((database, kind)).or_default();
+        self.len += usize::from(records.add(hash_of(key), revision));
+        if self.len > MAX_KEYS
+            && let Some(largest) = all.values_mut().max_by_key(|it| it.len())
+            && let Some(oldest) = largest.generations.pop_front()
+        {
+            largest.forgotten = oldest.last;
+            self.len -= oldest.keys.len();
+        }
+    }
+
+    /// Whether the key may have had a change of this kind after `revision`.
+    pub fn has_since(&self, of: (u8, Kind), key: &[u8], revision: Revision) -> bool {
+        let hash = hash_of(key);
+        self.records.get(&of).is_some_and(|records| {
+            let later = records.generations.iter().filter(|it| it.last > revision);
+            let mut changes = later.filter_map(|it| it.keys.get(&hash));
+            records.forgotten > revision || changes.any(|changed| *changed > revision)
+        })
+    }
+
+    /// An upper bound on the bytes of [`numbers`](Self::numbers).
+    pub fn size(&self) -> usize {
+        8 + 32 * self.records.len() + 16 * self.len
+    }
+
+    /// The state, for snapshots and digests.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        let all = self.records.iter().flat_map(|((database, kind), records)| {
+            let name = u64::from(*database) * 2 + *kind as u64;
+            let keys = records.generations.iter().flat_map(|it| it.keys.iter());
+            let head = [name, records.forgotten, records.len() as u64];
+            (head.into_iter()).chain(keys.flat_map(|(hash, revision)| [*hash, *revision]))
+        });
+        [self.records.len() as u64].into_iter().chain(all)
+    }
+
+    /// `None` unless `next` yields the [`numbers`](Self::numbers) of some state.
+    pub fn from_numbers<E>(mut next: impl FnMut() -> Result<u64, E>) -> Result<Option<Self>, E> {
+        let (mut all, mut len, mut former_name) = (BTreeMap::new(), 0, None);
+        for _ in 0..next()? {
+            let name = next()?;
+            if name >= 2 * u64::from(DATABASES) || former_name.replace(name) >= Some(name) {
+                return Ok(None);
+            }
+            let mut records = Records {
+                forgotten: next()?,
+                ..Records::default()
+            };
+            let mut former = 0;
+            for place in 0..next()? {
+                let (hash, revision) = (next()?, next()?);
+                let is_ordered = place.is_multiple_of(GENERATION as u64) || hash > former;
+                (former, len) = (hash, len + 1);
+                if !is_ordered || len > MAX_KEYS {
+                    return Ok(None);
+                }
+                records.add(hash, revision);
+            }
+            let kind = [Kind::Deletion, Kind::Ttl][name as usize % 2];
+            all.insert((name as u8 / 2, kind), records);
+        }
+        let records = Arc::new(all);
+        Ok(Some(Self { records, len }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BUSY: (u8, Kind) = (1, Kind::Deletion);
+    const QUIET: (u8, Kind) = (2, Kind::Deletion);
+
+    #[test]
+    fn a_full_table_misses_no_change_and_forgets_only_the_most_numerous() {
+        let (mut table, last) = (Unstamped::default(), MAX_KEYS as u64 + 10);
+        table.add(QUIET, b"early", 1);
+        for revision in 2..=last {
+            table.add(BUSY, &revision.to_le_bytes(), revision);
+        }
+        assert!(table.len <= MAX_KEYS);
+        let mut numbers = table.numbers();
+        let restored = Unstamped::from_numbers(|| numbers.next().ok_or(()));
+        let table = restored.unwrap().unwrap();
+        let is_noticed = |at: u64| table.has_since(BUSY, &at.to_le_bytes(), at - 1);
+        assert!((2..=last).all(is_noticed), "a change is missed");
+        let forgotten = GENERATION as u64 + 1;
+        assert!(table.has_since(BUSY, b"other", forgotten - 1));
+        assert!(!table.has_since(BUSY, b"other", forgotten));
+        assert!(table.has_since(QUIET, b"early", 0) && !table.has_since(QUIET, b"early", 1));
+        assert!(!table.has_since(QUIET, b"other", 0));
+    }
+}

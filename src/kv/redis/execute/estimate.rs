@@ -1,0 +1,63 @@
+//! Bounds the cost of a step before it runs, which decides whether the state is saved for it.
+
+use super::FULL_REPLY;
+use crate::kv::redis::request::{Call, Effects, Step};
+use crate::kv::redis::table::{GROW, SLOW, WRITE};
+
+/// A write with more words, or a script with more writes, may exceed the budget.
+const FEW_WORDS: usize = 1024;
+const FEW_CALLS: usize = 16;
+/// An upper bound on the quota usage that an argument adds, besides three times its length.
+const WORD_GROWTH: u64 = 160;
+
+/// What a step may cost, judging by its arguments alone.
+#[derive(Default)]
+pub(super) struct Estimate {
+    /// An upper bound on the bytes that it adds to the quota usage.
+    pub growth: u64,
+    /// The databases of its commands, one bit each.
+    pub databases: u16,
+    /// Whether it may move keys to another database, which adds to that database's usage only.
+    pub moves_keys: bool,
+    pub is_write: bool,
+    /// Whether it may exceed the budget.
+    pub is_costly: bool,
+}
+
+impl Estimate {
+    pub fn of(step: &Step<&[u8]>) -> Self {
+        let mut estimate = Self::default();
+        match step {
+            Step::Call(call) => estimate.add(call),
+            Step::Effects(effects) => {
+                let mut calls = 0;
+                let add = |_, call: &Call<&[u8]>| {
+                    calls += 1;
+                    estimate.add(call);
+                    Some(())
+                };
+                Effects::decode(effects).and_then(|it| it.for_each(add));
+                estimate.is_costly |= calls > FEW_CALLS || effects.len() > FULL_REPLY;
+            }
+        }
+        estimate
+    }
+
+    fn add(&mut self, call: &Call<&[u8]>) {
+        let flags = call.flags().unwrap_or(0);
+        self.databases |= 1 << call.database;
+        self.moves_keys |= flags & GROW == WRITE && moves_keys(call);
+        self.is_write |= flags & WRITE == WRITE;
+        self.is_costly |= flags & SLOW == SLOW || call.words.len() > FEW_WORDS;
+        self.growth = self.growth.saturating_add(match flags {
+            _ if flags & GROW != GROW => 0,
+            _ if flags & SLOW == SLOW => u64::MAX,
+            _ => 3 * call.size() as u64 + WORD_GROWTH * call.words.len() as u64,
+        });
+    }
+}
+
+pub(super) fn moves_keys(call: &Call<&[u8]>) -> bool {
+    let is_named = |name: &&str| call.words[0].eq_ignore_ascii_case(name.as_bytes());
+    ["move", "swapdb"].iter().any(is_named)
+}

@@ -1,0 +1,117 @@
+//! Holds a unit to the quota of each [share](Share) that it makes larger.
+
+use super::Executor;
+use super::estimate::Estimate;
+use crate::kv::keyspace::evict;
+use crate::kv::keyspace::eviction::Eviction;
+use crate::kv::keyspace::shares::Share;
+use crate::kv::policy::quota::margin;
+use crate::kv::redis::context::Outcome;
+use crate::users::DATABASES;
+
+/// A share before the current unit.
+#[derive(Clone, Copy)]
+pub(super) struct Before {
+    share: Share,
+    usage: u64,
+    contents: u64,
+    may_evict: bool,
+}
+
+impl Executor<'_> {
+    pub(super) fn may_exceed_quota(&self, estimate: &Estimate) -> bool {
+        let keyspace = &*self.cx.keyspace;
+        let is_above = |share| {
+            let limit = self.cx.usage_and_quota(share);
+            limit.is_some_and(|(usage, quota)| usage.saturating_add(estimate.growth) > quota)
+        };
+        if keyspace.reserved() == 0 {
+            return estimate.growth > 0 && is_above(Share::Shared);
+        }
+        // A command of unknown growth may also write to another database, as `COPY` does.
+        let mut named = (0..DATABASES).filter(|number| estimate.databases >> number & 1 == 1);
+        estimate.moves_keys
+            || estimate.growth == u64::MAX
+            || estimate.growth > 0 && named.any(|number| is_above(keyspace.share_of(number)))
+    }
+
+    /// Call before a unit, once it is decided whether the unit is checked.
+    pub(super) fn measure_shares(&mut self) {
+        let keyspace = &*self.cx.keyspace;
+        self.shares_before.clear();
+        self.notices_before = self.notices.len();
+        if self.contents_before < u64::MAX || keyspace.evictions().any(Eviction::is_on) {
+            self.shares_before
+                .extend(keyspace.shares().map(|share| Before {
+                    share,
+                    usage: keyspace.usage_in(share),
+                    contents: keyspace.contents_in(share),
+                    may_evict: keyspace.may_evict_in(share),
+                }));
+        }
+    }
+
+    /// Evicts keys for a finished unit, or else checks the quota. Nothing is evicted halfway, which
+    /// would differ between the evaluation of a script and the execution of its effects.
+    pub(super) fn fit_into_quota(&mut self) -> Outcome<()> {
+        for place in 0..self.shares_before.len() {
+            let before = self.shares_before[place];
+            if !self.make_room(before) {
+                self.check_quota(before, |_| 0)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether eviction has made the unit fit.
+    fn make_room(&mut self, before: Before) -> bool {
+        let limit = (before.may_evict).then(|| self.cx.usage_and_quota(before.share));
+        let Some((usage, quota)) = limit.flatten() else {
+            return false;
+        };
+        // A write to one share does not wait for evictions in another.
+        let is_concerned = self.shares_before.len() == 1 || usage > before.usage;
+        if usage <= quota || !is_concerned {
+            return false;
+        }
+        let write = evict::Write::new(before.usage, &self.notices[self.notices_before..]);
+        let limit = (before.share, quota);
+        let may_stay = evict::make_room(self.cx.keyspace, self.cx.at, limit, &write);
+        self.take_notices();
+        may_stay
+    }
+
+    /// Refuses a unit that has grown a share's contents by more than its quota `allows`, and leaves
+    /// the share above that quota. Only the net effect counts, so that a script can drain a queue
+    /// in a full store.
+    ///
+    /// A unit that began by freeing memory may use the quota's margin, so that a worker can release
+    /// its job and record the result while producers are refused.
+    fn check_quota(&self, before: Before, allows: impl FnOnce(u64) -> u64) -> Outcome<()> {
+        let (share, is_checked) = (before.share, self.contents_before < u64::MAX);
+        let Some((usage, quota)) = is_checked.then(|| self.cx.usage_and_quota(share)).flatten()
+        else {
+            return Ok(());
+        };
+        let is_within_margin = || self.cx.growth_left_in(share) > 0;
+        if self.began_by_freeing == Some(true) && !self.cx.is_v5() && is_within_margin() {
+            return Ok(());
+        }
+        let most = before.contents.saturating_add(allows(quota));
+        if usage > quota && self.cx.keyspace.contents_in(share) > most {
+            return Err(self.cx.over_quota(share, usage, quota));
+        }
+        Ok(())
+    }
+
+    /// Stops a transaction or a script halfway, before it allocates many times the quota.
+    pub(in crate::kv::redis) fn check_margin(&self) -> Outcome<()> {
+        self.shares_before.iter().try_for_each(|before| {
+            // Eviction can make room for a whole quota, but only when the unit has ended.
+            self.check_quota(*before, |quota| match before.may_evict {
+                true => quota,
+                false => margin(quota),
+            })
+        })
+    }
+}

@@ -1,0 +1,371 @@
+//! A database as a boundary: its grants, its quota and its eviction policy.
+
+use super::client::*;
+use crate::kv::api::administration::{Administration, DatabaseOp};
+use crate::kv::etcd::request::{Op, Request};
+use crate::kv::etcd::response::Refusal;
+use crate::kv::keyspace::eviction::Policy;
+use crate::kv::redis::native;
+use crate::kv::redis::request::{Call, Job, Mode, Watched};
+use crate::kv::{Command, Maintenance, Query, Quota, Reply};
+use crate::machine::StateMachine;
+use crate::users::{Change, Grant, Principal, Right};
+
+const KIB: u64 = 1 << 10;
+const ADMIN: Principal = Principal::NodeFor(1);
+
+impl Client {
+    fn administer(&mut self, database: u8, op: DatabaseOp) -> Reply {
+        let numbers = self.numbers();
+        let command = Administration::Execute {
+            session: numbers.session,
+            seq: numbers.seq,
+            lowest_unanswered: numbers.lowest_unanswered,
+            database,
+            op,
+        };
+        let command = self.principal.with_header(&command.to_bytes());
+        self.replica.apply_encoded(&command)
+    }
+
+    fn configure(&mut self, database: u8, quota: Quota, policy: Option<&str>) -> Reply {
+        let policy = policy.map(|name| Policy::named(name.as_bytes()).unwrap().number());
+        let quota = Some(quota);
+        self.administer(database, DatabaseOp::SetQuota { quota, policy })
+    }
+
+    fn within(&mut self, database: u8, line: &str) -> String {
+        self.execute(job(database, line))
+    }
+
+    /// Sets keys of 1000 bytes, and returns how many were not refused.
+    fn fill(&mut self, database: u8, count: usize) -> usize {
+        let value = "v".repeat(1000);
+        let set = |key: &usize| self.within(database, &format!("SET k{key} {value}")) == "+OK";
+        (0..count).filter(set).count()
+    }
+
+    fn usage_of(&self, database: u8) -> u64 {
+        self.replica.kv.keyspace.usage_of(database)
+    }
+}
+
+fn everything_in(right: Right) -> Grant {
+    let prefix = "".into();
+    Grant { right, prefix }
+}
+
+/// The client of a user who may write database 1 and read database 2. Each of the databases 0 to 3
+/// has the key `k`.
+fn limited_user() -> Client {
+    let mut client = Client::newest();
+    (0..4).for_each(|database| drop(client.within(database, "SET k v")));
+    client.principal = client.add_user(&[(Right::Admin, "")]);
+    let add = Change::Add {
+        name: "cache".into(),
+        password: String::new(),
+        grants: vec![everything_in(Right::Write)],
+    };
+    assert_eq!(
+        client.administer(1, DatabaseOp::ChangeUsers(add)),
+        Reply::Done
+    );
+    let user = Principal::NodeFor(client.revision());
+    let (name, grant) = ("cache".into(), everything_in(Right::Read));
+    let grant = DatabaseOp::ChangeUsers(Change::Grant { name, grant });
+    assert_eq!(client.administer(2, grant), Reply::Done);
+    client.restart();
+    client.copy_as(user)
+}
+
+#[test]
+fn a_grant_for_one_database_reaches_no_other_by_any_command() {
+    let client = limited_user();
+    let allowed = [
+        (1, "SET k w"),
+        (1, "FLUSHDB"),
+        (1, "DBSIZE"),
+        (2, "KEYS *"),
+        (2, "COPY k new DB 1"),
+    ];
+    for (database, line) in allowed {
+        let reply = client.clone().within(database, line);
+        assert!(!reply.starts_with('-'), "{line}: {reply}");
+    }
+    let denied = [
+        (0, "GET k"),
+        (0, "DBSIZE"),
+        (3, "SCAN 0"),
+        (3, "RANDOMKEY"),
+        (2, "DEL k"),
+        (2, "FLUSHDB"),
+        (1, "FLUSHALL"),
+        (1, "flushsome FLUSHALL"),
+        (1, "SWAPDB 1 2"),
+        (1, "SWAPDB 3 4"),
+        (1, "COPY k new DB 2"),
+        (1, "MOVE k 4"),
+        (1, "SET moved v; MOVE moved 2"),
+        (2, "MOVE k 1"),
+        (1, "PUBLISH k message"),
+        (1, "PUBSUB NUMSUB k"),
+    ];
+    for (database, line) in denied {
+        let mut copy = client.clone();
+        let reply = copy.within(database, line);
+        assert!(reply.starts_with("-NOPERM"), "{line} is allowed: {reply}");
+        assert_eq!(copy.contents(), client.contents(), "{line}");
+    }
+}
+
+#[test]
+fn a_denied_move_keeps_its_key() {
+    let mut client = limited_user();
+    client.within(1, "SET mine v");
+    assert!(client.within(1, "MOVE mine 2").starts_with("-NOPERM"));
+    assert_eq!(client.within(1, "EXISTS mine"), ":1", "the key is lost");
+}
+
+#[test]
+fn native_and_etcd_requests_and_watches_need_a_grant_in_their_database() {
+    let mut client = limited_user();
+    let get = Query::Get { key: "k".into() };
+    for query in [get, Query::Size] {
+        let encoded = client.principal.with_header(&query.to_bytes());
+        let reply = client.replica.kv.query(0, &encoded);
+        assert!(matches!(reply, Reply::Denied(_)), "{query:?}: {reply:?}");
+        for (database, is_allowed) in [(2, true), (3, false)] {
+            let words = vec![native::QUERY.into(), query.to_bytes()];
+            let reply = client.query(Job::single(database, words));
+            assert_eq!(!reply.starts_with("-NOPERM"), is_allowed, "{reply}");
+        }
+    }
+    assert_eq!(client.run(put("k", "w")), Err(Refusal::PermissionDenied));
+    assert_eq!(client.grant(0), Err(Refusal::PermissionDenied));
+    for (database, expected) in [(2, "+OK"), (3, "*-1")] {
+        let watch = watching(database, "k", client.revision(), true);
+        assert_eq!(client.execute(watch), expected);
+    }
+}
+
+#[test]
+fn grants_in_a_database_are_changed_by_administrators_only_and_end_with_their_user() {
+    let user = limited_user();
+    let (name, grant) = (|| "cache".into(), || everything_in(Right::Write));
+    let widen = DatabaseOp::ChangeUsers(Change::Grant {
+        name: name(),
+        grant: grant(),
+    });
+    assert!(matches!(
+        user.clone().administer(0, widen),
+        Reply::Denied(_)
+    ));
+    let reply = user.clone().configure(1, Quota::Unlimited, None);
+    assert!(matches!(reply, Reply::Denied(_)));
+
+    let mut admin = user.copy_as(ADMIN);
+    let revoke = DatabaseOp::ChangeUsers(Change::Revoke {
+        name: name(),
+        grant: grant(),
+    });
+    assert!(matches!(
+        admin.administer(2, revoke.clone()),
+        Reply::Refused(_)
+    ));
+    assert_eq!(admin.administer(1, revoke), Reply::Done);
+    let reply = admin.copy_as(user.principal).within(1, "GET k");
+    assert!(reply.ends_with("in database 1"), "{reply}");
+
+    let users = &mut admin.replica.kv.users;
+    (users.change(99, ADMIN, &Change::Remove { name: name() })).unwrap();
+    assert!(users.told_database_grants(ADMIN).is_empty());
+}
+
+#[test]
+fn a_cache_evicts_only_its_own_keys_and_stays_within_its_quota() {
+    for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-random"] {
+        let mut client = Client::newest();
+        client.fill(0, 50);
+        client.fill(2, 50);
+        client.configure(1, Quota::Bytes(100 * KIB), Some(policy));
+        assert_eq!(client.fill(1, 500), 500);
+        assert!((95 * KIB..=100 * KIB).contains(&client.usage_of(1)));
+        let counts = [0, 2].map(|database| client.within(database, "DBSIZE"));
+        assert_eq!(counts, [":50"; 2], "another database has lost keys");
+        assert!(client.replica.gauge("db1_evicted_keys") > 400);
+        client.restart();
+    }
+}
+
+#[test]
+fn the_clusters_policy_spares_a_database_with_settings_of_its_own() {
+    let mut client = Client::newest();
+    client.set_quota(200 * KIB);
+    client.redis("setmemory maxmemory-policy allkeys-random");
+    client.configure(0, Quota::Unlimited, None);
+    client.fill(0, 50);
+    assert_eq!(client.fill(1, 500), 500);
+    assert_eq!(client.redis("DBSIZE"), ":50");
+    // A write to the spared database still evicts the cache's keys.
+    assert!(client.run(put("large", vec![0; 50_000])).is_ok());
+    client.configure(0, Quota::Automatic, None);
+    client.fill(1, 1000);
+    assert_ne!(client.redis("DBSIZE"), ":51");
+}
+
+#[test]
+fn a_full_database_leaves_the_others_their_room() {
+    for (own, other) in [(0, 1), (1, 0)] {
+        for order in [[own, other], [other, own]] {
+            let mut client = Client::newest();
+            client.set_quota(300 * KIB);
+            client.configure(own, Quota::Bytes(100 * KIB), None);
+            order.into_iter().for_each(|it| _ = client.fill(it, 400));
+            for (database, room) in [(own, 100 * KIB), (other, 200 * KIB)] {
+                let usage = client.usage_of(database);
+                assert!(
+                    (room - 2 * KIB..=room).contains(&usage),
+                    "{usage} of {room}"
+                );
+            }
+            assert_eq!(client.run(put("new", vec![0; 2000])), Err(Refusal::NoSpace));
+            client.redis("FLUSHDB");
+            assert!(client.run(put("new", vec![0; 2000])).is_ok());
+        }
+    }
+}
+
+#[test]
+fn no_command_moves_keys_past_a_quota() {
+    let mut client = Client::newest();
+    client.configure(1, Quota::Bytes(64 * KIB), None);
+    client.within(2, "SETRANGE large 100000 v");
+    let moves = ["MOVE large 1", "SWAPDB 1 2", "COPY large large DB 1"];
+    for line in moves
+        .into_iter()
+        .flat_map(|it| [it.into(), format!("{it}; DBSIZE")])
+    {
+        let mut copy = client.clone();
+        let reply = copy.within(2, &line);
+        assert!(
+            reply.starts_with("-OOM"),
+            "{line} passes the quota: {reply}"
+        );
+        assert_eq!(copy.contents(), client.contents());
+    }
+}
+
+#[test]
+fn the_quotas_of_databases_must_fit_into_that_of_the_cluster() {
+    let mut client = Client::newest();
+    client.set_quota(300 * KIB);
+    client.fill(0, 100);
+    let left = 300 * KIB - client.usage_of(0);
+    let is_refused = |reply| matches!(reply, Reply::Refused(_));
+    assert!(is_refused(client.configure(
+        1,
+        Quota::Bytes(left + 1),
+        None
+    )));
+    assert_eq!(client.configure(1, Quota::Bytes(left), None), Reply::Done);
+    assert!(is_refused(
+        client.maintain(Maintenance::Quota(Quota::Bytes(left - 1)))
+    ));
+    assert!(
+        client
+            .redis("setmemory maxmemory 70000")
+            .contains("lower their quotas")
+    );
+}
+
+#[test]
+fn the_leader_evicts_down_to_a_lowered_quota() {
+    let mut client = Client::newest();
+    client.fill(0, 100);
+    client.fill(1, 200);
+    client.configure(1, Quota::Bytes(64 * KIB), Some("allkeys-random"));
+    let is_due = |client: &Client| client.replica.kv.due() == Some((0, Command::Expire.to_bytes()));
+    assert!(is_due(&client));
+    client.replica.apply(&Command::Expire);
+    assert!(!is_due(&client) && client.usage_of(1) <= 64 * KIB);
+    assert_eq!(client.redis("DBSIZE"), ":100");
+}
+
+#[test]
+fn a_users_compaction_holds_for_that_user_alone() {
+    let mut client = Client::newest();
+    client.run(put("k", "old")).unwrap();
+    let old = client.revision();
+    client.run(put("k", "new")).unwrap();
+    let admin = client.add_user(&[(Right::Admin, "")]);
+    let [one, other] = [(); 2].map(|()| client.add_user(&[(Right::Write, "")]));
+    let sees_the_past = |client: &Client, user| {
+        let read = client.copy_as(user).run(Op::Range(everything(old)));
+        let first = client.replica.kv.events().first_watchable_by(user).unwrap();
+        assert_eq!(read != Err(Refusal::Compacted), first <= old);
+        read.is_ok()
+    };
+    for (compactor, expected) in [(one, [false, true, true]), (admin, [false; 3])] {
+        client.principal = compactor;
+        assert!(client.send(Request::Compact(old + 1)).is_ok());
+        assert_eq!(
+            client.send(Request::Compact(old + 1)).err(),
+            Some(Refusal::Compacted)
+        );
+        client.restart();
+        let seen = [one, other, admin].map(|user| sees_the_past(&client, user));
+        assert_eq!(seen, expected, "the compaction holds for the wrong users");
+    }
+}
+
+/// A transaction that sets a key in database 1 unless the watched one has changed.
+fn watching(database: u8, key: &'static str, revision: u64, existed: bool) -> Job {
+    let watched = Watched {
+        database,
+        key: key.into(),
+        revision,
+        left_ms: existed.then_some(u64::MAX),
+    };
+    let words = vec!["SET".into(), "result".into(), "1".into()];
+    Job::of(
+        Mode::Transaction(vec![watched]),
+        [Call { database: 1, words }],
+    )
+}
+
+#[test]
+fn watch_notices_every_change_of_its_key_and_none_of_another() {
+    let mut client = Client::newest();
+    client.redis("SET present v");
+    let revision = client.revision();
+    for first in (0..50_000).step_by(5000) {
+        let keys = first..first + 5000;
+        let lines = keys.map(|key| format!("SET {key} v; EXPIRE {key} 9; DEL {key}"));
+        client.redis(&Vec::from_iter(lines).join(";"));
+    }
+    client.restart();
+    let commits = |client: &mut Client| {
+        let keys = [("present", true), ("missing", false)];
+        keys.map(|(key, existed)| client.execute(watching(0, key, revision, existed)) == "+OK")
+    };
+    assert_eq!(commits(&mut client), [true; 2], "other keys abort it");
+    for (change, expected) in [
+        ("EXPIRE present 9; PERSIST present", [false, true]),
+        ("DEL present; SET present v", [false, true]),
+        ("SET missing v; DEL missing", [true, false]),
+    ] {
+        let mut copy = client.clone();
+        copy.redis(change);
+        assert_eq!(commits(&mut copy), expected, "WATCH misses {change}");
+    }
+}
+
+#[test]
+fn a_watch_from_before_the_upgrade_still_notices_a_deletion() {
+    let mut client = Client::new();
+    let revision = client.revision();
+    client.redis("SET k v; DEL k");
+    client.replica.apply(&Command::Raise { level: 7 });
+    assert_eq!(client.execute(watching(0, "k", revision, false)), "*-1");
+    assert_eq!(client.execute(watching(0, "other", revision, false)), "+OK");
+}

@@ -1,0 +1,63 @@
+//! The replies of a batch, and their metrics.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use crate::machine::StateMachine;
+use crate::net::requests::{Outcome, Protocol};
+use crate::net::{Replies, RequestInfo};
+use crate::node::metrics::counters::{native_request, outcome_of};
+use crate::node::outcome::{Waiter, reply};
+use crate::node::runtime::sync;
+use crate::node::shared::Shared;
+
+pub(super) struct Answers {
+    pub replies: Replies,
+    /// The answered requests.
+    asked: Vec<(RequestInfo, Bytes)>,
+    /// Those of this node's native clients, with their outcomes.
+    native: Vec<(RequestInfo, Outcome)>,
+}
+
+impl Answers {
+    pub fn new() -> Self {
+        Self {
+            replies: Replies::new(),
+            asked: Vec::new(),
+            native: Vec::new(),
+        }
+    }
+
+    /// `request` is the command or the query.
+    pub fn add<S: StateMachine>(
+        &mut self,
+        (waiter, request): (Waiter<S::Reply>, Bytes),
+        answer: S::Reply,
+    ) {
+        self.asked.extend(waiter.asked().map(|it| (it, request)));
+        let native = native_request(&waiter);
+        (self.native).extend(native.map(|it| (it, outcome_of(&answer))));
+        reply::<S>(waiter, answer, &mut self.replies);
+    }
+
+    /// Sends the replies. The latency of the batch is recorded if it has a time when it `began`.
+    pub fn send<S: StateMachine>(&mut self, shared: &Shared<S>, began: Option<Instant>) {
+        let executed = sync::now();
+        for (asked, outcome) in self.native.drain(..) {
+            let took = executed.saturating_duration_since(asked.at);
+            (shared.counters.requests).count(Protocol::Native, asked.kind, outcome, took);
+        }
+        let replied = (!self.replies.is_empty()).then(|| {
+            self.replies.flush();
+            sync::now()
+        });
+        if let Some(began) = began {
+            let moments = (began, executed, replied.unwrap_or(executed));
+            shared.slow_log.executed::<S>(moments, &self.asked);
+            let asked = self.asked.iter().map(|(asked, _)| *asked);
+            shared.stages.executed((began, executed, replied), asked);
+        }
+        self.asked.clear();
+    }
+}

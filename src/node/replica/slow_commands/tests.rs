@@ -1,0 +1,74 @@
+use crate::node::replica::Replica;
+use crate::node::replica::apply_batch::ApplyBudget;
+use crate::node::replica::output::{End, ReadyFilter};
+use crate::users::{Principal, UserId};
+use crate::wire::client::Doubt;
+
+type Leader = Replica<&'static str>;
+
+const TIMEOUT: u64 = 50;
+
+fn leader() -> Leader {
+    let mut replica = crate::node::replica::tests::leader();
+    replica.slow_commands.is_slow = |command| command.ends_with(b"slow");
+    apply(&mut replica, 0);
+    replica
+}
+
+fn submit(replica: &mut Leader, user: UserId, command: &'static str) {
+    let bytes = Principal::NodeFor(user).with_header(&command.into());
+    replica.submit_or_hold(bytes, TIMEOUT, command);
+}
+
+/// Applies all that is logged in one batch, which takes this many ticks.
+fn apply(replica: &mut Leader, ticks: u64) -> Vec<&'static str> {
+    while let Some(write) = replica.output(ReadyFilter::WRITE).write {
+        replica.durable(write.id);
+    }
+    let work = ReadyFilter::work(ApplyBudget::EVERYTHING);
+    let entries = replica.output(work).work.entries;
+    (0..ticks).for_each(|_| replica.tick());
+    replica.applied(replica.applying(), None);
+    entries.into_iter().filter_map(|it| it.1).collect()
+}
+
+#[test]
+fn other_commands_wait_for_one_of_a_users_slow_commands() {
+    let mut replica = leader();
+    for command in ["1 slow", "2 slow", "3 slow", "quick"] {
+        submit(&mut replica, 1, command);
+    }
+    submit(&mut replica, 2, "another's slow");
+    let first = apply(&mut replica, 10);
+    assert_eq!(
+        first,
+        ["1 slow", "quick", "another's slow"],
+        "a burst enters the log"
+    );
+    assert_eq!(apply(&mut replica, 10), ["2 slow"]);
+}
+
+#[test]
+fn the_limit_grows_while_the_commands_are_quick() {
+    let mut replica = leader();
+    (0..20).for_each(|_| submit(&mut replica, 1, "slow"));
+    let batches = [0, 0, 0, 10, 0].map(|ticks| apply(&mut replica, ticks).len());
+    assert_eq!(batches, [1, 2, 4, 8, 1]);
+}
+
+#[test]
+fn a_retry_keeps_its_place_and_an_abandoned_command_is_not_logged() {
+    let mut replica = leader();
+    for command in ["1 slow", "2 slow", "abandoned slow", "3 slow"] {
+        submit(&mut replica, 1, command);
+    }
+    (0..TIMEOUT).for_each(|_| replica.tick());
+    let ended = replica.output(ReadyFilter::NOTHING).ended;
+    assert_eq!(ended.len(), 4);
+    assert!(ended.iter().all(|it| it.1 == End::Unknown(Doubt::Timeout)));
+    for command in ["3 slow", "2 slow"] {
+        submit(&mut replica, 1, command);
+    }
+    let batches = [(); 4].map(|()| apply(&mut replica, 10));
+    assert_eq!(batches, [&[][..], &["2 slow"], &["3 slow"], &[]]);
+}

@@ -1,0 +1,186 @@
+//! Grants, quotas and eviction policies of single databases, as an operator sets and sees them.
+
+use serde_json::{Value, json};
+
+use super::{DONE, NO, USAGE};
+use crate::common::processes::{Cluster, text};
+use crate::common::{gateway, http, resp};
+
+fn cluster() -> Cluster {
+    let cluster = Cluster::start(1);
+    let is_upgraded = || {
+        cluster
+            .run(&["--db", "9", "quota", "auto"])
+            .status
+            .success()
+    };
+    cluster.await_that("cluster version 7", is_upgraded);
+    cluster
+}
+
+/// Runs kvcli as root once that user exists. Returns the exit code and all output.
+fn run(cluster: &Cluster, line: &str) -> (Option<i32>, String) {
+    let mut command = cluster.cli();
+    command.env("RAFTKV_NEW_PASSWORD", "secret");
+    if !cluster.run(&["count"]).status.success() {
+        command.envs([("RAFTKV_USER", "root"), ("RAFTKV_PASSWORD", "secret")]);
+    }
+    let words = line.split(' ').map(|word| word.trim_matches('\''));
+    let output = command.args(words).output().unwrap();
+    let all = [text(&output.stdout), text(&output.stderr)].concat();
+    (output.status.code(), all)
+}
+
+fn fill(cluster: &Cluster, database: u8) {
+    let mut client = cluster.redis(1);
+    client.ask(&format!("SELECT {database}"));
+    for key in 0..200 {
+        client.ask(&format!("SET {key} {}", "v".repeat(1000)));
+    }
+}
+
+#[test]
+fn a_full_cache_shows_everywhere_and_leaves_etcd_healthy() {
+    let cluster = cluster();
+    run(&cluster, "put app setting");
+    run(&cluster, "quota 101KiB");
+    let (code, said) = run(&cluster, "--db 1 quota 100KiB --policy allkeys-lru");
+    assert_eq!(code, DONE, "{said}");
+    fill(&cluster, 1);
+
+    let usage: Value = serde_json::from_str(&run(&cluster, "quota -o json").1).unwrap();
+    let (first, cache) = (&usage["databases"][0], &usage["databases"][1]);
+    assert_eq!((&first["keys"], &first["quota"]), (&json!(1), &Value::Null));
+    assert_eq!(
+        (&cache["quota"], &cache["policy"]),
+        (&json!(102_400), &json!("allkeys-lru"))
+    );
+    assert!(cache["evicted"].as_u64() > Some(100), "{usage}");
+    assert!(
+        run(&cluster, "quota --db 1")
+            .1
+            .contains("quota=102400 automatic=none")
+    );
+
+    let at = cluster.address(1);
+    let metrics = http::get(at, "/metrics").text();
+    assert!(metrics.contains("raftkv_database_quota_bytes{db=\"1\"} 102400\n"));
+    assert!(metrics.contains("raftkv_shared_quota_bytes 1024\n"));
+    let status: Value = serde_json::from_str(&http::get(at, "/status").text()).unwrap();
+    assert_eq!(status["databases"][1]["policy"], "allkeys-lru");
+    assert_eq!(status["near_quota"], false);
+    let (_, etcd) = gateway::Client::connect(at, "").call("maintenance/status", json!({}));
+    assert_eq!(etcd["errors"], Value::Null, "etcd clients see an alarm");
+    assert!(!cluster.doctor().contains("quota"), "{}", cluster.doctor());
+
+    let mut client = cluster.redis(1);
+    for (database, policy) in [(0, "noeviction"), (1, "allkeys-lru")] {
+        client.ask(&format!("SELECT {database}"));
+        assert!(
+            client
+                .ask("INFO memory")
+                .contains(&format!("maxmemory_policy:{policy}"))
+        );
+    }
+}
+
+#[test]
+fn doctor_names_a_full_database_and_a_policy_that_reaches_other_applications() {
+    let cluster = cluster();
+    run(&cluster, "put app setting");
+    run(&cluster, "--db 2 quota 64KiB");
+    fill(&cluster, 1);
+    fill(&cluster, 2);
+    let (code, said) = run(&cluster, &format!("--db 2 put large {}", "v".repeat(2000)));
+    assert!(
+        code == NO && said.contains("Database 2 would take"),
+        "{said}"
+    );
+    run(&cluster, "quota --policy allkeys-lru");
+    let findings = cluster.doctor();
+    assert!(findings.contains("kvcli --db 2 quota SIZE"), "{findings}");
+    assert!(
+        findings.contains("evict keys of the databases 0, 1"),
+        "{findings}"
+    );
+
+    run(&cluster, "--db 0 quota --policy noeviction");
+    run(&cluster, "user add root --admin");
+    run(&cluster, "--db 1 user add cache --write cache:");
+    assert!(!run(&cluster, "doctor").1.contains("evict"));
+    run(&cluster, "user add queue --write bull:");
+    let findings = run(&cluster, "doctor").1;
+    assert!(
+        findings.contains("database 1, where cache and queue"),
+        "{findings}"
+    );
+}
+
+#[test]
+fn a_user_of_one_database_is_listed_and_kept_there() {
+    let cluster = cluster();
+    run(&cluster, "user add root --admin");
+    assert_eq!(run(&cluster, "--db 1 user add cache --write ''").0, DONE);
+    assert_eq!(
+        run(&cluster, "user grant cache read shared/ --db 0").0,
+        DONE
+    );
+    let listed = run(&cluster, "user list").1;
+    assert!(
+        listed.contains("read shared/ db=0 write \"\" db=1"),
+        "{listed}"
+    );
+
+    let [mut root, mut cache, mut listener] = ["root", "cache", "cache"].map(|user| {
+        let mut client = resp::Client::connect(cluster.address(1));
+        assert_eq!(client.ask(&format!("AUTH {user} secret")), "+OK\r\n");
+        client
+    });
+    assert!(root.ask("ACL LIST").contains("(~* db=1 +@all -@admin)"));
+    assert!(
+        root.ask("ACL DRYRUN cache SET k v")
+            .contains("in database 0")
+    );
+    assert_eq!(root.ask("ACL DRYRUN cache COPY shared/k k DB 1"), "+OK\r\n");
+    cache.ask("SELECT 1");
+    assert!(cache.ask("FLUSHALL").starts_with("-NOPERM"));
+    assert_eq!(cache.ask("FLUSHDB"), "+OK\r\n");
+    let script = "redis.call('SELECT', 0) return redis.call('SET', 'k', 'v')";
+    assert!(cache.eval(script, "0").contains("in database 0"));
+
+    root.ask("CONFIG SET notify-keyspace-events EA");
+    listener.ask("PSUBSCRIBE *");
+    root.ask("SET hidden v");
+    root.ask("PUBLISH news hidden");
+    cache.ask("SET own v");
+    let first = listener.answer();
+    assert!(
+        first.contains("own"),
+        "another application's event arrives: {first}"
+    );
+}
+
+#[test]
+fn no_command_silently_ignores_the_database() {
+    let cluster = cluster();
+    for (line, reason) in [
+        ("--db 1 user add root --admin", "admin covers all databases"),
+        (
+            "user grant ann backup --db 0",
+            "backup covers all databases",
+        ),
+        ("--db 1 user remove ann", "access to all databases"),
+        ("--db 1 backup file", "holds all databases"),
+        ("--db 1 history 8MiB", "only database 0"),
+        ("--backup file bench", "omit --backup"),
+    ] {
+        let (code, said) = run(&cluster, line);
+        assert!(code == USAGE && said.contains(reason), "{line}: {said}");
+    }
+    let (code, said) = run(&cluster, "--db 1 status");
+    assert!(
+        code == DONE && said.contains("--db 1 has no effect"),
+        "{said}"
+    );
+    assert_eq!(run(&cluster, "--db 1 put k v"), (DONE, "ok\n".into()));
+}
