@@ -134,6 +134,10 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         Kv::describe_query(query)
     }
 
+    fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
+        Kv::commutes_with_evaluation(command, level)
+    }
+
     fn is_slow(command: &[u8]) -> bool {
         Kv::is_slow(command)
     }

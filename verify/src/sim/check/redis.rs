@@ -52,7 +52,11 @@ pub fn check(
     logged.sort_unstable();
     in_log_order(logged.into_iter().map(|(index, place)| {
         let entry = &checks.canonical[index as usize - 1].entry;
-        (entry.time_ms as i64, &events[place])
+        let evaluated_ms = match &entry.payload {
+            raftkv::raft::Payload::Command(command) => RedisRequest::evaluated_ms(command),
+            _ => None,
+        };
+        (evaluated_ms.unwrap_or(entry.time_ms) as i64, &events[place])
     }))
 }
 
@@ -74,7 +78,7 @@ pub(crate) fn last_read(machine: &Kv, op: Op) -> Event {
     }
 }
 
-/// Checks the writes in log order. Each comes with the cluster time of its entry.
+/// Checks the writes in log order. Each comes with the cluster time at which it ran.
 fn in_log_order<'a>(writes: impl Iterator<Item = (i64, &'a Event)>) -> Result<(), Failure> {
     /// The reply of `PTTL` for a missing key.
     const MISSING: i64 = -2;

@@ -2,6 +2,7 @@
 //! tracks and retries their requests; the simulator only performs the I/O.
 
 mod blocking;
+mod front_end;
 pub(crate) mod history;
 mod seen;
 mod side_actions;
@@ -21,12 +22,13 @@ use super::world::plan::Plan;
 use super::world::random::Random;
 use super::world::trace::trace;
 use super::world::{Event, World};
+use front_end::FrontEnd;
 use history::{Action, End, Record, number_of};
 use raftkv::client::{
     Answered, Attempt, CallError, Dispatcher, Error, Kind as ErrorKind, RequestKind, Routes, Step,
 };
 use raftkv::kv::{Query, Reply};
-use raftkv::testkit::etcd;
+use raftkv::testkit::{ForwardingPolicy, etcd};
 use raftkv::wire::client::{Answer, Ask};
 use raftkv::wire::members::MemberList;
 
@@ -39,6 +41,8 @@ pub(super) struct Client {
     pub incarnation: u64,
     /// Its operations in flight, each tagged with its index in the history.
     dispatcher: Dispatcher<usize>,
+    /// Set if it forwards as a node's front end does.
+    front_end: Option<FrontEnd>,
     /// The requests in flight, with the nodes that they went to.
     attempts: BTreeMap<u64, (Attempt, usize)>,
     /// When the dispatcher must next be woken to retry or time out a request.
@@ -70,18 +74,21 @@ impl Client {
             servers.truncate(random.between(1, plan.nodes as u64) as usize);
         }
         let (seed, count) = (random.number(), servers.len() as u64);
-        let routes = Routes::new(servers, seed);
-        let routes = routes.expect("the addresses are valid");
+        let own = (seed / 2 % count) as usize;
+        let host = place_of(&servers[own]).filter(|_| plan.has_front_ends && seed % 2 == 0);
+        let routes = Routes::new(servers, seed).expect("the addresses are valid");
         let micros = Duration::from_micros;
         let (deadline, attempt) = (micros(plan.deadline), micros(plan.attempt_timeout));
-        let mut dispatcher = Dispatcher::new(routes, deadline, attempt);
-        // Half of the clients read at one node, as the clients of a front end do.
-        if seed % 2 == 0 {
-            dispatcher = dispatcher.reading_at((seed / 2 % count) as usize);
-        }
+        let dispatcher = match host {
+            Some(_) => ForwardingPolicy::dispatcher(routes, own, deadline, attempt),
+            // Half of the clients read at one node.
+            None if seed % 2 == 0 => Dispatcher::new(routes, deadline, attempt).reading_at(own),
+            None => Dispatcher::new(routes, deadline, attempt),
+        };
         Self {
             incarnation: 0,
             dispatcher,
+            front_end: host.map(FrontEnd::at),
             attempts: BTreeMap::new(),
             wake_at: None,
             seen: Seen::default(),
@@ -119,6 +126,7 @@ impl World {
                 if client.wake_at.is_some_and(|at| at <= now) {
                     client.wake_at = None;
                     client.dispatcher.wake(now);
+                    self.follow_leader(c);
                     self.drive_dispatcher(c);
                 }
             }
@@ -184,7 +192,7 @@ impl World {
     /// whether each of them may have been executed.
     fn drive_dispatcher(&mut self, c: usize) -> Vec<(usize, bool)> {
         let mut ended = Vec::new();
-        while let Some(step) = self.clients[c].dispatcher.step() {
+        while let Some(step) = self.next_step(c) {
             match step {
                 Step::Ask(attempt) => self.ask(c, attempt),
                 Step::Done(record, result) => {
@@ -197,7 +205,7 @@ impl World {
             }
         }
         let client = &mut self.clients[c];
-        if let Some(due) = client.dispatcher.due()
+        if let Some(due) = client.due()
             && client.wake_at.is_none_or(|at| due < at)
         {
             client.wake_at = Some(due);
@@ -221,6 +229,7 @@ impl World {
         };
         let (timeout, ask) = (attempt.timeout, attempt.ask.clone());
         self.clients[c].attempts.insert(id, (attempt, node));
+        self.note_attempt(c, id);
         self.request(from, node, 0, timeout, ask);
         self.at_client(c, timeout, Wake::Timeout(id));
     }
@@ -298,11 +307,18 @@ impl World {
         );
         let now = self.time();
         let members = self.newer_members(c, node);
+        let has_leader = self.leader_of_host(c).is_some();
+        let is_front_end = self.clients[c].front_end.is_some();
         let dispatcher = &mut self.clients[c].dispatcher;
         let owner = dispatcher.look_up(attempt.errand);
         let record = owner.and_then(|(record, _)| record.copied());
         let result = result.map(|answer| Answered { answer, members });
-        dispatcher.heard(now, (attempt.errand, attempt.server), result);
+        let of = (attempt.errand, attempt.server);
+        if is_front_end {
+            ForwardingPolicy::heard(now, dispatcher, of, result, || has_leader);
+        } else {
+            dispatcher.heard(now, of, result);
+        }
         let in_doubt = dispatcher
             .look_up(attempt.errand)
             .is_some_and(|(_, doubt)| doubt);

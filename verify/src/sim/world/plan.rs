@@ -124,6 +124,8 @@ pub(crate) struct Plan {
     /// The highest cluster version that nodes support. From version 2 on clients send transactions,
     /// and from 5 on Redis commands.
     pub newest_level: u32,
+    /// Whether half of the clients forward as the front ends of a node do.
+    pub has_front_ends: bool,
     /// Whether clients send etcd requests in place of all others.
     pub is_etcd: bool,
     /// How many blocked Redis clients each client keeps at most.
@@ -228,6 +230,7 @@ impl Plan {
             append_keys: random.between(1, 3),
             mixed_keys: random.between(1, 4),
             newest_level: 1,
+            has_front_ends: false,
             is_etcd: false,
             max_blocked: 0,
             verify_interval: None,
@@ -293,6 +296,7 @@ impl Plan {
             // for.
             newest_level: if clients > 0 { 5 } else { 1 },
             is_etcd: false,
+            has_front_ends: false,
             max_blocked: 0,
             verify_interval: None,
             watchers: 0,
@@ -376,7 +380,8 @@ impl Plan {
             self.watchers = random.below(4) as usize;
             let all = Limits::default().history_bytes;
             self.limits.history_bytes = *random.pick(&[all, all, all, 4000]);
-            self.newest_level = *random.pick(&[2, 3, 4, 5, 6, 6]);
+            self.newest_level = *random.pick(&[2, 3, 4, 5, 6, 7]);
+            self.has_front_ends = self.newest_level == 7;
             self.max_blocked = 4;
             self.verify_interval = *random.pick(&[None, Some(SECOND), Some(3 * SECOND)]);
         }
