@@ -9,6 +9,7 @@
 #   patroni      Patroni and PostgreSQL, through failovers of raftkv and of the database
 #   coredns      CoreDNS serves records from the cluster
 #   libraries    aetcd and etcd3gw (Python), etcd3 (Node.js), clientv3 (Go) and etcd-client (Rust)
+#   shared_cluster   Kubernetes, BullMQ, a cache and expensive requests, while leaders are killed
 #
 # Libraries and Patroni come from PyPI, npm and crates.io, Kubernetes and CoreDNS from conda-forge
 # (with micromamba, unless they are on PATH). They go into a folder that is removed again. System
@@ -19,13 +20,13 @@
 #   RAFTKV_CLIENT_PORTS      where the search for free ports begins (7401)
 #   RAFTKV_CLIENT_SEED       compare: the seed (1)
 #   RAFTKV_CLIENT_REQUESTS   compare: the number of requests (2000)
-#   RAFTKV_CLIENT_OBJECTS    kubernetes: the number of objects (10000)
+#   RAFTKV_CLIENT_OBJECTS    kubernetes, shared_cluster: the number of objects (10000)
 #   RAFTKV_CLIENT_STORE      etcd: test the suites themselves, on three nodes of a real etcd
 set -euo pipefail
 # shellcheck source=scripts/lib.sh
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-ALL=(compare etcdctl kubernetes patroni coredns libraries)
+ALL=(compare etcdctl kubernetes patroni coredns libraries shared_cluster)
 PORTS=${RAFTKV_CLIENT_PORTS:-7401}
 export RAFTKV_CLIENT_SEED=${RAFTKV_CLIENT_SEED:-1}
 export RAFTKV_CLIENT_REQUESTS=${RAFTKV_CLIENT_REQUESTS:-2000}
@@ -87,6 +88,15 @@ prepare() { # SUITE
         need openssl openssl
         from_conda_forge kube-apiserver kubernetes-server 1.34
         ;;
+    shared_cluster)
+        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || die 2 "shared_cluster runs only on raftkv"
+        prepare kubernetes
+        need_known etcdctl etcd-client
+        need npm npm
+        npm install --silent --no-fund --no-audit --omit=optional --prefix "$TOOLS/node" \
+            bullmq@6 ioredis@6 >&2
+        export NODE_PATH=$TOOLS/node/node_modules
+        ;;
     patroni)
         for folder in /usr/lib/postgresql/*/bin; do PATH=$folder:$PATH; done
         need initdb postgresql
@@ -119,7 +129,11 @@ main() {
     case $* in
     -h | --help) print_help && exit 0 ;;
     '') die 2 "which suites? all, or some of: ${ALL[*]}; see --help" ;;
-    all) suites=("${ALL[@]}") ;;
+    all)
+        suites=("${ALL[@]}")
+        # The last suite needs Redis commands.
+        [[ ${RAFTKV_CLIENT_STORE:-} != etcd ]] || unset 'suites[-1]'
+        ;;
     esac
     for suite in "${suites[@]}"; do
         [[ " ${ALL[*]} " == *" $suite "* ]] || die 2 "there is no suite $suite; see --help"

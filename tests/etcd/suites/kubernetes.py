@@ -5,7 +5,7 @@ import secrets
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from http.client import HTTPException, HTTPSConnection
@@ -24,7 +24,9 @@ MAPS = "/api/v1/namespaces/load/configmaps"
 class Kubernetes:
     """The control plane, and a client of its API."""
 
-    def __init__(self, sandbox: Sandbox, cluster: Cluster, name: str, cache: bool) -> None:
+    def __init__(
+        self, sandbox: Sandbox, cluster: Cluster, name: str, cache: bool, options: Iterable[str] = ()
+    ) -> None:
         self.port = sandbox.port()
         self.token = secrets.token_hex(16)
         self.local = threading.local()
@@ -68,6 +70,7 @@ class Kubernetes:
             f"--service-account-issuer=https://{HOST}:{self.port}",
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
+            *options,
         ]
         self.processes = [sandbox.spawn(f"{name}-apiserver", api_server)]
         wait_for("kube-apiserver", lambda: self.send("GET", "/readyz")[0] == 200, PATIENCE)
@@ -221,7 +224,7 @@ def under_faults(cluster: Cluster, names: list[str], write: Callable[[str], None
         permits.release(WRITERS)
 
 
-def load(api: Kubernetes, cluster: Cluster, count: int) -> None:
+def load(api: Kubernetes, cluster: Cluster, count: int, faults: str) -> None:
     names = [f"object-{number:07}" for number in range(count)]
     updated = names[-10:]
     api.call("POST", "/api/v1/namespaces", {"metadata": {"name": "load"}})
@@ -236,7 +239,6 @@ def load(api: Kubernetes, cluster: Cluster, count: int) -> None:
             acknowledged[name] = version_of(created)
 
     under_faults(cluster, names, create)
-    faults = "killed and frozen" if ON_ETCD else "killed, frozen and partitioned"
     say(f"created {count} objects while leaders were {faults}")
 
     # All pages show the state at the first one, whatever happens in between.
@@ -302,10 +304,11 @@ def cached_reads(api: Kubernetes) -> int:
 def run(sandbox: Sandbox) -> None:
     # etcd has one address for all peers of a node, so a relay could not tell them apart.
     cluster = sandbox.cluster() if ON_ETCD else Partitionable(sandbox)
+    faults = "killed and frozen" if ON_ETCD else "killed, frozen and partitioned"
     for name, cache in (("cached", True), ("uncached", False)):
         say(f"kube-apiserver {'with' if cache else 'without'} its watch cache:")
         api = Kubernetes(sandbox, cluster, name, cache)
-        load(api, cluster, setting("OBJECTS"))
+        load(api, cluster, setting("OBJECTS"), faults)
         controllers(api)
         # Kubernetes does not trust the progress of etcd 3.4.23.
         if cache and not ON_ETCD:

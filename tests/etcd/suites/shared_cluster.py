@@ -1,0 +1,118 @@
+"""Kubernetes, a job queue, a cache and a user with expensive requests, on one cluster."""
+
+import json
+import secrets
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from harness import NODES, Raftkv, Sandbox, equal, execute, say, setting, wait_for
+from suites.kubernetes import PATIENCE, Kubernetes, load
+from testbed.processes import Process, spawn
+
+CACHE_QUOTA = 4 << 20
+# Each Redis application has a user of its name, who may use only this database.
+DATABASES = {"queue": 1, "cache": 2, "analyst": 3}
+
+
+class SharedCluster(Raftkv):
+    """A cluster with TLS and users. Its leaders fail only by being killed."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        super().__init__(sandbox, tls=True, RAFTKV_REDIS_OUTAGE_ERRORS="standalone")
+        self.urls = [f"https://{address}" for address in self.addresses]
+        self.password = secrets.token_hex(16)
+        self.certs = self.folder / "certs"
+        self.login = {"RAFTKV_TLS_CA": f"{self.certs}/ca.pem"}
+        self.kills = 0
+
+    def admin(self, *words: str) -> str:
+        return self.kvcli(*words, RAFTKV_NEW_PASSWORD=self.password, **self.login)
+
+    def configure(self) -> None:
+        self.admin("user", "add", "root", "--admin")
+        self.login |= {"RAFTKV_USER": "root", "RAFTKV_PASSWORD": self.password}
+        self.admin("tls", "init", str(self.certs), "--hosts", "kubernetes")
+        self.admin("--db", "0", "user", "add", "kubernetes", "--write", "", "--certificate")
+        for name, database in DATABASES.items():
+            self.admin("--db", str(database), "user", "add", name, "--write", "")
+        self.admin("--db", "2", "quota", str(CACHE_QUOTA), "--policy", "allkeys-lru")
+
+    def roles(self) -> dict[int, str]:
+        """The role of each node that answers."""
+        with spawn(self.kvcli_command("-o", "raw", "status"), variables=self.login) as child:
+            lines = child.communicate()[0].splitlines()
+        nodes = [dict(word.split("=", 1) for word in line.split() if "=" in word) for line in lines]
+        return {int(node["id"]) - 1: node["role"] for node in nodes if "role" in node}
+
+    def leader(self, among: Sequence[int] = NODES) -> int:
+        def leaders() -> list[int]:
+            return [n for n, role in self.roles().items() if role == "leader" and n in among]
+
+        return wait_for("a leader", leaders)[0]
+
+    def await_nodes(self) -> None:
+        wait_for("all nodes", lambda: len(self.roles()) == len(NODES))
+
+    def fail_leader(self, freeze: bool, meanwhile: Callable[[], object]) -> None:
+        self.kills += 1
+        super().fail_leader(False, meanwhile)
+
+
+def start_role(sandbox: Sandbox, cluster: SharedCluster, role: str) -> Process:
+    program = Path(__file__).with_suffix(".js")
+    command = ["node", program, role, DATABASES[role], cluster.certs / "ca.pem", *cluster.ports]
+    log = sandbox.enter_context((sandbox.folder / f"{role}.log").open("w"))
+    variables = {"PASSWORD": cluster.password}
+    child = spawn(command, stdin=subprocess.PIPE, errors=log.fileno(), variables=variables)
+    return sandbox.enter_context(child)
+
+
+def result_of(role: Process) -> Any:
+    return json.loads(role.communicate(timeout=PATIENCE)[0])
+
+
+def run(sandbox: Sandbox) -> None:
+    cluster = SharedCluster(sandbox)
+    cluster.configure()
+    files = {
+        "ca": cluster.certs / "ca.pem",
+        "cert": cluster.certs / "kubernetes.pem",
+        "key": cluster.certs / "kubernetes-key.pem",
+    }
+    tls = [f"--etcd-{name}file={file}" for name, file in files.items()]
+    api = Kubernetes(sandbox, cluster, "shared", cache=True, options=tls)
+
+    etcdctl = ["etcdctl", f"--endpoints={','.join(cluster.urls)}", f"--cacert={files['ca']}"]
+    etcdctl += [f"--cert={files['cert']}", f"--key={files['key']}"]
+    lease = execute([*etcdctl, "lease", "grant", "10"]).split()[1]
+    keeper = sandbox.spawn("keep-alive", [*etcdctl, "lease", "keep-alive", lease])
+    execute([*etcdctl, "put", "primary", "me", f"--lease={lease}"])
+    lock = cluster.kvcli_command("lock", "backup", "--", "sleep", "infinity")
+    holder = sandbox.spawn("lock", lock, variables=cluster.login)
+
+    analyst = start_role(sandbox, cluster, "analyst")
+    assert analyst.stdout is not None
+    equal(analyst.stdout.readline(), "loaded\n")
+    queue, cache = (start_role(sandbox, cluster, role) for role in ("queue", "cache"))
+    load(api, cluster, setting("OBJECTS"), faults="killed")
+    say(f"{cluster.kills} leaders were killed")
+
+    heavy = result_of(analyst)
+    stopped = sum(n for text, n in heavy["scripts"]["errors"].items() if "time limit" in text)
+    assert heavy["reads"]["done"] > 0 and stopped > 0, heavy
+    say(f"the analyst ran {heavy['reads']['done']} large reads, and {stopped} endless scripts")
+
+    jobs = result_of(queue)
+    assert jobs["added"] > 0 and jobs["lost"] == 0, jobs
+    say(f"the workers processed all {jobs['added']} jobs")
+
+    refusals = [text for text in result_of(cache)["errors"] if text.startswith("OOM")]
+    usage = json.loads(cluster.admin("-o", "json", "--db", "2", "quota"))
+    assert not refusals and usage["evicted"] > 0 and usage["used"] < 1.125 * CACHE_QUOTA, usage
+    say(f"the cache evicted {usage['evicted']} of its own keys")
+
+    equal((keeper.poll(), holder.poll()), (None, None))
+    equal(execute([*etcdctl, "get", "primary", "--print-value-only"]), "me")
+    say("a lease and a lock of 10 s were held throughout")
