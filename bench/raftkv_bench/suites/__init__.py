@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ..builds import OPTIMISATIONS
 from ..load import BASIC, COORDINATION, GRPC, REDIS, RESP
 from ..run import Run
-from . import capacity, collections, failover, faults, quota, reads, speed, state
+from . import capacity, collections, failover, faults, neighbours, quota, reads, speed, state
 
 
 class Suite(NamedTuple):
@@ -54,6 +54,9 @@ SUITES = {
     "members": Suite("Membership changes", faults.members, faults.CHANGES, default=False),
     "snapshots": Suite("Snapshots", state.snapshots, ("keys", "steady", "behind"), default=False),
     "scans": Suite("Writes during scans", state.scans, ("scans",), default=False),
+    "neighbours": Suite(
+        "Writes beside expensive requests", neighbours.neighbours, neighbours.ROWS, default=False
+    ),
     "verify": Suite("Replica verification", state.verify, ("verify",)),
     "migration": Suite("Import and export", capacity.migration, ("import",), default=False),
     "machine": Suite("Disk and network latency", speed.machine, ("floor",)),
