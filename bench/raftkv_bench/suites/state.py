@@ -77,8 +77,10 @@ def restarts(run: Run, caption: str, counts: Sequence[int], *systems: System) ->
 def interference(run: Run, cluster: Raftkv, load: Load, name: str, lines: Sequence[str]) -> None:
     """Alternates `load` with and without background clients, each repeating one of `lines`."""
     table = run.table("throughput", *TAIL, "elections", subject="condition")
-    # At normal priority, many background clients would take the nodes' CPUs.
-    client = ["nice", "-n", 19, *cluster.kvcli()] if len(lines) > cluster.size else cluster.kvcli()
+    # Many background clients would take the nodes' CPUs. With `nice`, a node still waits for the
+    # end of a client's time slice; only a process of the idle class is preempted at once.
+    client = ["chrt", "--idle", 0] if len(lines) > cluster.size else []
+    client += cluster.kvcli()
     for busy in run.turns([True, False]):
         term = int(cluster.status(1, "term"))
         with ExitStack() as stack:
