@@ -149,12 +149,18 @@ impl ClerkInner {
     fn execute_call(&self, mut call: Call, encode: Encode) -> Result<Reply, Error> {
         let stop = self.stop();
         loop {
-            let issued = self.ticket(&call, &stop)?;
+            let mut issued = self.ticket(&call, &stop)?;
             let _settle = Settle(self, issued);
-            // Encode the command once: every attempt must send the same bytes under this number.
-            let command = encode(issued.ticket);
-            check_len(command.len())?;
-            match self.run(&mut call, &Ask::Submit(command), &stop)? {
+            let outcome = loop {
+                let command = encode(issued.ticket);
+                check_len(command.len())?;
+                let ask = Ask::Submit(command);
+                match self.run_numbered(&mut call, &ask, Some(&mut issued), &stop)? {
+                    AttemptOutcome::GoOn => {}
+                    outcome => break outcome,
+                }
+            };
+            match outcome {
                 AttemptOutcome::Reply(reply) => return Ok(reply),
                 AttemptOutcome::Reopen => self.state.lock().sessions.expired(&issued),
                 other => return Err(Error::bad_answer(&other, "a command")),
@@ -225,6 +231,17 @@ impl ClerkInner {
         ask: &Ask,
         stop: &Stop,
     ) -> Result<AttemptOutcome, Error> {
+        self.run_numbered(call, ask, None, stop)
+    }
+
+    /// As [`run`](Self::run). Returns `GoOn` if it has refreshed the ticket that `ask` encodes.
+    fn run_numbered(
+        &self,
+        call: &mut Call,
+        ask: &Ask,
+        mut issued: Option<&mut PoolTicket>,
+        stop: &Stop,
+    ) -> Result<AttemptOutcome, Error> {
         if let (Ask::Submit(command), 0) = (ask, call.attempts()) {
             call.allow_for(command.len(), 0);
         }
@@ -239,6 +256,12 @@ impl ClerkInner {
             if stop.is_set() {
                 let maybe_executed = call.in_doubt();
                 return Err(Error::Cancelled { maybe_executed });
+            }
+            if let Some(issued) = issued.as_deref_mut().filter(|_| call.found_session_full())
+                && let Some(fresh) = state.sessions.refreshed(issued)
+            {
+                *issued = fresh;
+                return Ok(AttemptOutcome::GoOn);
             }
             let searching = overdue.as_ref().filter(|_| !call.is_backing_off());
             if let Some(overdue) = searching

@@ -687,6 +687,12 @@ impl Call {
         matches!(last, Some(AttemptError::NoSpace(_)))
     }
 
+    /// Whether the last refusal was for a full session.
+    pub(crate) fn found_session_full(&self) -> bool {
+        let last = self.hint.and_then(|server| self.failures.get(&server));
+        matches!(last, Some(AttemptError::TooManyInFlight))
+    }
+
     /// The last failure at each server that was tried, by server index.
     pub fn last_words(&self, routes: &Routes) -> Vec<EndpointError> {
         let word = |(server, word): (&usize, &AttemptError)| EndpointError {

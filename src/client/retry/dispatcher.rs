@@ -536,6 +536,13 @@ impl<T> Dispatcher<T> {
             return;
         };
         let client = request.client;
+        if let Work::Write(principal, write, Some((issued, ask))) = &mut request.work
+            && request.call.found_session_full()
+            && let Some(fresh) = self.clients[client].sessions.refreshed(issued)
+        {
+            *issued = fresh;
+            *ask = Ask::Submit(principal.with_header(&write.command(fresh.ticket)));
+        }
         let ask = match &mut request.work {
             Work::Open(ask) | Work::Other(ask) | Work::Write(.., Some((_, ask))) => ask.clone(),
             Work::Write(principal, write, numbered) => {
@@ -545,7 +552,7 @@ impl<T> Dispatcher<T> {
                     self.timers.push(Reverse((request.call.deadline(), id)));
                     return self.open_session(now, client, None);
                 };
-                // Encoded once: every retry must send the same bytes under this number.
+                // The leader recognizes a retry of an unapplied command by its bytes.
                 let ask = Ask::Submit(principal.with_header(&write.command(issued.ticket)));
                 *numbered = Some((issued, ask.clone()));
                 ask

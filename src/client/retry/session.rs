@@ -3,8 +3,9 @@
 //! The operations of a session are numbered from 1. Each carries `lowest_unanswered`, the lowest
 //! number whose answer the client still waits for. The servers drop their replies to the numbers
 //! below this bound. A number is used for one operation only, and a repeated command consists of
-//! the same bytes. So a repeated command may carry an old bound, which is harmless: a server never
-//! lowers its bound.
+//! the same bytes. So a repeated command may carry an old bound; a server never lowers its own.
+//! Only a command that a full session has refused gets the current bound: if all commands in flight
+//! had an old one, the session would stay full.
 //!
 //! An operation whose call ended as "unknown" counts as answered, because nobody waits for its
 //! answer any more. Otherwise the bound could never rise above its number, and soon no number would
@@ -208,6 +209,14 @@ impl SessionPool {
 
     pub fn settle(&mut self, issued: &PoolTicket) {
         self.sessions[issued.slot].settle(&issued.ticket);
+    }
+
+    /// The same ticket with the current bound, if that has risen.
+    pub fn refreshed(&self, issued: &PoolTicket) -> Option<PoolTicket> {
+        let (session, mut fresh) = (&self.sessions[issued.slot], *issued);
+        fresh.ticket.lowest_unanswered = session.lowest_unanswered();
+        let has_risen = fresh.ticket.lowest_unanswered > issued.ticket.lowest_unanswered;
+        (session.id == Some(issued.ticket.session) && has_risen).then_some(fresh)
     }
 
     /// Drops the ticket's session, unless it has been replaced already.

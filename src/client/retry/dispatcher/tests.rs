@@ -292,3 +292,29 @@ fn reads_skip_a_silent_reader_for_a_while() {
     assert_eq!(read(&mut dispatcher, READER_PAUSE / 2).server, 2);
     assert_eq!(read(&mut dispatcher, READER_PAUSE).server, 1);
 }
+
+#[test]
+fn a_write_that_a_full_session_refused_acknowledges_the_replies_since() {
+    let mut dispatcher = dispatcher();
+    dispatcher.begin(Duration::ZERO, write("x"), "first");
+    dispatcher.begin(Duration::ZERO, write("y"), "second");
+    let opening = asked(&mut dispatcher);
+    answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
+    let (first, second) = (asked(&mut dispatcher), asked(&mut dispatcher));
+    answer(&mut dispatcher, &second, reply(Reply::TooManyInFlight));
+    answer(&mut dispatcher, &first, reply(Reply::Appended(1)));
+    assert!(matches!(dispatcher.step(), Some(Step::Done("first", _))));
+    dispatcher.wake(PATIENCE / 2);
+    let Ask::Submit(again) = asked(&mut dispatcher).ask else {
+        panic!("the write is not repeated");
+    };
+    let Command::Execute {
+        seq,
+        lowest_unanswered,
+        ..
+    } = codec::decode(&again).unwrap()
+    else {
+        panic!("the write is not repeated");
+    };
+    assert_eq!((seq, lowest_unanswered), (2, 2), "the session stays full");
+}
