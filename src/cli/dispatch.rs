@@ -17,7 +17,7 @@ use super::commands::{
     backup, database, doctor, help, history, lease, lock, member, quota, show, snapshot, tls, top,
     txn, user, verify, watch,
 };
-use super::error::{Failure, Outcome, exit};
+use super::error::{Failure, Outcome, exit, write_line};
 use super::interrupt::Interrupt;
 use super::output::metadata::{Conditional, Exists, KeyMetadata, RemainingTtl};
 use super::output::{Answer, Forms, Printer, Style};
@@ -44,6 +44,8 @@ pub struct Session {
     pub(super) is_terminal: bool,
     /// The database chosen with `select` or the global `--db`.
     pub(super) selected: Option<u8>,
+    /// Whether that comes from `select`, and not from `--db`.
+    has_selected: bool,
     pub(super) backend: Backend,
 }
 
@@ -66,6 +68,7 @@ impl Session {
             confirms: false,
             is_terminal: false,
             selected: None,
+            has_selected: false,
             backend: Backend::Other,
         }
     }
@@ -129,6 +132,12 @@ impl Session {
         let database = database::resolve(invocation, self.selected)?;
         self.clerk.select(database);
         let chosen = database::chosen(invocation, self.selected);
+        if !printer.is_single()
+            && let Some(warning) =
+                database::check_line(invocation, self.selected, self.has_selected)?
+        {
+            write_line(&mut io::stderr(), &format!("kvcli: warning: {warning}"));
+        }
         match &invocation.action {
             Action::Command(Command::User(command)) => {
                 let answer = user::execute_in(&self.clerk, command, chosen, printer.is_piped())?;
@@ -149,6 +158,7 @@ impl Session {
             Action::Select(number) => {
                 // `select 0` restores the initial state.
                 self.selected = (*number != 0).then_some(*number);
+                self.has_selected = true;
                 printer.answer(&Answer::Done)?;
                 Ok(Outcome::default())
             }

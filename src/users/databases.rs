@@ -83,7 +83,7 @@ impl Users {
     /// the requests that name no key, such as a count of the keys or the grant of a lease.
     pub(crate) fn allow_database(&self, principal: Principal, database: u8) -> Result<(), String> {
         self.authorize(principal, |user| {
-            let is_limited = !self.database_grants(user.id).is_empty();
+            let is_limited = self.0.database_grants.contains_key(&user.id);
             if is_limited && self.key_grants(user, Some(database)).next().is_none() {
                 let name = &user.name;
                 return Err(format!("user \"{name}\" may not use database {database}"));
@@ -155,12 +155,8 @@ impl Users {
         if self.get(user).is_none() || !grants.is_sorted_by(|one, next| one < next) {
             return Err("the rights in single databases are malformed".into());
         }
-        let all = &mut Arc::make_mut(&mut self.0).database_grants;
-        if grants.is_empty() {
-            all.remove(&user);
-        } else {
-            all.insert(user, grants);
-        }
+        // An empty list stays, so that revoking the last grant does not open the other databases.
+        (Arc::make_mut(&mut self.0).database_grants).insert(user, grants);
         Ok(())
     }
 }

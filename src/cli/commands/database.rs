@@ -6,7 +6,7 @@ use crate::cli::parse::request::{BackupCommand, Command, UserCommand};
 use crate::cli::parse::spec::{Operand, Opt, Spec};
 use crate::client::{Clerk, Error, transaction};
 use crate::resp::Value;
-use crate::users::Change;
+use crate::users::{Change, Right};
 
 pub const DB: Opt = Opt::taking("--db", "N", "the database; default: the selected one, or 0");
 
@@ -90,6 +90,34 @@ pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String
         | Command::Members
         | Command::ChangeMembers { .. }
         | Command::Tls(_) => Ok(Some(no_effect(number))),
+        _ => Ok(None),
+    }
+}
+
+/// As [`check_option`], for a line of a shell or a pipe. `select` is no option: commands that
+/// concern the whole cluster may follow it.
+pub fn check_line(
+    invocation: &Invocation,
+    selected: Option<u8>,
+    is_from_select: bool,
+) -> Result<Option<String>, Failure> {
+    let check = |number| check_option(invocation, number).map_err(|it| Failure::Input(it.0));
+    let widens = match &invocation.action {
+        Action::Quota(args) => args.changes_settings(),
+        Action::Command(Command::User(UserCommand::Add { grants, .. })) => {
+            grants.iter().any(|grant| grant.right != Right::Admin)
+        }
+        Action::Command(Command::User(UserCommand::Change(Change::Grant { grant, .. }))) => {
+            grant.right != Right::Admin
+        }
+        _ => false,
+    };
+    match (invocation.target, selected) {
+        (Target::Named(number), _) => check(number),
+        (_, Some(number)) if !is_from_select => check(number).map(|_| None),
+        (_, None) if is_from_select && widens => Ok(Some(
+            "after select 0, this holds for all databases; --db 0 limits it to database 0".into(),
+        )),
         _ => Ok(None),
     }
 }

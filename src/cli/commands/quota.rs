@@ -9,8 +9,9 @@ use crate::cli::output::Forms;
 use crate::cli::output::format::{new_table, size};
 use crate::cli::parse::lexer;
 use crate::cli::parse::spec::{Arguments, Operand, Opt, Spec};
-use crate::client::{Clerk, transaction};
+use crate::client::{Clerk, Error, transaction};
 use crate::kv::keyspace::eviction::Policy;
+use crate::kv::policy::cluster_version;
 use crate::kv::{DatabaseOp, MIN_QUOTA, Quota, Transaction};
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
@@ -53,6 +54,10 @@ pub struct Args {
 }
 
 impl Args {
+    pub fn changes_settings(self) -> bool {
+        self.quota.is_some() || self.policy.is_some()
+    }
+
     pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let policy = arguments.take("--policy").map(|name| Policy::named(&name));
         Ok(Self {
@@ -119,6 +124,9 @@ impl Usage {
 
     fn of_database(report: &Report, number: u8) -> Option<Self> {
         let status = report.most_applied()?;
+        if status.level < cluster_version::DATABASES {
+            return Self::of_status(status);
+        }
         let (own, limits) = (status.database(number), status.for_database(number));
         let limits = Self::of_status(&limits)?;
         // A node lists no database while all keys are in the first.
@@ -146,7 +154,7 @@ impl Usage {
 pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Failure> {
     match database {
         None => set_for_cluster(clerk, args)?,
-        Some(_) if args.quota.is_none() && args.policy.is_none() => {}
+        Some(_) if !args.changes_settings() => {}
         Some(number) => {
             let (quota, policy) = (args.quota, args.policy.map(Policy::number));
             clerk.administer(number, &DatabaseOp::SetQuota { quota, policy })?;
@@ -164,17 +172,31 @@ pub fn run(clerk: &Clerk, args: Args, database: Option<u8>) -> Result<Usage, Fai
 }
 
 fn set_for_cluster(clerk: &Clerk, args: Args) -> Result<(), Failure> {
-    // The policy comes first, so that a lower quota evicts nothing under the old one.
-    if let Some(policy) = args.policy {
+    let set_policy = |policy: Policy| {
         let words = ["setmemory", "maxmemory-policy", policy.name()].map(Into::into);
-        for replies in clerk.redis(vec![transaction(0, [words.into()])])? {
-            replies?;
-        }
+        let replies = clerk.redis(vec![transaction(0, [words.into()])])?;
+        replies.into_iter().try_for_each(|it| it.map(drop))
+    };
+    let set_quota = |quota| clerk.set_quota(quota).map(drop);
+    let (Some(quota), Some(policy)) = (args.quota, args.policy) else {
+        args.policy.map_or(Ok(()), set_policy)?;
+        return Ok(args.quota.map_or(Ok(()), set_quota)?);
+    };
+    // A quota is refused only beside quotas of databases. The policy must then stay as it was.
+    let usage = Usage::of(&Report::ask(clerk)?);
+    let reserving = usage.filter(|it| it.databases.iter().any(|it| it.quota.is_some()));
+    let former = reserving.map(|usage| usage.policy);
+    if former == Some(Policy::default()) {
+        set_quota(quota)?;
+        return Ok(set_policy(policy)?);
     }
-    if let Some(quota) = args.quota {
-        clerk.set_quota(quota)?;
+    // The policy comes first, so that a lower quota evicts nothing under the old one.
+    set_policy(policy)?;
+    let result = set_quota(quota);
+    if let (Err(Error::No { .. }), Some(former)) = (&result, former) {
+        set_policy(former)?;
     }
-    Ok(())
+    Ok(result?)
 }
 
 impl Forms for Usage {

@@ -12,6 +12,7 @@ use crate::kv::collection::Collection;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::{DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, Transaction};
 use crate::resp::Value;
+use crate::users::DATABASES;
 use crate::wire::client::Status;
 use crate::wire::replica::gauge;
 
@@ -32,47 +33,114 @@ pub fn leader_status(clerk: &Clerk) -> Result<Option<Status>, Error> {
     Ok(server.and_then(|server| clerk.status_of(&server).ok()))
 }
 
-/// The memory quota and its usage, in bytes.
+/// The memory quotas and their usage.
 #[derive(Clone, Copy)]
 pub struct Capacity {
-    used: u64,
-    pub quota: u64,
-    policy: Policy,
+    /// The most bytes that one database may take; `None` if some have no limit.
+    pub quota: Option<u64>,
+    /// That of each database with its own quota, and that of the others.
+    shares: [Option<Share>; DATABASES as usize + 1],
 }
 
 impl Capacity {
     /// `None` if there is no quota.
     pub fn of(status: &Status) -> Option<Self> {
+        let mut shares = [None; _];
+        let mut shared = u16::MAX;
+        let mut policy = None;
+        for it in status.databases() {
+            if it.quota.is_some() {
+                let own = Share::of(&status.for_database(it.number), 1 << it.number);
+                (shares[usize::from(it.number)], shared) = (own, shared ^ 1 << it.number);
+            } else {
+                policy = policy.or(it.policy.and_then(Policy::from_number).filter(evicts));
+            }
+        }
+        let shared = Share::of(&status.for_shared_quota(), shared);
+        shares[usize::from(DATABASES)] = shared.map(|share| Share {
+            policy: policy.unwrap_or(share.policy),
+            ..share
+        });
+        let largest = shares.iter().flatten().map(|share| share.quota).max()?;
+        let quota = shared.map(|_| largest);
+        Some(Self { quota, shares })
+    }
+
+    /// Whether so many bytes fit, whichever databases they go to.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        (self.shares.iter().flatten()).all(|share| share.has_room_for(bytes))
+    }
+
+    /// Fails if the load does not fit. Returns a warning instead if keys would be evicted for it,
+    /// or if it fits only in the end.
+    pub fn check(&self, effect: &Effect) -> Result<Option<String>, Failure> {
+        let mut warnings = Vec::new();
+        for share in self.shares.iter().flatten() {
+            let all = (0..).zip(&effect.changes);
+            let own = all.filter(|(number, _)| share.databases >> number & 1 == 1);
+            let (mut added, mut freed, mut peak) = (0, 0, 0);
+            for (_, it) in own {
+                (added, freed, peak) = (added + it.added, freed + it.freed, peak + it.peak);
+            }
+            warnings.extend(share.check(added.saturating_sub(freed), peak.min(effect.peak))?);
+        }
+        Ok((!warnings.is_empty()).then(|| warnings.join("\n")))
+    }
+}
+
+fn evicts(policy: &Policy) -> bool {
+    *policy != Policy::default()
+}
+
+/// One quota and its usage, in bytes.
+#[derive(Clone, Copy)]
+struct Share {
+    /// A bit for each database that it covers.
+    databases: u16,
+    used: u64,
+    quota: u64,
+    policy: Policy,
+}
+
+impl Share {
+    fn of(status: &Status, databases: u16) -> Option<Self> {
         Some(Self {
+            databases,
             used: status.gauge(gauge::USED_BYTES)?,
             quota: status.gauge(gauge::QUOTA_BYTES).filter(|it| *it > 0)?,
             policy: Policy::from_gauge(status.gauge(Policy::GAUGE)),
         })
     }
 
-    pub fn has_room_for(&self, bytes: u64) -> bool {
+    fn has_room_for(&self, bytes: u64) -> bool {
         bytes <= self.quota.saturating_sub(self.used)
     }
 
-    /// Fails if the load does not fit. Returns a warning instead if keys would be evicted for it,
-    /// or if it fits only in the end.
-    pub fn check(&self, effect: &Effect) -> Result<Option<String>, Failure> {
-        let Some(growth) = effect.growth.filter(|it| !self.has_room_for(*it)) else {
-            return Ok((!self.has_room_for(effect.peak)).then(|| {
+    fn check(&self, growth: u64, peak: u64) -> Result<Option<String>, Failure> {
+        let (place, option) = match (self.databases, self.databases.trailing_zeros()) {
+            (u16::MAX, _) => Default::default(),
+            (one, number) if one.is_power_of_two() => {
+                (format!(" in database {number}"), format!(" --db {number}"))
+            }
+            _ => (" in the databases without a quota".into(), String::new()),
+        };
+        if self.has_room_for(growth) {
+            return Ok((!self.has_room_for(peak)).then(|| {
                 format!(
-                    "warning: the keys fit the quota of {}, but writing them may exceed it, for \
-                     example while a large collection is built beside its old value. Raise the \
+                    "warning: the keys fit the quota of {}{place}, but writing them may exceed it, \
+                     for example while a large collection is built beside its old value. Raise the \
                      quota above {} to be safe",
                     size(self.quota),
-                    size(self.used + effect.peak)
+                    size(self.used + peak)
                 )
             }));
-        };
+        }
         let (needed, used) = (size(self.used + growth), size(self.used));
         let (growth, quota) = (size(growth), size(self.quota));
-        let sizes =
-            format!("the keys would add {growth} to the {used} in use, and the quota is {quota}");
-        if self.policy != Policy::default() {
+        let sizes = format!(
+            "the keys would add {growth} to the {used} in use{place}, and the quota is {quota}"
+        );
+        if evicts(&self.policy) {
             let policy = self.policy.name();
             return Ok(Some(format!(
                 "warning: {sizes}. The policy {policy} will evict keys, possibly new ones. Writing \
@@ -82,23 +150,40 @@ impl Capacity {
         Err(Failure::Unfinished {
             sentence: format!(
                 "{OVER_QUOTA}: {sizes}. Nothing was written. Raise the quota above {needed} \
-                 (kvcli quota), delete keys, or select fewer with --prefix"
+                 (kvcli{option} quota), delete keys, or select fewer with --prefix"
             ),
             code: exit::NO,
         })
     }
 }
 
-/// What a load would do. The options are `None` if the existing keys cannot be looked up: below
-/// cluster version 5, or without the right to read them.
+/// What a load would do. It is empty if the existing keys cannot be looked up: below cluster
+/// version 5, or without the right to read them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Effect {
     /// The keys that exist already.
     pub overwritten: Option<u64>,
-    /// The bytes by which the usage would grow.
-    pub growth: Option<u64>,
-    /// The most by which it may have grown during the load; 0 if that is unknown.
+    /// The most bytes by which the usage may have grown during the load.
     peak: u64,
+    /// By database.
+    changes: [Change; DATABASES as usize],
+}
+
+/// The bytes that a load adds and frees, and the most by which the usage grows on the way.
+#[derive(Clone, Copy, Debug, Default)]
+struct Change {
+    added: u64,
+    freed: u64,
+    peak: u64,
+}
+
+impl Change {
+    fn replace(&mut self, old_bytes: u64, new: Footprint) {
+        self.added += new.bytes;
+        self.freed += old_bytes;
+        let kept = if new.is_staged { old_bytes } else { 0 };
+        self.peak = (self.peak).max((self.added + kept).saturating_sub(self.freed));
+    }
 }
 
 /// What a key counts against the quota, as [`Forecast::add`] takes it.
@@ -142,9 +227,8 @@ pub struct Forecast<'a> {
     batch: Vec<(Key, Footprint)>,
     batch_bytes: usize,
     overwritten: u64,
-    added: u64,
-    freed: u64,
-    peak: u64,
+    total: Change,
+    changes: [Change; DATABASES as usize],
     is_known: bool,
 }
 
@@ -156,9 +240,8 @@ impl<'a> Forecast<'a> {
             batch: Vec::new(),
             batch_bytes: 0,
             overwritten: 0,
-            added: 0,
-            freed: 0,
-            peak: 0,
+            total: Change::default(),
+            changes: Default::default(),
             is_known: true,
         }
     }
@@ -181,21 +264,23 @@ impl<'a> Forecast<'a> {
 
     pub fn finish(mut self) -> Result<Effect, Failure> {
         self.look_up()?;
-        let growth = self.added.saturating_sub(self.freed);
-        Ok(Effect {
-            overwritten: self.is_known.then_some(self.overwritten),
-            growth: self.is_known.then_some(growth),
-            peak: if self.is_known { self.peak } else { 0 },
+        let effect = Effect {
+            overwritten: Some(self.overwritten),
+            peak: self.total.peak,
+            changes: self.changes,
+        };
+        Ok(if self.is_known {
+            effect
+        } else {
+            Effect::default()
         })
     }
 
-    fn replace(&mut self, old_bytes: u64, new: Footprint) {
-        self.added += new.bytes;
-        self.freed += old_bytes;
-        let kept = if new.is_staged { old_bytes } else { 0 };
-        self.peak = self
-            .peak
-            .max((self.added + kept).saturating_sub(self.freed));
+    fn replace(&mut self, key: &Key, old_bytes: u64, new: Footprint) {
+        self.total.replace(old_bytes, new);
+        if let Some(change) = self.changes.get_mut(usize::from(key.database)) {
+            change.replace(old_bytes, new);
+        }
     }
 
     fn look_up(&mut self) -> Result<(), Failure> {
@@ -216,9 +301,13 @@ impl<'a> Forecast<'a> {
             match replies.as_deref() {
                 Ok([Value::Int(bytes), Value::Int(ttl)]) => {
                     self.overwritten += 1;
-                    self.replace(bytes.unsigned_abs() + ttl_bytes(&key, *ttl >= 0), footprint);
+                    self.replace(
+                        &key,
+                        bytes.unsigned_abs() + ttl_bytes(&key, *ttl >= 0),
+                        footprint,
+                    );
                 }
-                Ok(_) => self.replace(0, footprint),
+                Ok(_) => self.replace(&key, 0, footprint),
                 Err(Error::Denied { .. }) => self.is_known = false,
                 // The load will skip a key that the cluster refuses.
                 Err(_) => {}

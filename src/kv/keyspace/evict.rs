@@ -121,17 +121,19 @@ pub(in crate::kv) fn is_due(keyspace: &Keyspace, cluster_quota: Option<u64>) -> 
     })
 }
 
-/// The percentage of these databases' keys that their policies can evict.
+/// The percentage of these databases' keys that their policies can evict. Each database counts by
+/// its size, since a cache may have few large keys.
 pub(in crate::kv) fn evictable_percent<'a>(
     keyspace: &Keyspace,
     stores: impl IntoIterator<Item = &'a Store>,
 ) -> u64 {
-    let (mut keys, mut count) = (0, 0);
-    for store in stores {
-        keys += store.len();
-        count += evictable_by_policy(keyspace, store);
+    let (mut bytes, mut weighted) = (0, 0);
+    for store in stores.into_iter().filter(|store| store.len() > 0) {
+        let percent = (100 * evictable_by_policy(keyspace, store) / store.len()) as u64;
+        bytes += store.usage();
+        weighted += percent * store.usage();
     }
-    (100 * count / keys.max(1)) as u64
+    weighted.div_ceil(bytes.max(1))
 }
 
 fn evictable_by_policy(keyspace: &Keyspace, store: &Store) -> usize {

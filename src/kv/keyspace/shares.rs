@@ -6,7 +6,7 @@
 //! A database with its own quota or policy is outside the cluster's eviction policy.
 
 use super::Keyspace;
-use super::eviction::{Eviction, Policy};
+use super::eviction::{Eviction, Policy, Scope};
 use crate::kv::policy::quota::{self, OVER_QUOTA, Quota};
 use crate::kv::store::Store;
 
@@ -138,13 +138,25 @@ impl Keyspace {
         }
     }
 
-    /// Refuses a quota for the cluster that cannot hold those of the databases.
+    /// The cluster's quota with which no reservation takes room that is in use.
+    fn needed_quota(&self) -> u64 {
+        let claims = self.own_quotas().map(|(database, quota)| {
+            let rule = self.eviction_of(database).policy().rule();
+            match rule {
+                Some((Scope::AllKeys, _)) => quota,
+                _ => quota.max(self.usage_of(database)),
+            }
+        });
+        claims.fold(self.usage_in(Share::Shared), u64::saturating_add)
+    }
+
+    /// Refuses a new quota for the cluster that cannot hold those of the databases.
     pub fn check_cluster_quota(&self, cluster: Option<u64>) -> Result<(), String> {
-        let reserved = self.reserved();
-        match cluster {
-            Some(cluster) if cluster < reserved => Err(format!(
-                "a quota of {cluster} bytes is below the {reserved} that single databases have; \
-                 lower their quotas first (kvcli --db N quota)"
+        match cluster.filter(|_| self.reserved() > 0) {
+            Some(cluster) if cluster < self.needed_quota() => Err(format!(
+                "a quota of {cluster} bytes is too small: the quotas of single databases and the \
+                 keys of the others take {}; lower their quotas first (kvcli --db N quota)",
+                self.needed_quota()
             )),
             _ => Ok(()),
         }
@@ -162,7 +174,10 @@ impl Keyspace {
             self.settings.remove(&database);
             return Ok(());
         }
-        if quota.is_none() && policy.is_none() {
+        // Settings without a policy would take the database out of the cluster's.
+        let has_no_quota_to_remove =
+            quota == Some(Quota::Unlimited) && !self.settings.contains_key(&database);
+        if policy.is_none() && (quota.is_none() || has_no_quota_to_remove) {
             return Ok(());
         }
         let mut changed = self.clone();
@@ -175,24 +190,17 @@ impl Keyspace {
         if let Some(policy) = policy {
             settings.set_policy(policy);
         }
-        let (reserved, kept) = (changed.reserved(), changed.unevictable_shared_usage());
-        if let Some(cluster) = cluster.filter(|_| reserved > self.reserved())
-            && reserved.saturating_add(kept) > cluster
+        let needed = changed.needed_quota();
+        if let Some(cluster) = cluster.filter(|_| changed.reserved() > self.reserved())
+            && needed > cluster.max(self.needed_quota())
         {
             return Err(format!(
-                "the quotas of single databases would total {reserved} bytes, the other databases \
-                 take {kept}, and the cluster's quota is {cluster}; choose a smaller quota, or \
-                 raise the cluster's (kvcli quota)"
+                "the quotas of single databases and the keys of the others would take {needed} \
+                 bytes, and the cluster's quota is {cluster}; choose a smaller quota, give a full \
+                 cache a quota first, or raise the cluster's (kvcli quota)"
             ));
         }
         *self = changed;
         Ok(())
-    }
-
-    /// The bytes of the shared databases that have no eviction policy.
-    fn unevictable_shared_usage(&self) -> u64 {
-        let stores = self.stores_in(Share::Shared);
-        let kept = stores.filter(|store| !self.eviction_of(store.database()).is_on());
-        kept.map(Store::usage).sum()
     }
 }

@@ -1,5 +1,7 @@
 //! Grants, quotas and eviction policies of single databases, as an operator sets and sees them.
 
+use std::io::Write;
+
 use serde_json::{Value, json};
 
 use super::{DONE, NO, USAGE};
@@ -105,6 +107,9 @@ fn doctor_names_a_full_database_and_a_policy_that_reaches_other_applications() {
     );
 
     run(&cluster, "--db 0 quota --policy noeviction");
+    let findings = cluster.doctor();
+    assert!(findings.contains("evict keys of database 1"), "{findings}");
+    run(&cluster, "--db 0 quota 1MiB");
     run(&cluster, "user add root --admin");
     run(&cluster, "--db 1 user add cache --write cache:");
     assert!(!run(&cluster, "doctor").1.contains("evict"));
@@ -183,4 +188,49 @@ fn no_command_silently_ignores_the_database() {
         "{said}"
     );
     assert_eq!(run(&cluster, "--db 1 put k v"), (DONE, "ok\n".into()));
+}
+
+#[test]
+fn a_pipe_does_not_ignore_the_database_either() {
+    let cluster = cluster();
+    let piped = |options: &[&str], lines: &str| {
+        let (input, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(lines.as_bytes()).unwrap();
+        drop(writer);
+        let output = cluster.cli().args(options).stdin(input).output().unwrap();
+        [text(&output.stdout), text(&output.stderr)].concat()
+    };
+    assert!(piped(&["--db", "1"], "history 8MiB\n").contains("omit --db"));
+    assert!(piped(&[], "user remove ann --db 1\n").contains("omit --db"));
+    assert!(!piped(&[], "select 1\nhistory\n").contains("omit --db"));
+    assert!(piped(&[], "select 1\nselect 0\nquota 1GiB\n").contains("holds for all databases"));
+}
+
+#[test]
+fn a_refused_quota_leaves_the_policy_as_it_was() {
+    let cluster = cluster();
+    run(&cluster, "--db 1 quota 8MiB");
+    for former in ["noeviction", "volatile-lru"] {
+        run(&cluster, &format!("quota --policy {former}"));
+        assert_eq!(run(&cluster, "quota 4MiB --policy allkeys-lru").0, NO);
+        let said = run(&cluster, "quota").1;
+        assert!(said.contains(&format!(" policy={former} ")), "{said}");
+    }
+}
+
+#[test]
+fn a_restore_is_checked_against_the_quota_of_each_database() {
+    let cluster = cluster();
+    fill(&cluster, 1);
+    let file = cluster.back_up("all").display().to_string();
+    cluster.redis(1).ask("FLUSHALL");
+    let restore = || run(&cluster, &format!("restore {file}"));
+    run(&cluster, "--db 1 quota 100KiB");
+    let (code, said) = restore();
+    assert!(code == NO && said.contains("in database 1"), "{said}");
+    assert_eq!(run(&cluster, "--db 1 count").1, "0\n");
+
+    run(&cluster, "--db 1 quota --policy allkeys-lru");
+    let (code, said) = restore();
+    assert!(code == DONE && said.contains("will evict"), "{said}");
 }

@@ -9,6 +9,7 @@ use crate::cli::output::format::{percent, size};
 use crate::client::Clerk;
 use crate::health;
 use crate::kv::keyspace::eviction::Policy;
+use crate::kv::policy::cluster_version;
 use crate::users::{Grant, Right};
 use crate::wire::replica::gauge;
 use crate::wire::usage::{DatabaseUsage, SHARED_USED_BYTES};
@@ -30,7 +31,9 @@ const AT_THE_QUOTA: &str =
 
 fn near_quota(report: &Report) -> Option<Finding> {
     let (used, quota) = report.near_quota()?;
-    let (severity, used, quota) = (severity(used, quota), size(used), size(quota));
+    // A shared quota of 0 is reported as 1.
+    let left = if quota > 1 { quota } else { 0 };
+    let (severity, used, quota) = (severity(used, quota), size(used), size(left));
     let what = match report.most_applied()?.gauge(SHARED_USED_BYTES) {
         None => format!("the store takes {used} of its memory quota of {quota}"),
         Some(_) => format!("the databases without a quota take {used} of the {quota} left to them"),
@@ -59,17 +62,23 @@ fn full_databases(report: &Report) -> Vec<Finding> {
 const SEPARATE: &str = "give the cache a database with its own policy: kvcli --db N quota SIZE \
     --policy P; then turn the cluster's off: kvcli quota --policy noeviction";
 
-/// The cluster's policy can evict the keys of several databases.
+/// The cluster's policy can evict the keys of one database for the writes to another.
 fn shared_policy(report: &Report) -> Option<Finding> {
     let usage = Usage::of(report)?;
     let is_exposed = |it: &&DatabaseUsage| it.policy.is_none() && it.evictable_percent > 0;
     let exposed = usage.databases.iter().filter(is_exposed);
     let numbers: Vec<_> = exposed.map(|it| it.number.to_string()).collect();
     let (policy, list) = (usage.policy.name(), numbers.join(", "));
-    (numbers.len() > 1).then(|| {
+    let sharing = usage.databases.iter().filter(|it| it.quota.is_none());
+    let databases = if numbers.len() > 1 {
+        "the databases"
+    } else {
+        "database"
+    };
+    (!numbers.is_empty() && sharing.count() > 1).then(|| {
         finding(
             Severity::Warning,
-            format!("the cluster's policy {policy} can evict keys of the databases {list}"),
+            format!("the cluster's policy {policy} can evict keys of {databases} {list}"),
             "a write to one database can evict another application's keys",
             SEPARATE,
         )
@@ -87,7 +96,7 @@ pub(super) fn shared_database(report: &Report, clerk: &Clerk) -> Option<Finding>
     let evicting = usage.databases.iter().filter(|it| it.evictable_percent > 0);
     exposed.extend(evicting.map(|it| (it.number, usage.policy_of(it))));
     // Without a leader, the queries would only wait for their timeout.
-    if exposed.is_empty() || status.leader.is_none() {
+    if exposed.is_empty() || status.leader.is_none() || status.level < cluster_version::DATABASES {
         return None;
     }
     let (users, limited) = (clerk.users().ok()?, clerk.database_grants().ok()?);

@@ -278,7 +278,7 @@ impl Import<'_> {
             return self.load(|sink| read_file(name, input, args, sink));
         };
         let failed = |error: io::Error| unreadable(name, &error);
-        let limit = capacity.quota.saturating_mul(2);
+        let limit = (capacity.quota.unwrap_or(MAX_COLLECTION_BYTES)).saturating_mul(2);
         let spool = Spool::fill(input, limit, self.interrupt).map_err(failed)?;
         if spool.incomplete.is_some() || !capacity.has_room_for(spool.len() * FILE_EXPANSION) {
             let saved = spool.reader().map_err(failed)?;
@@ -326,7 +326,8 @@ impl Import<'_> {
             origins: may_merge.then(HashMap::new),
             forecast: (loader.is_none() && self.is_online).then(|| Forecast::new(self.clerk)),
             loader,
-            max_collection_bytes: self.capacity.map_or(MAX_COLLECTION_BYTES, |it| it.quota),
+            max_collection_bytes: (self.capacity.and_then(|it| it.quota))
+                .unwrap_or(MAX_COLLECTION_BYTES),
             accepted: 0,
             open: None,
         }

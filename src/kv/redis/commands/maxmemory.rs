@@ -55,7 +55,8 @@ fn set(cx: &mut Context, words: Words) -> Outcome {
     if policy != Policy::default() && maxmemory.is_some_and(|bytes| bytes < MIN_QUOTA) {
         return Err("ERR with an eviction policy, maxmemory must be 0 or at least 64kb".into());
     }
-    let checked = cx.keyspace.check_cluster_quota(maxmemory);
+    let changed = maxmemory.filter(|_| maxmemory != cx.keyspace.eviction.maxmemory);
+    let checked = cx.keyspace.check_cluster_quota(changed);
     checked.map_err(|why| format!("ERR {why}"))?;
     cx.keyspace.eviction.maxmemory = maxmemory;
     cx.keyspace.eviction.set_policy(policy);
