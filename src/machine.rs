@@ -17,6 +17,10 @@ pub use events::{Events, Names};
 /// state. The error is a message for the client.
 pub type Gate = Arc<dyn Fn(&[u8]) -> Result<(), String> + Send + Sync>;
 
+/// Gets committed commands in log order, and may return the replies that they will have. See
+/// [`StateMachine::early_replies`].
+pub type EarlyReplies<R> = Box<dyn FnMut(At, &Bytes) -> Option<R> + Send>;
+
 /// A deterministic state machine that the cluster replicates.
 ///
 /// Every replica applies the same commands at the same indexes, so [`apply`](Self::apply) must
@@ -160,6 +164,13 @@ pub trait StateMachine: Send + 'static {
     fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
         let _ = (command, level);
         false
+    }
+
+    /// Called on the leader before a [slow](Self::is_slow) command is applied. While that runs,
+    /// another thread passes it and the commands after it to the result, which must be quick.
+    /// Clients get the returned replies at once. The commands are still applied in order.
+    fn early_replies(&self) -> Option<EarlyReplies<Self::Reply>> {
+        None
     }
 
     /// A copy of the machine, made in O(1), to which commands can be applied ahead of their commit.

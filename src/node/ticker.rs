@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::NodeError;
-use super::apply_loop::marker;
+use super::apply_loop::{early, marker};
 use super::auth::confirmer;
 use super::config::Timing;
 use super::nudge::Task;
@@ -96,6 +96,7 @@ impl Ticker {
             marker::leader_time(replica.raft())
         });
         marker::tick(shared, time);
+        early::answer(shared);
         if shared.watches.is_due(shared.uptime()) {
             shared.wake(Task::Watch);
         }

@@ -159,7 +159,7 @@ impl Task {
 
     /// The flags that all jobs of a batch must share. Otherwise a read would wait for the log, a
     /// full disk would refuse a delete with a growing write, a write would wait for a script, or an
-    /// old command would be refused with a new one during an upgrade. A read is [`SLOW`] if it may
+    /// old command would be refused with a new one during an upgrade. A task is [`SLOW`] if it may
     /// be expensive.
     fn needs(&self) -> Flags {
         let flags = self
@@ -167,7 +167,7 @@ impl Task {
             .calls()
             .fold(0, |all, call| all | call.flags().unwrap_or(0));
         let kind = if self.is_logged || flags & WRITE != 0 {
-            WRITE
+            WRITE | flags & SLOW
         } else if flags & SLOW != 0 || self.job.size() > HARMLESS_BYTES {
             SLOW
         } else {
@@ -394,7 +394,7 @@ impl Router {
             .iter_mut()
             .zip(request.jobs)
             .for_each(|(task, job)| task.job = job);
-        let is_brief = needs & SLOW != 0 && self.can_read_locally();
+        let is_brief = needs & (SLOW | WRITE) == SLOW && self.can_read_locally();
         let needs = if is_brief { needs } else { needs & !SLOW };
         let outgoing = if is_brief {
             Outgoing::Query(request::brief_query(&body))

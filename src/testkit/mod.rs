@@ -52,6 +52,8 @@ pub use crate::frontend::forwarder::policy::{Delay, Policy as ForwardingPolicy};
 pub use cluster::Cluster;
 pub use hooked_disk::{Access, HookedDisk};
 pub use model::Model;
+#[cfg(feature = "unstable")]
+pub use model::expire_keys;
 pub use network::{Filter, Link, Network};
 pub use processes::{End, Process, ProcessCluster, free_addresses, program, signal};
 pub use proxy::{Cable, Counts, Flow, Proxy, Quality, RETRANSMISSION, Way};

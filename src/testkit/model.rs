@@ -110,9 +110,13 @@ impl Model {
 
     /// Removes all expired keys and leases.
     pub fn expire(&mut self, at: At) {
+        let leases = (self.leases.iter()).filter(|(_, lease)| lease.ends_ms < at.time_ms);
+        self.expire_with(at, &Vec::from_iter(leases.map(|(id, _)| *id)));
+    }
+
+    /// Removes the keys whose TTL is over, and these leases with their keys.
+    fn expire_with(&mut self, at: At, leases: &[LeaseId]) {
         let over = |end: u64| end < at.time_ms;
-        let leases = self.leases.iter().filter(|(_, lease)| over(lease.ends_ms));
-        let leases: Vec<LeaseId> = leases.map(|(id, _)| *id).collect();
         let ends = |record: &Record| match record.until {
             Until::Deleted => false,
             Until::Time(end) => over(end),
@@ -499,4 +503,10 @@ fn told(at: At, record: &Record, keys_only: bool) -> Versioned {
             Until::Lease(id) => Expiry::Lease(id),
         },
     }
+}
+
+/// What a Redis request expires from cluster version 7: keys with a TTL, but no lease.
+#[cfg(feature = "unstable")]
+pub fn expire_keys(model: &mut Model, at: At) {
+    model.expire_with(at, &[]);
 }

@@ -5,11 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use raftkv::kv::{Kv, Limits};
+use raftkv::raft::Payload;
 use serde_json::json;
 
 use crate::common::native::clerk_at;
 use crate::common::resp::{Client, strings};
-use crate::common::{Nodes, PATIENCE, gateway};
+use crate::common::{Nodes, PATIENCE, gateway, wait_until};
 
 /// Fills the sorted set `large`, and returns a command that takes long to read it.
 fn expensive_read(client: &mut Client) -> &'static str {
@@ -95,4 +96,32 @@ fn leases_are_renewed_while_a_script_runs() {
         !has_ended.load(Ordering::SeqCst)
     });
     assert!(renewals, "renewals wait for the script");
+}
+
+#[test]
+fn leases_are_renewed_while_a_transaction_runs() {
+    let nodes = Nodes::steady(1);
+    let (at, mut slow) = (nodes.address(0), nodes.client(0));
+    let read = format!("{}\r\n", expensive_read(&mut slow));
+    let clerk = clerk_at(vec![at.to_string()], PATIENCE);
+    let lease = clerk.grant(Duration::from_secs(600)).unwrap();
+    slow.write(format!("MULTI\r\nINCR n\r\n{}", read.repeat(200)).as_bytes());
+    (0..=201).for_each(|_| drop(slow.answer()));
+    // The transaction is the only long command.
+    let is_long = |it: &Payload| matches!(it, Payload::Command(bytes) if bytes.len() > 2000);
+    let is_running = || {
+        nodes.nodes[0].with_raft(|raft| {
+            let mut unapplied = raft.applied_index() + 1..=raft.commit();
+            unapplied.any(|index| is_long(&raft.entry(index).unwrap().payload))
+        })
+    };
+    slow.send("EXEC");
+    wait_until("the transaction is not committed", is_running);
+    clerk.renew(lease).unwrap();
+    let request = json!({"ID": lease.to_string()});
+    let mut stream = gateway::Client::connect(at, "");
+    assert_eq!(stream.stream("lease/keepalive", &request.to_string()), 200);
+    assert_eq!(stream.chunk().unwrap()["result"]["TTL"], "600");
+    assert!(is_running(), "renewals wait for the transaction");
+    assert!(slow.answer().starts_with("*201\r\n"));
 }

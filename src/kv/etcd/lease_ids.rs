@@ -36,7 +36,7 @@ pub(super) fn chosen(id: i64) -> Option<LeaseId> {
 }
 
 /// The existing lease that a client means.
-pub(super) fn find(deadlines: &Deadlines, id: i64) -> Option<LeaseId> {
+pub(in crate::kv) fn find(deadlines: &Deadlines, id: i64) -> Option<LeaseId> {
     let mut candidates = [chosen(id)?, id.cast_unsigned()].into_iter();
     candidates.find(|id| deadlines.lease(*id).is_some())
 }

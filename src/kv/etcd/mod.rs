@@ -7,7 +7,7 @@
 pub(crate) mod changes;
 mod duplicates;
 mod execute;
-mod lease_ids;
+pub(super) mod lease_ids;
 mod leases;
 mod read;
 pub(crate) mod request;

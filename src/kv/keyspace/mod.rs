@@ -43,6 +43,9 @@ pub(in crate::kv) struct Keyspace {
     pub eviction: Eviction,
     /// The databases that have their own quota or policy.
     pub settings: BTreeMap<u8, Eviction>,
+    /// The cluster time by which overdue keys have certainly expired. It lags behind that of the
+    /// last command if a script may yet take effect at an earlier time. Stored from version 7.
+    pub settled_ms: u64,
     /// How many keys this replica has deleted because they expired. Not replicated.
     pub expired_keys: u64,
 }
@@ -138,7 +141,8 @@ impl Keyspace {
         let settings = self.settings.iter();
         let settings = settings.flat_map(|(number, it)| once((*number).into()).chain(it.numbers()));
         let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
-        (once(self.settings.len() as u64).chain(settings)).chain(unstamped)
+        let head = [self.settled_ms, self.settings.len() as u64];
+        head.into_iter().chain(settings).chain(unstamped)
     }
 
     /// Starts a new history.

@@ -56,6 +56,8 @@ const LONG_PIPELINE: usize = 8;
 
 /// The initial capacity of a response.
 const BUFFER: usize = 512;
+/// The overdue keys that a request removes at least, if there are so many.
+const EXPIRED_BY_ANY_WRITE: usize = 32;
 
 /// Everything that a request depends on besides the keys.
 #[derive(Clone, Copy)]
@@ -203,9 +205,14 @@ impl<'a> Executor<'a> {
 
     /// Executes a logged request. Returns the response and the encoded notices, unless there
     /// are too many. Its audit records go to `audited`.
-    pub fn write(mut self, body: &Body, audited: &mut Vec<Record>) -> (Bytes, Option<Vec<u8>>) {
+    pub fn write(
+        mut self,
+        body: &Body,
+        is_evaluated: bool,
+        audited: &mut Vec<Record>,
+    ) -> (Bytes, Option<Vec<u8>>) {
         self.notices.reserve(self.cx.source.len().min(BUFFER * 16));
-        self.expire();
+        self.expire(is_evaluated);
         self.cx.keyspace.clock.advance(self.cx.at);
         self.cx.keyspace.first.begin();
         self.run(body);
@@ -235,7 +242,7 @@ impl<'a> Executor<'a> {
         self.cx.keyspace.clock.advance(self.cx.at);
         let unix_us = self.cx.unix_us_or(request.unix_us);
         self.engine = Some(scripts::Engine::new(time_limit, room, unix_us));
-        self.expire();
+        self.expire(true);
         self.cx.keyspace.first.begin();
         self.begin(request.unix_us);
         for (number, job) in (0..).zip(&mut request.jobs) {
@@ -246,9 +253,14 @@ impl<'a> Executor<'a> {
 
     /// Removes overdue keys first. A batch has fewer commands than this removes, so expiry keeps
     /// pace with it, but many keys may share one deadline.
-    fn expire(&mut self) {
-        let count = 2 * EXPIRED_AT_ONCE;
+    fn expire(&mut self, is_evaluated: bool) {
+        let mut count = 2 * EXPIRED_AT_ONCE;
         if self.cx.version >= cluster_version::DATABASES {
+            // A small write must stay quick during a mass expiry. The effects of a script must
+            // remove as many keys as its evaluation, although their size differs.
+            if !is_evaluated {
+                count = count.min(EXPIRED_BY_ANY_WRITE + self.cx.source.len() / 4);
+            }
             // A lease may be renewed between a script's evaluation and its log entry.
             (self.cx.keyspace).expire_keys(self.cx.at, count, self.cx.limits);
         } else {

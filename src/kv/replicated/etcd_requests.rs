@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use super::{Kv, audit};
+use super::{Kv, audit, renewals};
 use crate::kv::api::command::Reply;
 use crate::kv::etcd::Executor;
 use crate::kv::etcd::request::{Envelope, MAX_REQUEST, Op, Request};
@@ -41,6 +41,7 @@ impl Kv {
     pub(super) fn apply_etcd(&mut self, at: At, envelope: &Envelope) -> Reply {
         let (quota, budget) = (self.quota_bytes(), self.budget());
         let is_v7 = self.version >= cluster_version::DATABASES;
+        let is_renewal = is_v7 && envelope.renews();
         let Some(state) = &mut self.etcd else {
             return Reply::NotYet;
         };
@@ -61,7 +62,7 @@ impl Kv {
                 keyspace: &mut self.keyspace,
                 quota,
                 request_bytes: envelope.body.len(),
-                may_expire: !(is_v7 && envelope.renews()),
+                may_expire: !is_renewal,
             };
             let result = write.execute(executor, budget, &request);
             if let (Request::Compact(revision), Ok(_)) = (&request, &result) {
@@ -86,7 +87,9 @@ impl Kv {
         let numbers = envelope.numbers;
         let session = (principal, numbers.session);
         let number = (numbers.seq, numbers.lowest_unanswered);
-        let reply = self.sessions.once(at, session, number, limits, execute);
+        let reply = renewals::in_session(is_renewal, execute, |execute| {
+            self.sessions.once(at, session, number, limits, execute)
+        });
         self.limit_replies();
         reply
     }

@@ -35,7 +35,7 @@ use super::snapshot::Snapshot;
 use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
-use crate::machine::{At, Gate, Resources, StateMachine};
+use crate::machine::{At, EarlyReplies, Gate, Resources, StateMachine};
 use crate::users::{Principal, Users};
 use crate::wire::codec;
 
@@ -44,6 +44,7 @@ use native_requests::logged_users;
 mod administration;
 pub(super) mod audit;
 mod database_gauges;
+mod early_renewals;
 mod etcd_requests;
 mod eviction;
 mod maintenance_commands;
@@ -348,7 +349,9 @@ impl StateMachine for Kv {
 
     fn apply(&mut self, at: At, command: &Bytes) -> Reply {
         let at = self.advance(at);
-        let reply = match Logged::open(command) {
+        let logged = Logged::open(command);
+        self.settle_time(&logged, command);
+        let reply = match logged {
             Logged::Native => self.apply_native(at, command),
             Logged::Etcd(envelope) => self.apply_etcd(at, &envelope),
             Logged::Redis(envelope) => return self.apply_redis(at, command, &envelope),
@@ -397,6 +400,11 @@ impl StateMachine for Kv {
 
     fn commutes_with_evaluation(command: &[u8], level: u32) -> bool {
         level >= cluster_version::DATABASES && renewals::only_renews(command)
+    }
+
+    fn early_replies(&self) -> Option<EarlyReplies<Reply>> {
+        let mut early = early_renewals::EarlyRenewals::of(self)?;
+        Some(Box::new(move |at, command| early.reply(at, command)))
     }
 
     fn copy(&self) -> Option<Self> {

@@ -61,6 +61,8 @@ impl Kv {
                     budget,
                 };
                 let audited = &mut self.audited;
+                let is_renewal =
+                    self.version >= cluster_version::DATABASES && renewals::is_renewal(&op);
                 let execute = || {
                     let before = audit::is_audited(&op).then(|| (op.clone(), users.clone()));
                     let reply = execute(keyspace, users, (at, principal), (command, op), bounds);
@@ -70,7 +72,9 @@ impl Kv {
                     reply
                 };
                 let (session, number) = ((principal, session), (seq, lowest_unanswered));
-                let reply = self.sessions.once(at, session, number, limits, execute);
+                let reply = renewals::in_session(is_renewal, execute, |execute| {
+                    self.sessions.once(at, session, number, limits, execute)
+                });
                 self.limit_replies();
                 reply
             }

@@ -141,7 +141,8 @@ impl Kv {
                 budget,
             };
             let executor = Executor::new(&mut self.keyspace, state, setting);
-            let (bytes, notices) = executor.write(&body, &mut self.audited);
+            let is_evaluated = envelope.evaluated_ms.is_some();
+            let (bytes, notices) = executor.write(&body, is_evaluated, &mut self.audited);
             match notices {
                 Some(notices) => self.feed.push(at.index, &notices, limits.history_bytes),
                 None => self.feed = Feed::after(at.index),
@@ -208,7 +209,7 @@ impl Kv {
             is_at_log_time: now_ms.is_none(),
             parts,
         };
-        let now_ms = self.last.time_ms.max(now_ms.unwrap_or(0));
+        let now_ms = now_ms.map_or(self.settled().time_ms, |it| it.max(self.last.time_ms));
         self.query_redis(now_ms, (principal, body), body, read)
     }
 
@@ -232,7 +233,7 @@ impl Kv {
             users: &self.users,
             principal,
             source,
-            at: self.last,
+            at: self.settled(),
             quota: None,
             budget: Some(budget),
         };

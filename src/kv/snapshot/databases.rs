@@ -64,6 +64,10 @@ impl Reader<'_> {
                 "the grants are not in the form in which the store writes them",
             ));
         }
+        state.keyspace.settled_ms = self.u64()?;
+        if state.keyspace.settled_ms > state.last.time_ms {
+            return Err(invalid("the time of the last expiry lies in the future"));
+        }
         let mut former = None;
         for _ in 0..self.u64()? {
             let database = self.u64()?;

@@ -14,6 +14,7 @@
 
 mod answers;
 pub(crate) mod applier;
+pub(crate) mod early;
 pub(crate) mod marker;
 pub(crate) mod state;
 pub(crate) mod tracker;
@@ -23,7 +24,6 @@ use std::ops::DerefMut;
 use std::time::{Duration, Instant};
 
 use super::NodeError;
-use super::auditor;
 use super::auth::confirmer;
 use super::nudge::Task;
 use super::outcome::Waiter;
@@ -195,10 +195,7 @@ fn finish<S: StateMachine>(
         shared.verification.note_installed(meta.last.index);
     }
     let elapsed = || now() - started;
-    let tracker = &shared.execution.tracker;
-    let unanswered = machine.execute(work, &budget, tracker, elapsed, |id, waiter, records| {
-        auditor::applied(shared, id, waiter, records);
-    });
+    let unanswered = machine.execute(shared, work, &budget, elapsed);
     if machine.taken.is_some() {
         shared.wake(Task::Apply);
     }

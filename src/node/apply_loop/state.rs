@@ -6,15 +6,17 @@ use bytes::Bytes;
 
 use super::answers::Answers;
 use super::applier::Applier;
+use super::early::{self, Early};
 use super::marker::Observations;
 use super::tracker::Tracker;
-use crate::audit::Record;
 use crate::machine::{Gate, StateMachine};
+use crate::node::auditor;
 use crate::node::outcome::Waiter;
 use crate::node::replica::apply_batch::{
     ApplyBatch, ApplyBudget, ApplyBudgets, ApplyScope, ReadyReads,
 };
 use crate::node::runtime::sync::Mutex;
+use crate::node::shared::Shared;
 use crate::raft::{EntryId, Index, LoggedConfiguration, Payload, SnapshotMeta};
 use crate::users::Users;
 
@@ -29,6 +31,7 @@ pub(crate) struct ApplyState<S: StateMachine> {
     pub(super) gauges: Mutex<Vec<(&'static str, u64)>>,
     gate: Gate,
     pub(super) tracker: Tracker,
+    pub(super) early: Early<S::Reply>,
     pub observations: Observations,
 }
 
@@ -39,6 +42,7 @@ impl<S: StateMachine> ApplyState<S> {
             gate: machine.state.gate(),
             machine: Mutex::new(machine),
             tracker: Tracker::default(),
+            early: Early::default(),
             observations: Observations::default(),
         }
     }
@@ -133,18 +137,17 @@ impl<S: StateMachine> Machine<S> {
 
     /// Applies the entries, then answers reads. Returns the reads that exceeded the budget. An
     /// inline batch leaves its rest in `taken` once too much time has `elapsed`, or at a slow
-    /// command. `audit` gets an entry's audit records before its client gets the reply.
+    /// command. An entry is audited before its client gets the reply.
     pub(super) fn execute(
         &mut self,
+        shared: &Shared<S>,
         work: ApplyBatch<Waiter<S::Reply>>,
         budget: &ApplyBudget,
-        tracker: &Tracker,
         elapsed: impl Fn() -> Duration,
-        audit: impl Fn(EntryId, Option<&Waiter<S::Reply>>, Vec<Record>),
     ) -> ReadyReads<Waiter<S::Reply>> {
         let mut entries = work.entries.into_iter();
         let is_inline = budget.takes == ApplyScope::Short;
-        let (mut is_first, tracked) = (true, tracker.batch());
+        let (mut is_first, tracked) = (true, shared.execution.tracker.batch());
         while let Some((next, _)) = entries.as_slice().first() {
             let is_slow = matches!(&next.payload, Payload::Command(it) if S::is_slow(it));
             let has_begun = !std::mem::take(&mut is_first);
@@ -163,12 +166,20 @@ impl<S: StateMachine> Machine<S> {
                 self.answers.replies.flush();
             }
             tracked.enter(next.id);
-            if let Some((entry, waiter)) = entries.next()
-                && let Some(result) = self.applier.execute(&mut self.state, &entry)
-            {
+            let Some((entry, waiter)) = entries.next() else {
+                break;
+            };
+            let mut apply = |state: &mut S| self.applier.execute(state, &entry);
+            let result = if is_slow {
+                let at = (&mut self.state, entry.id.index);
+                early::beside(shared, at, entries.as_mut_slice(), apply)
+            } else {
+                apply(&mut self.state)
+            };
+            if let Some(result) = result {
                 let records = self.state.take_audit_records();
                 if !records.is_empty() {
-                    audit(entry.id, waiter.as_ref(), records);
+                    auditor::applied(shared, entry.id, waiter.as_ref(), records);
                 }
                 if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
                     self.answers.add::<S>((waiter, command), result);

@@ -85,6 +85,9 @@ impl<W> Replica<W> {
             return;
         };
         self.evaluations.note_held(&command);
+        if self.slow_commands.must_wait(&command) {
+            self.slow_commands.note_waiting(&command);
+        }
         if self.held.bytes + command.len() + HELD_OVERHEAD > MAX_HELD {
             self.refuse(waiter, refusal);
             return;

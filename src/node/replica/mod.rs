@@ -430,6 +430,11 @@ impl<W> Replica<W> {
         self.propose_timed();
     }
 
+    /// Takes the waiter of a committed entry that is not applied yet.
+    pub(crate) fn take_waiter(&mut self, id: EntryId) -> Option<W> {
+        self.writes.take_if_of(id)
+    }
+
     /// See [`Raft::take_log_read`].
     pub(crate) fn take_log_read(&mut self) -> Option<LogRead> {
         self.raft.take_log_read()

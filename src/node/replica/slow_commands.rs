@@ -4,8 +4,8 @@
 //! all later writes, and the renewals of leases, by the sum of their times. With this limit other
 //! users wait for one of them.
 //!
-//! Most commands that may be slow are not. So a user's limit grows with each one that is applied
-//! quickly, and returns to 1 after one that is not.
+//! Most commands that may be slow are not. So while a user's commands wait, the limit grows with
+//! each one that is applied quickly. It returns to 1 after one that is not.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +15,7 @@ use crate::raft::Index;
 
 /// A batch that takes longer to apply counts as slow.
 const SLOW_BATCH_MS: u64 = 50;
-const MAX_EXTRA: usize = 64;
+const MAX_EXTRA: usize = 15;
 /// The extra commands are halved this often, so that an idle user starts at 1 again.
 const HALF_LIFE_MS: u64 = 1000;
 
@@ -24,6 +24,8 @@ struct Window {
     used: usize,
     /// How many commands are allowed beyond the first.
     extra: usize,
+    /// Whether a command has had to wait since the window was last empty.
+    is_too_small: bool,
 }
 
 #[derive(Debug)]
@@ -64,6 +66,12 @@ impl SlowCommands {
             && (self.is_slow)(command)
     }
 
+    pub fn note_waiting(&mut self, command: &[u8]) {
+        if let Some(window) = self.windows.get_mut(&user_of(command)) {
+            window.is_too_small = true;
+        }
+    }
+
     pub fn note_logged(&mut self, index: Index, command: &[u8]) {
         if (self.is_slow)(command) {
             let user = user_of(command);
@@ -87,8 +95,9 @@ impl SlowCommands {
             window.used -= 1;
             window.extra = match was_slow {
                 true => 0,
-                false => MAX_EXTRA.min(window.extra + 1),
+                false => MAX_EXTRA.min(window.extra + usize::from(window.is_too_small)),
             };
+            window.is_too_small &= window.used > 0;
         }
         self.unapplied.len() < before
     }

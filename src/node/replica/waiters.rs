@@ -62,6 +62,14 @@ impl<W> Writes<W> {
         })
     }
 
+    /// As [`take`](Self::take), but leaves the waiter of another entry.
+    pub fn take_if_of(&mut self, id: EntryId) -> Option<W> {
+        self.waiting
+            .get(&id.index)
+            .filter(|it| it.term == id.term)?;
+        self.take(id)?.ok()
+    }
+
     /// Takes the writes that an installed snapshot covers; their replies are unknown.
     pub fn take_up_to(&mut self, index: Index) -> impl Iterator<Item = W> + use<W> {
         let later = self.waiting.split_off(&(index + 1));

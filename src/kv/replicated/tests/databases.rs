@@ -202,7 +202,7 @@ fn the_clusters_policy_spares_a_database_with_settings_of_its_own() {
     let mut client = Client::newest();
     client.set_quota(200 * KIB);
     client.redis("setmemory maxmemory-policy allkeys-random");
-    client.configure(0, Quota::Unlimited, None);
+    client.configure(0, Quota::Unlimited, Some("noeviction"));
     client.fill(0, 50);
     assert_eq!(client.fill(1, 500), 500);
     assert_eq!(client.redis("DBSIZE"), ":50");
@@ -368,4 +368,38 @@ fn a_watch_from_before_the_upgrade_still_notices_a_deletion() {
     client.replica.apply(&Command::Raise { level: 7 });
     assert_eq!(client.execute(watching(0, "k", revision, false)), "*-1");
     assert_eq!(client.execute(watching(0, "other", revision, false)), "+OK");
+}
+
+#[test]
+fn no_reservation_takes_room_that_is_in_use() {
+    let mut client = Client::newest();
+    client.set_quota(400 * KIB);
+    client.redis("setmemory maxmemory-policy allkeys-lru");
+    client.fill(0, 100);
+    client.fill(1, 150);
+    let is_refused = |reply| matches!(reply, Reply::Refused(_));
+    // Database 0 could be evicted, and database 1 stays above its quota.
+    assert_eq!(
+        client.configure(1, Quota::Bytes(64 * KIB), None),
+        Reply::Done
+    );
+    let left = 400 * KIB - client.usage_of(0) - client.usage_of(1);
+    let too_large = client.configure(2, Quota::Bytes(left + KIB), None);
+    assert!(is_refused(too_large), "a reservation evicts keys");
+    assert_eq!(
+        client.configure(2, Quota::Bytes(left - KIB), None),
+        Reply::Done
+    );
+    let lowered = client.maintain(Maintenance::Quota(Quota::Bytes(390 * KIB)));
+    assert!(is_refused(lowered));
+}
+
+#[test]
+fn a_small_write_removes_few_keys_of_a_mass_expiry() {
+    let mut client = Client::newest();
+    let expiring = (0..3000).map(|key| format!("SET {key} v PX 10"));
+    client.redis(&Vec::from_iter(expiring).join(";"));
+    client.replica.at.time_ms += 100;
+    assert_eq!(client.redis("SET k v;EXISTS 999"), "+OK :0");
+    assert!(client.replica.kv.keyspace.first.len() > 2900);
 }

@@ -3,7 +3,7 @@
 use super::client::*;
 use crate::kv::etcd::request::Request;
 use crate::kv::redis::request::Job;
-use crate::kv::{Command, Kv, Op, Step, Transaction};
+use crate::kv::{Command, Kv, Op, Reply, Step, Transaction};
 use crate::machine::{At, StateMachine};
 
 fn native(steps: Vec<Step>, client: &mut Client) -> bytes::Bytes {
@@ -80,4 +80,85 @@ fn a_script_has_its_evaluated_effect_after_later_renewals() {
         "the effects differ from the reply"
     );
     client.restart();
+}
+
+#[test]
+fn a_read_counts_no_key_as_expired_at_the_time_of_a_renewal() {
+    let mut client = Client::newest();
+    let lease = client.grant(0).unwrap();
+    client.redis("SET k v PX 100");
+    client.replica.at.time_ms += 200;
+    let read = |client: &Client| {
+        let (query, kv) = (body(job(0, "EXISTS k")).into(), &client.replica.kv);
+        shown(&kv.read_redis((client.principal, &query), None, 1).unwrap())
+    };
+    client.send(Request::Renew(vec![lease])).unwrap();
+    client.restart();
+    assert_eq!(read(&client), ":1", "a running script may yet keep the key");
+    client.run(put("other", "v")).unwrap();
+    assert_eq!(read(&client), ":0");
+}
+
+/// The early reply to the last of these commands, and the one that it gets when they are applied.
+fn early_and_real(client: &Client, commands: &[bytes::Bytes]) -> (Option<Reply>, Reply) {
+    let (mut replica, mut last) = (client.replica.clone(), None);
+    let mut early = replica.kv.early_replies().unwrap();
+    for command in commands {
+        let real = replica.apply_encoded(command);
+        last = Some((early(replica.at, command), real));
+    }
+    last.unwrap()
+}
+
+#[test]
+fn a_renewal_is_answered_early_only_if_its_lease_will_exist() {
+    let client = &mut Client::newest();
+    let (id, other) = (client.grant(0).unwrap(), client.grant(0).unwrap());
+    let (lease, revoke) = (id as u64, |id: i64| Step::Revoke { lease: id as u64 });
+    for is_etcd in [false, true] {
+        let mut check = |before: &dyn Fn(&mut Client) -> bytes::Bytes, is_early: bool| {
+            let before = before(client);
+            let renewal = match is_etcd {
+                true => etcd(&Request::Renew(vec![id]), client),
+                false => native(vec![Step::Renew { lease }], client),
+            };
+            let (early, real) = early_and_real(client, &[before, renewal]);
+            assert_eq!(early, is_early.then_some(real), "a wrong early reply");
+        };
+        check(&|it| it.numbers().command(&body(job(0, "FLUSHALL"))), true);
+        check(&|it| etcd(&Request::Revoke(other), it), true);
+        check(&|it| native(vec![revoke(other)], it), true);
+        check(&|_| Command::Expire.to_bytes(), true);
+        check(&|it| etcd(&Request::Revoke(id), it), false);
+        check(&|it| native(vec![revoke(id)], it), false);
+        check(&|_| Command::Raise { level: 7 }.to_bytes(), false);
+    }
+    client.replica.at.time_ms += 10_001;
+    let late = [
+        Command::Expire.to_bytes(),
+        etcd(&Request::Renew(vec![id]), client),
+    ];
+    assert_eq!(early_and_real(client, &late).0, None, "a wrong early reply");
+}
+
+#[test]
+fn a_renewal_takes_effect_without_its_session() {
+    for is_etcd in [false, true] {
+        let client = &mut Client::newest();
+        let id = client.grant(0).unwrap();
+        client.run(leased("k", "v", id)).unwrap();
+        let renewal = match is_etcd {
+            true => etcd(&Request::Renew(vec![id]), client),
+            false => native(vec![Step::Renew { lease: id as u64 }], client),
+        };
+        let session = client.numbers().session;
+        let close = Command::CloseSession { session }.to_bytes();
+        client.replica.apply_encoded(&close);
+        client.replica.at.time_ms += 9000;
+        let reply = client.replica.apply_encoded(&renewal);
+        assert_eq!(reply, Reply::NoSession(session));
+        client.replica.at.time_ms += 9000;
+        client.replica.apply(&Command::Expire);
+        assert!(client.replica.read("k").is_some(), "the lease has expired");
+    }
 }

@@ -72,3 +72,14 @@ fn a_retry_keeps_its_place_and_an_abandoned_command_is_not_logged() {
     let batches = [(); 4].map(|()| apply(&mut replica, 10));
     assert_eq!(batches, [&[][..], &["2 slow"], &["3 slow"], &[]]);
 }
+
+#[test]
+fn commands_that_never_wait_earn_no_burst() {
+    let mut replica = leader();
+    for _ in 0..20 {
+        submit(&mut replica, 1, "slow");
+        apply(&mut replica, 0);
+    }
+    (0..20).for_each(|_| submit(&mut replica, 1, "slow"));
+    assert_eq!(apply(&mut replica, 10).len(), 1);
+}

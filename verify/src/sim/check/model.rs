@@ -10,8 +10,8 @@ use crate::sim::client::watch::{Segment, Watcher};
 use crate::sim::client::workload::ACCOUNTS;
 use crate::sim::{Failure, Time};
 use raftkv::kv::{
-    Change, Changed, Command, Expiry, Kv, Limits, Outcome, Query, Reply, Revision, SessionId, Step,
-    Transacted, Transaction, Values,
+    Change, Changed, Command, Expiry, Kv, Limits, Op, Outcome, Query, Reply, Revision, SessionId,
+    Step, Transacted, Transaction, Values,
 };
 use raftkv::machine::{At, StateMachine};
 use raftkv::raft::Index;
@@ -26,11 +26,18 @@ pub const MAX_LATE_MS: u64 = 5000;
 pub struct ModelChecker<'a> {
     model: Model,
     last: At,
+    version: u32,
     quota: LoggedQuota,
     /// The reply of each executed operation; `None` for Redis requests and if the quota refused it.
     executed: BTreeMap<(SessionId, u64), Option<Reply>>,
     /// The clients' multi-key reads, by the revision in their replies.
     reads: BTreeMap<Revision, Vec<Read<'a>>>,
+}
+
+/// A renewal takes effect even if its session refuses it.
+fn is_renewal(op: &Op) -> bool {
+    let renews = |step: &_| matches!(step, Step::Renew { .. });
+    matches!(op, Op::Transact(it) if it.conditions.is_empty() && it.then.iter().all(renews))
 }
 
 /// An atomic read of several keys.
@@ -62,6 +69,7 @@ impl<'a> ModelChecker<'a> {
         }
         Self {
             model: Model::default(),
+            version: 1,
             last: At {
                 index: 0,
                 time_ms: 0,
@@ -91,14 +99,21 @@ impl<'a> ModelChecker<'a> {
         if let Some(number) = RedisRequest::number_of(command) {
             // A Redis request uses another database, but first expires keys in all databases.
             if super::replay::was_executed(reply) && self.executed.insert(number, None).is_none() {
-                self.model.expire(at);
+                let time_ms = RedisRequest::evaluated_ms(command).unwrap_or(at.time_ms);
+                match self.version {
+                    ..7 => self.model.expire(at),
+                    _ => raftkv::testkit::expire_keys(&mut self.model, At { time_ms, ..at }),
+                }
             }
             return Ok(());
         }
         let quota = self.quota.bytes().map(|it| it.saturating_sub(elsewhere));
         let command: Command = codec::decode(command).expect("the store has executed it");
         match command {
-            Command::Raise { .. } => self.model.raise(at),
+            Command::Raise { level } => {
+                self.version = self.version.max(level);
+                self.model.raise(at);
+            }
             Command::Expire => self.model.expire(at),
             Command::Execute {
                 session, seq, op, ..
@@ -115,6 +130,13 @@ impl<'a> ModelChecker<'a> {
                     );
                     return Err(Failure::new("the store matches the model", detail));
                 }
+            }
+            Command::Execute { op, .. }
+                if self.version >= 7
+                    && matches!(reply, Reply::NoSession(_) | Reply::TooManyInFlight)
+                    && is_renewal(&op) =>
+            {
+                self.model.execute(at, &op);
             }
             _ => {}
         }

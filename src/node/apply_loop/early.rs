@@ -1,0 +1,90 @@
+//! Sends [early replies](StateMachine::early_replies) from the ticker while the `apply` thread is
+//! busy with a slow command.
+
+use std::collections::BTreeMap;
+
+use super::answers::Answers;
+use crate::machine::{At, EarlyReplies, StateMachine};
+use crate::node::outcome::Waiter;
+use crate::node::runtime::sync::Mutex;
+use crate::node::shared::Shared;
+use crate::raft::{Entry, Index, Payload, RoleName};
+
+/// The most entries that one tick looks at.
+const ENTRIES_PER_TICK: u64 = 4096;
+
+/// Lock order: after the machine, before the replica.
+pub(super) struct Early<R>(Mutex<Option<Running<R>>>);
+
+struct Running<R> {
+    replies: EarlyReplies<R>,
+    /// The first entry that `replies` has not seen.
+    next: Index,
+    /// Those of the rest of the batch. The replica has the later ones.
+    waiters: BTreeMap<Index, Waiter<R>>,
+}
+
+impl<R> Default for Early<R> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+type Entries<R> = [(Entry, Option<Waiter<R>>)];
+
+/// Calls `apply`, which applies the slow command at `index`. `rest` follows it in the batch.
+pub(super) fn beside<S: StateMachine, T>(
+    shared: &Shared<S>,
+    (state, index): (&mut S, Index),
+    rest: &mut Entries<S::Reply>,
+    apply: impl FnOnce(&mut S) -> T,
+) -> T {
+    let leads = |_: &_| shared.replica().raft().role() == RoleName::Leader;
+    let Some(replies) = state.early_replies().filter(leads) else {
+        return apply(state);
+    };
+    let early = &shared.execution.early.0;
+    let waiters = rest.iter_mut().filter_map(|(entry, waiter)| {
+        let is_candidate = matches!(&entry.payload, Payload::Command(it) if !S::is_slow(it));
+        Some((entry.id.index, waiter.take_if(|_| is_candidate)?))
+    });
+    *early.lock() = Some(Running {
+        replies,
+        next: index,
+        waiters: waiters.collect(),
+    });
+    let result = apply(state);
+    let running = early.lock().take();
+    for (later, waiter) in running.into_iter().flat_map(|it| it.waiters) {
+        rest[(later - index - 1) as usize].1 = Some(waiter);
+    }
+    result
+}
+
+/// Call at each tick.
+pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
+    let mut early = shared.execution.early.0.lock();
+    let Some(running) = early.as_mut() else {
+        return;
+    };
+    let entries: Vec<Entry> = {
+        let replica = shared.replica();
+        let (raft, first) = (replica.raft(), running.next);
+        let committed = first..=raft.commit().min(first + ENTRIES_PER_TICK);
+        committed.map_while(|it| raft.entry(it).cloned()).collect()
+    };
+    let mut answers = Answers::new();
+    for entry in entries {
+        let (index, time_ms) = (entry.id.index, entry.time_ms);
+        running.next = index + 1;
+        if let Payload::Command(command) = entry.payload
+            && let Some(reply) = (running.replies)(At { index, time_ms }, &command)
+            && let Some(waiter) =
+                (running.waiters.remove(&index)).or_else(|| shared.replica().take_waiter(entry.id))
+        {
+            answers.add::<S>((waiter, command), reply);
+        }
+    }
+    drop(early);
+    answers.send(shared, None);
+}
