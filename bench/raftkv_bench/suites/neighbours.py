@@ -80,7 +80,10 @@ def neighbours(run: Run) -> None:
         }
         for _ in range(run.options.rounds):
             for label, command in run.select(reads).values():
-                for name, load in ("alone", nullcontext()), ("busy", repeating(port, clients, command)):
+                for name, load in (
+                    ("alone", nullcontext()),
+                    ("busy", repeating(port, clients, command)),
+                ):
                     with load:
                         table.add(label, name, write_for(port, seconds))
                 # The reads of the closed connections end first.

@@ -115,7 +115,9 @@ def verify(run: Run) -> None:
 
 
 def scans(run: Run) -> None:
-    """Puts at a fixed rate while many clients repeat `kvcli scan --all`."""
+    """Puts at a fixed rate while many clients repeat `kvcli scan --all`. Those run in the idle
+    scheduling class, as if they had machines of their own.
+    """
     keys, count = run.options.keys, run.options.scans
     load = Load(clients=4, keys=keys, rate=run.options.rate or 500)
     with run.started(Raftkv(), keys) as cluster:
