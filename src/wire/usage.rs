@@ -26,6 +26,7 @@ pub(crate) struct DatabaseUsage {
 }
 
 /// Whether [`Status::databases`] or [`Status::for_database`] is the way to read this gauge.
+#[cfg(feature = "cli")]
 pub(crate) fn is_database_gauge(name: &str) -> bool {
     let rest = name.strip_prefix("db").and_then(|it| it.split_once('_'));
     let names = [
@@ -41,6 +42,7 @@ pub(crate) fn is_database_gauge(name: &str) -> bool {
 
 impl Status {
     /// Empty while only database 0 is in use, and below cluster version 7.
+    #[cfg(feature = "cli")]
     pub(crate) fn databases(&self) -> Vec<DatabaseUsage> {
         (0..16).filter_map(|number| self.database(number)).collect()
     }

@@ -25,7 +25,12 @@ class Kubernetes:
     """The control plane, and a client of its API."""
 
     def __init__(
-        self, sandbox: Sandbox, cluster: Cluster, name: str, cache: bool, options: Iterable[str] = ()
+        self,
+        sandbox: Sandbox,
+        cluster: Cluster,
+        name: str,
+        cache: bool,
+        options: Iterable[str] = (),
     ) -> None:
         self.port = sandbox.port()
         self.token = secrets.token_hex(16)

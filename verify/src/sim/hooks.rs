@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use raftkv::audit::Record;
 use raftkv::kv::{self, Kv, Reply};
-use raftkv::machine::{At, Gate, Resources, StateMachine};
+use raftkv::machine::{At, EarlyReplies, Gate, Resources, StateMachine};
 use raftkv::raft::Index;
 use raftkv::users::Users;
 
@@ -68,6 +68,11 @@ impl<H: Hooks> StateMachine for Hooked<H> {
 
     fn discard(&mut self) {
         self.kv.discard();
+    }
+
+    // No tick occurs while the simulator applies a command.
+    fn early_replies(&self) -> Option<EarlyReplies<Self::Reply>> {
+        None
     }
 
     fn copy(&self) -> Option<Self> {
