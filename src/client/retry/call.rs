@@ -283,7 +283,10 @@ impl Call {
 
     /// Moves the deadline to `until`, within [`LONGEST_CALL`]. Never shortens the call.
     pub(crate) fn prolong(&mut self, until: Duration) {
-        self.deadline = self.deadline.max(until.min(self.started + LONGEST_CALL));
+        // A request that a server finds invalid gets no better by waiting.
+        if !(self.failures.values()).any(|it| matches!(it, AttemptError::Invalid(_))) {
+            self.deadline = self.deadline.max(until.min(self.started + LONGEST_CALL));
+        }
     }
 
     /// The time at which the call ends at the latest.

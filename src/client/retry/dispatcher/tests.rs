@@ -318,3 +318,18 @@ fn a_write_that_a_full_session_refused_acknowledges_the_replies_since() {
     };
     assert_eq!((seq, lowest_unanswered), (2, 2), "the session stays full");
 }
+
+#[test]
+fn a_request_that_a_server_finds_invalid_is_not_prolonged() {
+    let mut dispatcher = dispatcher();
+    dispatcher.begin(Duration::ZERO, write("x"), "write");
+    let opening = asked(&mut dispatcher);
+    answer(&mut dispatcher, &opening, reply(Reply::Opened(40)));
+    let first = asked(&mut dispatcher);
+    answer(&mut dispatcher, &first, Answer::Unknown(Doubt::Timeout));
+    let second = asked(&mut dispatcher);
+    answer(&mut dispatcher, &second, Answer::Invalid("too long".into()));
+    let (id, late) = (second.errand, Answer::Unknown(Doubt::Timeout));
+    dispatcher.prolong(PATIENCE, id, Ok(&late), || true);
+    assert_eq!(dispatcher.in_flight[&id].call.deadline(), PATIENCE);
+}
