@@ -79,6 +79,8 @@ pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String
             Ok(None)
         }
         Command::User(UserCommand::Add { grants, .. }) if !grants.is_empty() => Ok(None),
+        // Scheduled backups of those who use only database 0 must go on.
+        Command::Backup(BackupCommand::Make { .. }) if number == 0 => Ok(Some(no_effect(number))),
         Command::Backup(BackupCommand::Make { .. }) => refusal("a backup holds all databases"),
         Command::Backup(BackupCommand::Restore { .. }) => Ok(None),
         Command::User(_)

@@ -40,6 +40,8 @@ pub struct Capacity {
     pub quota: Option<u64>,
     /// That of each database with its own quota, and that of the others.
     shares: [Option<Share>; DATABASES as usize + 1],
+    /// The policy and the usage of each database that evicts within the shared quota.
+    caches: [Option<(Policy, u64)>; DATABASES as usize],
 }
 
 impl Capacity {
@@ -47,23 +49,26 @@ impl Capacity {
     pub fn of(status: &Status) -> Option<Self> {
         let mut shares = [None; _];
         let mut shared = u16::MAX;
-        let mut policy = None;
+        let mut caches = [None; _];
         for it in status.databases() {
+            let number = usize::from(it.number);
             if it.quota.is_some() {
-                let own = Share::of(&status.for_database(it.number), 1 << it.number);
-                (shares[usize::from(it.number)], shared) = (own, shared ^ 1 << it.number);
+                shares[number] = Share::of(&status.for_database(it.number), 1 << number);
+                shared ^= 1 << number;
             } else {
-                policy = policy.or(it.policy.and_then(Policy::from_number).filter(evicts));
+                let policy = it.policy.and_then(Policy::from_number).filter(evicts);
+                caches[number] = policy.map(|policy| (policy, it.used));
             }
         }
         let shared = Share::of(&status.for_shared_quota(), shared);
-        shares[usize::from(DATABASES)] = shared.map(|share| Share {
-            policy: policy.unwrap_or(share.policy),
-            ..share
-        });
+        shares[usize::from(DATABASES)] = shared;
         let largest = shares.iter().flatten().map(|share| share.quota).max()?;
         let quota = shared.map(|_| largest);
-        Some(Self { quota, shares })
+        Some(Self {
+            quota,
+            shares,
+            caches,
+        })
     }
 
     /// Whether so many bytes fit, whichever databases they go to.
@@ -77,12 +82,18 @@ impl Capacity {
         let mut warnings = Vec::new();
         for share in self.shares.iter().flatten() {
             let all = (0..).zip(&effect.changes);
-            let own = all.filter(|(number, _)| share.databases >> number & 1 == 1);
+            let mut own = all.filter(|(number, _)| share.databases >> number & 1 == 1);
             let (mut added, mut freed, mut peak) = (0, 0, 0);
-            for (_, it) in own {
+            for (_, it) in own.clone() {
                 (added, freed, peak) = (added + it.added, freed + it.freed, peak + it.peak);
             }
-            warnings.extend(share.check(added.saturating_sub(freed), peak.min(effect.peak))?);
+            let growth = added.saturating_sub(freed);
+            let makes_room = |(number, change): (usize, &Change)| {
+                let (policy, used) = self.caches[number]?;
+                (share.has_room_for(growth.saturating_sub(used + change.added))).then_some(policy)
+            };
+            let policy = own.find_map(makes_room).unwrap_or(share.policy);
+            warnings.extend(Share { policy, ..*share }.check(growth, peak.min(effect.peak))?);
         }
         Ok((!warnings.is_empty()).then(|| warnings.join("\n")))
     }

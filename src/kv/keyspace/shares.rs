@@ -155,7 +155,8 @@ impl Keyspace {
         match cluster.filter(|_| self.reserved() > 0) {
             Some(cluster) if cluster < self.needed_quota() => Err(format!(
                 "a quota of {cluster} bytes is too small: the quotas of single databases and the \
-                 keys of the others take {}; lower their quotas first (kvcli --db N quota)",
+                 keys of the others take {}; lower their quotas, or give a full cache one, first \
+                 (kvcli --db N quota)",
                 self.needed_quota()
             )),
             _ => Ok(()),
