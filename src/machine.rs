@@ -166,9 +166,9 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
-    /// Called on the leader before a [slow](Self::is_slow) command is applied. While that runs,
-    /// another thread passes it and the commands after it to the result, which must be quick.
-    /// Clients get the returned replies at once. The commands are still applied in order.
+    /// Called before a [slow](Self::is_slow) command is applied. While that runs, another thread
+    /// passes it and the commands after it to the result, which must be quick. Clients get the
+    /// returned replies at once. The commands are still applied in order.
     fn early_replies(&self) -> Option<EarlyReplies<Self::Reply>> {
         None
     }

@@ -166,14 +166,13 @@ impl Task {
             .job
             .calls()
             .fold(0, |all, call| all | call.flags().unwrap_or(0));
-        let kind = if self.is_logged || flags & WRITE != 0 {
-            WRITE | flags & SLOW
-        } else if flags & SLOW != 0 || self.job.size() > HARMLESS_BYTES {
+        let logged = if self.is_logged { WRITE } else { 0 };
+        let long = if self.job.size() > HARMLESS_BYTES {
             SLOW
         } else {
             0
         };
-        flags & (SCRIPT | SINCE_V6) | kind
+        flags & (SCRIPT | SINCE_V6 | WRITE | SLOW) | logged | long
     }
 
     /// Whether the task costs too little to kill a leader.

@@ -94,8 +94,10 @@ impl RedisRequest {
     /// script that it has executed already.
     pub fn is_empty(command: &[u8]) -> bool {
         let body = Envelope::open(command).and_then(|it| Body::open(it.body));
-        // The visit stops at the first job.
-        body.is_some_and(|body| body.for_each(&|_| Bytes::new(), |_| None).is_some())
+        // The visit stops at the first job that has a step.
+        let visit =
+            |body: Body| body.for_each(&|_| Bytes::new(), |job| job.steps.is_empty().then_some(()));
+        body.and_then(visit).is_some()
     }
 
     /// The revision at which the store has executed the request.

@@ -12,20 +12,23 @@ use super::{Kv, renewals};
 use crate::kv::LeaseId;
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
 use crate::kv::api::logged::Logged;
+use crate::kv::api::maintenance::Maintenance;
 use crate::kv::api::transaction::StepOf;
 use crate::kv::etcd::lease_ids;
 use crate::kv::etcd::request::Request;
 use crate::kv::policy::cluster_version;
 use crate::machine::{At, StateMachine};
-use crate::users::Principal;
+use crate::users::{Principal, UserId};
 
 /// A longer etcd request is not decoded, which would copy it.
 const MAX_DECODED: usize = 64 << 10;
 
 pub(super) struct EarlyRenewals {
-    /// `None` after a command whose effect on renewals is unknown, such as a change of users.
+    /// `None` after a command whose effect on renewals is unknown, such as a fork.
     copy: Option<Kv>,
     revoked: BTreeSet<LeaseId>,
+    /// The users whose rights may have changed.
+    changed: BTreeSet<UserId>,
 }
 
 /// What a command does to leases.
@@ -34,6 +37,7 @@ enum Effect {
     /// Empty for the opening of a session. `None` stands for an unknown lease.
     Renews(Vec<Option<LeaseId>>),
     Revokes(Vec<LeaseId>),
+    ChangesUser(String),
     Unknown,
 }
 
@@ -44,6 +48,7 @@ impl EarlyRenewals {
         (has_leases && kv.version >= cluster_version::DATABASES).then(|| Self {
             copy: Some(kv.clone()),
             revoked: BTreeSet::new(),
+            changed: BTreeSet::new(),
         })
     }
 
@@ -52,8 +57,17 @@ impl EarlyRenewals {
         match effect(copy, command) {
             Effect::Nothing => {}
             Effect::Revokes(leases) => self.revoked.extend(leases),
-            Effect::Unknown => self.copy = None,
+            // The first user locks out anonymous clients.
+            Effect::ChangesUser(name) if !copy.users.is_empty() => {
+                (self.changed).extend(copy.users.named(&name).map(|user| user.id));
+            }
+            Effect::ChangesUser(_) | Effect::Unknown => self.copy = None,
             Effect::Renews(leases) => {
+                let user = Principal::read(command).ok()?.0.user();
+                if user.is_some_and(|id| self.changed.contains(&id) || copy.users.get(id).is_none())
+                {
+                    return None;
+                }
                 let deadlines = &copy.keyspace.first.details()?.deadlines;
                 let will_exist = |id: &Option<LeaseId>| {
                     let id = id.filter(|id| !self.revoked.contains(id));
@@ -76,7 +90,12 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
     let find = |id| lease_ids::find(&kv.keyspace.first.details()?.deadlines, id);
     match Logged::open(command) {
         Logged::Redis(_) | Logged::Reads(_) => Effect::Nothing,
-        Logged::Maintenance(..) | Logged::Administration(..) => Effect::Unknown,
+        Logged::Maintenance(_, Maintenance::Fork { .. }) => Effect::Unknown,
+        Logged::Maintenance(..) => Effect::Nothing,
+        Logged::Administration(_, command) => match command.user_change() {
+            Some((_, change)) => Effect::ChangesUser(change.name().into()),
+            None => Effect::Nothing,
+        },
         // A revocation is short.
         Logged::Etcd(envelope) if envelope.body.len() > MAX_DECODED => Effect::Nothing,
         Logged::Etcd(envelope) => match Request::decode(envelope.body) {
@@ -96,7 +115,7 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
 fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
     let transaction = match op {
         OpOf::Transact(transaction) => transaction,
-        OpOf::ChangeUsers(_) => return Effect::Unknown,
+        OpOf::ChangeUsers(change) => return Effect::ChangesUser(change.name().into()),
         _ => return Effect::Nothing,
     };
     let (mut renewed, mut revoked) = (Vec::new(), Vec::new());

@@ -8,7 +8,7 @@ use crate::machine::{At, EarlyReplies, StateMachine};
 use crate::node::outcome::Waiter;
 use crate::node::runtime::sync::Mutex;
 use crate::node::shared::Shared;
-use crate::raft::{Entry, Index, Payload, RoleName};
+use crate::raft::{Entry, Index, Payload};
 
 /// The most entries that one tick looks at.
 const ENTRIES_PER_TICK: u64 = 4096;
@@ -39,8 +39,8 @@ pub(super) fn beside<S: StateMachine, T>(
     rest: &mut Entries<S::Reply>,
     apply: impl FnOnce(&mut S) -> T,
 ) -> T {
-    let leads = |_: &_| shared.replica().raft().role() == RoleName::Leader;
-    let Some(replies) = state.early_replies().filter(leads) else {
+    // A follower too may be elected before the command ends.
+    let Some(replies) = state.early_replies() else {
         return apply(state);
     };
     let early = &shared.execution.early.0;

@@ -3,8 +3,9 @@
 use super::client::*;
 use crate::kv::etcd::request::Request;
 use crate::kv::redis::request::Job;
-use crate::kv::{Command, Kv, Op, Reply, Step, Transaction};
+use crate::kv::{Command, Kv, Maintenance, Op, Reply, Step, Transaction};
 use crate::machine::{At, StateMachine};
+use crate::users::{Change, Grant, Principal, Right};
 
 fn native(steps: Vec<Step>, client: &mut Client) -> bytes::Bytes {
     let numbers = client.numbers();
@@ -129,6 +130,8 @@ fn a_renewal_is_answered_early_only_if_its_lease_will_exist() {
         check(&|it| etcd(&Request::Revoke(other), it), true);
         check(&|it| native(vec![revoke(other)], it), true);
         check(&|_| Command::Expire.to_bytes(), true);
+        let checkpoint = Principal::Node.with_header(&Maintenance::Checkpoint.to_bytes());
+        check(&|_| checkpoint.clone(), true);
         check(&|it| etcd(&Request::Revoke(id), it), false);
         check(&|it| native(vec![revoke(id)], it), false);
         check(&|_| Command::Raise { level: 7 }.to_bytes(), false);
@@ -160,5 +163,39 @@ fn a_renewal_takes_effect_without_its_session() {
         client.replica.at.time_ms += 9000;
         client.replica.apply(&Command::Expire);
         assert!(client.replica.read("k").is_some(), "the lease has expired");
+    }
+}
+
+#[test]
+fn a_change_of_one_user_delays_only_that_users_renewals() {
+    let client = &mut Client::newest();
+    let change = |client: &mut Client, change| {
+        let (numbers, op) = (client.numbers(), Op::ChangeUsers(change));
+        let command = super::numbered(numbers.session, numbers.seq, 1, op);
+        Principal::Node.with_header(&command.to_bytes())
+    };
+    for name in ["root", "bob", "ann"] {
+        let grants = vec![Grant {
+            right: Right::Admin,
+            prefix: "".into(),
+        }];
+        let (name, password) = (name.into(), "hash".into());
+        let add = change(
+            client,
+            Change::Add {
+                name,
+                password,
+                grants,
+            },
+        );
+        client.replica.apply_encoded(&add);
+    }
+    client.principal = Principal::NodeFor(client.replica.at.index);
+    let id = client.grant(0).unwrap();
+    for (name, is_early) in [("bob", true), ("ann", false)] {
+        let remove = change(client, Change::Remove { name: name.into() });
+        let renewal = client.command(&Request::Renew(vec![id]).encode());
+        let (early, real) = early_and_real(client, &[remove, renewal]);
+        assert_eq!(early, is_early.then_some(real), "a wrong early reply");
     }
 }
