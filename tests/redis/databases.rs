@@ -140,9 +140,10 @@ fn every_database_counts_against_the_quota_and_the_disk_reserve() {
             );
         }
         let seq = store.kv.revision();
+        // Small enough that even its estimated growth fits into an empty store.
         let op = Op::Put {
             key: "key".into(),
-            value: value.clone().into(),
+            value: vec![0; 700_000].into(),
         };
         let put = Command::Execute {
             session: store.session,
