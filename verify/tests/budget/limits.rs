@@ -221,14 +221,20 @@ fn a_native_transaction_that_exceeds_the_budget_changes_nothing() {
 /// A script that did not count as slow would be applied on the event loop.
 #[test]
 fn a_script_of_quick_commands_on_large_data_counts_as_slow() {
-    let mut store = Store::newest();
-    store.load("rpush k", [vec![name(1, MAX_VALUE)]]);
-    for (moves, is_slow) in [(0, false), (5, true)] {
+    // From cluster version 7, all effects carry the time of their evaluation, and so need it.
+    for (version, moves, is_slow, needed) in [
+        (6, 0, false, 5),
+        (6, 5, true, 6),
+        (7, 0, false, 7),
+        (7, 5, true, 7),
+    ] {
+        let mut store = Store::new(version);
+        store.load("rpush k", [vec![name(1, MAX_VALUE)]]);
         let script = format!("for i = 1, {moves} do redis.call('rpoplpush', 'k', 'k') end");
         let request = RedisRequest::new(0, &["eval", &script, "0"]).unwrap();
         let command = store.kv.evaluate(store.next(), &store.command(&request));
         assert_eq!(Kv::is_slow(&command), is_slow);
-        assert_eq!(Kv::level_of(&command), if is_slow { 6 } else { 5 });
+        assert_eq!(Kv::level_of(&command), needed);
         assert_eq!((store.kv.gate())(&command), Ok(()));
     }
 }
