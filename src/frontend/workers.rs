@@ -17,8 +17,8 @@ const MAX_THREADS: usize = 4;
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// The pool limits the threads for each kind separately. A stream holds its thread while a slow
-/// client reads, and with one shared limit a few such clients would block all reads and uploads.
+/// A kind of work, with its own limit on threads. A streamed reply holds a thread until its client
+/// has read it. Under one shared limit, a few slow clients would block all reads and uploads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A read whose reply is sent in pieces, as fast as its client takes them.

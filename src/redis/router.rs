@@ -159,8 +159,8 @@ impl Task {
 
     /// The flags that all jobs of a batch must share. Otherwise a read would wait for the log, a
     /// full disk would refuse a delete with a growing write, a write would wait for a script, or an
-    /// old command would be refused with a new one during an upgrade. A task is [`SLOW`] if it may
-    /// be expensive.
+    /// old command would be refused with a new one during an upgrade. [`SLOW`] separates the tasks
+    /// that may be expensive, so that a small request does not wait in a batch with them.
     fn needs(&self) -> Flags {
         let flags = self
             .job

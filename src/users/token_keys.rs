@@ -1,4 +1,5 @@
-//! The public keys with which nodes sign login tokens. They need cluster version 7.
+//! Stores each node's public key, from cluster version 7, so that every node can verify the etcd
+//! tokens that another node has signed. A token signed with any other key is refused.
 //!
 //! The keys are part of the user table, so a node that has confirmed its users knows every key.
 

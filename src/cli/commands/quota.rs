@@ -190,7 +190,7 @@ fn set_for_cluster(clerk: &Clerk, args: Args) -> Result<(), Failure> {
         set_quota(quota)?;
         return Ok(set_policy(policy)?);
     }
-    // The policy comes first, so that a lower quota evicts nothing under the old one.
+    // Set the policy first: a lowered quota would otherwise make the old policy evict keys.
     set_policy(policy)?;
     let result = set_quota(quota);
     if let (Err(Error::No { .. }), Some(former)) = (&result, former) {

@@ -15,7 +15,7 @@
 //! | `members_report`, `resources` | what the leader reports of the members' progress and capacity |
 //! | `memory_pressure` | when a copy of the state has retained too much memory |
 //! | `retries` | which entry in the log answers a retried request |
-//! | `slow_commands` | how many slow commands of a user are logged ahead of the state machine |
+//! | `slow_commands` | when a user's expensive command must wait, so that others are not delayed |
 //! | `snapshot_policy` | when to take a snapshot |
 //! | `timed_proposal`, `unix_clock` | when the leader proposes expiry and clock commands |
 

@@ -1,5 +1,6 @@
-//! Clients that run the front ends' [forwarding policy](ForwardingPolicy): they follow the leader
-//! that one node hears, wait longer while there is one, and give up requests that nobody awaits.
+//! Lets a simulated client act as one node's front end, so that faults test the
+//! [forwarding policy](ForwardingPolicy). The client sends requests to that node's leader, extends
+//! their deadlines while a leader exists, and drops a request whose sender has disconnected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
