@@ -43,3 +43,9 @@ pub fn last_notices(store: &Kv) -> Vec<u8> {
     }
     found
 }
+
+/// A store that passes `hook` each Redis write, script and local read before it runs them. A hook
+/// that blocks makes the request last as long as a test needs, on any machine.
+pub fn with_redis_hook(store: Kv, hook: fn(&[u8])) -> Kv {
+    store.with_redis_hook(hook)
+}

@@ -1,16 +1,64 @@
 //! One client's expensive requests beside the requests of others.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use raftkv::kv::{Kv, Limits};
-use raftkv::raft::Payload;
+use raftkv::testkit::store::with_redis_hook;
 use serde_json::json;
 
 use crate::common::native::clerk_at;
 use crate::common::resp::{Client, strings};
 use crate::common::{Nodes, PATIENCE, gateway, wait_until};
+
+/// Keeps a Redis request that contains the word `paused` running until the test resumes it.
+struct Pause {
+    is_reached: AtomicBool,
+    is_over: AtomicBool,
+}
+
+impl Pause {
+    const fn new() -> Self {
+        Self {
+            is_reached: AtomicBool::new(false),
+            is_over: AtomicBool::new(false),
+        }
+    }
+
+    fn hook(&self, request: &[u8]) {
+        if request.windows(6).any(|it| it == b"paused") {
+            self.is_reached.store(true, Ordering::SeqCst);
+            wait_until("not resumed", || self.is_over.load(Ordering::SeqCst));
+        }
+    }
+
+    /// Waits for the request, and resumes it once `work` has returned.
+    fn during(&self, work: impl FnOnce()) {
+        let is_reached = || self.is_reached.load(Ordering::SeqCst);
+        wait_until("the request has not begun", is_reached);
+        work();
+        self.is_over.store(true, Ordering::SeqCst);
+    }
+}
+
+fn node_with(hook: fn(&[u8])) -> Nodes {
+    Nodes::of_store(|| with_redis_hook(Kv::new(Limits::default()), hook))
+}
+
+/// Grants a lease. The result renews it with the native protocol and with etcd's.
+fn renewals(nodes: &Nodes) -> impl FnOnce() {
+    let at = nodes.address(0);
+    let clerk = clerk_at(vec![at.to_string()], PATIENCE);
+    let lease = clerk.grant(Duration::from_secs(600)).unwrap();
+    move || {
+        clerk.renew(lease).unwrap();
+        let request = json!({"ID": lease.to_string()});
+        let mut stream = gateway::Client::connect(at, "");
+        assert_eq!(stream.stream("lease/keepalive", &request.to_string()), 200);
+        let reply = stream.chunk().unwrap();
+        assert_eq!(reply["result"]["TTL"], "600", "{reply}");
+    }
+}
 
 /// Fills the sorted set `large`, and returns a command that takes long to read it.
 fn expensive_read(client: &mut Client) -> &'static str {
@@ -40,88 +88,36 @@ fn an_expensive_read_at_any_node_sees_the_writes_before_it() {
 
 #[test]
 fn an_expensive_read_holds_no_lock_that_a_write_needs() {
-    let nodes = Nodes::steady(1);
+    static PAUSE: Pause = Pause::new();
+    let nodes = node_with(|request| PAUSE.hook(request));
     let (mut reader, mut writer) = (nodes.client(0), nodes.client(0));
-    let read = format!("{}\r\n", expensive_read(&mut writer));
-    reader.write(format!("MULTI\r\n{}", read.repeat(100)).as_bytes());
-    (0..=100).for_each(|_| drop(reader.answer()));
-    let has_ended = AtomicBool::new(false);
-    let writes = thread::scope(|scope| {
-        scope.spawn(|| {
-            assert!(reader.ask("EXEC").starts_with("*100\r\n:20000\r\n"));
-            has_ended.store(true, Ordering::SeqCst);
-        });
-        let writes = (0..50).take_while(|_| {
-            assert_eq!(writer.ask("SET k v"), "+OK\r\n");
-            !has_ended.load(Ordering::SeqCst)
-        });
-        writes.count()
-    });
-    assert_eq!(writes, 50, "writes wait for an expensive read");
+    let read = expensive_read(&mut writer);
+    reader.write(format!("MULTI\r\nGET paused\r\n{read}\r\n").as_bytes());
+    (0..3).for_each(|_| drop(reader.answer()));
+    reader.send("EXEC");
+    PAUSE.during(|| assert_eq!(writer.ask("SET k v"), "+OK\r\n"));
+    assert_eq!(reader.answer(), "*2\r\n$-1\r\n:20000\r\n");
 }
 
 #[test]
 #[cfg(feature = "lua")]
 fn leases_are_renewed_while_a_script_runs() {
-    let limit = Some(Kv::MAX_SCRIPT_TIME_LIMIT);
-    let nodes = Nodes::of_store(|| Kv::new(Limits::default()).with_script_time_limit(limit));
-    let at = nodes.address(0);
-    let clerk = clerk_at(vec![at.to_string()], PATIENCE);
-    let lease = clerk.grant(Duration::from_secs(600)).unwrap();
-    let has_ended = AtomicBool::new(false);
-    let renewals = thread::scope(|scope| {
-        scope.spawn(|| {
-            let reply = nodes.client(0).eval("while true do end", "0");
-            assert!(reply.contains("time limit"), "{reply}");
-            has_ended.store(true, Ordering::SeqCst);
-        });
-        // A renewal counts if it began while the script held up a write.
-        let mut writer = nodes.client(0);
-        writer
-            .socket()
-            .set_read_timeout(Some(Duration::from_millis(300)))
-            .unwrap();
-        loop {
-            writer.send("SET k v");
-            if writer.try_answer().is_err() || has_ended.load(Ordering::SeqCst) {
-                break;
-            }
-        }
-        clerk.renew(lease).unwrap();
-        let request = json!({"ID": lease.to_string()});
-        let mut stream = gateway::Client::connect(at, "");
-        assert_eq!(stream.stream("lease/keepalive", &request.to_string()), 200);
-        let reply = stream.chunk().unwrap();
-        assert_eq!(reply["result"]["TTL"], "600", "{reply}");
-        !has_ended.load(Ordering::SeqCst)
-    });
-    assert!(renewals, "renewals wait for the script");
+    static PAUSE: Pause = Pause::new();
+    let nodes = node_with(|request| PAUSE.hook(request));
+    let (mut slow, renew) = (nodes.client(0), renewals(&nodes));
+    slow.send("EVAL return(redis.call(ARGV[1],KEYS[1])) 1 paused INCR");
+    PAUSE.during(renew);
+    assert_eq!(slow.answer(), ":1\r\n");
 }
 
 #[test]
 fn leases_are_renewed_while_a_transaction_runs() {
-    let nodes = Nodes::steady(1);
-    let (at, mut slow) = (nodes.address(0), nodes.client(0));
-    let read = format!("{}\r\n", expensive_read(&mut slow));
-    let clerk = clerk_at(vec![at.to_string()], PATIENCE);
-    let lease = clerk.grant(Duration::from_secs(600)).unwrap();
-    slow.write(format!("MULTI\r\nINCR n\r\n{}", read.repeat(200)).as_bytes());
-    (0..=201).for_each(|_| drop(slow.answer()));
-    // The transaction is the only long command.
-    let is_long = |it: &Payload| matches!(it, Payload::Command(bytes) if bytes.len() > 2000);
-    let is_running = || {
-        nodes.nodes[0].with_raft(|raft| {
-            let mut unapplied = raft.applied_index() + 1..=raft.commit();
-            unapplied.any(|index| is_long(&raft.entry(index).unwrap().payload))
-        })
-    };
+    static PAUSE: Pause = Pause::new();
+    let nodes = node_with(|request| PAUSE.hook(request));
+    let (mut slow, renew) = (nodes.client(0), renewals(&nodes));
+    slow.write(b"MULTI\r\nINCR paused\r\nZINTERCARD 2 a b\r\n");
+    (0..3).for_each(|_| drop(slow.answer()));
     slow.send("EXEC");
-    wait_until("the transaction is not committed", is_running);
-    clerk.renew(lease).unwrap();
-    let request = json!({"ID": lease.to_string()});
-    let mut stream = gateway::Client::connect(at, "");
-    assert_eq!(stream.stream("lease/keepalive", &request.to_string()), 200);
-    assert_eq!(stream.chunk().unwrap()["result"]["TTL"], "600");
-    assert!(is_running(), "renewals wait for the transaction");
-    assert!(slow.answer().starts_with("*201\r\n"));
+    PAUSE.during(renew);
+    assert_eq!(slow.answer(), "*2\r\n:1\r\n:0\r\n");
 }

@@ -121,6 +121,8 @@ pub struct Kv {
     memory_limit: Option<u64>,
     /// The work of the budget. Only tests change it.
     max_work: u64,
+    /// Sees a Redis request before it runs, so that a test can pause it. Only tests set it.
+    redis_hook: fn(&[u8]),
     /// The latest checkpoint with its log index, until the node takes it.
     checkpoint: Option<Box<(u64, Snapshot)>>,
 }
@@ -167,6 +169,7 @@ impl Kv {
             verify_interval: Some(Self::VERIFY_INTERVAL),
             memory_limit: None,
             max_work: MAX_WORK,
+            redis_hook: |_| {},
             checkpoint: None,
         }
     }
@@ -198,6 +201,12 @@ impl Kv {
 
     pub(crate) fn with_max_work(mut self, work: u64) -> Self {
         self.max_work = work;
+        self
+    }
+
+    #[cfg(all(feature = "unstable", feature = "cli"))]
+    pub(crate) fn with_redis_hook(mut self, hook: fn(&[u8])) -> Self {
+        self.redis_hook = hook;
         self
     }
 
@@ -644,6 +653,7 @@ impl StateMachine for Kv {
             verify_interval: self.verify_interval,
             memory_limit: self.memory_limit,
             max_work: self.max_work,
+            redis_hook: self.redis_hook,
             checkpoint: None,
         })
     }

@@ -101,6 +101,7 @@ impl Kv {
     }
 
     pub(super) fn apply_redis(&mut self, at: At, entry: &Bytes, envelope: &Envelope) -> Reply {
+        (self.redis_hook)(entry);
         if let Some(Upload::Part {
             name,
             number,
@@ -205,6 +206,7 @@ impl Kv {
         now_ms: Option<u64>,
         parts: u64,
     ) -> Option<Reply> {
+        (self.redis_hook)(body);
         let read = Read::Locally {
             is_at_log_time: now_ms.is_none(),
             parts,
@@ -250,6 +252,7 @@ impl Kv {
         may_split: bool,
     ) -> Option<Vec<Bytes>> {
         let envelope = Envelope::open(entry).filter(|envelope| envelope.traits.are(SCRIPT))?;
+        (self.redis_hook)(entry);
         let (mut copy, principal, numbers) = (self.clone(), envelope.principal, envelope.numbers);
         let (at, memory) = (copy.advance(at), self.budget().memory);
         let state = (self.version >= REDIS).then_some(&mut copy.redis)?;
