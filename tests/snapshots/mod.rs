@@ -280,7 +280,13 @@ const LARGE: usize = 8 << 20;
 fn fall_behind_a_large_state(cluster: &Cluster) -> NodeId {
     let leader = cluster.wait_for_leader();
     let behind = cluster.ids().find(|id| *id != leader).unwrap();
+    cluster.wait_for_agreement();
     cluster.isolate(behind);
+    // While it counts as active, the leader would begin to send it an early, small snapshot.
+    cluster.wait_for("the leader to count it as inactive", |cluster| {
+        let active = cluster.node(cluster.leader()?).status().active;
+        (!active.is_empty() && !active.contains(&behind)).then_some(())
+    });
     let clerk = cluster.clerk();
     // The sender must not be able to compress them away.
     let mut random = ChaCha8Rng::seed_from_u64(1);
@@ -289,15 +295,18 @@ fn fall_behind_a_large_state(cluster: &Cluster) -> NodeId {
         random.fill_bytes(&mut value);
         clerk.put(format!("large-{n}"), value).unwrap();
     }
+    // Closing the session adds an entry. After the snapshot, it could cause a newer one.
+    drop(clerk);
     let leader = cluster.wait_for_leader();
     let node = cluster.node(leader);
-    let reach = node.status().commit;
+    let reach = node.status().last_index;
     cluster.wait_for("a snapshot of it all", |_| {
         let status = node.status();
         if status.snapshot_index < reach {
             node.take_snapshot();
         }
-        (status.snapshot_index >= reach && status.first_index > reach - 4).then_some(())
+        let is_taken = status.snapshot_index >= reach && !status.snapshot_pending;
+        (is_taken && status.first_index > reach - 4).then_some(())
     });
     behind
 }
