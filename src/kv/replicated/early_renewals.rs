@@ -18,7 +18,7 @@ use crate::kv::etcd::lease_ids;
 use crate::kv::etcd::request::Request;
 use crate::kv::policy::cluster_version;
 use crate::machine::{At, StateMachine};
-use crate::users::{Principal, UserId};
+use crate::users::{Change, Principal, UserId};
 
 /// A longer etcd request is not decoded, which would copy it.
 const MAX_DECODED: usize = 64 << 10;
@@ -37,7 +37,7 @@ enum Effect {
     /// Empty for the opening of a session. `None` stands for an unknown lease.
     Renews(Vec<Option<LeaseId>>),
     Revokes(Vec<LeaseId>),
-    ChangesUser(String),
+    ChangesUser(Change),
     Unknown,
 }
 
@@ -54,18 +54,26 @@ impl EarlyRenewals {
 
     pub fn reply(&mut self, at: At, command: &Bytes) -> Option<Reply> {
         let copy = self.copy.as_mut()?;
+        let is_unchanged =
+            |copy: &Kv, id| !self.changed.contains(&id) && copy.users.get(id).is_some();
         match effect(copy, command) {
             Effect::Nothing => {}
             Effect::Revokes(leases) => self.revoked.extend(leases),
             // The first user locks out anonymous clients.
-            Effect::ChangesUser(name) if !copy.users.is_empty() => {
-                (self.changed).extend(copy.users.named(&name).map(|user| user.id));
+            Effect::ChangesUser(change) if !copy.users.is_empty() => {
+                // Ignore a change that the store will refuse. Otherwise any user could delay
+                // another user's renewals until those leases expire.
+                let is_refused = Principal::read(command).is_ok_and(|(sender, _)| {
+                    let has_same_rights = sender.user().is_none_or(|id| is_unchanged(copy, id));
+                    has_same_rights && copy.users.allow_change(sender, &change).is_err()
+                });
+                let target = copy.users.named(change.name()).filter(|_| !is_refused);
+                self.changed.extend(target.map(|user| user.id));
             }
             Effect::ChangesUser(_) | Effect::Unknown => self.copy = None,
             Effect::Renews(leases) => {
                 let user = Principal::read(command).ok()?.0.user();
-                if user.is_some_and(|id| self.changed.contains(&id) || copy.users.get(id).is_none())
-                {
+                if user.is_some_and(|id| !is_unchanged(copy, id)) {
                     return None;
                 }
                 let deadlines = &copy.keyspace.first.details()?.deadlines;
@@ -93,7 +101,7 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
         Logged::Maintenance(_, Maintenance::Fork { .. }) => Effect::Unknown,
         Logged::Maintenance(..) => Effect::Nothing,
         Logged::Administration(_, command) => match command.user_change() {
-            Some((_, change)) => Effect::ChangesUser(change.name().into()),
+            Some((_, change)) => Effect::ChangesUser(change.clone()),
             None => Effect::Nothing,
         },
         // A revocation is short.
@@ -115,7 +123,7 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
 fn effect_of_op(op: &OpOf<&[u8]>) -> Effect {
     let transaction = match op {
         OpOf::Transact(transaction) => transaction,
-        OpOf::ChangeUsers(change) => return Effect::ChangesUser(change.name().into()),
+        OpOf::ChangeUsers(change) => return Effect::ChangesUser(change.clone()),
         _ => return Effect::Nothing,
     };
     let (mut renewed, mut revoked) = (Vec::new(), Vec::new());

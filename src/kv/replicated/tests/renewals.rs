@@ -199,3 +199,37 @@ fn a_change_of_one_user_delays_only_that_users_renewals() {
         assert_eq!(early, is_early.then_some(real), "a wrong early reply");
     }
 }
+
+#[test]
+fn a_refused_change_of_a_user_delays_no_renewal() {
+    let client = &mut Client::newest();
+    let change = |client: &mut Client, sender: Principal, change| {
+        let (numbers, op) = (client.numbers(), Op::ChangeUsers(change));
+        sender.with_header(&super::numbered(numbers.session, numbers.seq, 1, op).to_bytes())
+    };
+    let grant = |right| Grant {
+        right,
+        prefix: "".into(),
+    };
+    let [ann, bob] = [("ann", Right::Admin), ("bob", Right::Read)].map(|(name, right)| {
+        let add = Change::Add {
+            name: name.into(),
+            password: "hash".into(),
+            grants: vec![grant(right)],
+        };
+        let add = change(client, Principal::Node, add);
+        client.replica.apply_encoded(&add);
+        Principal::NodeFor(client.replica.at.index)
+    });
+    client.principal = ann;
+    let id = client.grant(0).unwrap();
+    for (is_promoted, is_early) in [(false, true), (true, false)] {
+        let (name, grant) = ("bob".into(), grant(Right::Admin));
+        let promote = || change(client, ann, Change::Grant { name, grant });
+        let mut commands = Vec::from_iter(is_promoted.then(promote));
+        commands.push(change(client, bob, Change::Remove { name: "ann".into() }));
+        commands.push(client.command(&Request::Renew(vec![id]).encode()));
+        let (early, real) = early_and_real(client, &commands);
+        assert_eq!(early, is_early.then_some(real), "a wrong early reply");
+    }
+}
