@@ -82,17 +82,20 @@ impl Capacity {
         let mut warnings = Vec::new();
         for share in self.shares.iter().flatten() {
             let all = (0..).zip(&effect.changes);
-            let mut own = all.filter(|(number, _)| share.databases >> number & 1 == 1);
+            let own = all.filter(|(number, _)| share.databases >> number & 1 == 1);
             let (mut added, mut freed, mut peak) = (0, 0, 0);
-            for (_, it) in own.clone() {
+            let (mut evictable, mut cache_policy) = (0, None);
+            for (number, it) in own {
                 (added, freed, peak) = (added + it.added, freed + it.freed, peak + it.peak);
+                if let Some((policy, used)) = self.caches[number] {
+                    evictable += (used + it.added).saturating_sub(it.freed);
+                    cache_policy.get_or_insert(policy);
+                }
             }
             let growth = added.saturating_sub(freed);
-            let makes_room = |(number, change): (usize, &Change)| {
-                let (policy, used) = self.caches[number]?;
-                (share.has_room_for(growth.saturating_sub(used + change.added))).then_some(policy)
-            };
-            let policy = own.find_map(makes_room).unwrap_or(share.policy);
+            let policy = cache_policy
+                .filter(|_| share.has_room_for(growth.saturating_sub(evictable)))
+                .unwrap_or(share.policy);
             warnings.extend(Share { policy, ..*share }.check(growth, peak.min(effect.peak))?);
         }
         Ok((!warnings.is_empty()).then(|| warnings.join("\n")))

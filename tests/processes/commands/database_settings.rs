@@ -234,3 +234,33 @@ fn a_restore_is_checked_against_the_quota_of_each_database() {
     let (code, said) = restore();
     assert!(code == DONE && said.contains("will evict"), "{said}");
 }
+
+#[test]
+fn a_restore_counts_on_the_room_that_all_caches_can_make() {
+    let cluster = cluster();
+    let mut client = cluster.redis(1);
+    let mut write = |database: u8, keys: u32| {
+        client.ask(&format!("SELECT {database}"));
+        for key in 0..keys {
+            assert_eq!(
+                client.ask(&format!("SETRANGE k{key} 50000 v")),
+                ":50001\r\n"
+            );
+        }
+    };
+    write(0, 70);
+    let file = cluster.back_up("all").display().to_string();
+    cluster.redis(1).ask("FLUSHALL");
+    assert_eq!(run(&cluster, "quota 5MB").0, DONE);
+    // The restore needs more room than either cache can make alone.
+    for database in [1, 2] {
+        run(
+            &cluster,
+            &format!("--db {database} quota --policy allkeys-lru"),
+        );
+        write(database, 45);
+    }
+    let (code, said) = run(&cluster, &format!("restore {file}"));
+    assert!(code == DONE && said.contains("will evict"), "{said}");
+    assert_eq!(run(&cluster, "count").1, "70\n");
+}
