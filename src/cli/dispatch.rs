@@ -44,7 +44,7 @@ pub struct Session {
     pub(super) is_terminal: bool,
     /// The database chosen with `select` or the global `--db`.
     pub(super) selected: Option<u8>,
-    /// Whether that comes from `select`, and not from `--db`.
+    /// Whether `select` set `selected`. Unlike `--db`, it allows commands for the whole cluster.
     has_selected: bool,
     pub(super) backend: Backend,
 }

@@ -157,10 +157,10 @@ impl Task {
         self
     }
 
-    /// The flags that all jobs of a batch must share. Otherwise a read would wait for the log, a
-    /// full disk would refuse a delete with a growing write, a write would wait for a script, or an
-    /// old command would be refused with a new one during an upgrade. [`SLOW`] separates the tasks
-    /// that may be expensive, so that a small request does not wait in a batch with them.
+    /// The router batches only tasks with equal flags, because the leader delays or refuses a batch
+    /// as a whole. In a mixed batch, a read would wait for the log, a write for a script, and a
+    /// small request for a [`SLOW`] one. A full disk would refuse a delete along with a growing
+    /// write, and a cluster in mid-upgrade would refuse an old command along with a new one.
     fn needs(&self) -> Flags {
         let flags = self
             .job

@@ -79,7 +79,7 @@ pub fn check_option(invocation: &Invocation, number: u8) -> Result<Option<String
             Ok(None)
         }
         Command::User(UserCommand::Add { grants, .. }) if !grants.is_empty() => Ok(None),
-        // Scheduled backups of those who use only database 0 must go on.
+        // Only warn: a refusal would break existing backup jobs that pass `--db 0`.
         Command::Backup(BackupCommand::Make { .. }) if number == 0 => Ok(Some(no_effect(number))),
         Command::Backup(BackupCommand::Make { .. }) => refusal("a backup holds all databases"),
         Command::Backup(BackupCommand::Restore { .. }) => Ok(None),

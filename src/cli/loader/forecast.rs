@@ -38,7 +38,7 @@ pub fn leader_status(clerk: &Clerk) -> Result<Option<Status>, Error> {
 pub struct Capacity {
     /// The most bytes that one database may take; `None` if some have no limit.
     pub quota: Option<u64>,
-    /// That of each database with its own quota, and that of the others.
+    /// Element N is the quota of database N. The last element is the quota that the others share.
     shares: [Option<Share>; DATABASES as usize + 1],
     /// The policy and the usage of each database that evicts within the shared quota.
     caches: [Option<(Policy, u64)>; DATABASES as usize],
@@ -171,8 +171,9 @@ impl Share {
     }
 }
 
-/// What a load would do. It is empty if the existing keys cannot be looked up: below cluster
-/// version 5, or without the right to read them.
+/// Predicts how an import or a restore changes memory usage, so that [`Capacity::check`] can refuse
+/// the load before its first write. Below cluster version 5, or without read permission, the client
+/// cannot look up existing keys. The prediction is then zero, and the check refuses nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Effect {
     /// The keys that exist already.

@@ -283,7 +283,7 @@ impl Call {
 
     /// Moves the deadline to `until`, within [`LONGEST_CALL`]. Never shortens the call.
     pub(crate) fn prolong(&mut self, until: Duration) {
-        // A request that a server finds invalid gets no better by waiting.
+        // Keep the deadline once a server has rejected the request as invalid: retries would fail.
         if !(self.failures.values()).any(|it| matches!(it, AttemptError::Invalid(_))) {
             self.deadline = self.deadline.max(until.min(self.started + LONGEST_CALL));
         }

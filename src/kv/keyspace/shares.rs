@@ -175,7 +175,8 @@ impl Keyspace {
             self.settings.remove(&database);
             return Ok(());
         }
-        // Settings without a policy would take the database out of the cluster's.
+        // Create no entry in `settings` for a command that changes nothing. A database with an
+        // entry stops following the cluster's eviction policy.
         let has_no_quota_to_remove =
             quota == Some(Quota::Unlimited) && !self.settings.contains_key(&database);
         if policy.is_none() && (quota.is_none() || has_no_quota_to_remove) {

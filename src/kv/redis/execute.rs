@@ -56,7 +56,8 @@ const LONG_PIPELINE: usize = 8;
 
 /// The initial capacity of a response.
 const BUFFER: usize = 512;
-/// The overdue keys that a request removes at least, if there are so many.
+/// Even the smallest write deletes up to this many expired keys, so that expiry keeps pace with new
+/// keys. Larger writes delete more. A low number keeps small writes quick during a mass expiry.
 const EXPIRED_BY_ANY_WRITE: usize = 32;
 
 /// Everything that a request depends on besides the keys.

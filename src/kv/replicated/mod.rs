@@ -121,7 +121,8 @@ pub struct Kv {
     memory_limit: Option<u64>,
     /// The work of the budget. Only tests change it.
     max_work: u64,
-    /// Sees a Redis request before it runs, so that a test can pause it. Only tests set it.
+    /// The store calls this function before it runs a Redis write, script or local read. Tests
+    /// block in the function to simulate a slow request. The default does nothing.
     redis_hook: fn(&[u8]),
     /// The latest checkpoint with its log index, until the node takes it.
     checkpoint: Option<Box<(u64, Snapshot)>>,

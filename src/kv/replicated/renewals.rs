@@ -63,7 +63,8 @@ pub(super) fn in_session(
 }
 
 impl Kv {
-    /// Call before a command is applied.
+    /// Advances the time at which reads treat keys as expired. Renewals do not advance that time:
+    /// a running script may still extend a TTL, and a key would then expire and reappear.
     pub(super) fn settle_time(&mut self, logged: &Logged, command: &[u8]) {
         let now_ms = self.last.time_ms;
         let time_ms = match logged {

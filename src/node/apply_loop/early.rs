@@ -20,7 +20,7 @@ struct Running<R> {
     replies: EarlyReplies<R>,
     /// The first entry that `replies` has not seen.
     next: Index,
-    /// Those of the rest of the batch. The replica has the later ones.
+    /// The clients that wait for the rest of the current batch. The replica holds later clients.
     waiters: BTreeMap<Index, Waiter<R>>,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn beside<S: StateMachine, T>(
     rest: &mut Entries<S::Reply>,
     apply: impl FnOnce(&mut S) -> T,
 ) -> T {
-    // A follower too may be elected before the command ends.
+    // Followers prepare early replies too, because one may become leader during the command.
     let Some(replies) = state.early_replies() else {
         return apply(state);
     };
@@ -61,7 +61,7 @@ pub(super) fn beside<S: StateMachine, T>(
     result
 }
 
-/// Call at each tick.
+/// Sends the early replies to entries that have committed since the last tick.
 pub(crate) fn answer<S: StateMachine>(shared: &Shared<S>) {
     let mut early = shared.execution.early.0.lock();
     let Some(running) = early.as_mut() else {

@@ -62,7 +62,8 @@ fn full_databases(report: &Report) -> Vec<Finding> {
 const SEPARATE: &str = "give the cache a database with its own policy: kvcli --db N quota SIZE \
     --policy P; then turn the cluster's off: kvcli quota --policy noeviction";
 
-/// The cluster's policy can evict the keys of one database for the writes to another.
+/// Warns if several databases share the cluster's quota and its eviction policy applies to one of
+/// them. One application's writes can then evict another application's keys.
 fn shared_policy(report: &Report) -> Option<Finding> {
     let usage = Usage::of(report)?;
     let is_exposed = |it: &&DatabaseUsage| it.policy.is_none() && it.evictable_percent > 0;
