@@ -326,6 +326,13 @@ fn with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads() {
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "before").expect("all is well");
     let leader = cluster.wait_for_leader();
+    // The followers can commit the put before the leader has written it. Both would then count as
+    // able to write, and the leader would transfer leadership to one of them.
+    wait_until("the leader's disk is behind", || {
+        let node = cluster.node(leader);
+        node.with_machine(|it| it.level() == it.newest_level())
+            && node.with_raft(|raft| raft.durable_index() == raft.last().index)
+    });
     let term = cluster.node(leader).status().term;
     release.0.set(&[leader, leader % 3 + 1]);
     let hasty = clerk_for(&cluster, Duration::from_secs(1));
