@@ -72,6 +72,10 @@ fn differs(command: &str, earlier: &[String]) -> bool {
         .is_some_and(|it| it == "MULTI");
     let words: Vec<_> = command.split(' ').collect();
     match (server(), &words[..]) {
+        // raftkv adds exactly. The 80-bit floats of Redis round the fraction of a 19-digit sum.
+        (_, ["HINCRBYFLOAT", key, field, amount]) if amount.contains('.') => [MAX, MIN]
+            .iter()
+            .any(|it| earlier.contains(&format!("HINCRBY {key} {field} {it}"))),
         // Since 7.2, the index into a short list is truncated to 32 bits. raftkv refuses it.
         (server, ["LSET", _, MAX | MIN, _]) => server != Redis(7, 0),
         // The number is lowered to that of the entries that were ever added.
