@@ -12,6 +12,7 @@
 # summary names it as skipped. All stages run even if one fails; the exit code is then 1.
 #
 #   RAFTKV_MAY_SKIP      if set, the only needs that may be missing: any other skip is a failure
+#   RAFTKV_FAILURES      a file to which the start of each failed assertion is appended
 #   RAFTKV_KILL_SECONDS  how long nodes are killed (10; with --long 20)
 #   RAFTKV_SIM_SECONDS   how long the simulator runs (60)
 #   RAFTKV_SOAK_SECONDS  how long nodes run under faults (30)
@@ -153,6 +154,7 @@ summarize() {
         printf 'skipped, needs%s: %s\n' "${SKIPPED[$name]}" "$name"
     done | sort >&2
     sed -nE 's/^test (.*) \.\.\. FAILED$/failed: \1/p' "$WORK"/log* >&2
+    sed -n "/^thread '.* panicked at /,+4p" "$WORK"/log* >>"${RAFTKV_FAILURES:-/dev/null}"
     say "$(count passed) tests passed, $(count failed) failed, ${#SKIPPED[@]} skipped ($SECONDS s)"
     (($(count passed) > 0)) || FAILED+=("no test was run")
     if ((${#FAILED[@]})); then
