@@ -326,8 +326,9 @@ fn with_a_majority_of_disks_hung_the_leader_stays_and_answers_reads() {
     let clerk = clerk_for(&cluster, PATIENCE);
     clerk.put("key", "before").expect("all is well");
     let leader = cluster.wait_for_leader();
-    // The followers can commit the put before the leader has written it. Both would then count as
-    // able to write, and the leader would transfer leadership to one of them.
+    // Wait until the leader has synced its whole log. If the leader's disk hung on an entry that
+    // both followers had synced, both followers' disks would look healthy, and the leader would
+    // transfer leadership. This test needs the leader to stay.
     wait_until("the leader's disk is behind", || {
         let node = cluster.node(leader);
         node.with_machine(|it| it.level() == it.newest_level())

@@ -72,7 +72,8 @@ fn differs(command: &str, earlier: &[String]) -> bool {
         .is_some_and(|it| it == "MULTI");
     let words: Vec<_> = command.split(' ').collect();
     match (server(), &words[..]) {
-        // raftkv adds exactly. The 80-bit floats of Redis round the fraction of a 19-digit sum.
+        // Skip adding a fraction to a 19-digit integer: raftkv returns the exact sum, while Redis
+        // rounds the sum to an 80-bit float.
         (_, ["HINCRBYFLOAT", key, field, amount]) if amount.contains('.') => [MAX, MIN]
             .iter()
             .any(|it| earlier.contains(&format!("HINCRBY {key} {field} {it}"))),

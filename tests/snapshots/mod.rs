@@ -282,7 +282,8 @@ fn fall_behind_a_large_state(cluster: &Cluster) -> NodeId {
     let behind = cluster.ids().find(|id| *id != leader).unwrap();
     cluster.wait_for_agreement();
     cluster.isolate(behind);
-    // While it counts as active, the leader would begin to send it an early, small snapshot.
+    // Write only after the leader has marked the isolated node inactive. Otherwise the leader would
+    // start sending that node an early, small snapshot instead of the large snapshot under test.
     cluster.wait_for("the leader to count it as inactive", |cluster| {
         let active = cluster.node(cluster.leader()?).status().active;
         (!active.is_empty() && !active.contains(&behind)).then_some(())
@@ -295,7 +296,8 @@ fn fall_behind_a_large_state(cluster: &Cluster) -> NodeId {
         random.fill_bytes(&mut value);
         clerk.put(format!("large-{n}"), value).unwrap();
     }
-    // Closing the session adds an entry. After the snapshot, it could cause a newer one.
+    // Dropping the clerk logs the end of its session, so drop the clerk before the snapshot. A
+    // later entry could trigger a second snapshot and replace the file that the test examines.
     drop(clerk);
     let leader = cluster.wait_for_leader();
     let node = cluster.node(leader);

@@ -38,7 +38,8 @@ pub fn leader_status(clerk: &Clerk) -> Result<Option<Status>, Error> {
 pub struct Capacity {
     /// The most bytes that one database may take; `None` if some have no limit.
     pub quota: Option<u64>,
-    /// Element N is the quota of database N. The last element is the quota that the others share.
+    /// The quotas that an import or a restore must fit, each checked separately. Element N is set
+    /// if database N has its own quota. The last element covers all databases without a quota.
     shares: [Option<Share>; DATABASES as usize + 1],
     /// The policy and the usage of each database that evicts within the shared quota.
     caches: [Option<(Policy, u64)>; DATABASES as usize],

@@ -283,7 +283,8 @@ impl Call {
 
     /// Moves the deadline to `until`, within [`LONGEST_CALL`]. Never shortens the call.
     pub(crate) fn prolong(&mut self, until: Duration) {
-        // Keep the deadline once a server has rejected the request as invalid: retries would fail.
+        // A call retries an invalid request only to learn the outcome of an earlier attempt. Do not
+        // extend such a call: the client would wait longer while servers repeat the rejection.
         if !(self.failures.values()).any(|it| matches!(it, AttemptError::Invalid(_))) {
             self.deadline = self.deadline.max(until.min(self.started + LONGEST_CALL));
         }

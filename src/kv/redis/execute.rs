@@ -56,8 +56,9 @@ const LONG_PIPELINE: usize = 8;
 
 /// The initial capacity of a response.
 const BUFFER: usize = 512;
-/// Even the smallest write deletes up to this many expired keys, so that expiry keeps pace with new
-/// keys. Larger writes delete more. A low number keeps small writes quick during a mass expiry.
+/// Each Redis write first deletes expired keys: up to this number, plus more for a larger request.
+/// Without these deletions, clients could create keys with a TTL faster than the store frees
+/// expired keys. A higher number would slow every small write while many keys expire at once.
 const EXPIRED_BY_ANY_WRITE: usize = 32;
 
 /// Everything that a request depends on besides the keys.

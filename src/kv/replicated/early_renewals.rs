@@ -61,8 +61,9 @@ impl EarlyRenewals {
             Effect::Revokes(leases) => self.revoked.extend(leases),
             // The first user locks out anonymous clients.
             Effect::ChangesUser(change) if !copy.users.is_empty() => {
-                // Ignore a change that the store will refuse. Otherwise any user could delay
-                // another user's renewals until those leases expire.
+                // A user in `changed` gets no early replies, so that user's renewals wait for the
+                // slow command. Add the target only if the sender may make the change. Otherwise an
+                // unauthorized request could make another user's leases expire.
                 let is_refused = Principal::read(command).is_ok_and(|(sender, _)| {
                     let has_same_rights = sender.user().is_none_or(|id| is_unchanged(copy, id));
                     has_same_rights && copy.users.allow_change(sender, &change).is_err()
