@@ -62,6 +62,11 @@ impl Nodes {
         Self::start_as(1, |_| {}, |config| serve(config, store()))
     }
 
+    /// As [`steady`](Self::steady), with this store.
+    pub fn steady_of_store(size: usize, store: impl Fn() -> Kv) -> Self {
+        Self::start_as(size, steady, |config| serve(config, store()))
+    }
+
     /// As [`start_with`](Self::start_with), for nodes with another store or disk.
     pub fn start_as(
         size: usize,

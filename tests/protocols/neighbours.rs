@@ -1,6 +1,6 @@
 //! One client's expensive requests beside the requests of others.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use raftkv::kv::{Kv, Limits};
@@ -13,28 +13,34 @@ use crate::common::{Nodes, PATIENCE, gateway, wait_until};
 
 /// Keeps a Redis request that contains the word `paused` running until the test resumes it.
 struct Pause {
-    is_reached: AtomicBool,
+    /// How many nodes run the request.
+    reached: AtomicUsize,
     is_over: AtomicBool,
 }
 
 impl Pause {
     const fn new() -> Self {
         Self {
-            is_reached: AtomicBool::new(false),
+            reached: AtomicUsize::new(0),
             is_over: AtomicBool::new(false),
         }
     }
 
     fn hook(&self, request: &[u8]) {
         if request.windows(6).any(|it| it == b"paused") {
-            self.is_reached.store(true, Ordering::SeqCst);
+            self.reached.fetch_add(1, Ordering::SeqCst);
             wait_until("not resumed", || self.is_over.load(Ordering::SeqCst));
         }
     }
 
     /// Waits for the request, and resumes it once `work` has returned.
     fn during(&self, work: impl FnOnce()) {
-        let is_reached = || self.is_reached.load(Ordering::SeqCst);
+        self.during_all(1, work);
+    }
+
+    /// As [`during`](Self::during), once so many nodes run the request.
+    fn during_all(&self, nodes: usize, work: impl FnOnce()) {
+        let is_reached = || self.reached.load(Ordering::SeqCst) >= nodes;
         wait_until("the request has not begun", is_reached);
         work();
         self.is_over.store(true, Ordering::SeqCst);
@@ -119,5 +125,24 @@ fn leases_are_renewed_while_a_transaction_runs() {
     (0..3).for_each(|_| drop(slow.answer()));
     slow.send("EXEC");
     PAUSE.during(renew);
+    assert_eq!(slow.answer(), "*2\r\n:1\r\n:0\r\n");
+}
+
+#[test]
+fn a_node_that_is_elected_during_a_transaction_renews_leases() {
+    static PAUSE: Pause = Pause::new();
+    let store = || with_redis_hook(Kv::new(Limits::default()), |request| PAUSE.hook(request));
+    let nodes = Nodes::steady_of_store(3, store);
+    let (mut slow, renew) = (nodes.client(0), renewals(&nodes));
+    slow.write(b"MULTI\r\nINCR paused\r\nZINTERCARD 2 a b\r\n");
+    (0..3).for_each(|_| drop(slow.answer()));
+    slow.send("EXEC");
+    PAUSE.during_all(3, || {
+        let former = nodes.leader();
+        wait_until("no other node leads", || {
+            nodes.nodes[former].resign(PATIENCE) && nodes.leader() != former
+        });
+        renew();
+    });
     assert_eq!(slow.answer(), "*2\r\n:1\r\n:0\r\n");
 }

@@ -3,8 +3,11 @@
 use super::administration::{self, Administration};
 use super::maintenance::{self, Maintenance};
 use crate::kv::keyspace::read_sample::{self, Read};
+use crate::kv::policy::cluster_version;
+use crate::kv::redis::request::Numbers;
 use crate::kv::{etcd, redis};
 use crate::users::Principal;
+use crate::wire::codec;
 
 /// A command, decoded as far as is cheap.
 pub(in crate::kv) enum Logged<'a> {
@@ -36,5 +39,33 @@ impl<'a> Logged<'a> {
             _ => None,
         };
         opened.unwrap_or(Self::Native)
+    }
+
+    /// The session and the numbers of the opened `command`, if a session executes it.
+    pub fn numbers(&self, command: &[u8]) -> Option<Numbers> {
+        let (session, seq, lowest_unanswered) = match self {
+            Self::Native => {
+                let (_, command) = Principal::read(command).ok()?;
+                let (variant, numbers): (u32, _) = codec::decode_prefix(command).ok()?;
+                (variant == cluster_version::EXECUTE).then_some(numbers)?
+            }
+            Self::Redis(envelope) => return Some(envelope.numbers),
+            Self::Etcd(envelope) => return Some(envelope.numbers),
+            Self::Administration(
+                _,
+                Administration::Execute {
+                    session,
+                    seq,
+                    lowest_unanswered,
+                    ..
+                },
+            ) => (*session, *seq, *lowest_unanswered),
+            Self::Maintenance(..) | Self::Administration(..) | Self::Reads(_) => return None,
+        };
+        Some(Numbers {
+            session,
+            seq,
+            lowest_unanswered,
+        })
     }
 }

@@ -17,7 +17,7 @@ use super::redis::execute::reading::Read;
 use super::redis::request;
 use super::redis::state::RedisState;
 use super::redis::table::{GROW, SCRIPT, SLOW};
-use crate::kv::api::administration::{Administration, GRANTS_QUERY};
+use crate::kv::api::administration::GRANTS_QUERY;
 use crate::kv::api::command::{Command, CommandOf, Query, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::{Maintenance, MaintenanceState};
@@ -388,7 +388,8 @@ impl StateMachine for Kv {
             Logged::Redis(envelope) => envelope.traits.are(SLOW) || envelope.traits.is_costly(),
             Logged::Etcd(envelope) => envelope.is_slow(),
             Logged::Maintenance(_, command) => matches!(command, Maintenance::HistorySize { .. }),
-            Logged::Native | Logged::Administration(..) | Logged::Reads(_) => false,
+            Logged::Native => native_requests::is_slow(command),
+            Logged::Administration(..) | Logged::Reads(_) => false,
         }
     }
 
@@ -486,21 +487,8 @@ impl StateMachine for Kv {
     }
 
     fn request_id(command: &[u8]) -> Option<u128> {
-        let (session, seq) = match Logged::open(command) {
-            Logged::Native => {
-                let (_, command) = Principal::read(command).ok()?;
-                let (variant, session, seq) =
-                    codec::decode_prefix::<(u32, u64, u64)>(command).ok()?;
-                (variant == cluster_version::EXECUTE).then_some((session, seq))?
-            }
-            Logged::Redis(envelope) => (envelope.numbers.session, envelope.numbers.seq),
-            Logged::Etcd(envelope) => (envelope.numbers.session, envelope.numbers.seq),
-            Logged::Administration(_, Administration::Execute { session, seq, .. }) => {
-                (session, seq)
-            }
-            Logged::Maintenance(..) | Logged::Administration(..) | Logged::Reads(_) => return None,
-        };
-        Some(u128::from(session) << 64 | u128::from(seq))
+        let numbers = Logged::open(command).numbers(command)?;
+        Some(u128::from(numbers.session) << 64 | u128::from(numbers.seq))
     }
 
     fn fork(&self, after: u64, unix_ms: u64) -> Option<Bytes> {

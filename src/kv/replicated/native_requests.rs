@@ -15,7 +15,7 @@ use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::QuotaState;
 use crate::kv::replicated::audit;
-use crate::kv::store::{EXPIRED_AT_ONCE, most_growth};
+use crate::kv::store::{EXPIRED_AT_ONCE, FEW_STEPS, most_growth};
 use crate::machine::{At, StateMachine};
 use crate::users::{Principal, Users};
 
@@ -172,6 +172,16 @@ impl Kv {
             .first
             .read(self.last.index, now_ms, transaction, room)
     }
+}
+
+/// Whether the command is a transaction of so many steps that it is held to the budget.
+pub(super) fn is_slow(command: &[u8]) -> bool {
+    // A step takes more than a byte, so most commands need no decoding.
+    command.len() > FEW_STEPS
+        && matches!(
+            Principal::read(command).map(|(_, it)| CommandOf::decode(it)),
+            Ok(Ok(CommandOf::Execute { op, .. })) if op.may_exceed_budget()
+        )
 }
 
 fn decode_query(query: &[u8]) -> Result<(Principal, Query), String> {

@@ -10,6 +10,8 @@ use crate::kv::policy::limits::Limits;
 use crate::kv::policy::quota::{KEY_OVERHEAD, LEASE_OVERHEAD};
 use crate::machine::At;
 
+/// A transaction of more steps is held to the budget.
+pub(in crate::kv) const FEW_STEPS: usize = 256;
 /// An upper bound on what one step adds to the usage, besides names, values and derived values.
 pub(in crate::kv) const STEP_GROWTH: u64 = 512;
 
@@ -72,7 +74,6 @@ impl<B> OpOf<B> {
     /// Whether the operation may need more than the smallest [budget](crate::kv::policy::budget),
     /// despite its [limits](super::allowance).
     pub(in crate::kv) fn may_exceed_budget(&self) -> bool {
-        const FEW_STEPS: usize = 256;
         self.steps() > FEW_STEPS
     }
 

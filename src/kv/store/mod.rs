@@ -30,7 +30,7 @@ mod reading;
 mod steps;
 
 pub(crate) use collections::WRONG_TYPE;
-pub(super) use growth::{STEP_GROWTH, most_growth};
+pub(super) use growth::{FEW_STEPS, STEP_GROWTH, most_growth};
 
 /// How many keys one command expires, so that mass expiry cannot stall the node. The keys of a
 /// lease always go together. Changing this needs a new cluster version.

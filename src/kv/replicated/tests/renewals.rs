@@ -167,7 +167,7 @@ fn a_renewal_takes_effect_without_its_session() {
 }
 
 #[test]
-fn a_change_of_one_user_delays_only_that_users_renewals() {
+fn only_a_loss_of_rights_delays_a_users_renewals() {
     let client = &mut Client::newest();
     let change = |client: &mut Client, change| {
         let (numbers, op) = (client.numbers(), Op::ChangeUsers(change));
@@ -192,10 +192,32 @@ fn a_change_of_one_user_delays_only_that_users_renewals() {
     }
     client.principal = Principal::NodeFor(client.replica.at.index);
     let id = client.grant(0).unwrap();
-    for (name, is_early) in [("bob", true), ("ann", false)] {
-        let remove = change(client, Change::Remove { name: name.into() });
+    let (name, password) = (String::from("ann"), "other".into());
+    let grant = Grant {
+        right: Right::Read,
+        prefix: "".into(),
+    };
+    for (made, is_early) in [
+        (Change::Remove { name: "bob".into() }, true),
+        (
+            Change::Password {
+                name: name.clone(),
+                password,
+            },
+            true,
+        ),
+        (
+            Change::Grant {
+                name: name.clone(),
+                grant,
+            },
+            true,
+        ),
+        (Change::Remove { name }, false),
+    ] {
+        let made = change(client, made);
         let renewal = client.command(&Request::Renew(vec![id]).encode());
-        let (early, real) = early_and_real(client, &[remove, renewal]);
+        let (early, real) = early_and_real(client, &[made, renewal]);
         assert_eq!(early, is_early.then_some(real), "a wrong early reply");
     }
 }
@@ -232,4 +254,46 @@ fn a_refused_change_of_a_user_delays_no_renewal() {
         let (early, real) = early_and_real(client, &commands);
         assert_eq!(early, is_early.then_some(real), "a wrong early reply");
     }
+}
+
+#[test]
+fn an_ended_lease_holds_up_no_etcd_stream_unless_it_may_have_been_granted() {
+    let client = &mut Client::newest();
+    let (live, ended) = (client.grant(0).unwrap(), client.grant(0).unwrap());
+    client.send(Request::Revoke(ended)).unwrap();
+    let next = client.replica.at.index as i64 + 1;
+    for (granted, renewed, is_early) in [
+        (0, ended, true),
+        (777, ended, true),
+        (ended, ended, false),
+        (0, next, false),
+    ] {
+        let grant = etcd(
+            &Request::Grant {
+                id: granted,
+                ttl_s: 5,
+            },
+            client,
+        );
+        let renewal = etcd(&Request::Renew(vec![renewed, live]), client);
+        let (early, real) = early_and_real(client, &[grant, renewal]);
+        assert_eq!(early, is_early.then_some(real), "a wrong early reply");
+    }
+}
+
+#[test]
+fn a_duplicate_that_its_session_refuses_is_not_answered_early() {
+    let client = &mut Client::newest();
+    let id = client.grant(0).unwrap();
+    let duplicate = etcd(&Request::Renew(vec![id]), client);
+    let later = client.numbers().command(&body(job(0, "SET k v")));
+    let replies = early_and_real(client, &[later, duplicate]);
+    assert_eq!(replies, (None, Reply::AnswerDropped));
+}
+
+#[test]
+fn a_native_transaction_of_many_steps_is_slow() {
+    let client = &mut Client::newest();
+    let mut is_slow = |steps| Kv::is_slow(&native(vec![Step::Revoke { lease: 1 }; steps], client));
+    assert_eq!([is_slow(256), is_slow(257)], [false, true]);
 }
