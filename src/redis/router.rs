@@ -50,6 +50,9 @@ const READ_WEIGHT: usize = 16;
 /// A longer job is never resent after its batch was withdrawn.
 const HARMLESS_BYTES: usize = 16 << 10;
 
+/// A write of more words is batched with [`SLOW`] ones.
+const FEW_WORDS: usize = 1024;
+
 /// Takes a job's result, or an error reply. It runs on any thread and must not block.
 pub type Callback = Box<dyn FnOnce(Result<JobResult, Value>, &mut Replies) + Send>;
 
@@ -167,11 +170,12 @@ impl Task {
             .calls()
             .fold(0, |all, call| all | call.flags().unwrap_or(0));
         let logged = if self.is_logged { WRITE } else { 0 };
-        let long = if self.job.size() > HARMLESS_BYTES {
-            SLOW
-        } else {
-            0
+        // A write costs by its words. One large value must not wait with expensive transactions.
+        let is_long = match flags & WRITE {
+            0 => self.job.size() > HARMLESS_BYTES,
+            _ => self.job.calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,
         };
+        let long = if is_long { SLOW } else { 0 };
         flags & (SCRIPT | SINCE_V6 | WRITE | SLOW) | logged | long
     }
 

@@ -141,3 +141,20 @@ fn a_pipeline_counts_against_the_word_budget_except_while_its_client_does_not_re
     assert!(router.flush());
     assert!(budget.is_used_up(), "a resumed pipeline is not counted");
 }
+
+#[test]
+fn a_large_value_shares_no_batch_with_a_write_of_many_words() {
+    let needs = |words: Vec<bytes::Bytes>| {
+        Task::new(Principal::Nobody, Job::single(0, words), |_, _| {}).needs()
+    };
+    let set = |len| needs(vec!["SET".into(), "k".into(), vec![0; len].into()]);
+    let push = needs(
+        ["RPUSH"]
+            .iter()
+            .chain(&["k"; 5000])
+            .map(|it| (*it).into())
+            .collect(),
+    );
+    assert_eq!(set(20_000), set(1));
+    assert_ne!(set(20_000), push);
+}
