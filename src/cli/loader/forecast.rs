@@ -9,7 +9,7 @@ use crate::cli::error::{Failure, exit};
 use crate::cli::output::format::size;
 use crate::client::{Clerk, Error, transaction};
 use crate::kv::collection::Collection;
-use crate::kv::keyspace::eviction::Policy;
+use crate::kv::keyspace::eviction::{Policy, Scope};
 use crate::kv::{DEADLINE_OVERHEAD, KEY_OVERHEAD, Life, OVER_QUOTA, Transaction};
 use crate::resp::Value;
 use crate::users::DATABASES;
@@ -41,7 +41,7 @@ pub struct Capacity {
     /// The quotas that an import or a restore must fit, each checked separately. Element N is set
     /// if database N has its own quota. The last element covers all databases without a quota.
     shares: [Option<Share>; DATABASES as usize + 1],
-    /// The policy and the usage of each database that evicts within the shared quota.
+    /// The policy and the evictable bytes of each database that evicts within the shared quota.
     caches: [Option<(Policy, u64)>; DATABASES as usize],
 }
 
@@ -58,7 +58,8 @@ impl Capacity {
                 shared ^= 1 << number;
             } else {
                 let policy = it.policy.and_then(Policy::from_number).filter(evicts);
-                caches[number] = policy.map(|policy| (policy, it.used));
+                caches[number] =
+                    policy.map(|policy| (policy, it.used * it.evictable_percent / 100));
             }
         }
         let shared = Share::of(&status.for_shared_quota(), shared);
@@ -88,8 +89,12 @@ impl Capacity {
             let (mut evictable, mut cache_policy) = (0, None);
             for (number, it) in own {
                 (added, freed, peak) = (added + it.added, freed + it.freed, peak + it.peak);
-                if let Some((policy, used)) = self.caches[number] {
-                    evictable += (used + it.added).saturating_sub(it.freed);
+                if let Some((policy, present)) = self.caches[number] {
+                    let added = match policy.rule() {
+                        Some((Scope::Volatile, _)) => it.added_with_ttl,
+                        _ => it.added,
+                    };
+                    evictable += (present + added).saturating_sub(it.freed);
                     cache_policy.get_or_insert(policy);
                 }
             }
@@ -189,6 +194,7 @@ pub struct Effect {
 #[derive(Clone, Copy, Debug, Default)]
 struct Change {
     added: u64,
+    added_with_ttl: u64,
     freed: u64,
     peak: u64,
 }
@@ -196,6 +202,7 @@ struct Change {
 impl Change {
     fn replace(&mut self, old_bytes: u64, new: Footprint) {
         self.added += new.bytes;
+        self.added_with_ttl += if new.has_ttl { new.bytes } else { 0 };
         self.freed += old_bytes;
         let kept = if new.is_staged { old_bytes } else { 0 };
         self.peak = (self.peak).max((self.added + kept).saturating_sub(self.freed));
@@ -206,15 +213,17 @@ impl Change {
 #[derive(Clone, Copy)]
 pub struct Footprint {
     pub bytes: u64,
+    has_ttl: bool,
     /// Whether the value may be built under a staging key, beside the old one.
     is_staged: bool,
 }
 
 impl Footprint {
     pub fn of_string(key: &Key, value_bytes: usize, life: Life) -> Self {
-        let ttl = ttl_bytes(key, matches!(life, Life::For(_)));
+        let has_ttl = matches!(life, Life::For(_));
         Self {
-            bytes: (key.name.len() + value_bytes) as u64 + KEY_OVERHEAD + ttl,
+            bytes: (key.name.len() + value_bytes) as u64 + KEY_OVERHEAD + ttl_bytes(key, has_ttl),
+            has_ttl,
             is_staged: false,
         }
     }

@@ -252,14 +252,24 @@ fn a_restore_counts_on_the_room_that_all_caches_can_make() {
     let file = cluster.back_up("all").display().to_string();
     cluster.redis(1).ask("FLUSHALL");
     assert_eq!(run(&cluster, "quota 5MB").0, DONE);
+    let set_policy = |policy: &str| {
+        for database in [1, 2] {
+            run(
+                &cluster,
+                &format!("--db {database} quota --policy {policy}"),
+            );
+        }
+    };
     // The restore needs more room than either cache can make alone.
-    for database in [1, 2] {
-        run(
-            &cluster,
-            &format!("--db {database} quota --policy allkeys-lru"),
-        );
-        write(database, 45);
-    }
+    write(1, 45);
+    write(2, 45);
+    set_policy("volatile-lru");
+    let (code, said) = run(&cluster, &format!("restore {file}"));
+    assert!(
+        code != DONE && said.contains("Nothing was written"),
+        "no key has a TTL: {said}"
+    );
+    set_policy("allkeys-lru");
     let (code, said) = run(&cluster, &format!("restore {file}"));
     assert!(code == DONE && said.contains("will evict"), "{said}");
     assert_eq!(run(&cluster, "count").1, "70\n");
