@@ -381,7 +381,7 @@ impl<W> Replica<W> {
             && !self.evaluations.is_reserved()
             && let Some(id) = self.enter(command.clone())
         {
-            self.timed.proposed = id;
+            self.timed.note_proposed(id, &self.raft);
         }
     }
 

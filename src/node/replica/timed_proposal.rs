@@ -8,15 +8,24 @@ use bytes::Bytes;
 
 use crate::raft::{EntryId, Raft};
 
+/// The shortest time between two proposals while clients write. During a mass expiry each proposal
+/// takes about a millisecond to apply, and without a pause every write would wait for one.
+const PAUSE_MS: u64 = 5;
+
 #[derive(Debug, Default)]
 pub struct TimedProposal {
     /// The cluster time at which the next command is due, and the command.
     pub next: Option<(u64, Bytes)>,
     /// The entry that was proposed last.
-    pub proposed: EntryId,
+    proposed: EntryId,
+    proposed_ms: u64,
 }
 
 impl TimedProposal {
+    pub fn note_proposed(&mut self, id: EntryId, raft: &Raft) {
+        (self.proposed, self.proposed_ms) = (id, raft.time_ms());
+    }
+
     /// The command to propose now, if this node leads and the command is due.
     pub fn due(&self, raft: &Raft) -> Option<&Bytes> {
         let (from_ms, command) = self.next.as_ref()?;
@@ -28,7 +37,13 @@ impl TimedProposal {
             raft.leads_since()
         };
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
-        (is_up_to_date && *from_ms <= raft.time_ms()).then_some(command)
+        let has_writers = proposed.term == raft.term() && raft.last().index > proposed.index;
+        let pause_ends_ms = if has_writers {
+            self.proposed_ms + PAUSE_MS
+        } else {
+            0
+        };
+        (is_up_to_date && raft.time_ms() >= pause_ends_ms.max(*from_ms)).then_some(command)
     }
 }
 
@@ -120,6 +135,19 @@ mod tests {
         assert_eq!([(); 4].map(|()| node.execute()), [true, true, true, false]);
         (0..10).for_each(|_| node.tick());
         assert!(!node.execute(), "nothing is wanted any more");
+    }
+
+    #[test]
+    fn timed_commands_pause_while_a_client_writes() {
+        let mut node = Node::new(5, HardState::default(), Vec::new());
+        while node.replica.raft().time_ms() < SECOND {
+            node.execute();
+            node.tick();
+        }
+        node.replica.enter(Bytes::from("write")).unwrap();
+        assert_eq!([(); 3].map(|()| node.execute()), [true, true, false]);
+        node.tick();
+        assert_eq!([(); 4].map(|()| node.execute()), [true, true, true, false]);
     }
 
     #[test]
