@@ -14,6 +14,7 @@ use crate::frontend::workers::{Claim, Kind};
 use crate::grpc::Status;
 use crate::kv::etcd::request::Request;
 use crate::kv::etcd::response::{Refusal, Response};
+use crate::kv::policy::budget;
 use crate::net::Replies;
 
 /// How long a read waits for a thread, for its client, and for the node to catch up.
@@ -113,6 +114,9 @@ impl Read {
             NoState::Unwanted(status) => status,
         })?;
         let request = Request::decode(&self.body).ok_or(status::TOO_MANY_OPS)?;
-        Ok(state.read_etcd(self.caller.principal, &request, shares))
+        let (sink, server) = (self.caller.sink.clone(), self.caller.server.clone());
+        let has_left = move || sink.is_closed() || server.frontend.workers.is_stopping();
+        let read = || state.read_etcd(self.caller.principal, &request, shares);
+        budget::unless_abandoned(has_left, read).ok_or(status::STOPPED)
     }
 }

@@ -135,6 +135,11 @@ impl Workers {
         (own.map(|it| it.bytes).sum(), all.map(|it| it.bytes).sum())
     }
 
+    /// Whether work of this kind waits for a thread.
+    pub fn has_waiting(&self, kind: Kind) -> bool {
+        (self.state.lock().queues.iter()).any(|it| it.claim.kind == kind)
+    }
+
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
     }

@@ -17,7 +17,8 @@
 //! encoded form, and the old version of the data that the unit changes, which is kept for the
 //! rollback.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
 use crate::kv::policy::quota::QuotaState;
 
@@ -34,6 +35,8 @@ const MEMORY_SHARE: u64 = 8;
 const MIN_MEMORY: u64 = 64 << 20;
 /// The memory of a unit if no member has a memory limit.
 const DEFAULT_MEMORY: u64 = 1 << 30;
+/// A read that [may be abandoned](unless_abandoned) is checked after this much work.
+const WORK_PER_CHECK: i64 = 10_000_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::kv) struct Budget {
@@ -73,6 +76,9 @@ pub(in crate::kv) enum Exceeded {
 struct Meter {
     budget: Cell<Budget>,
     work_left: Cell<i64>,
+    /// [`Meter::review`] runs once `work_left` is below this. Never negative.
+    review_below: Cell<i64>,
+    may_be_abandoned: Cell<bool>,
     /// The work that [`with_free_work`] has added to `work_left`.
     free_work: Cell<i64>,
     memory_left: Cell<i64>,
@@ -88,6 +94,8 @@ thread_local! {
         Meter {
             budget: Cell::new(Budget::UNLIMITED),
             work_left: Cell::new(i64::MAX),
+            review_below: Cell::new(0),
+            may_be_abandoned: Cell::new(false),
             free_work: Cell::new(0),
             memory_left: Cell::new(i64::MAX),
             retained: Cell::new(0),
@@ -95,6 +103,8 @@ thread_local! {
             total_work: Cell::new(0),
         }
     };
+    /// Apart from the meter, whose accesses would be slower if it needed a destructor.
+    static IS_ABANDONED: RefCell<Option<Box<dyn Fn() -> bool>>> = const { RefCell::new(None) };
 }
 
 fn signed(number: impl TryInto<i64>) -> i64 {
@@ -109,6 +119,22 @@ impl Meter {
         self.free_work.set(0);
         self.retained.set(0);
         self.exceeded.set(None);
+        self.schedule_review();
+    }
+
+    fn schedule_review(&self) {
+        self.review_below.set(match self.may_be_abandoned.get() {
+            true => self.work_left.get().saturating_sub(WORK_PER_CHECK).max(0),
+            false => 0,
+        });
+    }
+
+    #[cold]
+    fn review(&self) {
+        if self.exceeded.get().is_none() && (self.work_left.get() < 0 || is_abandoned()) {
+            self.exceeded.set(Some(Exceeded::Work));
+        }
+        self.schedule_review();
     }
 
     fn work_done(&self) -> u64 {
@@ -117,18 +143,45 @@ impl Meter {
     }
 
     #[inline]
-    fn deduct(&self, left: &Cell<i64>, amount: i64, exceeded: impl FnOnce() -> Exceeded) {
-        left.update(|left| left.saturating_sub(amount));
-        if left.get() < 0 && self.exceeded.get().is_none() {
-            self.exceeded.set(Some(exceeded()));
+    fn deduct_work(&self, steps: i64) {
+        self.work_left.update(|left| left.saturating_sub(steps));
+        if self.work_left.get() < self.review_below.get() {
+            self.review();
         }
     }
 
     #[inline]
     fn deduct_memory(&self, bytes: i64) {
-        let exceeded = || Exceeded::Memory(self.budget.get().memory);
-        self.deduct(&self.memory_left, bytes, exceeded);
+        self.memory_left.update(|left| left.saturating_sub(bytes));
+        if self.memory_left.get() < 0 && self.exceeded.get().is_none() {
+            let limit = self.budget.get().memory;
+            self.exceeded.set(Some(Exceeded::Memory(limit)));
+        }
     }
+}
+
+fn is_abandoned() -> bool {
+    IS_ABANDONED.with_borrow(|it| it.as_ref().is_some_and(|check| check()))
+}
+
+/// Runs a read on a copy of the state, and ends it early once `check` says that nobody waits for
+/// it. The result is then `None`. Replicas would disagree if a logged command ran like this.
+pub(crate) fn unless_abandoned<T>(
+    check: impl Fn() -> bool + 'static,
+    read: impl FnOnce() -> T,
+) -> Option<T> {
+    // A result that was cut short must stay discarded, even if the check changes its answer.
+    let was_abandoned = Rc::new(Cell::new(false));
+    let latch = was_abandoned.clone();
+    IS_ABANDONED.set(Some(Box::new(move || {
+        latch.set(latch.get() || check());
+        latch.get()
+    })));
+    METER.with(|meter| meter.may_be_abandoned.set(true));
+    let result = read();
+    METER.with(|meter| meter.may_be_abandoned.set(false));
+    IS_ABANDONED.set(None);
+    (!was_abandoned.get()).then_some(result)
 }
 
 /// A running unit. Outside of one, nothing is limited.
@@ -205,7 +258,7 @@ pub(in crate::kv) fn check() -> Result<(), Exceeded> {
 /// Charges steps of work.
 #[inline]
 pub(in crate::kv) fn work(steps: usize) {
-    METER.with(|meter| meter.deduct(&meter.work_left, signed(steps), || Exceeded::Work));
+    METER.with(|meter| meter.deduct_work(signed(steps)));
 }
 
 /// Charges memory that the current command fills, and the work of filling it.
@@ -304,6 +357,22 @@ mod tests {
         );
         drop(unit);
         assert_eq!(check(), Ok(()));
+    }
+
+    #[test]
+    fn an_abandoned_read_ends_long_before_its_budget() {
+        let read = || {
+            let unit = start(Budget::new(MAX_WORK, None));
+            while check().is_ok() {
+                work(1_000_000);
+            }
+            unit.finish()
+        };
+        let (checks, done) = (Cell::new(0), Cell::new(0));
+        let at_third_check = move || checks.replace(checks.get() + 1) == 2;
+        assert_eq!(unless_abandoned(at_third_check, || done.set(read())), None);
+        assert_eq!(done.get(), 33_000_000);
+        assert_eq!(unless_abandoned(|| false, read), Some(read()));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::{Router, Task, empty_write, new_request, revision_of};
 use crate::client::LONGEST_CALL;
 use crate::frontend::local_state::{self, BUDGET_PARTS, NoState, Position};
 use crate::frontend::workers::{Claim, Kind};
+use crate::kv::policy::budget;
 use crate::kv::redis::request::Job;
 use crate::kv::{Kv, Revision};
 use crate::net::Replies;
@@ -71,7 +72,8 @@ impl Router {
             let node = self.forwarder.node();
             let node = node.filter(|_| matches!(read, LocalRead::At(_)));
             let now_ms = node.map(|node| (node.time_ms)());
-            Ok(state.read_redis((task.principal, &body), now_ms, parts))
+            let read = || state.read_redis((task.principal, &body), now_ms, parts);
+            budget::unless_abandoned(self.abandonment(&task, began), read).ok_or(None)
         };
         let result = attempt(BUDGET_PARTS).transpose().or_else(|| {
             let _whole = self.workers.whole_budget();
@@ -82,6 +84,20 @@ impl Router {
             Err(Some(error)) => task.fail(error, replies),
             // Dropping the task closes the connection.
             Err(None) => {}
+        }
+    }
+
+    /// Says whether a running read should end. A client that may only have closed its sending half
+    /// still gets its reply, unless other reads wait for the thread.
+    fn abandonment(&self, task: &Task, began: Duration) -> impl Fn() -> bool + use<> {
+        let client = task.responder().map(|it| it.connection().clone());
+        let (forwarder, workers) = (self.forwarder.clone(), self.workers.clone());
+        move || {
+            let must_yield =
+                || forwarder.now() > began + HALF_CLOSED_WAIT && workers.has_waiting(Kind::Read);
+            workers.is_stopping()
+                || (client.as_ref())
+                    .is_some_and(|it| it.is_closed() || it.has_hung_up() && must_yield())
         }
     }
 
