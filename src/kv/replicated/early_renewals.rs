@@ -20,7 +20,7 @@ use crate::kv::etcd::response::{self, Outcome, Response};
 use crate::kv::policy::cluster_version;
 use crate::kv::store::expiry::Deadlines;
 use crate::machine::{At, StateMachine};
-use crate::users::{Change, Principal, UserId};
+use crate::users::{Change, Principal, Right, UserId};
 
 /// A longer etcd request is not decoded, which would copy it.
 const MAX_DECODED: usize = 64 << 10;
@@ -33,9 +33,9 @@ pub(super) struct EarlyRenewals {
     revoked: BTreeSet<LeaseId>,
     /// The etcd ids that clients have chosen for new leases.
     chosen: BTreeSet<i64>,
-    /// The users who may have more rights than on the copy.
-    promoted: BTreeSet<UserId>,
-    /// The users who may have fewer. Their renewals wait for the slow command.
+    /// The names of the users who may have become administrators.
+    promoted: BTreeSet<String>,
+    /// The users who may have lost rights. Their renewals wait for the slow command.
     restricted: BTreeSet<UserId>,
 }
 
@@ -78,50 +78,64 @@ impl EarlyRenewals {
             let session = (sender, numbers.session);
             (copy.sessions).keep_alive(revision, session, numbers.lowest_unanswered, &copy.limits);
         }
-        let is_certain = match effect(copy, command) {
-            Effect::Renews(leases) => leases.iter().all(|id| self.will_exist(*id, at)),
-            Effect::RenewsForEtcd(ids) => ids.iter().all(|id| self.knows_fate_of(*id, at)),
+        // For etcd, the number of leases that are certainly gone.
+        let ended = match effect(copy, command) {
+            Effect::Renews(ids) => ids.iter().all(|id| self.will_exist(*id, at)).then_some(0),
+            Effect::RenewsForEtcd(ids) => ids.iter().map(|id| self.count_ended(*id, at)).sum(),
             other => {
                 self.note(sender, other);
-                false
+                None
             }
         };
-        let copy = self.copy.as_mut().filter(|_| is_certain)?;
+        let (copy, ended) = self.copy.as_mut().zip(ended)?;
         let keeps_rights = |id| !self.restricted.contains(&id) && copy.users.get(id).is_some();
         let reply = (sender.user().is_none_or(keeps_rights)).then(|| copy.apply(at, command))?;
-        let is_success = matches!(
-            reply,
-            Reply::Opened(_) | Reply::Transacted(_) | Reply::Value(_)
-        );
-        // A refusal on the copy says nothing about a user who may have gained rights.
-        let is_promoted = sender.user().is_some_and(|id| self.promoted.contains(&id));
-        (is_success && !(is_promoted && has_failed(&reply))).then_some(reply)
+        // Any other failure may be for lack of a right that the user has gained meanwhile.
+        let is_success = match response::decode(&reply) {
+            Some(Ok(Response {
+                outcome: Outcome::Renewed(ttls),
+                ..
+            })) => ttls.iter().filter(|ttl| **ttl == 0).count() == ended,
+            _ => matches!(reply, Reply::Opened(_) | Reply::Transacted(_)),
+        };
+        is_success.then_some(reply)
     }
 
+    /// Counts only the changes that the sender may make. Otherwise any user could make another
+    /// user's leases expire, with a request that is refused in the end.
     fn note(&mut self, sender: Principal, effect: Effect) {
         let Some(users) = self.copy.as_ref().map(|copy| &copy.users) else {
             return;
         };
+        let may_be_admin = match sender.user().and_then(|id| users.get(id)) {
+            Some(user) => user.is_admin() || self.promoted.contains(&user.name),
+            None => users.allow_all(sender).is_ok() || !self.promoted.is_empty(),
+        };
         match effect {
             Effect::Nothing | Effect::Renews(_) | Effect::RenewsForEtcd(_) => {}
             Effect::Chooses(id) => _ = self.chosen.insert(id),
-            Effect::Revokes(leases) => self.revoked.extend(leases),
+            Effect::Revokes(mut leases) => {
+                leases.retain(|id| may_be_admin || !self.belongs_to_another(*id, sender));
+                self.revoked.extend(leases);
+            }
             // The first user locks out anonymous clients.
-            Effect::ChangesUser(change) if !users.is_empty() => {
-                // Counting a refused change would let any user make another user's leases expire.
-                let may_have_more = |id| self.promoted.contains(&id) || users.get(id).is_none();
-                let is_refused = users.allow_change(sender, &change).is_err()
-                    && !sender.user().is_some_and(may_have_more);
-                let target = users.named(change.name()).filter(|_| !is_refused);
-                let target = target.map(|user| user.id);
-                match change {
-                    Change::Add { .. } | Change::Password { .. } => {}
-                    Change::Grant { .. } => self.promoted.extend(target),
-                    Change::Revoke { .. } | Change::Remove { .. } => self.restricted.extend(target),
+            Effect::ChangesUser(_) if users.is_empty() => self.copy = None,
+            Effect::ChangesUser(_) if !may_be_admin => {}
+            Effect::ChangesUser(Change::Revoke { name, .. } | Change::Remove { name }) => {
+                self.restricted.extend(users.named(&name).map(|it| it.id));
+            }
+            Effect::ChangesUser(change) => {
+                if change.grants().iter().any(|it| it.right == Right::Admin) {
+                    self.promoted.insert(change.name().into());
                 }
             }
-            Effect::ChangesUser(_) | Effect::Unknown => self.copy = None,
+            Effect::Unknown => self.copy = None,
         }
+    }
+
+    fn belongs_to_another(&self, id: LeaseId, sender: Principal) -> bool {
+        let lease = self.deadlines().and_then(|it| it.lease(id));
+        lease.is_some_and(|lease| lease.owner != 0 && Some(lease.owner) != sender.user())
     }
 
     fn deadlines(&self) -> Option<&Deadlines> {
@@ -133,23 +147,17 @@ impl EarlyRenewals {
         !self.revoked.contains(&id) && lease.is_some_and(|lease| lease.ends_ms >= at.time_ms)
     }
 
-    /// Whether an etcd lease will exist, or is certainly gone. A stream's replies are in order, so
-    /// waiting for the reply about one ended lease would make the client's other leases expire.
-    fn knows_fate_of(&self, id: i64, at: At) -> bool {
-        if let Some(lease) = self.deadlines().and_then(|it| lease_ids::find(it, id)) {
-            return self.will_exist(lease, at);
+    /// 0 if an etcd lease will exist, and 1 if it is certainly gone. A stream's replies are in
+    /// order, so waiting for the reply about one ended lease would make the others expire.
+    fn count_ended(&self, id: i64, at: At) -> Option<usize> {
+        if let Some(lease) = lease_ids::find(self.deadlines()?, id) {
+            return self.will_exist(lease, at).then_some(0);
         }
         // An id that the store chooses is the revision of the grant, plus a multiple of a block.
-        let offset = self.copy.as_ref().map_or(0, Kv::index_offset);
-        let granted = id.cast_unsigned() % FIRST_CHOSEN_LEASE;
-        !self.chosen.contains(&id) && !(self.since + 1..at.index + offset).contains(&granted)
+        let later = self.since + 1..at.index + self.copy.as_ref()?.index_offset();
+        let is_new = later.contains(&(id.cast_unsigned() % FIRST_CHOSEN_LEASE));
+        (!is_new && !self.chosen.contains(&id)).then_some(1)
     }
-}
-
-/// Whether an etcd request was refused, or has not found one of its leases.
-fn has_failed(reply: &Reply) -> bool {
-    let renews_all = |it: Response| matches!(it.outcome, Outcome::Renewed(it) if !it.contains(&0));
-    response::decode(reply).is_some_and(|result| !result.is_ok_and(renews_all))
 }
 
 fn effect(kv: &Kv, command: &Bytes) -> Effect {

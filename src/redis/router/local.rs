@@ -67,17 +67,19 @@ impl Router {
         let mut request = new_request(vec![mem::replace(&mut task.job, Job::empty())]);
         let body = request.encode().into();
         task.job = request.jobs.remove(0);
-        let attempt = |parts| {
-            let state = self.state_for(&task, revision, began)?;
+        let attempt = |parts, queued| {
+            let state = self.state_for(&task, revision, queued)?;
             let node = self.forwarder.node();
             let node = node.filter(|_| matches!(read, LocalRead::At(_)));
             let now_ms = node.map(|node| (node.time_ms)());
             let read = || state.read_redis((task.principal, &body), now_ms, parts);
             budget::unless_abandoned(self.abandonment(&task, began), read).ok_or(None)
         };
-        let result = attempt(BUDGET_PARTS).transpose().or_else(|| {
+        let result = attempt(BUDGET_PARTS, began).transpose().or_else(|| {
+            // The first attempt was no wait, which would count against a half-closed client.
+            let queued = self.forwarder.now();
             let _whole = self.workers.whole_budget();
-            attempt(1).transpose()
+            attempt(1, queued).transpose()
         });
         match result.expect("a read with the whole budget is answered") {
             Ok(reply) => self.distribute(vec![task], (0, began), reply, replies),

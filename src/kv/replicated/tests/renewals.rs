@@ -223,7 +223,7 @@ fn only_a_loss_of_rights_delays_a_users_renewals() {
 }
 
 #[test]
-fn a_refused_change_of_a_user_delays_no_renewal() {
+fn a_refused_change_of_a_user_or_a_lease_delays_no_renewal() {
     let client = &mut Client::newest();
     let change = |client: &mut Client, sender: Principal, change| {
         let (numbers, op) = (client.numbers(), Op::ChangeUsers(change));
@@ -245,14 +245,19 @@ fn a_refused_change_of_a_user_delays_no_renewal() {
     });
     client.principal = ann;
     let id = client.grant(0).unwrap();
-    for (is_promoted, is_early) in [(false, true), (true, false)] {
-        let (name, grant) = ("bob".into(), grant(Right::Admin));
-        let promote = || change(client, ann, Change::Grant { name, grant });
-        let mut commands = Vec::from_iter(is_promoted.then(promote));
-        commands.push(change(client, bob, Change::Remove { name: "ann".into() }));
-        commands.push(client.command(&Request::Renew(vec![id]).encode()));
-        let (early, real) = early_and_real(client, &commands);
-        assert_eq!(early, is_early.then_some(real), "a wrong early reply");
+    for (right, is_early) in [(Right::Write, true), (Right::Admin, false)] {
+        for kind in 0..3 {
+            let (name, grant) = ("bob".into(), grant(right));
+            let promotion = change(client, ann, Change::Grant { name, grant });
+            let harm = match kind {
+                0 => change(client, bob, Change::Remove { name: "ann".into() }),
+                1 => bob.with_header(&native(vec![Step::Revoke { lease: id as u64 }], client)),
+                _ => bob.with_header(&etcd(&Request::Revoke(id), client)),
+            };
+            let renewal = client.command(&Request::Renew(vec![id]).encode());
+            let (early, real) = early_and_real(client, &[promotion, harm, renewal]);
+            assert_eq!(early, is_early.then_some(real), "a wrong early reply");
+        }
     }
 }
 
