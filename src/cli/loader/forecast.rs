@@ -41,7 +41,8 @@ pub struct Capacity {
     /// The quotas that an import or a restore must fit, each checked separately. Element N is set
     /// if database N has its own quota. The last element covers all databases without a quota.
     shares: [Option<Share>; DATABASES as usize + 1],
-    /// The policy and the evictable bytes of each database that evicts within the shared quota.
+    /// The policy of each database that evicts within the shared quota, and an upper bound on its
+    /// evictable bytes. The status counts evictable keys, but not their sizes.
     caches: [Option<(Policy, u64)>; DATABASES as usize],
 }
 
@@ -59,7 +60,7 @@ impl Capacity {
             } else {
                 let policy = it.policy.and_then(Policy::from_number).filter(evicts);
                 caches[number] =
-                    policy.map(|policy| (policy, it.used * it.evictable_percent / 100));
+                    policy.map(|policy| (policy, it.used * it.evictable_percent.min(1)));
             }
         }
         let shared = Share::of(&status.for_shared_quota(), shared);
@@ -94,7 +95,7 @@ impl Capacity {
                         Some((Scope::Volatile, _)) => it.added_with_ttl,
                         _ => it.added,
                     };
-                    evictable += (present + added).saturating_sub(it.freed);
+                    evictable += present.saturating_sub(it.freed) + added;
                     cache_policy.get_or_insert(policy);
                 }
             }

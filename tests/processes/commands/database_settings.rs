@@ -269,7 +269,13 @@ fn a_restore_counts_on_the_room_that_all_caches_can_make() {
         code != DONE && said.contains("Nothing was written"),
         "no key has a TTL: {said}"
     );
-    set_policy("allkeys-lru");
+    // The evictable keys are few, but take nearly all the memory.
+    for database in [1, 2] {
+        client.ask(&format!("SELECT {database}"));
+        let small: String = (0..500).map(|key| format!(" small{key} v")).collect();
+        client.ask(&format!("MSET{small}"));
+        (0..45).for_each(|key| drop(client.ask(&format!("EXPIRE k{key} 9000"))));
+    }
     let (code, said) = run(&cluster, &format!("restore {file}"));
     assert!(code == DONE && said.contains("will evict"), "{said}");
     assert_eq!(run(&cluster, "count").1, "70\n");
