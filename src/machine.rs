@@ -197,6 +197,13 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
+    /// Moves the next small part of the state to new memory, and returns false once all of it was
+    /// moved. The state must stay the same. The node calls this between commands if the process
+    /// takes much more memory than [`Resources::snapshot_bytes`] accounts for.
+    fn defragment(&mut self) -> bool {
+        false
+    }
+
     /// The command that sets [`Resources::smallest_memory_limit`]. The leader proposes it when the
     /// members' limits call for another value. A machine that returns one must keep its
     /// [cluster version](Self::newest_level) below 256.
@@ -360,6 +367,9 @@ pub trait StateMachine: Send + 'static {
         Vec::new()
     }
 }
+
+/// How the refusal of a write for lack of memory begins, whether the node or the store refuses it.
+pub(crate) const OVER_QUOTA: &str = "memory quota exceeded";
 
 /// What a replica has and needs; see [`StateMachine::resources`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::{fmt, mem};
 
+use crate::kv::data::value::MAX_REALLOCATED;
 use crate::kv::policy::budget;
 use crate::resp::binary::{Reader, put_number};
 
@@ -346,6 +347,30 @@ impl Packed {
         split_leaf(&bytes, len, &mut leaves);
         *self = leaves.remove(0);
         leaves
+    }
+
+    /// Moves the leaf that holds `rank` to new memory, and the branches that begin with that leaf.
+    /// Returns the rank of the next leaf. Shared nodes are skipped.
+    pub fn reallocate(&mut self, rank: usize) -> usize {
+        match &mut self.node {
+            Some(Node::Leaf(leaf)) if leaf.is_unique() && leaf.len() <= MAX_REALLOCATED => {
+                *leaf = leaf[..].into();
+            }
+            Some(Node::Branch(shared)) if Arc::strong_count(shared) == 1 => {
+                let children = Arc::make_mut(shared);
+                let mut inner = rank;
+                let place = child_at(children, &mut inner);
+                let next = rank - inner + children[place].reallocate(inner);
+                if rank == 0 {
+                    let mut moved = Vec::with_capacity(children.len());
+                    moved.append(children);
+                    *shared = Arc::new(moved);
+                }
+                return next;
+            }
+            _ => {}
+        }
+        self.len
     }
 
     /// Builds a tree whose subtrees are these nodes, which have equal height.

@@ -6,18 +6,20 @@
 //! following a pointer.
 
 use std::cmp::Ordering;
-use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::{fmt, iter};
 
-use crate::kv::data::tree::Lookup;
+use triomphe::Arc;
+
+use crate::kv::data::tree::{Lookup, TreeKey};
 
 /// The longest key that is stored within the [`Key`] itself, in bytes. A [`Key`] takes 24 bytes,
 /// because it may hold an `Arc<[u8]>` of 16 bytes and needs a tag; tag and length leave 22 bytes
 /// for a short key.
 const INLINE: usize = 22;
 
-/// The bytes of a key. A clone copies an inline key and shares a longer one.
+/// The bytes of a key. A clone copies an inline key and shares a longer one. Without a weak count,
+/// this `Arc` takes 8 bytes less than the standard one.
 #[derive(Clone)]
 pub(in crate::kv) enum Key {
     Inline { len: u8, bytes: [u8; INLINE] },
@@ -33,6 +35,45 @@ impl Key {
         bytes[..slice.len()].copy_from_slice(slice);
         let len = slice.len() as u8;
         Self::Inline { len, bytes }
+    }
+
+    /// The bytes of all parts, with at most one allocation.
+    pub fn concat(parts: &[&[u8]]) -> Self {
+        let fill = |mut rest: &mut [u8]| {
+            for part in parts {
+                let (place, behind) = rest.split_at_mut(part.len());
+                place.copy_from_slice(part);
+                rest = behind;
+            }
+        };
+        let len = parts.iter().map(|part| part.len()).sum();
+        if len > INLINE {
+            let mut bytes: Arc<[u8]> = iter::repeat_n(0, len).collect();
+            fill(Arc::get_mut(&mut bytes).expect("it was just made"));
+            return Self::Shared(bytes);
+        }
+        let (len, mut bytes) = (len as u8, [0; INLINE]);
+        fill(&mut bytes);
+        Self::Inline { len, bytes }
+    }
+
+    /// Reads from the key's memory.
+    #[inline]
+    pub fn sample(&self) -> usize {
+        self.last().map_or(0, |byte| (*byte).into())
+    }
+
+    /// Moves a long key to new memory. Returns whether the key is long.
+    pub fn reallocate(&mut self) -> bool {
+        *self = Self::new(self);
+        matches!(self, Self::Shared(_))
+    }
+}
+
+impl TreeKey for Key {
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        self
     }
 }
 
@@ -56,6 +97,11 @@ impl Lookup<Key> for [u8] {
             Key::Inline { bytes, .. } if self::head(bytes) != head => self::head(bytes).cmp(&head),
             _ => (**key).cmp(self),
         }
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        self
     }
 }
 

@@ -3,7 +3,8 @@
 use std::{iter, mem};
 
 use bytes::Bytes;
-use imbl::Vector;
+
+use super::tree::Tree;
 
 /// The length at which a value counts as large, in bytes. In a rope, an addition of at least this
 /// length becomes a chunk of its own; shorter additions are collected in the tail until the tail
@@ -14,7 +15,8 @@ pub(in crate::kv) const CHUNK: usize = 4096;
 #[derive(Clone, Debug, Default)]
 pub(in crate::kv) struct Rope {
     len: usize,
-    chunks: Vector<Bytes>,
+    /// By their places. A persistent vector would reserve 2 KiB for the second chunk.
+    chunks: Tree<usize, Bytes>,
     /// How many of the first chunks are pages: allocations of exactly [`CHUNK`] bytes. A page is
     /// found by its offset, and is freed when it is overwritten.
     pages: usize,
@@ -33,11 +35,16 @@ impl Rope {
     }
 
     pub fn from_chunk(chunk: Bytes) -> Self {
-        Self {
+        let mut rope = Self {
             len: chunk.len(),
-            chunks: Vector::unit(chunk),
             ..Self::default()
-        }
+        };
+        rope.push_chunk(chunk);
+        rope
+    }
+
+    fn push_chunk(&mut self, chunk: Bytes) {
+        self.chunks.insert(self.chunks.len(), chunk);
     }
 
     pub fn len(&self) -> usize {
@@ -46,15 +53,14 @@ impl Rope {
 
     /// The chunks, and last the tail.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        let chunks = self.chunks.iter().map(|chunk| &chunk[..]);
+        let chunks = self.chunks.iter().map(|(_, chunk)| &chunk[..]);
         chunks.chain(iter::once(&self.tail[..]))
     }
 
     /// The offset of a piece that begins at or before `offset`, and the pieces from it on.
     pub fn pieces_near(&self, offset: usize) -> (usize, impl Iterator<Item = &[u8]>) {
         let first = self.pages.min(offset / CHUNK);
-        let chunks = (first < self.chunks.len()).then(|| self.chunks.focus().narrow(first..));
-        let chunks = chunks.into_iter().flatten().map(|chunk| &chunk[..]);
+        let chunks = self.chunks.iter_from(first).map(|(_, chunk)| &chunk[..]);
         (first * CHUNK, chunks.chain(iter::once(&self.tail[..])))
     }
 
@@ -63,8 +69,11 @@ impl Rope {
         self.len += part.len();
         if part.len() >= CHUNK {
             self.cut_tail();
-            self.chunks.push_back(as_chunk());
+            self.push_chunk(as_chunk());
         } else {
+            // The quota does not count spare capacity. The history shares each version of the
+            // value, so the next addition copies the tail anyway.
+            self.tail.reserve_exact(part.len());
             self.tail.extend_from_slice(part);
             if self.tail.len() >= CHUNK {
                 self.cut_tail();
@@ -72,20 +81,31 @@ impl Rope {
         }
     }
 
-    /// Turns the tail into a chunk. The bytes are copied, so that the chunk has no spare capacity
-    /// and the tail keeps its buffer for the next additions.
+    /// Turns the tail into a chunk.
     fn cut_tail(&mut self) {
         if !self.tail.is_empty() {
-            self.chunks.push_back(Bytes::copy_from_slice(&self.tail));
-            self.tail.clear();
+            let tail = mem::take(&mut self.tail);
+            self.push_chunk(tail.into_boxed_slice().into());
         }
+    }
+
+    /// Passes the chunks near the place `from` to `visit`, and moves what holds them to new memory.
+    /// Returns the next place, if there is one.
+    pub fn reallocate(&mut self, from: usize, visit: fn(&mut Bytes)) -> Option<usize> {
+        if from == 0 {
+            self.tail = self.tail.clone();
+        }
+        let next = (self.chunks).reallocate(from, &mut |_, chunk| chunk.map_or((), visit));
+        (next < self.chunks.len()).then_some(next)
     }
 
     /// Turns all chunks into pages, and pads the rope with zeros to at least `len` bytes.
     pub fn paginate(&mut self, len: usize) {
         if self.pages < self.chunks.len() {
-            let (chunks, tail) = (self.chunks.split_off(self.pages), mem::take(&mut self.tail));
-            chunks.iter().for_each(|chunk| self.fill_pages(chunk));
+            let places = self.pages..self.chunks.len();
+            let chunks: Vec<_> = places.filter_map(|it| self.chunks.remove(&it)).collect();
+            let tail = mem::take(&mut self.tail);
+            chunks.iter().for_each(|(_, chunk)| self.fill_pages(chunk));
             self.fill_pages(&tail);
         }
         while self.len < len {
@@ -98,6 +118,7 @@ impl Rope {
     fn fill_pages(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(bytes.len().min(CHUNK - self.tail.len()));
+            self.tail.reserve_exact(part.len());
             self.tail.extend_from_slice(part);
             if self.tail.len() == CHUNK {
                 self.cut_tail();
@@ -112,7 +133,7 @@ impl Rope {
         while !bytes.is_empty() {
             let start = offset % CHUNK;
             let (part, rest) = bytes.split_at(bytes.len().min(CHUNK - start));
-            match self.chunks.get_mut(offset / CHUNK) {
+            match self.chunks.get_mut(&(offset / CHUNK)) {
                 Some(page) => {
                     let mut own = Vec::from(mem::take(page));
                     own[start..][..part.len()].copy_from_slice(part);

@@ -5,9 +5,18 @@
 //!
 //! Equal contents can have different shapes, as after a restore. No result depends on the shape.
 
+mod builder;
+mod heads;
+mod journal;
+
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
-use std::{fmt, hint, mem, slice};
+use std::{fmt, mem, slice};
+
+pub(in crate::kv) use builder::Builder;
+pub(in crate::kv) use heads::{Heads, Index, PREFETCHED};
+pub(in crate::kv) use journal::{Journaled, MAX_JOURNAL};
 
 /// The most entries of a leaf, and children of a branch. Tests use small nodes to get deep trees.
 const MAX: usize = if cfg!(test) { 8 } else { 63 };
@@ -23,9 +32,6 @@ const CAPACITY: usize = MAX + 1;
 /// keeps leaves about 85% full under random inserts, instead of 69%.
 const ROOM: usize = if cfg!(test) { 2 } else { 4 };
 
-/// The most keys of one [`Tree::prefetch`].
-pub(in crate::kv) const PREFETCHED: usize = 16;
-
 /// The square root of [`MAX`], roughly.
 const STRIDE: usize = if cfg!(test) { 3 } else { 8 };
 
@@ -33,31 +39,59 @@ const STRIDE: usize = if cfg!(test) { 3 } else { 8 };
 pub(in crate::kv) trait Lookup<K> {
     /// A function that tells how a key compares with `self`.
     fn comparator(&self) -> impl Fn(&K) -> Ordering;
-}
 
-impl<K: Ord> Lookup<K> for K {
-    fn comparator(&self) -> impl Fn(&K) -> Ordering {
-        move |key| key.cmp(self)
+    /// For a tree with [`Heads`], the bytes that determine the order.
+    fn bytes(&self) -> &[u8] {
+        &[]
     }
 }
 
-/// A map, or a subtree of one.
-pub(in crate::kv) struct Tree<K, V> {
-    len: usize,
-    node: Arc<Node<K, V>>,
+/// A key of a tree.
+pub(in crate::kv) trait TreeKey: Ord + Clone {
+    /// See [`Lookup::bytes`].
+    fn bytes(&self) -> &[u8] {
+        &[]
+    }
 }
 
-enum Node<K, V> {
+impl TreeKey for u32 {}
+impl TreeKey for u64 {}
+impl TreeKey for usize {}
+impl<K: TreeKey> TreeKey for (u64, K) {}
+
+impl<K: TreeKey> Lookup<K> for K {
+    fn comparator(&self) -> impl Fn(&K) -> Ordering {
+        move |key| key.cmp(self)
+    }
+
+    fn bytes(&self) -> &[u8] {
+        TreeKey::bytes(self)
+    }
+}
+
+/// A map, or a subtree of one. Each node has an [`Index`] `I` of its keys.
+pub(in crate::kv) struct Tree<K, V, I = ()> {
+    len: usize,
+    node: Arc<Node<K, V, I>>,
+}
+
+#[derive(Clone)]
+struct Node<K, V, I> {
+    body: Body<K, V, I>,
+    index: I,
+}
+
+enum Body<K, V, I> {
     Leaf(Vec<(K, V)>),
     /// At least two children of equal height. `separators[i]` is above all keys of `children[i]`,
     /// and not above any key of `children[i + 1]`.
     Branch {
         separators: Vec<K>,
-        children: Vec<Tree<K, V>>,
+        children: Vec<Tree<K, V, I>>,
     },
 }
 
-impl<K: Clone, V: Clone> Clone for Node<K, V> {
+impl<K: Clone, V: Clone, I> Clone for Body<K, V, I> {
     fn clone(&self) -> Self {
         match self {
             Self::Leaf(entries) => {
@@ -76,31 +110,81 @@ impl<K: Clone, V: Clone> Clone for Node<K, V> {
     }
 }
 
-impl<K, V> Clone for Tree<K, V> {
+impl<K: TreeKey, V, I: Index> Node<K, V, I> {
+    /// The number of entries or separators.
+    fn keys(&self) -> usize {
+        match &self.body {
+            Body::Leaf(entries) => entries.len(),
+            Body::Branch { separators, .. } => separators.len(),
+        }
+    }
+
+    /// The number of entries or separators below `key`, and whether the next one equals it.
+    #[inline]
+    fn search<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> Result<usize, usize> {
+        let candidates = self.index.candidates(key.bytes());
+        match &self.body {
+            Body::Leaf(entries) => search(entries, candidates, key, |entry| &entry.0),
+            Body::Branch { separators, .. } => search(separators, candidates, key, |it| it),
+        }
+    }
+
+    /// The child that would hold `key`.
+    #[inline]
+    fn child_of<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> usize {
+        self.search(key).map_or_else(|place| place, |it| it + 1)
+    }
+
+    fn rebuild_index(&mut self) {
+        let count = self.keys();
+        self.index.rebuild(count, |place| self.body.key(place));
+    }
+
+    /// Adds the keys at these places, which were just inserted, to the index.
+    fn index_new(&mut self, mut places: Range<usize>) {
+        if !places.all(|place| self.index.insert(place, self.body.key(place))) {
+            self.rebuild_index();
+        }
+    }
+}
+
+impl<K: TreeKey, V, I> Body<K, V, I> {
+    fn key(&self, place: usize) -> &[u8] {
+        match self {
+            Self::Leaf(entries) => TreeKey::bytes(&entries[place].0),
+            Self::Branch { separators, .. } => TreeKey::bytes(&separators[place]),
+        }
+    }
+}
+
+impl<K, V, I> Clone for Tree<K, V, I> {
     fn clone(&self) -> Self {
         let node = self.node.clone();
         Self { node, ..*self }
     }
 }
 
-impl<K, V> Default for Tree<K, V> {
+impl<K: TreeKey, V, I: Index> Default for Tree<K, V, I> {
     fn default() -> Self {
-        Self::of(Node::Leaf(Vec::new()))
+        Self::of(Body::Leaf(Vec::new()))
     }
 }
 
-impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for Tree<K, V> {
+impl<K: TreeKey + fmt::Debug, V: fmt::Debug, I: Index> fmt::Debug for Tree<K, V, I> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl<K, V> Tree<K, V> {
-    fn of(node: Node<K, V>) -> Self {
-        let len = match &node {
-            Node::Leaf(entries) => entries.len(),
-            Node::Branch { children, .. } => children.iter().map(Self::len).sum(),
+impl<K: TreeKey, V, I: Index> Tree<K, V, I> {
+    fn of(body: Body<K, V, I>) -> Self {
+        let len = match &body {
+            Body::Leaf(entries) => entries.len(),
+            Body::Branch { children, .. } => children.iter().map(Self::len).sum(),
         };
+        let index = I::default();
+        let mut node = Node { body, index };
+        node.rebuild_index();
         let node = Arc::new(node);
         Self { len, node }
     }
@@ -111,69 +195,25 @@ impl<K, V> Tree<K, V> {
 
     /// The entries or children of the top node.
     fn width(&self) -> usize {
-        match &*self.node {
-            Node::Leaf(entries) => entries.len(),
-            Node::Branch { children, .. } => children.len(),
+        match &self.node.body {
+            Body::Leaf(entries) => entries.len(),
+            Body::Branch { children, .. } => children.len(),
         }
     }
 
     pub fn get<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> Option<&V> {
-        match &*self.node {
-            Node::Leaf(entries) => Some(&entries[search(entries, key).ok()?].1),
-            Node::Branch {
-                separators,
-                children,
-            } => children[child_of(separators, key)].get(key),
+        match &self.node.body {
+            Body::Leaf(entries) => Some(&entries[self.node.search(key).ok()?].1),
+            Body::Branch { children, .. } => children[self.node.child_of(key)].get(key),
         }
-    }
-
-    /// Loads the paths to the first [`PREFETCHED`] of these keys into the CPU's cache, with their
-    /// values. The searches advance together, so their cache misses overlap. `read_key` and
-    /// `read_value` return anything that depends on the memory to load.
-    pub fn prefetch<Q: Lookup<K> + ?Sized>(
-        &self,
-        keys: &[&Q],
-        read_key: impl Fn(&K) -> usize,
-        read_value: impl Fn(&V) -> usize,
-    ) {
-        let keys = &keys[..keys.len().min(PREFETCHED)];
-        let mut nodes = [&*self.node; PREFETCHED];
-        while matches!(nodes[0], Node::Branch { .. }) && !keys.is_empty() {
-            let separators = nodes.map(|node| match node {
-                Node::Branch { separators, .. } => &separators[..],
-                Node::Leaf(_) => &[],
-            });
-            let places = search_together(&separators, keys, |key| key, &read_key);
-            for (node, place) in nodes.iter_mut().zip(places) {
-                if let Node::Branch { children, .. } = node {
-                    *node = &children[place].node;
-                }
-            }
-        }
-        let leaves = nodes.map(|node| match node {
-            Node::Leaf(entries) => &entries[..],
-            Node::Branch { .. } => &[],
-        });
-        let places = search_together(&leaves, keys, |entry| &entry.0, &read_key);
-        let mut found = [None; PREFETCHED];
-        for (((leaf, place), key), found) in leaves.iter().zip(places).zip(keys).zip(&mut found) {
-            *found = leaf[..place]
-                .last()
-                .filter(|it| key.comparator()(&it.0).is_eq());
-        }
-        let found = found.into_iter().flatten();
-        hint::black_box(found.fold(0, |all, (_, value)| all ^ read_value(value)));
     }
 
     /// The number of keys below `key`.
     pub fn rank<Q: Lookup<K> + ?Sized>(&self, key: &Q) -> usize {
-        match &*self.node {
-            Node::Leaf(entries) => search(entries, key).unwrap_or_else(|place| place),
-            Node::Branch {
-                separators,
-                children,
-            } => {
-                let place = child_of(separators, key);
+        match &self.node.body {
+            Body::Leaf(_) => self.node.search(key).unwrap_or_else(|place| place),
+            Body::Branch { children, .. } => {
+                let place = self.node.child_of(key);
                 let before: usize = children[..place].iter().map(Self::len).sum();
                 before + children[place].rank(key)
             }
@@ -182,21 +222,21 @@ impl<K, V> Tree<K, V> {
 
     /// The entry with `rank` keys below it.
     pub fn nth(&self, mut rank: usize) -> Option<(&K, &V)> {
-        match &*self.node {
-            Node::Leaf(entries) => entries.get(rank).map(|(key, value)| (key, value)),
-            Node::Branch { children, .. } => {
+        match &self.node.body {
+            Body::Leaf(entries) => entries.get(rank).map(|(key, value)| (key, value)),
+            Body::Branch { children, .. } => {
                 let place = child_at(children, &mut rank);
                 children.get(place)?.nth(rank)
             }
         }
     }
 
-    pub fn iter(&self) -> Iter<'_, K, V> {
+    pub fn iter(&self) -> Iter<'_, K, V, I> {
         self.iter_from(0)
     }
 
     /// The entries from this rank on.
-    pub fn iter_from(&self, rank: usize) -> Iter<'_, K, V> {
+    pub fn iter_from(&self, rank: usize) -> Iter<'_, K, V, I> {
         let mut iter = Iter {
             branches: Vec::new(),
             leaf: [].iter(),
@@ -212,23 +252,28 @@ impl<K, V> Tree<K, V> {
         &'a self,
         start: &Q,
         end: Option<&'a Q>,
-    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V> {
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, Q, K, V, I> {
         let entries = self.iter_from(self.rank(start));
         entries.take_while(move |(key, _)| end.is_none_or(|end| end.comparator()(key).is_lt()))
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Tree<K, V> {
+impl<K: TreeKey, V: Clone, I: Index> Tree<K, V, I> {
     pub fn get_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut V> {
-        match Arc::make_mut(&mut self.node) {
-            Node::Leaf(entries) => {
-                let place = search(entries, key).ok()?;
-                Some(&mut entries[place].1)
-            }
-            Node::Branch {
-                separators,
-                children,
-            } => children[child_of(separators, key)].get_mut(key),
+        self.entry_mut(key).map(|(_, value)| value)
+    }
+
+    /// The key may only be replaced by an equal one.
+    pub fn entry_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut (K, V)> {
+        let found = self.node.search(key);
+        match (&self.node.body, found) {
+            (Body::Leaf(_), Err(_)) => None,
+            _ => match &mut Arc::make_mut(&mut self.node).body {
+                Body::Leaf(entries) => entries.get_mut(found.ok()?),
+                Body::Branch { children, .. } => {
+                    children[found.map_or_else(|place| place, |it| it + 1)].entry_mut(key)
+                }
+            },
         }
     }
 
@@ -236,7 +281,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let replaced = self.insert_below(key, value);
         if let Some((separator, right)) = self.split_if_too_wide() {
-            *self = Self::of(Node::Branch {
+            *self = Self::of(Body::Branch {
                 separators: vec![separator],
                 children: vec![self.clone(), right],
             });
@@ -246,26 +291,25 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
 
     /// May leave the top node one too wide.
     fn insert_below(&mut self, key: K, value: V) -> Option<V> {
-        let replaced = match Arc::make_mut(&mut self.node) {
-            Node::Leaf(entries) => match search(entries, &key) {
-                Ok(place) => Some(mem::replace(&mut entries[place].1, value)),
-                Err(place) => {
-                    if entries.len() == entries.capacity() {
-                        let len = entries.len();
-                        entries.reserve_exact(len.clamp(1, CAPACITY - len));
-                    }
-                    entries.insert(place, (key, value));
-                    None
+        let node = Arc::make_mut(&mut self.node);
+        let replaced = match (node.search(&key), &mut node.body) {
+            (Ok(place), Body::Leaf(entries)) => Some(mem::replace(&mut entries[place].1, value)),
+            (Err(place), Body::Leaf(entries)) => {
+                if entries.len() == entries.capacity() {
+                    let len = entries.len();
+                    entries.reserve_exact(len.clamp(1, CAPACITY - len));
                 }
-            },
-            Node::Branch {
-                separators,
-                children,
-            } => {
-                let place = child_of(separators, &key);
+                entries.insert(place, (key, value));
+                node.index_new(place..place + 1);
+                None
+            }
+            (found, Body::Branch { children, .. }) => {
+                let place = found.map_or_else(|place| place, |it| it + 1);
                 let replaced = children[place].insert_below(key, value);
-                share_with_neighbour(separators, children, place);
-                split_child(separators, children, place);
+                if replaced.is_none() && children[place].width() > MAX {
+                    node.share_with_neighbour(place);
+                    node.split_child(place);
+                }
                 replaced
             }
         };
@@ -275,7 +319,7 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
 
     pub fn remove<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
         let removed = self.remove_below(key);
-        if let Node::Branch { children, .. } = &*self.node
+        if let Body::Branch { children, .. } = &self.node.body
             && let [only] = &children[..]
         {
             *self = only.clone();
@@ -285,26 +329,33 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
 
     /// May leave the top node too narrow.
     fn remove_below<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<(K, V)> {
-        let removed = match Arc::make_mut(&mut self.node) {
-            Node::Leaf(entries) => {
-                let removed = entries.remove(search(entries, key).ok()?);
+        let node = Arc::make_mut(&mut self.node);
+        let removed = match (node.search(key), &mut node.body) {
+            (found, Body::Leaf(entries)) => {
+                let place = found.ok()?;
+                let removed = entries.remove(place);
+                node.index.remove(place..place + 1);
                 // Only the root gets this small.
                 if entries.len() < entries.capacity() / 8 {
                     entries.shrink_to_fit();
                 }
                 removed
             }
-            Node::Branch {
-                separators,
-                children,
-            } => {
-                let place = child_of(separators, key);
+            (
+                found,
+                Body::Branch {
+                    separators,
+                    children,
+                },
+            ) => {
+                let place = found.map_or_else(|place| place, |it| it + 1);
                 let removed = children[place].remove_below(key)?;
                 if children[place].width() < MIN {
                     let left = place.saturating_sub(1);
                     let right = children.remove(left + 1);
                     children[left].merge(separators.remove(left), right);
-                    split_child(separators, children, left);
+                    node.index.remove(left..left + 1);
+                    node.split_child(left);
                 }
                 removed
             }
@@ -320,44 +371,46 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
             return None;
         }
         let half = self.width() / 2;
-        let (separator, right) = match Arc::make_mut(&mut self.node) {
-            Node::Leaf(entries) => {
+        let node = Arc::make_mut(&mut self.node);
+        let (separator, right) = match &mut node.body {
+            Body::Leaf(entries) => {
                 let mut upper = Vec::with_capacity(CAPACITY);
                 upper.extend(entries.drain(half..));
                 entries.shrink_to(CAPACITY);
-                (upper[0].0.clone(), Node::Leaf(upper))
+                (upper[0].0.clone(), Body::Leaf(upper))
             }
-            Node::Branch {
+            Body::Branch {
                 separators,
                 children,
             } => {
-                let right = Node::Branch {
+                let right = Body::Branch {
                     separators: separators.split_off(half),
                     children: children.split_off(half),
                 };
                 (separators.remove(half - 1), right)
             }
         };
+        node.rebuild_index();
         let right = Self::of(right);
         self.len -= right.len;
         Some((separator, right))
     }
 
-    /// Appends the right neighbour.
+    /// Appends the right neighbour. If that makes the node too wide, its split rebuilds the index.
     fn merge(&mut self, separator: K, right: Self) {
         self.len += right.len;
-        let right = Arc::unwrap_or_clone(right.node);
-        match (Arc::make_mut(&mut self.node), right) {
-            (Node::Leaf(entries), Node::Leaf(more)) => {
+        let node = Arc::make_mut(&mut self.node);
+        match (&mut node.body, Arc::unwrap_or_clone(right.node).body) {
+            (Body::Leaf(entries), Body::Leaf(more)) => {
                 entries.reserve_exact(more.len());
                 entries.extend(more);
             }
             (
-                Node::Branch {
+                Body::Branch {
                     separators,
                     children,
                 },
-                Node::Branch {
+                Body::Branch {
                     separators: more_separators,
                     children: more_children,
                 },
@@ -368,22 +421,137 @@ impl<K: Ord + Clone, V: Clone> Tree<K, V> {
             }
             _ => unreachable!("neighbours have equal height"),
         }
+        if node.keys() <= MAX {
+            node.rebuild_index();
+        }
+    }
+
+    /// Moves the leaf that holds `rank` to new memory, and the branches that begin with that leaf.
+    /// `visit` gets their entries, and their separators without a value. Returns the rank of the
+    /// next leaf. Shared nodes are skipped, because moving one would only duplicate it.
+    pub fn reallocate(
+        &mut self,
+        rank: usize,
+        visit: &mut impl FnMut(&mut K, Option<&mut V>),
+    ) -> usize {
+        let Some(node) = Arc::get_mut(&mut self.node).filter(|_| rank < self.len) else {
+            return self.len;
+        };
+        let next = match &mut node.body {
+            Body::Leaf(entries) => {
+                reallocate(entries);
+                for (key, value) in entries {
+                    visit(key, Some(value));
+                }
+                self.len
+            }
+            Body::Branch {
+                separators,
+                children,
+            } => {
+                let mut inner = rank;
+                let place = child_at(children, &mut inner);
+                let next = rank - inner + children[place].reallocate(inner, visit);
+                if rank > 0 {
+                    return next;
+                }
+                reallocate(separators);
+                reallocate(children);
+                separators.iter_mut().for_each(|key| visit(key, None));
+                next
+            }
+        };
+        let body = mem::replace(&mut node.body, Body::Leaf(Vec::new()));
+        let index = node.index.clone();
+        self.node = Arc::new(Node { body, index });
+        next
     }
 }
 
-fn search<K, V, Q: Lookup<K> + ?Sized>(entries: &[(K, V)], key: &Q) -> Result<usize, usize> {
+impl<K: TreeKey, V: Clone, I: Index> Node<K, V, I> {
+    /// Evens out a leaf that is too wide with its emptier neighbour, if that has room.
+    fn share_with_neighbour(&mut self, place: usize) {
+        let Body::Branch {
+            separators,
+            children,
+        } = &mut self.body
+        else {
+            return;
+        };
+        let neighbours = [place.wrapping_sub(1), place + 1].into_iter();
+        let with_room =
+            neighbours.filter(|it| children.get(*it).is_some_and(|it| it.len + ROOM <= MAX));
+        let other = with_room.min_by_key(|it| children[*it].len);
+        let Some(other) = other.filter(|_| matches!(children[place].node.body, Body::Leaf(_)))
+        else {
+            return;
+        };
+        let first = place.min(other);
+        let [left, right, ..] = &mut children[first..] else {
+            unreachable!("both are children");
+        };
+        let (before, all) = (left.len, left.len + right.len);
+        let half = all / 2;
+        (left.len, right.len) = (half, all - half);
+        let left = Arc::make_mut(&mut left.node);
+        let right = Arc::make_mut(&mut right.node);
+        let (Body::Leaf(lower), Body::Leaf(upper)) = (&mut left.body, &mut right.body) else {
+            unreachable!("neighbours have equal height");
+        };
+        if half > before {
+            lower.extend(upper.drain(..half - before));
+            separators[first] = upper[0].0.clone();
+            right.index.remove(0..half - before);
+            left.index_new(before..half);
+        } else {
+            upper.splice(..0, lower.drain(half..));
+            separators[first] = upper[0].0.clone();
+            left.index.remove(half..before);
+            right.index_new(0..before - half);
+        }
+        self.index.remove(first..first + 1);
+        self.index_new(first..first + 1);
+    }
+
+    fn split_child(&mut self, place: usize) {
+        if let Body::Branch {
+            separators,
+            children,
+        } = &mut self.body
+            && let Some((separator, right)) = children[place].split_if_too_wide()
+        {
+            separators.insert(place, separator);
+            children.insert(place + 1, right);
+            self.index_new(place..place + 1);
+        }
+    }
+}
+
+fn reallocate<T>(items: &mut Vec<T>) {
+    let mut moved = Vec::with_capacity(items.capacity());
+    moved.append(items);
+    *items = moved;
+}
+
+/// As `binary_search`. An index has already ruled out all but its `candidates`.
+#[inline]
+fn search<T, K, Q: Lookup<K> + ?Sized>(
+    items: &[T],
+    candidates: Option<Range<usize>>,
+    key: &Q,
+    key_of: impl Fn(&T) -> &K,
+) -> Result<usize, usize> {
     let compare = key.comparator();
-    let place = count_while(entries, |(other, _)| compare(other).is_lt());
-    match entries.get(place) {
-        Some((other, _)) if compare(other).is_eq() => Ok(place),
+    let compare = |item: &T| compare(key_of(item));
+    if let Some(Range { start, end }) = candidates {
+        let found = items[start..end].binary_search_by(compare);
+        return found.map(|it| start + it).map_err(|it| start + it);
+    }
+    let place = count_while(items, |item| compare(item).is_lt());
+    match items.get(place) {
+        Some(item) if compare(item).is_eq() => Ok(place),
         _ => Err(place),
     }
-}
-
-/// The child that would hold `key`.
-fn child_of<K, Q: Lookup<K> + ?Sized>(separators: &[K], key: &Q) -> usize {
-    let compare = key.comparator();
-    count_while(separators, |separator| compare(separator).is_le())
 }
 
 /// As `partition_point`, in two passes whose loads do not depend on each other. A binary search
@@ -395,43 +563,8 @@ fn count_while<T>(items: &[T], holds: impl Fn(&T) -> bool) -> usize {
     start + group.filter(|item| holds(item)).count()
 }
 
-/// For each key, the number of items in its list that are not above it. Each pass of
-/// [`count_while`] first loads its items from all lists, so that the cache misses overlap.
-#[inline]
-fn search_together<T, K, Q: Lookup<K> + ?Sized>(
-    lists: &[&[T]; PREFETCHED],
-    keys: &[&Q],
-    key_of: impl Fn(&T) -> &K,
-    read_key: impl Fn(&K) -> usize,
-) -> [usize; PREFETCHED] {
-    let (mut places, mut loaded) = ([0; PREFETCHED], 0);
-    for list in &lists[..keys.len()] {
-        for group in list.chunks_exact(STRIDE) {
-            loaded ^= read_key(key_of(&group[STRIDE - 1]));
-        }
-    }
-    for ((list, key), place) in lists.iter().zip(keys).zip(&mut places) {
-        let (groups, compare) = (list.chunks_exact(STRIDE), key.comparator());
-        *place = STRIDE
-            * groups
-                .filter(|it| compare(key_of(&it[STRIDE - 1])).is_le())
-                .count();
-    }
-    for (list, place) in lists[..keys.len()].iter().zip(places) {
-        for item in list[place..].iter().take(STRIDE - 1) {
-            loaded ^= read_key(key_of(item));
-        }
-    }
-    for ((list, key), place) in lists.iter().zip(keys).zip(&mut places) {
-        let (group, compare) = (list[*place..].iter().take(STRIDE - 1), key.comparator());
-        *place += group.filter(|item| compare(key_of(item)).is_le()).count();
-    }
-    hint::black_box(loaded);
-    places
-}
-
 /// The child that holds `rank`, which becomes the rank within that child.
-fn child_at<K, V>(children: &[Tree<K, V>], rank: &mut usize) -> usize {
+fn child_at<K, V, I>(children: &[Tree<K, V, I>], rank: &mut usize) -> usize {
     let mut place = 0;
     while let Some(rest) = children.get(place).and_then(|it| rank.checked_sub(it.len)) {
         (*rank, place) = (rest, place + 1);
@@ -439,64 +572,18 @@ fn child_at<K, V>(children: &[Tree<K, V>], rank: &mut usize) -> usize {
     place
 }
 
-/// Evens out a leaf that is too wide with its emptier neighbour, if that has room.
-fn share_with_neighbour<K: Clone, V: Clone>(
-    separators: &mut [K],
-    children: &mut [Tree<K, V>],
-    place: usize,
-) {
-    if children[place].len <= MAX || !matches!(*children[place].node, Node::Leaf(_)) {
-        return;
-    }
-    let neighbours = [place.wrapping_sub(1), place + 1].into_iter();
-    let with_room =
-        neighbours.filter(|it| children.get(*it).is_some_and(|it| it.len + ROOM <= MAX));
-    let Some(other) = with_room.min_by_key(|it| children[*it].len) else {
-        return;
-    };
-    let first = place.min(other);
-    let [left, right, ..] = &mut children[first..] else {
-        unreachable!("both are children");
-    };
-    let nodes = (
-        Arc::make_mut(&mut left.node),
-        Arc::make_mut(&mut right.node),
-    );
-    let (Node::Leaf(lower), Node::Leaf(upper)) = nodes else {
-        unreachable!("neighbours have equal height");
-    };
-    let half = (lower.len() + upper.len()) / 2;
-    match half.checked_sub(lower.len()) {
-        Some(missing) => lower.extend(upper.drain(..missing)),
-        None => drop(upper.splice(..0, lower.drain(half..))),
-    }
-    separators[first] = upper[0].0.clone();
-    (left.len, right.len) = (lower.len(), upper.len());
-}
-
-fn split_child<K: Ord + Clone, V: Clone>(
-    separators: &mut Vec<K>,
-    children: &mut Vec<Tree<K, V>>,
-    place: usize,
-) {
-    if let Some((separator, right)) = children[place].split_if_too_wide() {
-        separators.insert(place, separator);
-        children.insert(place + 1, right);
-    }
-}
-
 /// Entries in ascending order.
-pub(in crate::kv) struct Iter<'a, K, V> {
+pub(in crate::kv) struct Iter<'a, K, V, I> {
     /// The children still to visit at each level, from the root down.
-    branches: Vec<slice::Iter<'a, Tree<K, V>>>,
+    branches: Vec<slice::Iter<'a, Tree<K, V, I>>>,
     leaf: slice::Iter<'a, (K, V)>,
 }
 
-impl<'a, K, V> Iter<'a, K, V> {
-    fn descend(&mut self, tree: &'a Tree<K, V>, mut rank: usize) {
-        match &*tree.node {
-            Node::Leaf(entries) => self.leaf = entries[rank..].iter(),
-            Node::Branch { children, .. } => {
+impl<'a, K, V, I> Iter<'a, K, V, I> {
+    fn descend(&mut self, tree: &'a Tree<K, V, I>, mut rank: usize) {
+        match &tree.node.body {
+            Body::Leaf(entries) => self.leaf = entries[rank..].iter(),
+            Body::Branch { children, .. } => {
                 let place = child_at(children, &mut rank);
                 self.branches.push(children[place + 1..].iter());
                 self.descend(&children[place], rank);
@@ -505,7 +592,7 @@ impl<'a, K, V> Iter<'a, K, V> {
     }
 }
 
-impl<'a, K, V> Iterator for Iter<'a, K, V> {
+impl<'a, K, V, I> Iterator for Iter<'a, K, V, I> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -518,63 +605,6 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
                 None => drop(self.branches.pop()),
             }
         }
-    }
-}
-
-/// Builds a tree from ascending keys, in linear time and without comparing them.
-pub(in crate::kv) struct Builder<K, V> {
-    /// The complete leaves, each with its first key.
-    leaves: Vec<(K, Tree<K, V>)>,
-    entries: Vec<(K, V)>,
-}
-
-impl<K: Clone, V> Builder<K, V> {
-    pub fn new() -> Self {
-        Self {
-            leaves: Vec::new(),
-            entries: Vec::new(),
-        }
-    }
-
-    /// `key` must be above all earlier ones.
-    pub fn push(&mut self, key: K, value: V) {
-        // Full leaves would all split at the first writes after a restart.
-        const FILL: usize = MAX - ROOM / 2;
-        self.entries.reserve_exact(CAPACITY - self.entries.len());
-        self.entries.push((key, value));
-        if self.entries.len() == FILL {
-            self.end_leaf();
-        }
-    }
-
-    fn end_leaf(&mut self) {
-        let entries = mem::take(&mut self.entries);
-        if let Some((first, _)) = entries.first() {
-            let first = first.clone();
-            self.leaves.push((first, Tree::of(Node::Leaf(entries))));
-        }
-    }
-
-    pub fn finish(mut self) -> Tree<K, V> {
-        self.end_leaf();
-        let mut level = self.leaves;
-        while level.len() > 1 {
-            let parents = level.len().div_ceil(MAX);
-            let mut rest = level.into_iter();
-            // Even shares, so that the last branch does not get a single child.
-            let parent = |remaining: usize| {
-                let share = rest.len() / remaining;
-                let (mut separators, children): (Vec<_>, _) = rest.by_ref().take(share).unzip();
-                let first = separators.remove(0);
-                let branch = Node::Branch {
-                    separators,
-                    children,
-                };
-                (first, Tree::of(branch))
-            };
-            level = (1..=parents).rev().map(parent).collect();
-        }
-        level.pop().map_or_else(Tree::default, |(_, root)| root)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Stored values with their key's [`Stamp`]: compact, cloned in O(1), and cheap to append to.
 //!
 //! There are three forms:
-//! - A small value is one allocation, which begins with the stamp. It is copied when it is read or
-//!   appended to; sharing it would take more memory and time than the copy.
+//! - A small value begins with the stamp. It is one allocation, or none if it is as short as a
+//!   counter. It is copied when it is read or appended to; sharing it would take more memory and
+//!   time than the copy.
 //! - A large value that was put is a slice of the command that put it: the store, the log and the
 //!   replies share the same bytes.
 //! - A large value that was appended to or partly overwritten is a [`Rope`], so the cost of such a
@@ -14,15 +15,15 @@
 //! The stamp is kept here and not beside the value in the map, because its length varies.
 
 use std::cmp::Ordering;
-use std::iter;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use crate::kv::collection::packed::Packed;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::data::digest::Digest;
+use crate::kv::data::key::Key;
 use crate::kv::data::rope::{CHUNK, Rope};
 use crate::kv::data::stamp::Stamp;
 use crate::kv::policy::budget;
@@ -34,8 +35,11 @@ const MIN_PAGED: usize = 64 << 10;
 /// Set in the first byte of a small value that is a collection: its type and its leaf.
 const COLLECTION: u8 = 0x80;
 
-/// Without a weak count, this takes 8 bytes less for each key than the standard `Arc`.
-type SmallBytes = triomphe::Arc<[u8]>;
+/// Like a key, a small value is stored in the tree's leaf if it is short.
+type SmallBytes = Key;
+
+/// The allocator gives a larger block its own pages, which it frees with the block.
+pub(in crate::kv) const MAX_REALLOCATED: usize = 512 << 10;
 
 /// A value in the map, with the stamp of its key. A key that has not changed since the store began
 /// to stamp keys has none. The large forms are stored through a pointer to keep this type small.
@@ -61,6 +65,8 @@ pub(in crate::kv) enum ValueRef<'a> {
 pub(in crate::kv) struct Large {
     stamp: Option<Stamp>,
     content: Content,
+    /// See [`Value::cached_count`].
+    count: OnceLock<i64>,
 }
 
 #[derive(Clone, Debug)]
@@ -94,15 +100,7 @@ fn flagged(flag: u8, stamp: Option<Stamp>, parts: [&[u8]; 2]) -> Value {
     let stamp_len = stamp.map_or(0, |stamp| stamp.encode(&mut stamped));
     let head = [stamp_len as u8 | flag];
     let all = [&head[..], &stamped[..stamp_len], parts[0], parts[1]];
-    let len = all.iter().map(|part| part.len()).sum();
-    let mut bytes: SmallBytes = iter::repeat_n(0, len).collect();
-    let mut rest = SmallBytes::get_mut(&mut bytes).expect("it was just made");
-    for part in all {
-        let (place, behind) = rest.split_at_mut(part.len());
-        place.copy_from_slice(part);
-        rest = behind;
-    }
-    Value::Small(bytes)
+    Value::Small(SmallBytes::concat(&all))
 }
 
 /// Divides a small value into the stamp and the value itself.
@@ -156,7 +154,12 @@ impl Value {
     }
 
     fn large(stamp: Option<Stamp>, content: Content) -> Self {
-        Self::Large(Arc::new(Large { stamp, content }))
+        let count = OnceLock::new();
+        Self::Large(Arc::new(Large {
+            stamp,
+            content,
+            count,
+        }))
     }
 
     /// The same value, to be read.
@@ -180,6 +183,14 @@ impl Value {
     /// See [`ValueRef::stamp`].
     pub fn stamp(&self) -> Option<Stamp> {
         self.by_ref().stamp()
+    }
+
+    /// Where a large string keeps its count as a HyperLogLog. A change of the string empties it.
+    pub fn cached_count(&self) -> Option<&OnceLock<i64>> {
+        match self {
+            Self::Small(_) => None,
+            Self::Large(large) => Some(&large.count),
+        }
     }
 
     /// Gives the value another stamp.
@@ -215,7 +226,7 @@ impl Value {
             }
             Self::Large(large) => {
                 let large = Arc::make_mut(large);
-                large.stamp = stamp;
+                (large.stamp, large.count) = (stamp, OnceLock::new());
                 large.content.append(source, part);
             }
         }
@@ -416,9 +427,39 @@ impl Value {
         collection.unwrap_or_else(|| self.len())
     }
 
+    /// Moves a part of the value to new memory, beginning at the piece `from`. Returns the next
+    /// piece, if there is one. Memory that something else also refers to is left alone.
+    pub fn reallocate(&mut self, from: usize) -> Option<usize> {
+        let large = match self {
+            Self::Small(Key::Shared(bytes)) if bytes.is_unique() => {
+                *bytes = bytes[..].into();
+                return None;
+            }
+            Self::Small(_) => return None,
+            Self::Large(large) => large,
+        };
+        if from == 0 && Arc::get_mut(large).is_some() {
+            *large = Arc::new(Large::clone(large));
+        }
+        match &mut Arc::get_mut(large)?.content {
+            Content::Whole(bytes) => {
+                reallocate(bytes);
+                None
+            }
+            Content::Rope(rope) => rope.reallocate(from, reallocate),
+            Content::Collection(collection) => collection.reallocate(from),
+        }
+    }
+
     /// For a collection, the empty string that stands for it in the history.
     pub fn placeholder(&self) -> Option<Self> {
         self.kind().map(|_| small(self.stamp(), [b"", b""]))
+    }
+}
+
+fn reallocate(bytes: &mut Bytes) {
+    if bytes.len() <= MAX_REALLOCATED {
+        *bytes = Bytes::copy_from_slice(bytes);
     }
 }
 
@@ -511,7 +552,7 @@ impl<'a> ValueRef<'a> {
 
     pub fn to_owned(self) -> Value {
         match self {
-            Self::Small(bytes) => Value::Small(bytes.into()),
+            Self::Small(bytes) => Value::Small(SmallBytes::new(bytes)),
             Self::Large(large) => Value::Large(large.clone()),
         }
     }
@@ -549,8 +590,8 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_takes_two_words() {
-        assert_eq!(size_of::<Value>(), 2 * size_of::<usize>());
+    fn a_handle_takes_three_words() {
+        assert_eq!(size_of::<Value>(), 3 * size_of::<usize>());
     }
 
     #[test]

@@ -21,7 +21,7 @@ const SMALL: u8 = 2;
 const LARGE: u8 = 3;
 
 /// Changes in the order in which they were made.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Block {
     /// The weight of all its changes.
     weight: usize,
@@ -84,6 +84,20 @@ impl Block {
         match event.previous {
             Some(value) => self.push_value(value),
             None => self.bytes.push(NOTHING),
+        }
+    }
+
+    /// Keeps the first `len` changes.
+    pub fn truncate(&mut self, len: usize) {
+        while self.heads.len() > len {
+            let last = self.at(self.heads.len() - 1);
+            let is_large = |value| matches!(value, Some(ValueRef::Large(_)));
+            let large = usize::from(matches!(last.now, Now::Value(it) if is_large(Some(it))))
+                + usize::from(is_large(last.previous));
+            self.large.truncate(self.large.len() - large);
+            let head = self.heads.pop().expect("there are more than `len`");
+            self.bytes.truncate(head.start as usize);
+            self.weight -= head.weight;
         }
     }
 

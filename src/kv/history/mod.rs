@@ -18,6 +18,7 @@ use coalesced::Coalesced;
 use compacted::Compacted;
 pub(super) use event::{Event, Now};
 pub(super) use index::KeyIndex;
+use undo::Undo;
 
 mod block;
 mod coalesced;
@@ -26,6 +27,7 @@ mod event;
 pub(crate) mod feed;
 mod index;
 pub(super) mod query;
+mod undo;
 
 /// A heavier transaction keeps one change per key. Changing this needs a new cluster version.
 const HEAVY: usize = 4 << 20;
@@ -51,6 +53,7 @@ pub(super) struct History {
     /// Not replicated.
     pub compacted: Arc<Compacted>,
     batch: Batch,
+    undo: Undo,
 }
 
 /// The state of a command with many changes, between [`History::begin`] and [`History::settle`].
@@ -73,6 +76,7 @@ impl History {
             bytes: 0,
             forgotten: revision,
             batch: Batch::None,
+            undo: Undo::Off,
             compacted: Arc::new(Compacted::after(revision)),
         }
     }
@@ -165,6 +169,7 @@ impl History {
 
     /// Removes the changes of the last revision from the blocks.
     fn take_revision(&mut self, revision: Revision) -> Coalesced {
+        self.copy_saved();
         let place = self.block_of(revision);
         let start = if place == 0 { self.start } else { 0 };
         let tail = Self {
@@ -197,6 +202,9 @@ impl History {
     /// The last revision stays whatever its size. Otherwise no watcher could read it in time, and
     /// all of them would have to restart, whichever keys they watch.
     pub fn trim(&mut self, max_bytes: usize) {
+        if self.defer_trim(max_bytes) {
+            return;
+        }
         let last = self.last();
         if self.compacted.is_too_large(last, max_bytes) {
             Arc::make_mut(&mut self.compacted).trim(last, max_bytes);

@@ -11,6 +11,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::hint;
 
 use super::Keyspace;
 use super::eviction::{Eviction, Order, Scope};
@@ -18,6 +19,7 @@ use super::shares::Share;
 use crate::kv::data::digest::mix;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::Until;
+use crate::kv::data::value::Value;
 use crate::kv::history::feed::{Effect, Notices};
 use crate::kv::policy::budget;
 use crate::kv::policy::quota::{KEY_OVERHEAD, margin};
@@ -34,6 +36,9 @@ const MAX_VICTIMS: u64 = 8192;
 
 /// A key with its database.
 type Name = (u8, Key);
+
+/// A key in its database, with its value if that was found on the way.
+type Drawn<'a> = (&'a Store, &'a Key, Option<&'a Value>);
 
 /// The write that needs room.
 pub(in crate::kv) struct Write {
@@ -129,7 +134,7 @@ pub(in crate::kv) fn evictable_percent<'a>(
 ) -> u64 {
     let (mut bytes, mut weighted) = (0, 0);
     for store in stores.into_iter().filter(|store| store.len() > 0) {
-        let percent = (100 * evictable_by_policy(keyspace, store) / store.len()) as u64;
+        let percent = (100 * evictable_by_policy(keyspace, store)).div_ceil(store.len()) as u64;
         bytes += store.usage();
         weighted += percent * store.usage();
     }
@@ -202,29 +207,39 @@ impl Chooser<'_> {
             .group
             .stores(keyspace)
             .map(|store| evictable(store, self.group.scope));
-        let is_in_scope = |name: &&Name| self.score(keyspace, name).is_some();
+        let is_in_scope = |(database, key): &&Name| {
+            let store = keyspace
+                .database(*database)
+                .filter(|_| self.group.has(*database));
+            store.is_some_and(|store| self.score(keyspace, (store, key, None)).is_some())
+        };
         all.sum::<usize>() - self.spared.iter().filter(is_in_scope).count()
     }
 
     /// `None` if none of the drawn keys can be evicted.
     fn choose(&mut self, keyspace: &Keyspace) -> Option<Name> {
-        let mut names = Vec::with_capacity(DRAWS);
+        let mut drawn = Vec::with_capacity(DRAWS);
         if self.group.order == Order::Ttl {
             // The index of deadlines has the best key of each database in front.
-            names.extend(
-                self.group
-                    .stores(keyspace)
-                    .filter_map(|store| self.nth(store, 0)),
-            );
+            let stores = self.group.stores(keyspace);
+            drawn.extend(stores.filter_map(|store| self.nth(store, 0)));
         }
-        names.extend((0..DRAWS).filter_map(|_| self.draw(keyspace)));
-        let others = names.into_iter().filter(|it| !self.spared.contains(it));
-        let scored = others.filter_map(|name| Some((self.score(keyspace, &name)?, name)));
-        scored.min_by_key(|(score, _)| *score).map(|(_, name)| name)
+        drawn.extend((0..DRAWS).filter_map(|_| self.draw(keyspace)));
+        // Loading all keys and values first lets their cache misses overlap.
+        let load = |(_, key, value): &Drawn| key.sample() ^ value.map_or(0, Value::sample);
+        hint::black_box(drawn.iter().map(load).fold(0, |all, it| all ^ it));
+        let name = |(store, key, _): Drawn| (store.database(), key.clone());
+        let others = drawn.into_iter().filter(|it| !self.is_spared(*it));
+        let scored = others.filter_map(|it| Some((self.score(keyspace, it)?, it)));
+        scored.min_by_key(|(score, _)| *score).map(|it| name(it.1))
+    }
+
+    fn is_spared(&self, (store, key, _): Drawn) -> bool {
+        self.spared.contains(&(store.database(), key.clone()))
     }
 
     /// Draws uniformly from the keys of the group, or from those with a TTL.
-    fn draw(&mut self, keyspace: &Keyspace) -> Option<Name> {
+    fn draw<'k>(&mut self, keyspace: &'k Keyspace) -> Option<Drawn<'k>> {
         self.random = self.random.wrapping_add(1);
         let len = |store: &Store| match self.group.scope {
             Scope::AllKeys => store.len(),
@@ -241,24 +256,25 @@ impl Chooser<'_> {
         None
     }
 
-    fn nth(&self, store: &Store, rank: usize) -> Option<Name> {
+    fn nth<'k>(&self, store: &'k Store, rank: usize) -> Option<Drawn<'k>> {
         budget::search(store.len(), 0);
-        let key = match self.group.scope {
-            Scope::AllKeys => store.map().nth(rank)?.0,
-            Scope::Volatile => store.details()?.deadlines.nth_key(rank)?,
-        };
-        Some((store.database(), key.clone()))
+        Some(match self.group.scope {
+            Scope::AllKeys => {
+                let (key, value) = store.map().nth(rank)?;
+                (store, key, Some(value))
+            }
+            Scope::Volatile => (store, store.details()?.deadlines.nth_key(rank)?, None),
+        })
     }
 
     /// The key with the lowest score is evicted. `None` if the key is not in the scope.
-    fn score(&self, keyspace: &Keyspace, name: &Name) -> Option<(u64, u64)> {
-        let (database, key) = (name.0, &name.1[..]);
-        let store = keyspace
-            .database(database)
-            .filter(|_| self.group.has(database))?;
+    fn score(&self, keyspace: &Keyspace, (store, key, value): Drawn) -> Option<(u64, u64)> {
+        let (database, details) = (store.database(), store.details()?);
         let eviction = keyspace.eviction_of(database);
+        // Logged commands were charged for this search, so it counts even if it is not needed.
+        budget::search(store.len(), key.len());
         // After a fork, only this form of the stamp is the same on all replicas.
-        let stamp = store.details()?.stamp(store.value(key)?);
+        let stamp = details.stamp(value.or_else(|| store.map().get(key))?);
         let end = match (stamp.until, self.group.scope) {
             (Until::Lease(_), _) | (Until::Deleted, Scope::Volatile) => return None,
             (Until::Deleted, Scope::AllKeys) => u64::MAX,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::read_sample::ReadSample;
 use crate::kv::Revision;
 use crate::kv::data::digest::Digest;
-use crate::kv::data::tree::Tree;
+use crate::kv::data::tree::{Journaled, Tree};
 use crate::kv::history::feed::{Effect, Notice};
 
 /// What the [`Use`] of a key counts against the quota.
@@ -122,7 +122,7 @@ pub(in crate::kv) struct Eviction {
     /// Cluster time in units of [`HALF_LIFE_MS`].
     period: u32,
     /// By the hash of an existing key and its database. A collision only misjudges a key.
-    uses: Tree<u64, Use>,
+    uses: Journaled<u64, Use>,
     /// Not replicated. `None` unless the policy needs reads.
     pub sample: Option<Arc<ReadSample>>,
 }
@@ -134,7 +134,51 @@ fn hash_of(database: u8, key: &[u8]) -> u64 {
     digest.finish()
 }
 
+/// What [`Eviction::roll_back`] needs besides the journal.
+pub(super) struct Savepoint {
+    policy: Policy,
+    maxmemory: Option<u64>,
+    evicted: u64,
+    period: u32,
+    sample: Option<Arc<ReadSample>>,
+}
+
 impl Eviction {
+    pub(super) fn save(&mut self) -> Savepoint {
+        // Without `..`, so that a new field cannot be forgotten.
+        let Self {
+            policy,
+            maxmemory,
+            evicted,
+            period,
+            uses,
+            sample,
+        } = self;
+        uses.save();
+        Savepoint {
+            policy: *policy,
+            maxmemory: *maxmemory,
+            evicted: *evicted,
+            period: *period,
+            sample: sample.clone(),
+        }
+    }
+
+    pub(super) fn commit(&mut self) {
+        self.uses.commit();
+    }
+
+    pub(super) fn roll_back(&mut self, saved: Savepoint) {
+        self.uses.roll_back();
+        Savepoint {
+            policy: self.policy,
+            maxmemory: self.maxmemory,
+            evicted: self.evicted,
+            period: self.period,
+            sample: self.sample,
+        } = saved;
+    }
+
     pub fn policy(&self) -> Policy {
         self.policy
     }
@@ -149,7 +193,8 @@ impl Eviction {
         if policy.needs_reads() {
             self.sample.get_or_insert_default();
         } else {
-            (self.uses, self.sample) = (Tree::default(), None);
+            *self.uses.tree_mut() = Tree::default();
+            self.sample = None;
         }
     }
 
@@ -205,6 +250,10 @@ impl Eviction {
 
     /// The revision of a key's last recorded use; 0 if there is none.
     pub fn last_use(&self, database: u8, key: &[u8]) -> Revision {
+        // Hashing a long key is a cache miss.
+        if self.uses.len() == 0 {
+            return 0;
+        }
         let found = self.uses.get(&hash_of(database, key));
         found.map_or(0, |it| it.revision)
     }

@@ -2,28 +2,28 @@
 
 use super::Keyspace;
 use super::evict::{self, Write};
+use super::savepoint::Savepoint;
 use super::shares::Share;
 use crate::kv::policy::budget;
 use crate::kv::policy::limits::Limits;
-use crate::kv::store::Store;
 use crate::machine::At;
 
-/// The state before one write to database 0.
+/// The state before one write to database 0. End it with [`finish`](Self::finish).
 pub(in crate::kv) struct Guard {
     share: Share,
     /// The share's quota; `None` if the write cannot exceed the quota.
     quota: Option<u64>,
     usage_before: u64,
-    /// Database 0, if the write may have to be undone. A copy makes the write copy tree nodes, so
-    /// the guard itself makes one only near the quota.
-    pub saved: Option<Store>,
+    contents_before: u64,
+    /// `None` if the write need not be undone.
+    saved: Option<Savepoint>,
 }
 
 impl Guard {
     /// `growth` returns an upper bound on what the write adds to the usage; `None` if it adds
     /// nothing.
     pub fn new(
-        keyspace: &Keyspace,
+        keyspace: &mut Keyspace,
         cluster_quota: Option<u64>,
         growth: impl FnOnce() -> Option<u64>,
     ) -> Self {
@@ -35,49 +35,46 @@ impl Guard {
             share,
             quota,
             usage_before,
-            saved: quota.map(|_| keyspace.first.clone()),
+            contents_before: keyspace.first.contents(),
+            saved: quota.map(|_| keyspace.save()),
         }
+    }
+
+    /// Lets the write be undone, even if it cannot exceed the quota.
+    pub fn save(&mut self, keyspace: &mut Keyspace) {
+        self.saved.get_or_insert_with(|| keyspace.save());
+    }
+
+    pub fn is_saved(&self) -> bool {
+        self.saved.is_some()
     }
 
     /// Checks the executed write against the quota, and evicts keys if the policy allows it. The
-    /// error is a refusal: nothing was evicted, and the caller must [undo](Self::undo) the write.
+    /// error is a refusal, and the write must then be undone.
     pub fn fit(&self, keyspace: &mut Keyspace, at: At, limits: &Limits) -> Result<(), String> {
-        let Some((quota, before)) = self.quota.zip(self.saved.as_ref()) else {
+        let usage = keyspace.usage_in(self.share);
+        let has_grown = keyspace.first.contents() > self.contents_before;
+        let Some(quota) = self.quota.filter(|quota| usage > *quota && has_grown) else {
             return Ok(());
         };
-        let (usage, has_grown) = (
-            keyspace.usage_in(self.share),
-            keyspace.first.contents() > before.contents(),
-        );
-        if usage <= quota || !has_grown || self.make_room(keyspace, at, quota, limits) {
-            return Ok(());
-        }
-        Err(keyspace.refusal(self.share, usage, quota))
-    }
-
-    fn make_room(&self, keyspace: &mut Keyspace, at: At, quota: u64, limits: &Limits) -> bool {
+        let refusal = |keyspace: &Keyspace| Err(keyspace.refusal(self.share, usage, quota));
         if !keyspace.may_evict_in(self.share) {
-            return false;
+            return refusal(keyspace);
         }
         let write = Write::new(self.usage_before, &keyspace.first.notices);
-        let saved = (
-            keyspace.others.clone(),
-            keyspace.eviction.clone(),
-            keyspace.settings.clone(),
-        );
-        let may_stay =
-            evict::make_room(keyspace, at, (self.share, quota), &write) && budget::check().is_ok();
-        if !may_stay {
-            (keyspace.others, keyspace.eviction, keyspace.settings) = saved;
+        if !evict::make_room(keyspace, at, (self.share, quota), &write) || budget::check().is_err()
+        {
+            return refusal(keyspace);
         }
         keyspace.first.trim(limits);
-        may_stay
+        Ok(())
     }
 
-    /// Restores database 0, if it was saved.
-    pub fn undo(&mut self, keyspace: &mut Keyspace) {
-        if let Some(before) = self.saved.take() {
-            keyspace.first = before;
+    pub fn finish(self, keyspace: &mut Keyspace, is_undone: bool) {
+        match self.saved {
+            Some(saved) if is_undone => keyspace.roll_back(saved),
+            Some(saved) => keyspace.commit(saved),
+            None => {}
         }
     }
 }

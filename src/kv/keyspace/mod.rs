@@ -8,6 +8,7 @@ pub(crate) mod eviction;
 pub(in crate::kv) mod guard;
 pub(crate) mod read_sample;
 pub(in crate::kv) mod removals;
+pub(in crate::kv) mod savepoint;
 pub(in crate::kv) mod shares;
 pub(in crate::kv) mod unstamped;
 
@@ -18,6 +19,7 @@ use super::Revision;
 use super::history::feed::{Effect, Notices};
 use super::policy::limits::Limits;
 use super::redis::state::libraries::Libraries;
+use super::store::defragment::Cursor;
 use super::store::{Details, Store};
 use crate::machine::At;
 use crate::resp::binary::Reader;
@@ -143,6 +145,20 @@ impl Keyspace {
         let unstamped = self.unstamped.iter().flat_map(Unstamped::numbers);
         let head = [self.settled_ms, self.settings.len() as u64];
         head.into_iter().chain(settings).chain(unstamped)
+    }
+
+    /// Takes one short step of a [defragmentation](super::store::defragment), in the cursor's
+    /// database. Returns false after the last step of the last database, and resets the cursor.
+    pub fn defragment(&mut self, (database, cursor): &mut (u8, Cursor)) -> bool {
+        let store = self.all_mut().find(|store| store.database() >= *database);
+        let Some(store) = store else {
+            (*database, *cursor) = Default::default();
+            return false;
+        };
+        if !store.defragment(cursor) {
+            (*database, *cursor) = (store.database() + 1, Cursor::default());
+        }
+        true
     }
 
     /// Starts a new history.

@@ -6,11 +6,12 @@
 //! database and kind of change has its own records, and only the most numerous lose their oldest.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::sync::Arc;
 
 use crate::kv::Revision;
 use crate::kv::data::digest::Digest;
-use crate::kv::data::tree::Tree;
+use crate::kv::data::tree::{MAX_JOURNAL, Tree};
 use crate::users::DATABASES;
 
 /// The most keys in the table. Each takes about 24 bytes.
@@ -64,6 +65,19 @@ impl Records {
 pub(in crate::kv) struct Unstamped {
     records: Arc<BTreeMap<(u8, Kind), Records>>,
     len: usize,
+    undo: Undo,
+}
+
+/// A database and a kind of change, the hash of a key, and a revision.
+type Record = ((u8, Kind), u64, Revision);
+
+#[derive(Clone, Default)]
+enum Undo {
+    #[default]
+    Off,
+    /// The records that wait for the commit. A `WATCH` is checked only between transactions.
+    Pending(Vec<Record>),
+    Copy(Box<Unstamped>),
 }
 
 fn hash_of(key: &[u8]) -> u64 {
@@ -73,10 +87,39 @@ fn hash_of(key: &[u8]) -> u64 {
 }
 
 impl Unstamped {
-    pub fn add(&mut self, (database, kind): (u8, Kind), key: &[u8], revision: Revision) {
+    pub(super) fn save(&mut self) {
+        self.undo = Undo::Pending(Vec::new());
+    }
+
+    pub(super) fn commit(&mut self) {
+        if let Undo::Pending(pending) = mem::take(&mut self.undo) {
+            pending.into_iter().for_each(|record| self.insert(record));
+        }
+    }
+
+    pub(super) fn roll_back(&mut self) {
+        if let Undo::Copy(copy) = mem::take(&mut self.undo) {
+            *self = *copy;
+        }
+    }
+
+    pub fn add(&mut self, of: (u8, Kind), key: &[u8], revision: Revision) {
+        let record = (of, hash_of(key), revision);
+        let Undo::Pending(pending) = &mut self.undo else {
+            return self.insert(record);
+        };
+        pending.push(record);
+        if pending.len() == MAX_JOURNAL {
+            let mut copy = self.clone();
+            copy.roll_back();
+            self.commit();
+            self.undo = Undo::Copy(Box::new(copy));
+        }
+    }
+
+    fn insert(&mut self, (of, hash, revision): Record) {
         let all = Arc::make_mut(&mut self.records);
-        let records = all.entry((database, kind)).or_default();
-        self.len += usize::from(records.add(hash_of(key), revision));
+        self.len += usize::from(all.entry(of).or_default().add(hash, revision));
         if self.len > MAX_KEYS
             && let Some(largest) = all.values_mut().max_by_key(|it| it.len())
             && let Some(oldest) = largest.generations.pop_front()
@@ -138,7 +181,8 @@ impl Unstamped {
             all.insert((name as u8 / 2, kind), records);
         }
         let records = Arc::new(all);
-        Ok(Some(Self { records, len }))
+        let undo = Undo::Off;
+        Ok(Some(Self { records, len, undo }))
     }
 }
 

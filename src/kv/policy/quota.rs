@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::kv::policy::limits::Limits;
+pub(crate) use crate::machine::OVER_QUOTA;
 
 /// The memory that a key takes besides its name and value, in bytes.
 pub(crate) const KEY_OVERHEAD: u64 = 96;
@@ -20,9 +21,6 @@ const RESERVED: u64 = 256 << 20;
 
 /// The smallest quota that people can set. A smaller number has probably lost its unit.
 pub(crate) const MIN_QUOTA: u64 = 1 << 16;
-
-/// How the refusal of a write over the quota begins.
-pub(crate) const OVER_QUOTA: &str = "memory quota exceeded";
 
 /// How much memory the store's contents may take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

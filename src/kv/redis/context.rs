@@ -11,6 +11,7 @@ use super::spool;
 use super::state::RedisState;
 use crate::kv::collection::{Collection, Kind};
 use crate::kv::data::digest::mix;
+use crate::kv::data::key::Key;
 use crate::kv::data::stamp::{Stamp, Until};
 use crate::kv::data::value;
 use crate::kv::history::Now;
@@ -88,6 +89,9 @@ impl From<Value> for Stop {
 }
 
 pub(crate) const NEEDS_V6: &str = "ERR this command needs cluster version 6: upgrade all nodes";
+
+/// The database and the cursor of a script's last `SCAN`, and the key at which that resumes.
+type ScanCursor = ((u8, u64), Key);
 
 /// The maximum reply size of one command or transaction, so that it fits into one message.
 pub(in crate::kv) const MAX_REPLY: usize = 16 << 20;
@@ -243,6 +247,9 @@ pub(super) struct Context<'a> {
     pub caller: Caller,
     /// Whether the request is a read that is neither logged nor streamed.
     pub is_query: bool,
+    /// `None` unless the leader evaluates the request: a logged `SCAN` must be charged for finding
+    /// its cursor's key on every replica.
+    pub script_cursor: Option<Cell<Option<ScanCursor>>>,
     pub room: Room,
     /// See [`charge_v5`](Self::charge_v5).
     pub elements_left: Cell<u64>,

@@ -28,6 +28,7 @@ use crate::audit::Record;
 use crate::kv::data::digest::mix;
 use crate::kv::data::tree::PREFETCHED;
 use crate::kv::keyspace::Keyspace;
+use crate::kv::keyspace::savepoint::Savepoint;
 use crate::kv::policy::budget::{self, Budget, Exceeded, Running};
 use crate::kv::policy::cluster_version;
 use crate::kv::policy::limits::Limits;
@@ -105,8 +106,8 @@ impl<'a> KeyGroup<'a> {
 }
 
 /// The state before a unit that may have to be undone.
-pub(super) struct Saved {
-    keyspace: Keyspace,
+struct Saved<K = Savepoint> {
+    keyspace: K,
     state: RedisState,
     notices: usize,
     audited: usize,
@@ -177,6 +178,7 @@ impl<'a> Executor<'a> {
             database: 0,
             caller: Caller::Client,
             is_query: false,
+            script_cursor: None,
             room: Room(MAX_REPLY),
             elements_left: Cell::new(0),
             random: 0,
@@ -244,6 +246,7 @@ impl<'a> Executor<'a> {
         self.cx.keyspace.clock.advance(self.cx.at);
         let unix_us = self.cx.unix_us_or(request.unix_us);
         self.engine = Some(scripts::Engine::new(time_limit, room, unix_us));
+        self.cx.script_cursor = Some(Cell::new(None));
         self.expire(true);
         self.cx.keyspace.first.begin();
         self.begin(request.unix_us);
@@ -380,6 +383,11 @@ impl<'a> Executor<'a> {
             self.cx.caller = caller;
             let result = self.step(step, place).and_then(|()| self.fit_into_quota());
             let result = self.end_unit(unit, start, result);
+            // A command that waits or meets an overdue key has made no change of its own.
+            let has_failed = !matches!(result, Ok(()) | Err(Stop::Blocked(_) | Stop::Overdue));
+            if let Some(saved) = saved {
+                self.finish(saved, has_failed);
+            }
             let error = match result {
                 Ok(()) => continue,
                 Err(Stop::Blocked(wait)) => return End::Blocked(wait),
@@ -389,7 +397,6 @@ impl<'a> Executor<'a> {
             };
             self.out.truncate(start);
             put_value(&mut self.out, &error);
-            saved.into_iter().for_each(|saved| self.undo(saved));
             if is_script {
                 // The failed script's writes are not logged, but remain on this copy of the state,
                 // so no further command may run on it.
@@ -441,11 +448,12 @@ impl<'a> Executor<'a> {
             self.cx.room.take(self.out.len() - before)
         });
         let result = result.and_then(|()| self.fit_into_quota());
-        let Err(stop) = self.end_unit(unit, start, result) else {
+        let result = self.end_unit(unit, start, result);
+        self.finish(saved, result.is_err());
+        let Err(stop) = result else {
             return End::Committed;
         };
         self.out.truncate(start);
-        self.undo(saved);
         match stop {
             Stop::Overdue => return End::Overdue,
             Stop::Limit(_) if self.query.is_brief => return self.leave_out(start),
@@ -574,9 +582,11 @@ impl<'a> Executor<'a> {
     /// Runs a command only for its result. Replicas never run the command, so it must not affect
     /// the quota check of the unit.
     pub(super) fn call_and_undo(&mut self, call: &Call<&[u8]>) -> Outcome {
-        let (saved, began_by_freeing) = (self.save(), self.began_by_freeing);
+        // A clone, because this may run within a savepoint.
+        let saved = self.save_with(self.cx.keyspace.clone());
+        let began_by_freeing = self.began_by_freeing;
         let result = self.call(call, 0);
-        self.undo(saved);
+        *self.cx.keyspace = self.restore(saved);
         self.began_by_freeing = began_by_freeing;
         result
     }
@@ -633,20 +643,35 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Saving is O(1), but makes later writes copy tree nodes.
-    pub(super) fn save(&self) -> Saved {
+    fn save(&mut self) -> Saved {
+        let keyspace = self.cx.keyspace.save();
+        self.save_with(keyspace)
+    }
+
+    fn save_with<K>(&self, keyspace: K) -> Saved<K> {
         Saved {
-            keyspace: self.cx.keyspace.clone(),
+            keyspace,
             state: self.cx.state.clone(),
             notices: self.notices.len(),
             audited: self.audited.count(),
         }
     }
 
-    pub(super) fn undo(&mut self, saved: Saved) {
-        (*self.cx.keyspace, *self.cx.state) = (saved.keyspace, saved.state);
+    /// Restores all but the keyspace, and returns what was saved of that.
+    fn restore<K>(&mut self, saved: Saved<K>) -> K {
+        *self.cx.state = saved.state;
         self.notices.truncate(saved.notices);
         self.audited.undo_after(saved.audited);
+        saved.keyspace
+    }
+
+    fn finish(&mut self, saved: Saved, is_undone: bool) {
+        if is_undone {
+            let saved = self.restore(saved);
+            self.cx.keyspace.roll_back(saved);
+        } else {
+            self.cx.keyspace.commit(saved.keyspace);
+        }
     }
 
     fn contents(&self) -> u64 {

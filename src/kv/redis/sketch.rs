@@ -19,7 +19,8 @@
 //! | `01nnnnnn nnnnnnnn` | `n + 1` zeros |
 //! | `1vvvvvnn` | `n + 1` registers of rank `v + 1` |
 //!
-//! Counting is a read, so it cannot fill the cache. The cache is ignored, and written as stale.
+//! Counting is a read, so it cannot fill that cache, which is ignored and written as stale. Each
+//! replica caches the count of a dense sketch beside the value instead.
 
 use crate::kv::policy::budget;
 

@@ -193,20 +193,23 @@ impl Write<'_> {
         executor.check(request)?;
         // A key's name is also in the index of a lease.
         let most = 2 * self.request_bytes as u64 + ops as u64 * STEP_GROWTH;
-        let mut guard = Guard::new(self.keyspace, self.quota, || {
+        let guard = Guard::new(self.keyspace, self.quota, || {
             request.may_grow().then_some(most)
         });
-        let result = self.change(executor, &mut guard.saved, request);
+        let mut before = None;
+        let result = self.change(executor, &mut before, request);
+        let can_undo = guard.is_saved() || before.is_some();
         let result = result.and_then(|outcome| {
-            if guard.saved.is_some() && codec::encoded_len(&outcome) > MAX_OUTCOME {
+            if can_undo && codec::encoded_len(&outcome) > MAX_OUTCOME {
                 return Err(Refusal::reply_too_large());
             }
             let fits = guard.fit(self.keyspace, executor.at, executor.limits);
             fits.map(|()| outcome).map_err(|_| Refusal::NoSpace)
         });
-        if result.is_err() {
-            guard.undo(self.keyspace);
+        if let Some(before) = before.filter(|_| result.is_err()) {
+            self.keyspace.first = before;
         }
+        guard.finish(self.keyspace, result.is_err());
         result
     }
 

@@ -32,6 +32,7 @@ use crate::kv::policy::required_version;
 
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
+use super::store::defragment::Cursor;
 use crate::audit::Record;
 use crate::kv::api::transaction::Transaction;
 use crate::kv::data::stamp::Revision;
@@ -113,6 +114,8 @@ pub struct Kv {
     notices: Vec<u8>,
     /// The audit records of the last command, until the node takes them. Not replicated.
     audited: Vec<Record>,
+    /// The database and the place of the next step of a defragmentation. Not replicated.
+    defragmented: (u8, Cursor),
     /// A setting of this replica, which counts while it leads.
     script_time_limit: Option<Duration>,
     /// A setting of this replica, which counts while it leads.
@@ -166,6 +169,7 @@ impl Kv {
             feed: Feed::default(),
             notices: Vec::new(),
             audited: Vec::new(),
+            defragmented: Default::default(),
             script_time_limit: Some(Self::SCRIPT_TIME_LIMIT),
             verify_interval: Some(Self::VERIFY_INTERVAL),
             memory_limit: None,
@@ -462,6 +466,10 @@ impl StateMachine for Kv {
         })
     }
 
+    fn defragment(&mut self) -> bool {
+        self.keyspace.defragment(&mut self.defragmented)
+    }
+
     fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
         Some(Principal::Node.with_header(&Maintenance::MemoryLimit { bytes }.to_bytes()))
     }
@@ -638,6 +646,7 @@ impl StateMachine for Kv {
             feed: Feed::after(last.index),
             notices: Vec::new(),
             audited: Vec::new(),
+            defragmented: Default::default(),
             script_time_limit: self.script_time_limit,
             verify_interval: self.verify_interval,
             memory_limit: self.memory_limit,

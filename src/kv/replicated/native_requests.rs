@@ -232,18 +232,17 @@ fn execute(
             let budget = bounds.budget.filter(|_| op.may_exceed_budget());
             let running = budget.map(budget::start);
             if running.is_some() {
-                guard.saved.get_or_insert_with(|| keyspace.first.clone());
+                guard.save(keyspace);
             }
             let mut reply = keyspace.first.execute(at, command, op, limits);
-            if let Err(refusal) = guard.fit(keyspace, at, limits) {
-                guard.undo(keyspace);
-                reply = Reply::Refused(refusal);
-            }
-            if running.is_some()
-                && let Err(exceeded) = budget::check()
-            {
-                guard.undo(keyspace);
+            let refusal = guard.fit(keyspace, at, limits).err();
+            let exceeded = running.as_ref().and_then(|_| budget::check().err());
+            guard.finish(keyspace, refusal.is_some() || exceeded.is_some());
+            if let Some(exceeded) = exceeded {
                 return Reply::Refused(exceeded.to_string());
+            }
+            if let Some(refusal) = refusal {
+                reply = Reply::Refused(refusal);
             }
             if let Some(user) = principal.user() {
                 // A lease has the index of the command that made it.

@@ -110,7 +110,7 @@ impl Reader<'_> {
     pub(super) fn detailed_store(&mut self, last: At, have_owners: bool) -> io::Result<Store> {
         let mut details = self.details(last, have_owners)?;
         let (since, first) = (details.since, details.first_stamp());
-        let deadlines = &mut details.deadlines;
+        let (deadlines, mut expiring) = (&mut details.deadlines, Vec::new());
         let store = self.store(
             |input| match input.stamp(since, last)? {
                 Some(stamp) if stamp == first => Err(invalid("a key's first stamp is written out")),
@@ -123,10 +123,14 @@ impl Reader<'_> {
                     let room = deadlines.check_room(id, key);
                     room.map_err(|failure| failure.to_string())?;
                 }
-                deadlines.moved(key, Until::Deleted, until);
+                match until {
+                    Until::Time(end) => expiring.push((end, key.clone())),
+                    _ => deadlines.moved(key, Until::Deleted, until),
+                }
                 Ok(())
             },
         )?;
+        deadlines.restore_keys(expiring);
         details.history = self.history(since, last)?;
         Ok(store.with_details(details))
     }

@@ -35,7 +35,7 @@ impl Store {
         change: impl FnOnce(&mut Collection) -> T,
     ) -> Option<T> {
         self.charge_change(key);
-        let Some(value) = self.map.get_mut(key) else {
+        let Some((stored, value)) = self.map.entry_mut(key) else {
             let mut collection = Collection::new(kind);
             let result = change(&mut collection);
             self.replace(at, key, collection, event);
@@ -51,7 +51,7 @@ impl Store {
         if collection.is_changed {
             self.bytes -= (before - value.size()) as u64;
             if let Some(details) = &mut self.details {
-                details.deadlines.fields_moved(key, first_end, None);
+                details.deadlines.fields_moved(stored, first_end, None);
             }
             self.replace(at, key, collection, event);
         } else {

@@ -12,7 +12,7 @@ use crate::kv::api::transaction::{Failure, MAX_LEASE_KEYS};
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::{LeaseId, Revision, Until};
-use crate::kv::data::tree::Tree;
+use crate::kv::data::tree::{Builder, Journaled, Tree};
 use crate::kv::policy::quota::DEADLINE_OVERHEAD;
 use crate::users::UserId;
 
@@ -42,20 +42,118 @@ pub(in crate::kv) enum Due {
 /// else.
 #[derive(Clone, Default)]
 pub(in crate::kv) struct Deadlines {
-    keys_by_end: Tree<(u64, Key), ()>,
+    /// A long key shares its memory with the map's, here and in the other indexes.
+    keys_by_end: Journaled<(u64, Key), ()>,
     /// Each lease is in an `Arc`, so that changing one copies no other one while a snapshot shares
     /// the map.
     leases: Tree<LeaseId, Arc<Lease>>,
     leases_by_end: Tree<(u64, LeaseId), ()>,
     /// Each hash with field TTLs, under the earliest of them.
-    hashes_by_end: Tree<(u64, Key), ()>,
+    hashes_by_end: Journaled<(u64, Key), ()>,
     leased_keys: usize,
     index_bytes: u64,
     /// The sum of the times in `keys_by_end`.
     end_sum: u128,
 }
 
+/// What [`Deadlines::roll_back`] needs besides the journals.
+pub(in crate::kv) struct Savepoint {
+    leases: Tree<LeaseId, Arc<Lease>>,
+    leases_by_end: Tree<(u64, LeaseId), ()>,
+    leased_keys: usize,
+    index_bytes: u64,
+    end_sum: u128,
+}
+
 impl Deadlines {
+    pub fn save(&mut self) -> Savepoint {
+        // Without `..`, so that a new field cannot be forgotten.
+        let Self {
+            keys_by_end,
+            leases,
+            leases_by_end,
+            hashes_by_end,
+            leased_keys,
+            index_bytes,
+            end_sum,
+        } = self;
+        keys_by_end.save();
+        hashes_by_end.save();
+        Savepoint {
+            leases: leases.clone(),
+            leases_by_end: leases_by_end.clone(),
+            leased_keys: *leased_keys,
+            index_bytes: *index_bytes,
+            end_sum: *end_sum,
+        }
+    }
+
+    pub fn commit(&mut self) {
+        self.keys_by_end.commit();
+        self.hashes_by_end.commit();
+    }
+
+    pub fn roll_back(&mut self, saved: Savepoint) {
+        self.keys_by_end.roll_back();
+        self.hashes_by_end.roll_back();
+        Savepoint {
+            leases: self.leases,
+            leases_by_end: self.leases_by_end,
+            leased_keys: self.leased_keys,
+            index_bytes: self.index_bytes,
+            end_sum: self.end_sum,
+        } = saved;
+    }
+
+    /// Indexes all keys with a TTL at once. They must be in ascending order of their names.
+    pub fn restore_keys(&mut self, mut keys: Vec<(u64, Key)>) {
+        // The sort is stable, so it need not read any name.
+        keys.sort_by_key(|(end, _)| *end);
+        let mut index = Builder::new();
+        for (end, key) in keys {
+            self.index_bytes += DEADLINE_OVERHEAD + key.len() as u64;
+            self.end_sum += u128::from(end);
+            index.push((end, key), ());
+        }
+        self.keys_by_end = index.finish().into();
+    }
+
+    /// Makes the indexes share a key that has moved to new memory.
+    pub fn share_key(&mut self, key: &Key, until: Until, field_end: Option<u64>) {
+        let share = |index: &mut Journaled<(u64, Key), ()>, end| {
+            let new = (end, key.clone());
+            if let Some((old, ())) = index.tree_mut().entry_mut(&new) {
+                *old = new;
+            }
+        };
+        match until {
+            Until::Deleted => {}
+            Until::Time(end) => share(&mut self.keys_by_end, end),
+            Until::Lease(id) => {
+                let lease = self.leases.get_mut(&id).map(Arc::make_mut);
+                if let Some((old, ())) = lease.and_then(|it| it.keys.entry_mut(key)) {
+                    *old = key.clone();
+                }
+            }
+        }
+        if let Some(end) = field_end {
+            share(&mut self.hashes_by_end, end);
+        }
+    }
+
+    /// [Reallocates](Tree::reallocate) a leaf of the index of TTLs. Returns the rank of the next
+    /// leaf, if there is one.
+    pub fn reallocate(&mut self, rank: usize) -> Option<usize> {
+        let mut visit = |(_, key): &mut (u64, Key), value: Option<&mut ()>| {
+            // A separator may be the last user of a key's former memory.
+            if value.is_none() {
+                key.reallocate();
+            }
+        };
+        let next = self.keys_by_end.tree_mut().reallocate(rank, &mut visit);
+        (next < self.keys_by_end.len()).then_some(next)
+    }
+
     /// The earliest time at which something has expired.
     pub fn first(&self) -> Option<u64> {
         let key = self.keys_by_end.nth(0).map(|((end, _), ())| *end);
@@ -73,14 +171,14 @@ impl Deadlines {
 
     /// Updates the index for a key whose earliest field deadline changes.
     #[inline]
-    pub fn fields_moved(&mut self, key: &[u8], from: Option<u64>, to: Option<u64>) {
+    pub fn fields_moved(&mut self, key: &Key, from: Option<u64>, to: Option<u64>) {
         let bytes = DEADLINE_OVERHEAD + key.len() as u64;
         if let Some(end) = from {
-            self.hashes_by_end.remove(&(end, Key::new(key)));
+            self.hashes_by_end.remove(&(end, key.clone()));
             self.index_bytes -= bytes;
         }
         if let Some(end) = to {
-            self.hashes_by_end.insert((end, Key::new(key)), ());
+            self.hashes_by_end.insert((end, key.clone()), ());
             self.index_bytes += bytes;
         }
     }
@@ -123,7 +221,7 @@ impl Deadlines {
     }
 
     /// Updates the indexes for a key whose expiry changes.
-    pub fn moved(&mut self, key: &[u8], from: Until, to: Until) {
+    pub fn moved(&mut self, key: &Key, from: Until, to: Until) {
         if from == to {
             return;
         }
@@ -142,7 +240,7 @@ impl Deadlines {
         self.leased_keys -= usize::from(matches!(from, Until::Lease(_)));
         match from {
             Until::Deleted => {}
-            Until::Time(end) => drop(self.keys_by_end.remove(&(end, Key::new(key)))),
+            Until::Time(end) => drop(self.keys_by_end.remove(&(end, key.clone()))),
             // The lease is gone if its end is what removes the key.
             Until::Lease(id) => {
                 if let Some(lease) = self.leases.get_mut(&id) {
@@ -152,11 +250,11 @@ impl Deadlines {
         }
         match to {
             Until::Deleted => {}
-            Until::Time(end) => drop(self.keys_by_end.insert((end, Key::new(key)), ())),
+            Until::Time(end) => self.keys_by_end.insert((end, key.clone()), ()),
             Until::Lease(id) => {
                 let lease = self.leases.get_mut(&id);
                 let lease = lease.expect("a key gets a lease only if there is room in it");
-                Arc::make_mut(lease).keys.insert(Key::new(key), ());
+                Arc::make_mut(lease).keys.insert(key.clone(), ());
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::kv::api::transaction::Failure;
 use crate::kv::data::digest::Digest;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::{LeaseId, Revision, Stamp, Until};
-use crate::kv::data::tree::Tree;
+use crate::kv::data::tree::{Heads, Journaled, Tree};
 use crate::kv::data::value::Value;
 use crate::kv::history::feed::{Cause, Effect, Notice};
 use crate::kv::policy::budget;
@@ -22,11 +22,13 @@ use crate::users::UserId;
 
 mod allowance;
 mod collections;
+pub(super) mod defragment;
 mod derived;
 pub(super) mod expiry;
 mod field_expiry;
 mod growth;
 mod reading;
+pub(super) mod savepoint;
 mod steps;
 
 pub(crate) use collections::WRONG_TYPE;
@@ -42,11 +44,13 @@ const CHANGE_WORK: usize = 1000;
 /// The capacity that the buffer of notices keeps between commands.
 const NOTICE_BUFFER: usize = 4096;
 
+pub(super) type Map = Tree<Key, Value, Heads>;
+
 /// The keys and values of the store. The map is persistent: a clone takes O(1) and shares its nodes
 /// with the original until one of the two changes them. This makes a snapshot cheap.
 #[derive(Clone, Default)]
 pub(super) struct Store {
-    map: Tree<Key, Value>,
+    map: Journaled<Key, Value, Heads>,
     /// How many bytes all keys and values have together.
     bytes: u64,
     /// Versions, expiry and history of the keys. `None` at cluster version 1, at which the store
@@ -238,12 +242,16 @@ impl Store {
     pub fn set(
         &mut self,
         at: At,
-        key: &[u8],
+        name: &[u8],
         until: Option<Until>,
         make: impl FnOnce(Option<&Value>, Option<Stamp>) -> Value,
     ) -> u64 {
-        self.charge_change(key);
-        let place = self.map.get_mut(key);
+        self.charge_change(name);
+        let mut new_key = None;
+        let (key, place) = match self.map.entry_mut(name) {
+            Some((key, place)) => (key, Some(place)),
+            None => (&*new_key.insert(Key::new(name)), None),
+        };
         let mut stamps = None;
         if let Some(details) = &self.details {
             let former = place.as_deref().map(|value| details.stamp(value));
@@ -282,11 +290,11 @@ impl Store {
         match place {
             Some(place) => *place = value,
             None => {
-                self.bytes += key.len() as u64;
-                self.map.insert(Key::new(key), value);
+                self.bytes += name.len() as u64;
+                self.map.insert(new_key.expect("the key is new"), value);
             }
         }
-        self.notify_with(at, key, effect, cause);
+        self.notify_with(at, name, effect, cause);
         stamps.map_or(0, |(stamp, _)| stamp.version)
     }
 
@@ -347,12 +355,13 @@ impl Store {
     /// Sets a key's expiry without counting that as a change. Returns whether the key exists.
     pub fn set_until(&mut self, at: At, key: &[u8], until: Until) -> bool {
         self.charge_change(key);
-        let Some((value, details)) = self.map.get_mut(key).zip(self.details.as_mut()) else {
+        let Some(((stored, value), details)) = self.map.entry_mut(key).zip(self.details.as_mut())
+        else {
             return false;
         };
         let former = details.stamp(value);
         value.restamp(Some(Stamp { until, ..former }));
-        details.deadlines.moved(key, former.until, until);
+        details.deadlines.moved(stored, former.until, until);
         if former.until != until {
             let event = if until == Until::Deleted {
                 "persist"
@@ -469,14 +478,14 @@ impl Store {
     }
 
     /// The keys and values, for access by rank.
-    pub fn map(&self) -> &Tree<Key, Value> {
+    pub fn map(&self) -> &Map {
         &self.map
     }
 
     /// A store of cluster version 1 with these keys and values, which have `bytes` bytes together.
-    pub fn restored(map: Tree<Key, Value>, bytes: u64, collections: usize) -> Self {
+    pub fn restored(map: Map, bytes: u64, collections: usize) -> Self {
         Self {
-            map,
+            map: map.into(),
             bytes,
             collections,
             ..Self::default()

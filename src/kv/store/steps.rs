@@ -149,7 +149,7 @@ impl Store {
     pub fn prefetch_keys(&self, keys: &[&[u8]]) {
         // With fewer, there is too little to overlap.
         if keys.len() >= 4 {
-            self.map.prefetch(keys, |key| key.len(), Value::sample);
+            (self.map).prefetch(keys, |key, value| key.sample() ^ value.sample());
         }
     }
 

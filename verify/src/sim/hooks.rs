@@ -167,6 +167,10 @@ impl<H: Hooks> StateMachine for Hooked<H> {
         self.kv.resources()
     }
 
+    fn defragment(&mut self) -> bool {
+        self.kv.defragment()
+    }
+
     fn limit_memory(bytes: Option<u64>) -> Option<Bytes> {
         Kv::limit_memory(bytes)
     }

@@ -4,18 +4,21 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::kv::data::key::Key;
+
+impl TreeKey for u16 {}
 
 type Model = BTreeMap<u16, u32>;
 
 /// Checks the counts and widths, and returns the height.
 fn height(tree: &Tree<u16, u32>) -> usize {
     assert!(tree.width() <= MAX);
-    match &*tree.node {
-        Node::Leaf(entries) => {
+    match &tree.node.body {
+        Body::Leaf(entries) => {
             assert_eq!(tree.len, entries.len());
             1
         }
-        Node::Branch {
+        Body::Branch {
             separators,
             children,
         } => {
@@ -98,9 +101,9 @@ fn a_tree_of_any_size_is_built_and_can_be_emptied_in_any_order() {
 }
 
 fn leaf_capacities(tree: &Tree<u16, u32>) -> Vec<usize> {
-    match &*tree.node {
-        Node::Leaf(entries) => vec![entries.capacity()],
-        Node::Branch { children, .. } => children.iter().flat_map(leaf_capacities).collect(),
+    match &tree.node.body {
+        Body::Leaf(entries) => vec![entries.capacity()],
+        Body::Branch { children, .. } => children.iter().flat_map(leaf_capacities).collect(),
     }
 }
 
@@ -124,20 +127,69 @@ fn leaves_have_one_capacity_and_stay_mostly_full_in_any_order_of_inserts() {
 #[test]
 fn a_prefetch_reads_the_values_of_the_keys_that_exist() {
     let mut tree = Tree::default();
-    let read = |tree: &Tree<u16, u32>, keys: &[&u16]| {
+    let read = |tree: &Tree<Key, u16, Heads>, keys: &[u16]| {
+        let keys: Vec<_> = keys.iter().map(|it| Key::new(&it.to_be_bytes())).collect();
         let values = std::cell::RefCell::new(Vec::new());
-        let read_value = |value: &u32| {
+        tree.prefetch(&Vec::from_iter(&keys), |_, value| {
             values.borrow_mut().push(*value);
             0
-        };
-        tree.prefetch(keys, |key| usize::from(*key), read_value);
+        });
         values.into_inner()
     };
-    assert!(read(&tree, &[&1]).is_empty());
-    for key in 0..500 {
-        tree.insert(2 * key, u32::from(key));
+    assert!(read(&tree, &[1]).is_empty());
+    for key in 0..500_u16 {
+        tree.insert(Key::new(&(2 * key).to_be_bytes()), key);
     }
     assert!(read(&tree, &[]).is_empty());
-    assert_eq!(read(&tree, &[&998, &7, &0, &2000, &40]), [499, 0, 20]);
-    assert_eq!(read(&tree, &[&2; 99]).len(), PREFETCHED);
+    assert_eq!(read(&tree, &[998, 7, 0, 2000, 40]), [499, 0, 20]);
+    assert_eq!(read(&tree, &[2; 99]).len(), PREFETCHED);
+}
+
+/// Keys that share prefixes and heads, with the bytes that padding could be mistaken for.
+fn similar_key() -> impl Strategy<Value = Vec<u8>> {
+    let prefix = prop::sample::select(vec![0, 3, 5, 7, 12, 30]);
+    let rest = vec(prop::sample::select(vec![0, 1, 255]), 0..6);
+    (prefix, rest).prop_map(|(len, rest)| [vec![1; len], rest].concat())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn a_tree_with_heads_matches_the_standard_map(
+        operations in vec((0..5u8, similar_key()), 0..1000),
+    ) {
+        let (mut tree, mut model) = (Tree::<Key, usize, Heads>::default(), BTreeMap::new());
+        let (half, mut next) = (operations.len() / 2, 0);
+        for (step, (kind, key)) in operations.into_iter().enumerate() {
+            assert_eq!(tree.rank(&key[..]), model.range(..key.clone()).count());
+            assert_eq!(tree.get(&key[..]), model.get(&key));
+            // The tree grows at first, and then shrinks.
+            if kind == 0 || kind < 4 && step < half {
+                assert_eq!(tree.insert(Key::new(&key), step), model.insert(key, step));
+            } else if let Some((key, _)) = model.range(key..).next() {
+                let key = key.clone();
+                assert_eq!(tree.remove(&key[..]).map(|it| it.1), model.remove(&key));
+            }
+            next = tree.reallocate(next, &mut |_, _| {}) % tree.len().max(1);
+        }
+        let entries = tree.iter().map(|(key, value)| (&key[..], value));
+        assert!(entries.eq(model.iter().map(|(key, value)| (&key[..], value))));
+    }
+}
+
+#[test]
+fn a_reallocation_visits_each_entry_once_and_skips_a_shared_tree() {
+    let (mut tree, model) = built(500);
+    let visited = |tree: &mut Tree<u16, u32>| {
+        let (mut keys, mut rank) = (Vec::new(), 0);
+        while rank < tree.len() {
+            rank = tree.reallocate(rank, &mut |key, value| keys.extend(value.map(|_| *key)));
+        }
+        keys
+    };
+    assert!(visited(&mut tree).iter().eq(model.keys()));
+    let _snapshot = tree.clone();
+    assert!(visited(&mut tree).is_empty());
+    assert_equal(&tree, &model);
 }

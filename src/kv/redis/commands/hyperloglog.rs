@@ -1,6 +1,7 @@
 //! Strings as [HyperLogLog sketches](crate::kv::redis::sketch), which count distinct elements.
 
 use super::prelude::*;
+use crate::kv::data::value;
 use crate::kv::redis::sketch::{self, REGISTERS, Register, Sketch};
 use crate::users::{Range, Right};
 
@@ -18,14 +19,15 @@ pub const ROWS: Rows = &[
 
 /// `None` if the key is missing.
 fn load(cx: &Context, key: &[u8]) -> Outcome<Option<Sketch>> {
-    let Some(value) = cx.string(key)? else {
-        return Ok(None);
-    };
+    cx.string(key)?.map(decode).transpose()
+}
+
+fn decode(value: &value::Value) -> Outcome<Sketch> {
     let bytes = value.read(0..sketch::MAX_BYTES);
     let sketch = Sketch::decode(&bytes)?;
     // A command holds two sketches at most, however many keys it reads.
     budget::free(bytes.len());
-    Ok(Some(sketch))
+    Ok(sketch)
 }
 
 fn store(cx: &mut Context, key: &[u8], sketch: Sketch) -> Outcome<()> {
@@ -54,7 +56,19 @@ fn pfadd(cx: &mut Context, words: Words) -> Outcome {
 }
 
 fn pfcount(cx: &mut Context, words: Words) -> Outcome {
-    Ok(Value::Int(union(cx, &words[1..])?.count()))
+    // Replicas have cached different counts, and a logged command must cost the same on all.
+    let ([_, key], true) = (words, cx.is_query) else {
+        return Ok(Value::Int(union(cx, &words[1..])?.count()));
+    };
+    let Some(value) = cx.string(key)? else {
+        return Ok(Value::Int(0));
+    };
+    let count = || decode(value).map(|sketch| sketch.count());
+    Ok(Value::Int(match value.cached_count() {
+        Some(cache) if let Some(count) = cache.get() => *count,
+        Some(cache) => count().map(|count| *cache.get_or_init(|| count))?,
+        None => count()?,
+    }))
 }
 
 fn pfmerge(cx: &mut Context, words: Words) -> Outcome {

@@ -6,18 +6,20 @@
 //! that rank, the scan restarts: keys may repeat, but none is missed. The front end remembers
 //! recent cursors' keys and passes them to `SCANFROM`, which needs no search.
 
+use std::cell::Cell;
 use std::ops::Range;
 
 use super::keys::type_name;
 use super::prelude::*;
 use crate::kv::data::key::Key;
 use crate::kv::data::stamp::Until;
-use crate::kv::data::tree::Tree;
 use crate::kv::data::value;
 use crate::kv::history::Now;
 use crate::kv::history::feed::FLUSH;
+use crate::kv::redis::context::Caller;
 use crate::kv::redis::context::denied;
 use crate::kv::redis::request::DATABASES;
+use crate::kv::store::Map;
 use crate::kv::{Digest, MAX_DELETED};
 use crate::resp::glob::Pattern;
 use crate::users::{self, Right};
@@ -51,8 +53,6 @@ const MARGINS: [usize; 2] = [512, 32 << 10];
 
 /// From cluster version 6, `FLUSHSOME` ends once the deleted names have this many bytes.
 const FLUSH_BYTES: isize = 1 << 20;
-
-type Map = Tree<Key, value::Value>;
 
 /// The selected database's keys, and the ranks of those with the pattern's literal prefix.
 fn candidates(cx: &Context, pattern: &Pattern) -> Outcome<(Map, Range<usize>)> {
@@ -131,7 +131,13 @@ fn locate(cx: &Context, map: &Map, ranks: &Range<usize>, cursor: u64) -> Outcome
 fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
     let (cursor, scan) = (cursor(words[0])?, Scan::parse(&words[1..], true)?);
     let (map, ranks) = candidates(cx, &scan.pattern)?;
-    let start = match from {
+    let known = cx
+        .script_cursor
+        .as_ref()
+        .filter(|_| cx.caller == Caller::Script);
+    let resumed = known.and_then(Cell::take);
+    let resumed = resumed.filter(|(name, _)| *name == (cx.database, cursor));
+    let start = match resumed.as_ref().map_or(from, |(_, key)| key) {
         [] => locate(cx, &map, &ranks, cursor)?,
         key => map.rank(key).clamp(ranks.start, ranks.end),
     };
@@ -148,10 +154,11 @@ fn page(cx: &Context, from: &[u8], words: Words) -> Outcome<(Value, Value)> {
     Ok(match map.nth(end).filter(|_| end < ranks.end) {
         Some((key, _)) => {
             let bucket = ((end - ranks.start) % PERIOD / BUCKET) as u64;
-            (
-                Scan::reply(bucket << HASH_BITS | hash_of(key), found),
-                Value::copied(key),
-            )
+            let cursor = bucket << HASH_BITS | hash_of(key);
+            if let Some(known) = known {
+                known.set(Some(((cx.database, cursor), key.clone())));
+            }
+            (Scan::reply(cursor, found), Value::copied(key))
         }
         None => (Scan::reply(0, found), Value::Null),
     })

@@ -55,7 +55,7 @@ mod prelude {
 }
 
 /// The name of the read-only form of a call that could store its result, but does not.
-pub(super) fn read_only_form(words: &[impl AsRef<[u8]>]) -> Option<&'static [u8]> {
+pub(crate) fn read_only_form(words: &[impl AsRef<[u8]>]) -> Option<&'static [u8]> {
     let is_named = |name| arguments::is(words[0].as_ref(), name);
     let (form, only_reads): (&[u8], fn(prelude::Words) -> bool) = if is_named("sort") {
         (b"sort_ro", sort::only_reads)

@@ -227,3 +227,26 @@ fn commands_that_version_5_cannot_apply_need_version_6() {
         assert_eq!(Kv::level_of(&command), 6, "{command:?}");
     }
 }
+
+#[test]
+#[cfg(feature = "lua")]
+fn a_script_resumes_its_scan_without_searching_for_the_cursor() {
+    use super::client::{Client, body, shown};
+    use crate::kv::redis::request::Job;
+
+    let mut client = Client::newest();
+    let pairs: String = (0..600).map(|key| format!(" {key} v")).collect();
+    client.redis(&format!("MSET{pairs}"));
+    client.replica.kv.max_work = 4_000_000;
+    let script = "local cursor, keys = '0', 0 repeat \
+        local page = redis.call('SCAN', cursor, 'COUNT', 2) \
+        cursor, keys = page[1], keys + #page[2] until cursor == '0' return keys";
+    let words = ["EVAL", script, "0"].map(Into::into).into();
+    let request = client.numbers().command(&body(Job::single(0, words)));
+    let at = At {
+        index: client.replica.at.index + 1,
+        ..client.replica.at
+    };
+    let effects = client.replica.kv.evaluate(at, &request);
+    assert_eq!(shown(&client.replica.apply_encoded(&effects)), ":600");
+}

@@ -1,0 +1,90 @@
+//! Rolls the history back. It mostly just grows, so a mark of its end is enough. A clone would
+//! share the last block, and make every transaction begin a new one.
+
+use std::mem;
+use std::sync::Arc;
+
+use super::{Batch, History};
+
+#[derive(Clone, Debug)]
+pub(super) enum Undo {
+    Off,
+    Mark(Mark),
+    Copy(Box<History>),
+}
+
+/// The end of a history to which changes have only been added since.
+#[derive(Clone, Debug)]
+pub(super) struct Mark {
+    blocks: usize,
+    /// The changes in the last block.
+    in_last: usize,
+    len: usize,
+    bytes: usize,
+    batch: Batch,
+    /// The limit of a [`History::trim`] that waits for the commit.
+    trim: Option<usize>,
+}
+
+impl History {
+    /// Sets the state to which [`roll_back`](Self::roll_back) returns.
+    pub fn save(&mut self) {
+        self.undo = Undo::Mark(Mark {
+            blocks: self.blocks.len(),
+            in_last: self.blocks.back().map_or(0, |block| block.heads().len()),
+            len: self.len,
+            bytes: self.bytes,
+            batch: self.batch.clone(),
+            trim: None,
+        });
+    }
+
+    pub fn commit(&mut self) {
+        if let Undo::Mark(mark) = mem::replace(&mut self.undo, Undo::Off)
+            && let Some(max_bytes) = mark.trim
+        {
+            self.trim(max_bytes);
+        }
+    }
+
+    pub fn roll_back(&mut self) {
+        match mem::replace(&mut self.undo, Undo::Off) {
+            Undo::Off => {}
+            Undo::Copy(copy) => *self = *copy,
+            Undo::Mark(mark) => {
+                while self.blocks.len() > mark.blocks {
+                    self.blocks.pop_back();
+                }
+                if (self.blocks.back()).is_some_and(|last| last.heads().len() > mark.in_last)
+                    && let Some(last) = self.blocks.back_mut()
+                {
+                    Arc::make_mut(last).truncate(mark.in_last);
+                }
+                (self.len, self.bytes, self.batch) = (mark.len, mark.bytes, mark.batch);
+            }
+        }
+    }
+
+    /// Replaces a mark by a copy of the saved history. Call before removing changes.
+    pub(super) fn copy_saved(&mut self) {
+        if let Undo::Mark(mark) = &self.undo {
+            let (trim, mut copy) = (mark.trim, self.clone());
+            copy.roll_back();
+            self.undo = Undo::Copy(Box::new(copy));
+            if let Some(max_bytes) = trim {
+                self.trim(max_bytes);
+            }
+        }
+    }
+
+    /// Returns whether a trim is left to the commit. Within a batch it is not, because the weight
+    /// of the history decides when the batch becomes heavy.
+    pub(super) fn defer_trim(&mut self, max_bytes: usize) -> bool {
+        if let (Undo::Mark(mark), Batch::None) = (&mut self.undo, &self.batch) {
+            mark.trim = Some(max_bytes);
+            return true;
+        }
+        self.copy_saved();
+        false
+    }
+}

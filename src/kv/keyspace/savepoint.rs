@@ -1,0 +1,92 @@
+//! Rolls back a write, on every protocol.
+//!
+//! Restoring a clone has the same result. But while a clone exists, each change copies a path in
+//! up to three trees, which takes longer than the change itself. So the large structures keep
+//! [journals](crate::kv::data::tree::Journaled), and only the rest is cloned.
+
+use std::collections::BTreeMap;
+
+use super::clock::Clock;
+use super::removals::Removals;
+use super::{Keyspace, eviction};
+use crate::kv::redis::state::libraries::Libraries;
+use crate::kv::store::savepoint as store;
+
+/// Pass it to [`Keyspace::commit`] or [`Keyspace::roll_back`].
+#[must_use]
+pub(in crate::kv) struct Savepoint {
+    first: store::Savepoint,
+    others: BTreeMap<u8, store::Savepoint>,
+    libraries: Libraries,
+    removals: Removals,
+    clock: Clock,
+    eviction: eviction::Savepoint,
+    settings: Vec<eviction::Savepoint>,
+    settled_ms: u64,
+    expired_keys: u64,
+}
+
+impl Keyspace {
+    /// Savepoints do not nest: within one, use a clone. Until it ends, no database may gain or
+    /// lose its [`settings`](Self::settings).
+    pub fn save(&mut self) -> Savepoint {
+        // Without `..`, so that a new field cannot be forgotten.
+        let Self {
+            first,
+            others,
+            libraries,
+            removals,
+            unstamped,
+            clock,
+            eviction,
+            settings,
+            settled_ms,
+            expired_keys,
+        } = self;
+        if let Some(unstamped) = unstamped {
+            unstamped.save();
+        }
+        let others = others.iter_mut().map(|(number, it)| (*number, it.save()));
+        Savepoint {
+            first: first.save(),
+            others: others.collect(),
+            libraries: libraries.clone(),
+            removals: removals.clone(),
+            clock: *clock,
+            eviction: eviction.save(),
+            settings: settings.values_mut().map(|it| it.save()).collect(),
+            settled_ms: *settled_ms,
+            expired_keys: *expired_keys,
+        }
+    }
+
+    pub fn commit(&mut self, _: Savepoint) {
+        self.all_mut().for_each(|store| store.commit());
+        self.evictions_mut().for_each(|eviction| eviction.commit());
+        if let Some(unstamped) = &mut self.unstamped {
+            unstamped.commit();
+        }
+    }
+
+    pub fn roll_back(&mut self, mut saved: Savepoint) {
+        self.first.roll_back(saved.first);
+        // A database without a savepoint was created since.
+        self.others.retain(|number, store| {
+            let saved = saved.others.remove(number);
+            saved.map(|saved| store.roll_back(saved)).is_some()
+        });
+        self.eviction.roll_back(saved.eviction);
+        for (eviction, saved) in self.settings.values_mut().zip(saved.settings) {
+            eviction.roll_back(saved);
+        }
+        if let Some(unstamped) = &mut self.unstamped {
+            unstamped.roll_back();
+        }
+        (self.libraries, self.removals) = (saved.libraries, saved.removals);
+        (self.clock, self.settled_ms) = (saved.clock, saved.settled_ms);
+        self.expired_keys = saved.expired_keys;
+    }
+}
+
+#[cfg(test)]
+mod tests;
