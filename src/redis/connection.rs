@@ -10,6 +10,7 @@ mod admission;
 mod login;
 mod lookups;
 mod observers;
+mod plain_transactions;
 pub(super) mod word_budget;
 
 use std::collections::VecDeque;
@@ -333,6 +334,9 @@ impl Connection {
         node: &mut dyn Service,
     ) -> ReadOutcome {
         let (now, mut out, mut pipeline) = (Instant::now(), Vec::new(), Pipeline::default());
+        if confirmation.is_none() && self.start_plain_transactions(now) {
+            return ReadOutcome::Message;
+        }
         let expected = self.backlog.len().min(IDLE_BACKLOG);
         pipeline.calls.reserve_exact(expected);
         self.started.commands.reserve_exact(expected);
@@ -399,6 +403,16 @@ impl Connection {
         } else {
             self.backlog_words
         };
+        self.timer_for(words, since, args, others)
+    }
+
+    fn timer_for(
+        &mut self,
+        words: usize,
+        since: Instant,
+        args: Vec<Bytes>,
+        others: usize,
+    ) -> Timer {
         Timer {
             words: self.client.server.word_budget.take(words),
             records: self.client.server.records.clone(),

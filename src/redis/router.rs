@@ -5,6 +5,7 @@
 //! store authorizes a request for one principal, and one kind of job (see `Task::needs`). The store
 //! limits the work per request; the router resends the commands that the store did not execute.
 
+mod chain;
 mod large;
 mod local;
 
@@ -88,6 +89,8 @@ pub struct Task {
     must_not_stream: bool,
     /// Set if the client has to know which changes are its own (`NOLOOP`).
     tracking: Option<Arc<Tracking>>,
+    /// The same client's next transactions; see [`chain`].
+    chained: Vec<Task>,
 }
 
 /// Tasks that become one request.
@@ -131,6 +134,7 @@ impl Task {
             tail: Tail::default(),
             must_not_stream: false,
             tracking: None,
+            chained: Vec::new(),
         }
     }
 
@@ -165,15 +169,13 @@ impl Task {
     /// small request for a [`SLOW`] one. A full disk would refuse a delete along with a growing
     /// write, and a cluster in mid-upgrade would refuse an old command along with a new one.
     fn needs(&self) -> Flags {
-        let flags = self
-            .job
-            .calls()
-            .fold(0, |all, call| all | call.flags().unwrap_or(0));
+        let calls = || self.jobs().flat_map(Job::calls);
+        let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
         let logged = if self.is_logged { WRITE } else { 0 };
         // A write costs by its words. One large value must not wait with expensive transactions.
         let is_long = match flags & WRITE {
             0 => self.job.size() > HARMLESS_BYTES,
-            _ => self.job.calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,
+            _ => calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,
         };
         let long = if is_long { SLOW } else { 0 };
         flags & (SCRIPT | SINCE_V6 | WRITE | SLOW) | logged | long
@@ -182,11 +184,9 @@ impl Task {
     /// Whether the task costs too little to kill a leader.
     fn is_harmless(&self) -> bool {
         let is_cheap = |flags: Flags| flags & SLOW == 0 && flags & SCRIPT != SCRIPT;
-        self.job.size() <= HARMLESS_BYTES
-            && self
-                .job
-                .calls()
-                .all(|call| call.flags().is_some_and(is_cheap))
+        self.jobs().all(|job| {
+            job.size() <= HARMLESS_BYTES && job.calls().all(|it| it.flags().is_some_and(is_cheap))
+        })
     }
 
     fn has_hung_up(&self) -> bool {
@@ -203,6 +203,12 @@ impl Task {
 
     /// Ends the task with an error for each remaining command.
     pub fn fail(self, error: Value, replies: &mut Replies) {
+        for task in self.unchain() {
+            task.fail_job(error.clone(), replies);
+        }
+    }
+
+    fn fail_job(self, error: Value, replies: &mut Replies) {
         match self.sink {
             Sink::Client(client) => client.send(
                 &vec![error; self.job.steps.len() + self.later.len()],
@@ -259,7 +265,8 @@ impl Router {
             Mode::Transaction(watched) => watched.len(),
             _ => 0,
         };
-        let (steps, bytes) = (task.job.steps.len().max(1) + watched, task.job.size());
+        let steps = watched + task.jobs().map(|it| it.steps.len().max(1)).sum::<usize>();
+        let bytes = task.jobs().map(Job::size).sum();
         if task.is_large(steps, bytes) {
             return self.run_large(task);
         }
@@ -310,8 +317,7 @@ impl Router {
     /// Hands the queued tasks to the forwarder. Returns whether there were any.
     pub fn flush(self: &Arc<Self>) -> bool {
         // A client that reads or leaves wakes the event loop.
-        let is_ready =
-            |task: &mut Task| !matches!(&task.sink, Sink::Client(client) if !client.has_room());
+        let is_ready = |task: &mut Task| task.responder().is_none_or(Responder::has_room);
         let resumed: Vec<Task> = self.paused.lock().extract_if(.., is_ready).collect();
         resumed.into_iter().for_each(|task| self.run(task));
         self.start_large();
@@ -386,17 +392,12 @@ impl Router {
     }
 
     fn send(self: &Arc<Self>, principal: Principal, needs: Flags, mut tasks: Vec<Task>) {
-        let request = new_request(
-            tasks
-                .iter_mut()
-                .map(|task| mem::replace(&mut task.job, Job::empty()))
-                .collect(),
-        );
+        let jobs = tasks.iter_mut().flat_map(Task::jobs_mut);
+        let request = new_request(jobs.map(|job| mem::replace(job, Job::empty())).collect());
         let body = request.encode();
-        tasks
-            .iter_mut()
-            .zip(request.jobs)
-            .for_each(|(task, job)| task.job = job);
+        for (place, job) in tasks.iter_mut().flat_map(Task::jobs_mut).zip(request.jobs) {
+            *place = job;
+        }
         let is_brief = needs & (SLOW | WRITE) == SLOW && self.can_read_locally();
         let needs = if is_brief { needs } else { needs & !SLOW };
         let outgoing = if is_brief {
@@ -450,35 +451,49 @@ impl Router {
     }
 
     fn distribute(&self, mut tasks: Vec<Task>, sent: Sent, reply: Reply, replies: &mut Replies) {
-        let is_relayed = |place| {
-            tasks
-                .get(place)
-                .is_some_and(|it: &Task| matches!(it.sink, Sink::Client(_)))
-        };
+        let relayed = tasks.iter().flat_map(|task| {
+            let is_relayed = matches!(task.sink, Sink::Client(_));
+            task.jobs().map(move |_| is_relayed)
+        });
+        let relayed: Vec<bool> = relayed.collect();
+        let is_relayed = |place| relayed.get(place) == Some(&true);
         let results = match response::decode_for(&reply, is_relayed) {
             Some(results) => Some(results),
             None => legacy::retried(&tasks[0], reply).map(|result| vec![result]),
         };
-        let Some(results) = results.filter(|results| results.len() == tasks.len()) else {
+        let Some(results) = results.filter(|results| results.len() == relayed.len()) else {
             let error = unexpected_reply("wrong reply type");
             return tasks
                 .drain(..)
                 .for_each(|task| task.fail(error.clone(), replies));
         };
-        for (place, (mut task, result)) in tasks.into_iter().zip(results).enumerate() {
-            // A read has the revision of some other write.
-            if let Some(tracking) = task.tracking.as_ref().filter(|_| task.needs() & WRITE != 0) {
-                tracking.has_written(result.revision);
+        let mut results = results.into_iter();
+        for (place, task) in tasks.into_iter().enumerate() {
+            let mut own = results.by_ref().take(task.jobs().count());
+            let mut chain = task.unchain();
+            while let Some((mut task, result)) = chain.next().zip(own.next()) {
+                if result.end == End::Stopped {
+                    task.chained.extend(chain.by_ref());
+                    own.by_ref().for_each(drop);
+                }
+                self.note_result(&mut task, &result, sent, place == 0);
+                self.deliver(task, result, replies);
             }
-            let is_left_out =
-                sent.0 & SLOW != 0 && result.end == End::Stopped && result.replies.is_empty();
-            if !is_left_out {
-                self.count(sent, outcome_of_job(&result));
-            } else if place == 0 {
-                // The later tasks have not been tried.
-                task.local = Some(LocalRead::At(result.revision));
-            }
-            self.deliver(task, result, replies);
+        }
+    }
+
+    fn note_result(&self, task: &mut Task, result: &JobResult, sent: Sent, is_first: bool) {
+        // A read has the revision of some other write.
+        if let Some(tracking) = task.tracking.as_ref().filter(|_| task.needs() & WRITE != 0) {
+            tracking.has_written(result.revision);
+        }
+        let is_left_out =
+            sent.0 & SLOW != 0 && result.end == End::Stopped && result.replies.is_empty();
+        if !is_left_out {
+            self.count(sent, outcome_of_job(result));
+        } else if is_first {
+            // The later tasks have not been tried.
+            task.local = Some(LocalRead::At(result.revision));
         }
     }
 
@@ -559,10 +574,13 @@ impl Router {
 
     fn resume(&self, mut task: Task, values: Vec<Value>) {
         match &mut task.sink {
-            Sink::Exec(_) => {}
+            Sink::Exec(exec) if exec.responder.has_room() => {}
             Sink::Callback(_, earlier) => earlier.extend(values),
             Sink::Client(client) if client.send_partial(&values) => {}
-            Sink::Client(client) => {
+            Sink::Client(client)
+            | Sink::Exec(ExecReply {
+                responder: client, ..
+            }) => {
                 client.release_words();
                 self.paused.lock().push(task);
                 // The client may have caught up just after the event loop looked.

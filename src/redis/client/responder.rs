@@ -20,6 +20,8 @@ pub struct Responder {
     version: Version,
     is_muted: bool,
     is_answered: bool,
+    /// For a transaction whose `MULTI` has no reply yet, the number of its commands.
+    queued: Option<usize>,
     outage_errors: OutageErrors,
     tracking: Option<Arc<Tracking>>,
     timer: Timer,
@@ -41,6 +43,7 @@ impl Responder {
             version,
             is_muted,
             is_answered: false,
+            queued: None,
             outage_errors: OutageErrors::default(),
             tracking,
             timer,
@@ -52,6 +55,19 @@ impl Responder {
     pub fn with(mut self, outage_errors: OutageErrors) -> Self {
         self.outage_errors = outage_errors;
         self
+    }
+
+    /// Also replies to a `MULTI` and to so many queued commands, before the reply to `EXEC`.
+    pub fn after_queuing(mut self, commands: usize) -> Self {
+        self.queued = Some(commands);
+        self
+    }
+
+    fn write_queued(&self, out: &mut Vec<u8>) {
+        if let Some(commands) = self.queued {
+            out.extend_from_slice(b"+OK\r\n");
+            (0..commands).for_each(|_| out.extend_from_slice(b"+QUEUED\r\n"));
+        }
     }
 
     /// Call before the request waits for its client to read, which must not hold up others.
@@ -67,6 +83,7 @@ impl Responder {
     /// Closes the connection instead of replying. The socket gets the earlier replies first.
     pub fn close(mut self, why: &str) {
         self.is_answered = true;
+        self.conn.say(|out| self.write_queued(out));
         self.conn.flush_and_cut(why);
     }
 
@@ -135,6 +152,7 @@ impl Responder {
         self.timer.replied(values);
         self.timer.answered();
         let write = |out: &mut Vec<u8>| {
+            self.write_queued(out);
             self.write(values, out);
             if let Some(tracking) = &self.tracking {
                 tracking.answered(out);

@@ -158,3 +158,72 @@ fn a_large_value_shares_no_batch_with_a_write_of_many_words() {
     assert_eq!(set(20_000), set(1));
     assert_ne!(set(20_000), push);
 }
+
+#[test]
+fn pipelined_transactions_share_a_log_entry_and_reply_in_order() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "SET text a");
+    let logged = node.log().len();
+    let commands = "MULTI;INCR n;EXEC;MULTI;INCR text;INCR n;EXEC;multi;INCR n;GET n;exec;GET n";
+    assert_eq!(
+        ask(&mut node, client, commands),
+        "+OK +QUEUED *1 :1 +OK +QUEUED +QUEUED *2 -ERR value is not an integer or out of range :2 \
+         +OK +QUEUED +QUEUED *2 :3 $1 3 $1 3"
+    );
+    assert_eq!(node.log().len(), logged + 1);
+}
+
+#[test]
+fn pipelined_transactions_that_exceed_one_response_run_once_and_in_order() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let [client, other] = [(); 2].map(|()| node.connect().unwrap());
+    ask(&mut node, client, "SETRANGE large 199999 v");
+    let logged = node.log().len();
+    node.send(other, b"MULTI\r\nINCR m\r\nEXEC\r\n");
+    let commands = "MULTI;INCR n;GET large;EXEC;".repeat(10);
+    let replies = ask(&mut node, client, &commands);
+    let counts: Vec<_> = replies
+        .split(' ')
+        .filter(|it| it.starts_with(':'))
+        .collect();
+    let expected: Vec<_> = (1..=10).map(|count| format!(":{count}")).collect();
+    assert_eq!(counts, expected, "the transactions are out of order");
+    assert_eq!(node.log().len(), logged + 4);
+    assert_eq!(
+        node.receive(other).unwrap(),
+        b"+OK\r\n+QUEUED\r\n*1\r\n:1\r\n"
+    );
+}
+
+#[test]
+fn a_watch_guards_only_the_first_of_several_pipelined_transactions() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let [client, other] = [(); 2].map(|()| node.connect().unwrap());
+    ask(&mut node, client, "WATCH n");
+    ask(&mut node, other, "SET n 10");
+    let replies = ask(&mut node, client, "MULTI;INCR n;EXEC;MULTI;INCR n;EXEC");
+    assert_eq!(replies, "+OK +QUEUED *-1 +OK +QUEUED *1 :11");
+}
+
+#[test]
+fn a_cached_count_ends_with_any_change_of_its_sketch() {
+    let mut node = RedisNode::new(Limits::default()).unwrap();
+    let client = node.connect().unwrap();
+    ask(&mut node, client, "PFADD h a;PFDEBUG TODENSE h");
+    let mut earlier = Vec::new();
+    for change in [
+        "PFCOUNT h",
+        "PFADD h b",
+        "SETRANGE h 16 \"\\x01\"",
+        "APPEND h x",
+    ] {
+        ask(&mut node, client, change);
+        // A union is never cached.
+        let [cached, counted] =
+            ["PFCOUNT h", "PFCOUNT h none"].map(|it| ask(&mut node, client, it));
+        assert_eq!(cached, counted, "after {change}");
+        assert!(!earlier.contains(&cached), "{change} has changed nothing");
+        earlier.push(cached);
+    }
+}
