@@ -278,6 +278,8 @@ tests:
     input_series:
       - series: 'raftkv_disk_low{job="raftkv",instance="n1"}'
         values: "1x20"
+      - series: 'raftkv_memory_low{job="raftkv",instance="n1"}'
+        values: "1x20"
       - series: 'raftkv_quota_used_bytes{job="raftkv",instance="n1"}'
         values: "900x20"
       - series: 'raftkv_quota_bytes{job="raftkv",instance="n1"}'
@@ -303,6 +305,16 @@ tests:
             exp_annotations:
               summary: "Only the reserve is left on the disk of n1"
               action: "Delete keys, or enlarge the disk. Writes that add data may be refused."
+      - alertname: RaftkvMemoryLow
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels:
+              job: "raftkv"
+              instance: "n1"
+              severity: "critical"
+            exp_annotations:
+              summary: "n1 is near its memory limit"
+              action: "Delete keys, or add memory. Writes that add data may be refused."
       - alertname: RaftkvQuotaNearlyUsed
         eval_time: 2m
         exp_alerts:
@@ -550,6 +562,8 @@ tests:
       - alertname: RaftkvDiskFull
         eval_time: 18m
       - alertname: RaftkvDiskLow
+        eval_time: 18m
+      - alertname: RaftkvMemoryLow
         eval_time: 18m
       - alertname: RaftkvQuotaNearlyUsed
         eval_time: 18m

@@ -114,6 +114,15 @@ groups:
           summary: "Only the reserve is left on the disk of {{ $labels.instance }}"
           action: "Delete keys, or enlarge the disk. Writes that add data may be refused."
 
+      # Deletes and backups still work.
+      - alert: RaftkvMemoryLow
+        expr: raftkv_memory_low == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is near its memory limit"
+          action: "Delete keys, or add memory. Writes that add data may be refused."
+
       # At the quota, writes that add data are refused, unless keys can be evicted.
       - alert: RaftkvQuotaNearlyUsed
         expr: >-

@@ -55,7 +55,10 @@ fn is_full(node: &client::Status) -> bool {
     // A write that would exceed the quota is refused, so a full store stays just below it.
     let is_at_quota = quota > 0 && value(gauge::USED_BYTES) >= quota - quota / 100;
     let can_evict = value(gauge::EVICTABLE_PERCENT) > 0;
-    is_at_quota && !can_evict || value(gauge::DISK_LOW) > 0 || node.disk.no_space.is_some()
+    is_at_quota && !can_evict
+        || value(gauge::DISK_LOW) > 0
+        || value(gauge::MEMORY_LOW) > 0
+        || node.disk.no_space.is_some()
 }
 
 pub(super) fn status(caller: Caller, message: Bytes) -> Started {

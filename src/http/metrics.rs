@@ -488,6 +488,16 @@ const GAUGES: &[(&str, &str, &str)] = &[
         "Memory that this node may use; 0 if unknown.",
     ),
     (
+        "memory_low",
+        "raftkv_memory_low",
+        "1 if the resident memory is near that limit, even after a defragmentation.",
+    ),
+    (
+        "defragmentations",
+        "raftkv_defragmentations_total",
+        "Passes that have moved the store to new memory.",
+    ),
+    (
         "disk_reserve_bytes",
         "raftkv_disk_reserve_bytes",
         "Disk space kept free for snapshots and deletes.",

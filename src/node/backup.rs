@@ -3,25 +3,22 @@
 //! It does not take a snapshot. That would need space in the data directory, and would discard the
 //! log that point-in-time recovery reads.
 
-use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use super::Handle;
 use super::auth::confirmation::Stale;
 use super::auth::confirmer::confirm;
-use super::runtime::memory::resident_bytes;
 use super::runtime::sync::{self, bounded};
+use super::snapshot::pipe::pipe;
 use super::snapshot::throttle::{Pace, Throttled};
 use crate::machine::StateMachine;
 use crate::net::ConfirmTimeout;
 use crate::storage::{Identity, SnapshotInfo, StorageError, write_backup};
 use crate::wire::replica::gauge;
-
-/// How often a backup checks the node's memory. A check takes a third as long as a burst of writes.
-const BURSTS_PER_CHECK: u64 = 64;
 
 /// How long a backup waits for a leader, and for the node to catch up with it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,46 +79,48 @@ impl<S: StateMachine> Handle<S> {
                 Ok(())
             }
         };
-        let memory_limit = self.status().gauge(gauge::MEMORY_LIMIT_BYTES).unwrap_or(0);
-        // No quota leaves room for two copies of the state. A snapshot takes precedence, because
-        // writes wait for it.
-        let bursts = Cell::new(0_u64);
-        let is_short_of_memory = || {
-            if !bursts
-                .replace(bursts.get() + 1)
-                .is_multiple_of(BURSTS_PER_CHECK)
-            {
-                return false;
-            }
-            let is_beside_snapshot = shared.replica().snapshot_pending();
-            is_beside_snapshot && is_near_memory_limit(resident_bytes(), memory_limit)
-        };
-        let (has_yielded, resident) = (Cell::new(false), shared.replica().resident());
-        let own_pace = || Pace::under(shared.replica().copy_pressure(resident));
+        let resident = shared.replica().resident();
+        let has_yielded = AtomicBool::new(false);
         // The copy retains every value that is overwritten meanwhile, so the backup is not
         // throttled under heavy writes, and frees the copy before the sync and the verification.
-        let pace = || match check().map(|()| own_pace()) {
-            Err(_) => Pace::GiveUp,
-            Ok(pace) if pace == Pace::GiveUp || is_short_of_memory() => {
-                has_yielded.set(true);
-                Pace::GiveUp
+        let pace = || {
+            let replica = shared.replica();
+            match Pace::under(replica.copy_pressure(resident)) {
+                _ if shared.is_stopping() => Pace::GiveUp,
+                pace if pace == Pace::GiveUp || replica.is_short_for_two_copies() => {
+                    has_yielded.store(true, Ordering::Relaxed);
+                    Pace::GiveUp
+                }
+                _ if replica.snapshot_is_late() => Pace::Hurry,
+                pace => pace,
             }
-            Ok(_) if shared.replica().snapshot_is_late() => Pace::Hurry,
-            Ok(pace) => pace,
         };
-        let info = write_backup(file, &identity, copy.meta, |out| {
-            let mut out = Throttled::new(out, shared.clock(), pace);
-            let written = S::write_snapshot(&copy.state, &mut out);
-            drop(copy.state);
-            if has_yielded.get() {
-                return Err(io::Error::other(
-                    "the node needs its remaining memory. If this repeats, lower the quota or \
-                     use a faster directory",
-                ));
-            }
-            check().and(written)
-        });
-        Ok(info?)
+        let (input, output) = pipe(|| pace() == Pace::GiveUp);
+        let (meta, state) = (copy.meta, copy.state);
+        let encode = || {
+            let mut input = Throttled::new(input, shared.clock(), pace);
+            let written = S::write_snapshot(&state, &mut input);
+            drop(state);
+            written.and_then(|()| input.into_inner().finish())
+        };
+        let write_state = |out: &mut dyn io::Write| {
+            let is_whole = output.copy_to(|chunk| check().and_then(|()| out.write_all(chunk)))?;
+            check()?;
+            is_whole.then_some(()).ok_or_else(|| {
+                io::Error::other(match has_yielded.load(Ordering::Relaxed) {
+                    true => {
+                        "the node needs its remaining memory. If this repeats, lower the quota or \
+                         use a faster directory"
+                    }
+                    false => "the state could not be encoded",
+                })
+            })
+        };
+        Ok(thread::scope(|scope| {
+            // If the thread cannot start, its input is dropped, which fails the backup.
+            let _ = (thread::Builder::new().name("backup".into())).spawn_scoped(scope, encode);
+            write_backup(file, &identity, meta, write_state)
+        })?)
     }
 
     /// Waits until this node has applied all that a quorum has committed by now.
@@ -156,23 +155,4 @@ impl<S: StateMachine> Handle<S> {
 
 fn device(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|metadata| metadata.dev())
-}
-
-/// Whether less than an eighth of `limit` bytes is left. A limit of 0 is unknown.
-fn is_near_memory_limit(resident: Option<u64>, limit: u64) -> bool {
-    limit > 0 && resident.is_some_and(|bytes| bytes > limit - limit / 8)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn memory_is_short_in_the_last_eighth_of_a_known_limit() {
-        let resident = Some(7 << 20);
-        assert!(!is_near_memory_limit(resident, 8 << 20));
-        assert!(is_near_memory_limit(resident, (8 << 20) - 1024));
-        assert!(!is_near_memory_limit(resident, 0));
-        assert!(!is_near_memory_limit(None, 1));
-    }
 }

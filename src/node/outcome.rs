@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::replica::output::End;
+use super::replica::resources::Space;
 use super::runtime::sync::{Receiver, bounded};
+use crate::machine::OVER_QUOTA;
 use crate::machine::StateMachine;
 use crate::net::{Replies, ReplyTo, RequestInfo};
 use crate::raft::EntryId;
@@ -129,20 +131,22 @@ pub(super) fn answer(
     }
 }
 
-/// The answer for a growing command that would use the disk's reserve. `low` are the nodes that
-/// compaction cannot help. Without them the refusal is temporary.
-pub(super) fn without_space(low: Option<Vec<crate::raft::NodeId>>) -> Answer {
-    let Some(low) = low else {
-        return Answer::NoSpace(
-            "writes are waiting for compaction to free disk space or memory".into(),
-        );
-    };
-    let low: Vec<String> = low.iter().map(|id| format!("node {id}")).collect();
-    Answer::Invalid(format!(
-        "{DISK_FULL}: only the reserve for snapshots and deletes is left on {}. Delete keys, or \
-         enlarge the disk",
-        low.join(" and ")
-    ))
+/// The answer for a growing command that these nodes have no room for.
+pub(super) fn without_space((space, nodes): (Space, Vec<crate::raft::NodeId>)) -> Answer {
+    let nodes: Vec<String> = nodes.iter().map(|id| format!("node {id}")).collect();
+    let nodes = nodes.join(" and ");
+    match space {
+        // A snapshot or a defragmentation is in progress, and the disk may have plenty of room.
+        Space::Enough | Space::Compacting => Answer::Busy,
+        Space::NoMemory => Answer::Invalid(format!(
+            "{OVER_QUOTA}: the resident memory of {nodes} is near the limit. Delete keys and lower \
+             the quota, or add memory; kvcli doctor shows the sizes"
+        )),
+        Space::Low => Answer::Invalid(format!(
+            "{DISK_FULL}: only the reserve for snapshots and deletes is left on {nodes}. Delete \
+             keys, or enlarge the disk"
+        )),
+    }
 }
 
 /// Receives the answer to a request. Must not block.

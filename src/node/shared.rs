@@ -327,7 +327,7 @@ impl<S: StateMachine> Shared<S> {
             _ => None,
         };
         if end == End::NoSpace && shortage.is_none() {
-            return without_space(self.replica().nodes_without_space());
+            return without_space(self.replica().shortage());
         }
         answer(end, self.config.id, shortage, |id| {
             self.membership.address_of(id)

@@ -133,6 +133,13 @@ impl Ticker {
 fn measure_memory<S: StateMachine>(shared: &Shared<S>) {
     let is_needed = shared.replica().needs_resident();
     if is_needed && let Some(bytes) = resident_bytes() {
-        shared.replica().note_resident(bytes);
+        let mut replica = shared.replica();
+        replica.note_resident(bytes);
+        let is_defragmenting = replica.defragmentation_effort().is_some();
+        drop(replica);
+        if is_defragmenting {
+            shared.execution.is_slice_due.store(true, Ordering::Relaxed);
+            shared.wake(Task::Apply);
+        }
     }
 }

@@ -40,6 +40,12 @@ pub mod gauge {
     pub const EVICTED_KEYS: &str = "evicted_keys";
     /// The memory that this node may use; 0 if unknown.
     pub const MEMORY_LIMIT_BYTES: &str = "memory_limit_bytes";
+    /// The resident memory of this node's process; 0 if unknown.
+    pub(crate) const RESIDENT_BYTES: &str = "resident_bytes";
+    /// 1 if that is near the limit despite a defragmentation, so that growing writes are refused.
+    pub(crate) const MEMORY_LOW: &str = "memory_low";
+    /// How many defragmentations this node has completed since its start.
+    pub(crate) const DEFRAGMENTATIONS: &str = "defragmentations";
     /// The free disk space that this node keeps for snapshots and deletes.
     pub const DISK_RESERVE_BYTES: &str = "disk_reserve_bytes";
     /// 1 if compaction cannot restore that reserve, so that growing writes are refused; else 0.

@@ -38,6 +38,7 @@ mod point_in_time;
 mod quarantine;
 mod recipes;
 mod recover;
+mod resident_memory;
 mod rot;
 mod scans;
 mod scripts;

@@ -21,6 +21,7 @@ pub(crate) mod tracker;
 pub(crate) mod validation;
 
 use std::ops::DerefMut;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::NodeError;
@@ -29,6 +30,7 @@ use super::nudge::Task;
 use super::outcome::Waiter;
 use super::replica::Replica;
 use super::replica::apply_batch::{ApplyBudget, ReadyReads};
+use super::replica::defragmentation::Effort;
 use super::replica::output::ReadyFilter;
 use super::runtime::sync::{self, Nudged};
 use super::shared::Shared;
@@ -98,11 +100,30 @@ fn finish_own<S: StateMachine>(
 /// Runs until the node stops. Entries that are unapplied by then are replayed at the next start.
 pub(super) fn run<S: StateMachine>(shared: &Shared<S>, nudged: &Nudged) -> Result<(), NodeError> {
     while !shared.is_stopping() {
+        if shared.execution.is_slice_due.swap(false, Ordering::Relaxed) {
+            defragment(shared);
+        }
         if !apply(shared)? {
             nudged.wait();
         }
     }
     Ok(())
+}
+
+/// Does one slice of a defragmentation. Requests wait meanwhile.
+fn defragment<S: StateMachine>(shared: &Shared<S>) {
+    let slice = match shared.replica().defragmentation_effort() {
+        None => return,
+        Some(Effort::Low) => Duration::from_millis(1),
+        Some(Effort::High) => Duration::from_millis(6),
+    };
+    let mut machine = shared.execution.machine.lock();
+    let end = sync::now() + slice;
+    while !machine.is_invalid && sync::now() < end {
+        if !machine.state.defragment() {
+            return shared.replica().end_defragmentation();
+        }
+    }
 }
 
 /// Applies one short batch on this thread. If it returns false, wake the `apply` thread.
@@ -223,6 +244,7 @@ fn report<S: StateMachine>(
         let before = replica.level();
         replica.awaits_fork = awaits_fork;
         replica.give_back(unanswered);
+        replica.note_apply_time(std::mem::take(&mut machine.apply_time));
         let snapshot = machine.applier.report(&machine.state, next, replica);
         (snapshot, before, replica.level())
     });

@@ -1,5 +1,6 @@
 //! The state machine and its lock.
 
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +34,8 @@ pub(crate) struct ApplyState<S: StateMachine> {
     pub(super) tracker: Tracker,
     pub(super) early: Early<S::Reply>,
     pub observations: Observations,
+    /// Set at each tick of a defragmentation, so that the `apply` thread does a slice of it.
+    pub is_slice_due: AtomicBool,
 }
 
 impl<S: StateMachine> ApplyState<S> {
@@ -44,6 +47,7 @@ impl<S: StateMachine> ApplyState<S> {
             tracker: Tracker::default(),
             early: Early::default(),
             observations: Observations::default(),
+            is_slice_due: AtomicBool::new(false),
         }
     }
 
@@ -106,6 +110,8 @@ pub(crate) struct Machine<S: StateMachine> {
     pub(super) answers: Answers,
     /// Whether the last batch took too long to apply inline.
     pub(super) slow: bool,
+    /// The time spent on entries since the last report to the replica.
+    pub(super) apply_time: Duration,
     /// Set if installing a snapshot has failed. Nothing may use the state until the node stops.
     pub(super) is_invalid: bool,
 }
@@ -118,6 +124,7 @@ impl<S: StateMachine> Machine<S> {
             taken: None,
             answers: Answers::new(),
             slow: false,
+            apply_time: Duration::ZERO,
             is_invalid: false,
         }
     }
@@ -145,6 +152,8 @@ impl<S: StateMachine> Machine<S> {
         budget: &ApplyBudget,
         elapsed: impl Fn() -> Duration,
     ) -> ReadyReads<Waiter<S::Reply>> {
+        let began = (!work.entries.is_empty()).then(&elapsed);
+        let spent = || began.map_or(Duration::ZERO, |began| elapsed() - began);
         let mut entries = work.entries.into_iter();
         let is_inline = budget.takes == ApplyScope::Short;
         let (mut is_first, tracked) = (true, shared.execution.tracker.batch());
@@ -159,6 +168,7 @@ impl<S: StateMachine> Machine<S> {
                     ..work
                 };
                 self.taken = Some((rest, ApplyBudgets::default().own));
+                self.apply_time += spent();
                 return ReadyReads::default();
             }
             if is_slow && is_overdue() {
@@ -188,6 +198,7 @@ impl<S: StateMachine> Machine<S> {
         }
         // A read that kills the node must not be blamed on the last entry.
         drop(tracked);
+        self.apply_time += spent();
         let mut reads = work.reads;
         if !reads.large.is_empty() {
             // Write replies must not wait for large reads.

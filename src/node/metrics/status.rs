@@ -72,6 +72,12 @@ pub fn status<S: StateMachine>(shared: &Shared<S>) -> Status {
             .chain([
                 (gauge::DISK_RESERVE_BYTES, shared.files.reserve_bytes()),
                 (gauge::DISK_LOW, (replica.own_space() == Space::Low).into()),
+                (gauge::RESIDENT_BYTES, replica.resident()),
+                (
+                    gauge::MEMORY_LOW,
+                    (replica.memory_space() == Space::NoMemory).into(),
+                ),
+                (gauge::DEFRAGMENTATIONS, replica.defragmentations()),
             ])
             .map(|(name, value)| (name.to_string(), value))
             .chain(survey::gauges(shared, raft, health.as_ref()))

@@ -1,4 +1,5 @@
-//! Bounds the memory that a copy of a large state retains.
+//! Keeps the resident memory below the limit: it bounds what a copy of a large state retains, and
+//! stops growth near the limit.
 //!
 //! A snapshot, a verification and a backup each read an O(1) copy, which keeps everything that is
 //! overwritten meanwhile. A raised quota leaves no room for a second state. A short write can
@@ -6,10 +7,15 @@
 //! snapshot delays writes, because the log cannot shrink without it. The other copies are given up.
 
 use super::Replica;
+use super::defragmentation::{Defragmentation, Effort, Usage};
+use super::resources::Space;
 use crate::raft::Message;
 
 /// Up to this limit, buffers alone can take the process past the thresholds.
-const SMALL_NODE: u64 = 512 << 20;
+const SMALL_NODE: u64 = 256 << 20;
+
+/// A process that is far from its limit is measured at every so many ticks.
+const TICKS_PER_MEASUREMENT: u64 = 16;
 
 /// How near a copy has brought the process to its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +57,7 @@ pub(super) struct Resident {
     now: u64,
     /// When the last snapshot began, or arrived from the leader.
     at_snapshot: u64,
+    defragmentation: Defragmentation,
 }
 
 impl Resident {
@@ -69,15 +76,67 @@ impl<W> Replica<W> {
         (limit > SMALL_NODE && state > limit / 8).then_some(limit)
     }
 
-    /// Whether to measure the resident memory at each tick. A copy keeps the process large even
+    /// Whether to measure the resident memory at this tick. A copy keeps the process large even
     /// after all keys were deleted.
     pub(crate) fn needs_resident(&self) -> bool {
-        let limit = self.resources.memory_limit().unwrap_or(u64::MAX);
-        self.tight_memory_limit().is_some() || self.resident.now > limit / 4 || self.is_installing()
+        self.resources.memory_limit().is_some_and(|limit| {
+            let is_large = self.tight_memory_limit().is_some() || self.resident.now > limit / 4;
+            let is_busy = self.is_installing() || self.defragmentation_effort().is_some();
+            is_large || is_busy || self.ticks.is_multiple_of(TICKS_PER_MEASUREMENT)
+        })
     }
 
     pub(crate) fn note_resident(&mut self, bytes: u64) {
         self.resident.now = bytes;
+        if let Some(usage) = self.usage() {
+            let (has_copy, now_ms) = (self.has_copy(), self.elapsed_ms());
+            self.resident.defragmentation.note(usage, has_copy, now_ms);
+        }
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        Some(Usage {
+            limit: self
+                .resources
+                .memory_limit()
+                .filter(|it| *it > SMALL_NODE)?,
+            resident: self.resident.now,
+            state: self.resources.snapshot_bytes()?,
+        })
+    }
+
+    fn has_copy(&self) -> bool {
+        self.snapshot_policy.log_during_snapshot().is_some() || self.is_installing()
+    }
+
+    /// `None` unless the state machine should defragment now.
+    pub(crate) fn defragmentation_effort(&self) -> Option<Effort> {
+        (self.resident.defragmentation.effort()).filter(|_| !self.has_copy())
+    }
+
+    pub(crate) fn end_defragmentation(&mut self) {
+        let now_ms = self.elapsed_ms();
+        self.resident.defragmentation.end_pass(now_ms);
+    }
+
+    pub(crate) fn defragmentations(&self) -> u64 {
+        self.resident.defragmentation.passes
+    }
+
+    /// What the memory allows writes that add data.
+    pub(crate) fn memory_space(&self) -> Space {
+        let is_high = self.usage().is_some_and(Usage::is_high);
+        let is_exhausted = (self.resident.defragmentation).is_exhausted(self.elapsed_ms());
+        if is_high && is_exhausted {
+            Space::NoMemory
+        } else if is_high
+            || self.snapshot_policy.is_outrun()
+            || self.snapshot_pressure() >= Pressure::High
+        {
+            Space::Compacting
+        } else {
+            Space::Enough
+        }
     }
 
     pub(crate) fn resident(&self) -> u64 {
@@ -99,6 +158,13 @@ impl<W> Replica<W> {
             return Pressure::Low;
         }
         self.pressure_since(before)
+    }
+
+    /// Whether a backup must give way to a snapshot, for which writes wait. No quota leaves room
+    /// for both. This holds on small nodes too.
+    pub(crate) fn is_short_for_two_copies(&self) -> bool {
+        let is_near = |limit: u64| self.resident.now > limit - limit / 8;
+        self.snapshot_pending() && self.resources.memory_limit().is_some_and(is_near)
     }
 
     /// The pressure from the snapshot that is being written or installed.

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `apply_batch` | what the state machine gets at a time |
 //! | `cluster_version` | when new commands may be logged |
+//! | `defragmentation` | when the state moves to new memory |
 //! | `disk_health`, `held` | what happens to commands while the disk is full or slow |
 //! | `evaluation`, `turns` | when the leader runs scripts, and whose |
 //! | `follower_reads` | when a follower answers reads |
@@ -21,6 +22,7 @@
 
 pub(crate) mod apply_batch;
 pub(crate) mod cluster_version;
+pub(crate) mod defragmentation;
 pub(crate) mod disk_health;
 pub(crate) mod evaluation;
 mod follower_reads;
@@ -219,6 +221,7 @@ impl<W> Replica<W> {
         self.establish_lineage();
         self.maybe_raise_version();
         self.tick_resources();
+        self.snapshot_policy.tick(self.elapsed_ms());
         self.replace_stalled_snapshot();
         self.tick_unix_clock();
         self.retries.tick(&self.raft, self.applying);
@@ -494,6 +497,11 @@ impl<W> Replica<W> {
     /// core's applied index trails the replies.
     pub fn applying(&self) -> Index {
         self.applying
+    }
+
+    /// Records time that the state machine has spent on entries.
+    pub(crate) fn note_apply_time(&mut self, time: Duration) {
+        self.snapshot_policy.note_apply_time(time);
     }
 
     /// Whether a snapshot is being taken, or is about to be.

@@ -2,24 +2,26 @@
 //!
 //! Followers report both in the upper bits of a heartbeat response's `level`, because released
 //! messages cannot get new fields. The core never sees those bits. The leader logs the smallest
-//! memory limit, and refuses growing commands while it or a quorum is short of disk space.
+//! memory limit, and refuses growing commands while it or a quorum is short of either.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::Replica;
-use super::memory_pressure::Pressure;
 use crate::machine::{Resources, StateMachine};
 use crate::raft::{EntryId, Envelope, Member, Message, NodeId, RoleName};
 
-/// Whether a disk has its [reserve](crate::node::disk::reserve) free. Ordered from best to worst.
+/// Whether a node has its disk's [reserve](crate::node::disk::reserve) free, and memory to spare.
+/// Ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Space {
     #[default]
     Enough,
-    /// Not yet: compaction is in progress.
+    /// Not yet: a snapshot or a defragmentation is in progress.
     Compacting,
+    /// Not until keys are deleted or the node gets more memory.
+    NoMemory,
     /// Not until keys are deleted or the disk grows.
     Low,
 }
@@ -44,14 +46,22 @@ impl Report {
     }
 
     fn pack(self) -> u32 {
-        Self::MARK | (self.space as u32) << Self::SPACE_AT | self.memory_mib << Self::MEMORY_AT
+        let space = match self.space {
+            Space::Enough => 0,
+            Space::Compacting => 1,
+            Space::Low => 2,
+            // 0.4.0 reads this as a full disk, and refuses the same writes.
+            Space::NoMemory => 3,
+        };
+        Self::MARK | space << Self::SPACE_AT | self.memory_mib << Self::MEMORY_AT
     }
 
     fn unpack(level: u32) -> Option<Self> {
         let space = match level >> Self::SPACE_AT & 3 {
             0 => Space::Enough,
             1 => Space::Compacting,
-            _ => Space::Low,
+            2 => Space::Low,
+            _ => Space::NoMemory,
         };
         let memory_mib = level >> Self::MEMORY_AT;
         (level & Self::MARK != 0).then_some(Self { space, memory_mib })
@@ -69,8 +79,8 @@ pub(crate) struct MemberResources {
     may_grow: fn(&[u8]) -> bool,
     own: Option<Resources>,
     own_space: Space,
-    /// Whether writes have outrun a snapshot, as of the last tick. That counts as compacting.
-    is_outrun: bool,
+    /// What this node's memory allows, as of the last tick.
+    memory_space: Space,
     reports: BTreeMap<NodeId, Report>,
     /// What growing commands meet, as of the last tick.
     cluster_space: Space,
@@ -85,7 +95,7 @@ impl Default for MemberResources {
             may_grow: |_| true,
             own: None,
             own_space: Space::Enough,
-            is_outrun: false,
+            memory_space: Space::Enough,
             reports: BTreeMap::new(),
             cluster_space: Space::Enough,
             proposed: EntryId::ZERO,
@@ -121,7 +131,7 @@ impl MemberResources {
         self.own.is_some_and(|own| own.allows_follower_reads)
     }
 
-    /// Whether a leader must refuse this command for lack of disk space.
+    /// Whether a leader must refuse this command for lack of disk space or memory.
     pub fn refuses(&self, command: &[u8]) -> bool {
         self.cluster_space != Space::Enough && (self.may_grow)(command)
     }
@@ -132,10 +142,7 @@ impl MemberResources {
     }
 
     fn space(&self) -> Space {
-        match self.own_space {
-            Space::Enough if self.is_outrun => Space::Compacting,
-            space => space,
-        }
+        self.own_space.max(self.memory_space)
     }
 
     /// `None` until the cluster version allows reports.
@@ -191,11 +198,12 @@ impl<W> Replica<W> {
         self.resources.own_space
     }
 
-    /// The nodes that are low on disk space, if growing commands are refused until that changes.
-    pub(crate) fn nodes_without_space(&self) -> Option<Vec<NodeId>> {
+    /// What growing commands meet, and the nodes that are the cause.
+    pub(crate) fn shortage(&self) -> (Space, Vec<NodeId>) {
+        let space = self.resources.cluster_space;
         let members = self.raft.configuration().configuration.contacts();
-        let low = members.filter(|member| self.space_of(member) == Space::Low);
-        (self.resources.cluster_space == Space::Low).then(|| low.map(|it| it.id).collect())
+        let causes = members.filter(|member| self.space_of(member) == space);
+        (space, causes.map(|it| it.id).collect())
     }
 
     fn space_of(&self, member: &Member) -> Space {
@@ -207,8 +215,7 @@ impl<W> Replica<W> {
     }
 
     pub(super) fn tick_resources(&mut self) {
-        self.resources.is_outrun =
-            self.snapshot_policy.is_outrun() || self.snapshot_pressure() >= Pressure::High;
+        self.resources.memory_space = self.memory_space();
         let members = &self.raft.configuration().configuration;
         (self.resources.reports).retain(|id, _| members.contact(*id).is_some());
         if self.raft.role() != RoleName::Leader {
@@ -216,7 +223,7 @@ impl<W> Replica<W> {
             return;
         }
         let quorum_has = |space| members.has_quorum(|member| self.space_of(member) <= space);
-        let of_quorum = [Space::Enough, Space::Compacting];
+        let of_quorum = [Space::Enough, Space::Compacting, Space::NoMemory];
         let of_quorum = of_quorum.into_iter().find(|space| quorum_has(*space));
         self.resources.cluster_space = match self.successor_with_space() {
             Some(to) => {

@@ -1,12 +1,24 @@
 //! Decides when to take a snapshot.
 
+use std::time::Duration;
+
 use crate::machine::Resources;
 
 /// A snapshot is late once 1/`LATE` of the next one's threshold is applied. It is then written at
 /// full speed, because state that changes meanwhile is in memory twice.
 const LATE: u64 = 16;
 
-/// Counts the bytes of entries that were applied since the last snapshot.
+/// A rough cost of loading a snapshot, for each byte of the state.
+const LOAD_NS_PER_BYTE: u64 = 4;
+/// Under load, a snapshot is due once a replay would take this long, and this multiple of loading
+/// the snapshot. Earlier ones would shorten the log that point-in-time recovery reads.
+const BUSY_REPLAY: (Duration, u32) = (Duration::from_secs(10), 8);
+/// The same once writes pause, when a snapshot slows nobody.
+const IDLE_REPLAY: (Duration, u32) = (Duration::from_secs(1), 1);
+/// Writes pause if applying them takes less than a thousandth of this time.
+const PAUSE_MS: u64 = 30_000;
+
+/// Counts the bytes of the entries that were applied since the last snapshot, and their time.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     /// The minimum threshold; with `None`, snapshots are taken only on request.
@@ -29,6 +41,14 @@ pub(crate) struct SnapshotPolicy {
     marks: (Mark, Mark),
     /// The state machine's largest bound on the size of a snapshot, since the last one began.
     peak: u64,
+    /// That bound now.
+    bound: u64,
+    /// The time of the entries since the last snapshot, which a restart would take again.
+    replay: Duration,
+    /// When the current interval of [`PAUSE_MS`] began, and the time of its entries.
+    interval: (u64, Duration),
+    /// Whether writes have paused in the last interval.
+    is_idle: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,7 +110,35 @@ impl SnapshotPolicy {
     }
 
     pub fn note_bound(&mut self, bound: u64) {
-        self.peak = self.peak.max(bound);
+        (self.bound, self.peak) = (bound, self.peak.max(bound));
+    }
+
+    pub fn note_apply_time(&mut self, time: Duration) {
+        self.replay += time;
+        self.interval.1 += time;
+        self.is_idle &= self.has_paused();
+    }
+
+    fn has_paused(&self) -> bool {
+        self.interval.1 < Duration::from_micros(PAUSE_MS)
+    }
+
+    pub fn tick(&mut self, now_ms: u64) {
+        if now_ms >= self.interval.0 + PAUSE_MS {
+            self.is_idle = self.has_paused();
+            self.interval = (now_ms, Duration::ZERO);
+        }
+    }
+
+    /// Whether a restart would take much longer from the log than from a new snapshot.
+    fn is_replay_slow(&self) -> bool {
+        let (least, multiple) = match self.is_idle {
+            true => IDLE_REPLAY,
+            false => BUSY_REPLAY,
+        };
+        let load = Duration::from_nanos(self.bound.saturating_mul(LOAD_NS_PER_BYTE));
+        // A machine that does not tell its size may have any.
+        self.bound > 0 && self.replay >= least.max(load.saturating_mul(multiple))
     }
 
     /// `bound` ignores compression, so the size of the `newest` snapshot and the changes since then
@@ -111,7 +159,8 @@ impl SnapshotPolicy {
 
     pub fn is_due(&self) -> bool {
         let enough = self.enough().filter(|_| self.to_replay == 0);
-        !self.in_progress && (self.wanted || enough.is_some_and(|bytes| self.applied >= bytes))
+        let is_enough = |bytes| self.applied >= bytes || self.is_replay_slow();
+        !self.in_progress && (self.wanted || enough.is_some_and(is_enough))
     }
 
     pub fn is_late(&self) -> bool {
@@ -166,7 +215,7 @@ impl SnapshotPolicy {
     pub fn begun(&mut self) {
         self.in_progress = true;
         self.wanted = false;
-        self.applied = 0;
+        (self.applied, self.replay) = (0, Duration::ZERO);
     }
 
     /// A snapshot of this size, in bytes, is on disk.
@@ -179,7 +228,7 @@ impl SnapshotPolicy {
     /// A snapshot of this size, in bytes, has come from the leader.
     pub fn installed(&mut self, bytes: u64) {
         self.last_bytes = bytes;
-        (self.applied, self.to_replay) = (0, 0);
+        (self.applied, self.to_replay, self.replay) = (0, 0, Duration::ZERO);
         self.marks.1.total = self.total;
     }
 
@@ -243,6 +292,23 @@ mod tests {
         assert!(!due.is_due());
         due.count_entries(1);
         assert!(due.is_due());
+    }
+
+    #[test]
+    fn a_snapshot_is_due_when_a_replay_is_slow_and_sooner_when_writes_pause() {
+        let is_due = |log_bytes, state_bytes, replay_s, now_ms| {
+            let mut policy = SnapshotPolicy::new(log_bytes);
+            policy.note_bound(state_bytes);
+            policy.note_apply_time(Duration::from_secs(replay_s));
+            (0..=now_ms).step_by(1000).for_each(|it| policy.tick(it));
+            policy.is_due()
+        };
+        let (log, paused) = (Some(u64::MAX), 2 * PAUSE_MS);
+        assert!(is_due(log, 1000, 10, 0) && !is_due(log, 1000, 9, PAUSE_MS));
+        assert!(is_due(log, 1000, 1, paused));
+        assert!(is_due(log, 1 << 30, 35, 0) && !is_due(log, 1 << 30, 34, 0));
+        assert!(!is_due(log, 1 << 30, 4, paused));
+        assert!(!is_due(None, 1000, 100, paused), "snapshots are off");
     }
 
     #[test]

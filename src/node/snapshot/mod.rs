@@ -4,6 +4,7 @@
 //! for followers and [`backup`] reads them for clients.
 
 pub(crate) mod backup;
+pub(crate) mod pipe;
 pub(crate) mod reader;
 pub(crate) mod throttle;
 pub(crate) mod writer;

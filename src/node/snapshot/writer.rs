@@ -13,7 +13,7 @@ use crate::node::apply_loop::state::StateCopy;
 use crate::node::disk::io_worker::stored_as;
 use crate::node::disk::reserve;
 use crate::node::replica::memory_pressure::Pressure;
-use crate::node::runtime::sync::{self, Nudged};
+use crate::node::runtime::sync::Nudged;
 use crate::node::shared::Shared;
 use crate::raft::{EntryId, Index};
 use crate::storage::{Sealed, SnapshotInfo, SnapshotWriter, StorageError};
@@ -91,9 +91,9 @@ impl<S: StateMachine> Snapshotter<S> {
         }
     }
 
-    /// Runs until the node stops, at low priority because no request waits for a snapshot.
+    /// Runs until the node stops. The priority is normal, because writes may wait for a snapshot:
+    /// at a low one, a busy program beside the node would stall them for seconds.
     pub(crate) fn run(mut self, shared: &Arc<Shared<S>>, nudged: &Nudged) -> Result<(), NodeError> {
-        sync::lower_priority();
         while !shared.is_stopping() {
             if !self.step(shared) {
                 nudged.wait();

@@ -11,12 +11,19 @@ use crate::health;
 use crate::kv::keyspace::eviction::Policy;
 use crate::kv::policy::cluster_version;
 use crate::users::{Grant, Right};
+use crate::wire::client::Status;
 use crate::wire::replica::gauge;
 use crate::wire::usage::{DatabaseUsage, SHARED_USED_BYTES};
 
 pub(super) fn findings(report: &Report) -> impl Iterator<Item = Finding> {
     let all = near_quota(report).into_iter().chain(full_databases(report));
-    all.chain(unsafe_quota(report)).chain(shared_policy(report))
+    let all = all.chain(unsafe_quota(report)).chain(shared_policy(report));
+    all.chain(
+        report
+            .statuses()
+            .filter_map(near_memory_limit)
+            .collect::<Vec<_>>(),
+    )
 }
 
 fn severity(used: u64, quota: u64) -> Severity {
@@ -40,6 +47,22 @@ fn near_quota(report: &Report) -> Option<Finding> {
     };
     let advice = "delete keys, or give every node more memory: see kvcli help quota";
     Some(finding(severity, what, AT_THE_QUOTA, advice))
+}
+
+fn near_memory_limit(status: &Status) -> Option<Finding> {
+    let bytes = |name| size(status.gauge(name).unwrap_or(0));
+    (status.gauge(gauge::MEMORY_LOW) == Some(1)).then(|| {
+        let what = format!(
+            "node {} takes {} of its {} of memory after a defragmentation; the store counts {}",
+            status.id,
+            bytes(gauge::RESIDENT_BYTES),
+            bytes(gauge::MEMORY_LIMIT_BYTES),
+            bytes(gauge::USED_BYTES),
+        );
+        let meaning = "writes that add data are refused if it leads, or if a quorum needs it";
+        let advice = "delete keys and lower the quota, or give the node more memory";
+        finding(Severity::Danger, what, meaning, advice)
+    })
 }
 
 fn full_databases(report: &Report) -> Vec<Finding> {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::kv::{Command, Kv, Limits, Op};
 use crate::machine::At;
+use crate::node::replica::memory_pressure::Pressure;
 use crate::node::{ApplyBudget, ClusterVersion, End, ReadyFilter};
 use crate::raft::{Config, Configuration, HardState, MemberId, Payload, Raft, Term};
 use crate::users::Principal;
@@ -157,14 +158,14 @@ fn only_deletes_are_taken_while_the_leader_or_a_quorum_lacks_disk_space() {
     assert_eq!(leader.takes(), [true, true]);
     leader.is_told(2, Space::Compacting, 8);
     assert_eq!(leader.takes(), [false, true]);
-    assert_eq!(leader.replica.nodes_without_space(), None);
+    assert_eq!(leader.replica.shortage(), (Space::Compacting, vec![2]));
     leader.is_told(2, Space::Low, 8);
     assert_eq!(leader.takes(), [false, true]);
-    assert_eq!(leader.replica.nodes_without_space(), Some(vec![2, 3]));
+    assert_eq!(leader.replica.shortage(), (Space::Low, vec![2, 3]));
     leader.replica.note_space(Space::Low);
     leader.is_told(2, Space::Enough, 8);
     assert_eq!(leader.takes(), [false, true]);
-    assert_eq!(leader.replica.nodes_without_space(), Some(vec![1, 3]));
+    assert_eq!(leader.replica.shortage(), (Space::Low, vec![1, 3]));
 
     leader.is_told(3, Space::Enough, 8);
     let messages = leader.replica.output(ReadyFilter::MESSAGES).messages;
@@ -400,4 +401,38 @@ fn a_leader_gives_no_read_index_before_its_fork_and_its_clock_or_after_it_has_st
 
     leader.replica.abandon();
     assert_eq!(leader.read_index(), None, "after the stop");
+}
+
+#[test]
+fn near_the_memory_limit_growth_waits_for_a_defragmentation_and_is_then_refused() {
+    let mut leader = Leader::new();
+    let state = leader.kv.resources().map(|it| Resources {
+        snapshot_bytes: 4 * GIB,
+        ..it
+    });
+    let after = |leader: &mut Leader, percent: u64, ms: u64| {
+        leader.replica.note_resources(state);
+        for _ in 0..=ms / leader.replica.raft().tick_ms() {
+            leader.replica.note_resident(8 * GIB / 100 * percent);
+            leader.is_told(2, Space::Enough, 8);
+        }
+        leader.replica.shortage().0
+    };
+    assert_eq!(after(&mut leader, 91, 0), Space::Enough);
+    assert_eq!(after(&mut leader, 93, 0), Space::Compacting);
+    assert!(leader.replica.defragmentation_effort().is_some());
+    leader.replica.end_defragmentation();
+    assert_eq!(after(&mut leader, 93, 3000), Space::NoMemory);
+    assert_eq!(leader.takes(), [false, true], "growth goes on at the limit");
+    assert_eq!(after(&mut leader, 91, 0), Space::Enough);
+}
+
+#[test]
+fn growth_is_refused_if_the_quorum_needs_a_node_without_memory() {
+    let mut leader = Leader::new();
+    leader.is_told(3, Space::NoMemory, 8);
+    assert_eq!(leader.takes(), [true, true]);
+    leader.is_told(2, Space::NoMemory, 8);
+    assert_eq!(leader.takes(), [false, true]);
+    assert_eq!(leader.replica.shortage(), (Space::NoMemory, vec![2, 3]));
 }

@@ -1,0 +1,162 @@
+//! Decides when the state machine [defragments](crate::machine::StateMachine::defragment), and
+//! when nothing is left to try.
+//!
+//! No allocator-independent measure of fragmentation exists. So the node follows its *overhead*:
+//! resident memory beyond the size of the state. A pass begins when the overhead has risen well
+//! above its lowest value since the last pass. An overhead that a pass cannot lower therefore
+//! causes no further pass.
+
+/// A smaller rise is not worth a pass, unless the limit is near.
+const LEAST_RISE: u64 = 256 << 20;
+/// While memory is not short, the pause after a pass is this multiple of its duration.
+const REST: u64 = 4;
+/// How long the allocator may take to return the memory that a pass has freed.
+const RELEASE_MS: u64 = 3000;
+
+/// A measurement, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Usage {
+    pub limit: u64,
+    pub resident: u64,
+    pub state: u64,
+}
+
+impl Usage {
+    /// Whether writes that add data must not go on. A process far above its limit is evidently not
+    /// held to it. With a tiny state, refusing its growth would free nothing.
+    pub fn is_high(self) -> bool {
+        let percent = self.limit / 100;
+        (92 * percent..125 * percent).contains(&self.resident) && self.state > self.limit / 32
+    }
+
+    fn is_short(self) -> bool {
+        self.resident > self.limit / 3 * 2
+    }
+}
+
+/// How much of its time the apply thread gives to a pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effort {
+    Low,
+    High,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum State {
+    #[default]
+    Idle,
+    Running {
+        began_ms: u64,
+        effort: Effort,
+    },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Defragmentation {
+    state: State,
+    /// The lowest overhead since the last pass. Negative if the state's size is overestimated.
+    lowest: Option<i64>,
+    ended_ms: u64,
+    took_ms: u64,
+    /// Whether the last pass began at high usage, and the usage has stayed high since.
+    has_failed: bool,
+    pub passes: u64,
+}
+
+impl Defragmentation {
+    /// `has_copy`: a snapshot shares the state, so nothing can move, and its memory is no waste.
+    pub fn note(&mut self, usage: Usage, has_copy: bool, now_ms: u64) {
+        let effort = match usage.is_short() {
+            true => Effort::High,
+            false => Effort::Low,
+        };
+        self.has_failed &= usage.is_high();
+        if let State::Running { began_ms, .. } = self.state {
+            self.state = State::Running { began_ms, effort };
+            return;
+        }
+        if has_copy {
+            return;
+        }
+        let overhead = usage.resident.cast_signed() - usage.state.cast_signed();
+        let lowest = self.lowest.map_or(overhead, |it| it.min(overhead));
+        self.lowest = Some(lowest);
+        let room = (usage.limit).saturating_sub(usage.state.saturating_add_signed(lowest));
+        let near_limit = (room / 8).max(usage.limit / 64);
+        let rise = near_limit.min(LEAST_RISE.max(usage.state / 2));
+        let is_rested = usage.is_short() || now_ms >= self.ended_ms + REST * self.took_ms;
+        if overhead.abs_diff(lowest) > rise && is_rested || usage.is_high() && !self.has_failed {
+            let began_ms = now_ms;
+            self.state = State::Running { began_ms, effort };
+            self.has_failed = usage.is_high();
+        }
+    }
+
+    /// `None` unless a pass is running.
+    pub fn effort(&self) -> Option<Effort> {
+        match self.state {
+            State::Idle => None,
+            State::Running { effort, .. } => Some(effort),
+        }
+    }
+
+    pub fn end_pass(&mut self, now_ms: u64) {
+        if let State::Running { began_ms, .. } = std::mem::take(&mut self.state) {
+            (self.ended_ms, self.took_ms) = (now_ms, now_ms - began_ms);
+            self.lowest = None;
+            self.passes += 1;
+        }
+    }
+
+    /// Whether the usage is still high after a pass, so that waiting would not help.
+    pub fn is_exhausted(&self, now_ms: u64) -> bool {
+        self.has_failed && self.effort().is_none() && now_ms >= self.ended_ms + RELEASE_MS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Notes a usage in MiB on a node of 1,000 MiB, and returns the effort.
+    fn note(
+        policy: &mut Defragmentation,
+        resident: u64,
+        state: u64,
+        now_ms: u64,
+    ) -> Option<Effort> {
+        let [limit, resident, state] = [1000, resident, state].map(|mib| mib << 20);
+        let usage = Usage {
+            limit,
+            resident,
+            state,
+        };
+        policy.note(usage, false, now_ms);
+        policy.effort()
+    }
+
+    #[test]
+    fn a_pass_follows_deletions_but_not_growth_and_is_not_repeated_in_vain() {
+        let policy = &mut Defragmentation::default();
+        assert_eq!(note(policy, 50, 0, 0), None);
+        assert_eq!(note(policy, 450, 400, 0), None);
+        assert_eq!(note(policy, 450, 20, 0), Some(Effort::Low));
+        policy.end_pass(100);
+        assert_eq!(note(policy, 450, 20, 10_000), None);
+        assert_eq!(note(policy, 70, 20, 11_000), None);
+        assert_eq!(note(policy, 700, 20, 12_000), Some(Effort::High));
+    }
+
+    #[test]
+    fn a_node_gives_up_only_after_a_pass_at_high_usage() {
+        let policy = &mut Defragmentation::default();
+        assert_eq!(note(policy, 910, 860, 0), None);
+        assert_eq!(note(policy, 930, 880, 0), Some(Effort::High));
+        assert!(!policy.is_exhausted(10_000));
+        policy.end_pass(10_000);
+        assert_eq!(note(policy, 930, 880, 10_000), None);
+        assert!(!policy.is_exhausted(12_000) && policy.is_exhausted(13_000));
+        note(policy, 900, 850, 14_000);
+        assert!(!policy.is_exhausted(14_000));
+    }
+}

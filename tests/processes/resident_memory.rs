@@ -1,0 +1,56 @@
+//! A node's resident memory beside its limit.
+
+use crate::common::processes::Cluster;
+use crate::common::resp::bulk;
+
+/// A node just large enough to follow its resident memory, without a quota.
+fn node() -> Cluster {
+    let cluster = Cluster::start_with(1, &["--memory-limit", "260MiB"]);
+    let is_off = || cluster.run(&["quota", "off"]).status.success();
+    cluster.await_that("cluster version 4", is_off);
+    cluster
+}
+
+#[test]
+fn a_node_defragments_after_deletions_and_keeps_the_other_keys() {
+    let cluster = node();
+    let (mut client, value) = (cluster.redis(1), "v".repeat(3000));
+    let passes = || cluster.status(1).gauge("defragmentations").unwrap();
+    let keys =
+        |batch: u32| (0..200).map(move |key| format!(" a-key-that-is-not-short:{batch}:{key}"));
+    for batch in 0..100 {
+        let pairs: String = keys(batch).map(|key| format!("{key} {value}")).collect();
+        assert_eq!(client.ask(&format!("MSET{pairs}")), "+OK\r\n");
+    }
+    let before = passes();
+    for batch in 0..100 {
+        // Nearly every page of the allocator keeps a value.
+        let most = keys(batch).enumerate().filter(|(place, _)| place % 8 > 0);
+        let most: String = most.map(|(_, key)| key).collect();
+        assert_eq!(client.ask(&format!("DEL{most}")), ":175\r\n");
+    }
+    cluster.await_that("a defragmentation", || passes() > before);
+    assert_eq!(client.ask("DBSIZE"), ":2500\r\n");
+    assert_eq!(client.ask("GET a-key-that-is-not-short:7:8"), bulk(&value));
+}
+
+#[test]
+fn a_node_at_its_memory_limit_refuses_growth_until_keys_are_deleted() {
+    let cluster = node();
+    let (mut client, mut keys) = (cluster.redis(1), 0..);
+    let mut write = || {
+        let key = keys.next().unwrap();
+        assert!(key < 1000, "the node grows without a bound");
+        client.ask(&format!("SETRANGE {key} 1000000 v"))
+    };
+    // Freed buffers can end a refusal, so the node is kept full until both agree.
+    cluster.await_that("a refusal", || {
+        let refusal = std::iter::repeat_with(&mut write).find(|it| it.starts_with('-'));
+        refusal.is_some_and(|it| it.starts_with("-OOM") && it.contains("resident memory of node 1"))
+            && cluster
+                .doctor()
+                .contains("of memory after a defragmentation")
+    });
+    assert_eq!(client.ask("FLUSHALL"), "+OK\r\n");
+    client.wait_for("SET k v", "+OK");
+}
