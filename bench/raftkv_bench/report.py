@@ -27,6 +27,7 @@ COLUMNS = {
     "cpu_us": "CPU of all nodes, µs",
     "device_bytes": "device bytes",
     "duration_ms": "duration, ms",
+    "entry_bytes": "bytes per entry",
     "gap_ms": "longest pause, ms",
     "generator_us": "generator CPU, µs",
     "keys_per_second": "keys/s",

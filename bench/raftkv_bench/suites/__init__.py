@@ -6,7 +6,18 @@ from typing import NamedTuple
 from ..builds import OPTIMISATIONS
 from ..load import BASIC, COORDINATION, GRPC, REDIS, RESP
 from ..run import Run
-from . import capacity, collections, failover, faults, neighbours, quota, reads, speed, state
+from . import (
+    capacity,
+    collections,
+    failover,
+    faults,
+    neighbours,
+    quota,
+    reads,
+    shapes,
+    speed,
+    state,
+)
 
 
 class Suite(NamedTuple):
@@ -37,6 +48,7 @@ SUITES = {
         default=False,
         on_request=["default"],
     ),
+    "shapes": Suite("Realistic data", shapes.shapes, shapes.ROWS, default=False),
     "coordination": Suite(
         "Native transactions, leases and watches", speed.coordination, COORDINATION
     ),
