@@ -172,7 +172,8 @@ impl Task {
         let calls = || self.jobs().flat_map(Job::calls);
         let flags = calls().fold(0, |all, call| all | call.flags().unwrap_or(0));
         let logged = if self.is_logged { WRITE } else { 0 };
-        // A write costs by its words. One large value must not wait with expensive transactions.
+        // The cost of a write depends on its words, not its bytes. In a batch with expensive
+        // transactions, a SET of one large value would wait for all of its user's earlier ones.
         let is_long = match flags & WRITE {
             0 => self.job.size() > HARMLESS_BYTES,
             _ => calls().map(|it| it.words.len()).sum::<usize>() > FEW_WORDS,

@@ -57,7 +57,7 @@ impl Key {
         Self::Inline { len, bytes }
     }
 
-    /// Reads from the key's memory.
+    /// Reads a byte, which loads a long key into the CPU's cache.
     #[inline]
     pub fn sample(&self) -> usize {
         self.last().map_or(0, |byte| (*byte).into())

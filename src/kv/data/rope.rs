@@ -15,7 +15,8 @@ pub(in crate::kv) const CHUNK: usize = 4096;
 #[derive(Clone, Debug, Default)]
 pub(in crate::kv) struct Rope {
     len: usize,
-    /// By their places. A persistent vector would reserve 2 KiB for the second chunk.
+    /// The keys are 0, 1, 2 and so on. `imbl::Vector` would reserve 2 KiB for a second chunk, which
+    /// the quota does not count.
     chunks: Tree<usize, Bytes>,
     /// How many of the first chunks are pages: allocations of exactly [`CHUNK`] bytes. A page is
     /// found by its offset, and is freed when it is overwritten.
@@ -81,7 +82,6 @@ impl Rope {
         }
     }
 
-    /// Turns the tail into a chunk.
     fn cut_tail(&mut self) {
         if !self.tail.is_empty() {
             let tail = mem::take(&mut self.tail);

@@ -46,7 +46,7 @@ pub(in crate::kv) trait Lookup<K> {
     }
 }
 
-/// A key of a tree.
+/// A type that can be a tree's key.
 pub(in crate::kv) trait TreeKey: Ord + Clone {
     /// See [`Lookup::bytes`].
     fn bytes(&self) -> &[u8] {
@@ -263,7 +263,7 @@ impl<K: TreeKey, V: Clone, I: Index> Tree<K, V, I> {
         self.entry_mut(key).map(|(_, value)| value)
     }
 
-    /// The key may only be replaced by an equal one.
+    /// The caller may replace the key only by an equal one, or the tree's order and index break.
     pub fn entry_mut<Q: Lookup<K> + ?Sized>(&mut self, key: &Q) -> Option<&mut (K, V)> {
         let found = self.node.search(key);
         match (&self.node.body, found) {

@@ -1,5 +1,5 @@
-//! Rolls the history back. It mostly just grows, so a mark of its end is enough. A clone would
-//! share the last block, and make every transaction begin a new one.
+//! Rolls the history back. Most writes only append changes, so a rollback truncates the history at
+//! a mark. A clone would share the last block, and every transaction would begin a new block.
 
 use std::mem;
 use std::sync::Arc;
@@ -77,8 +77,8 @@ impl History {
         }
     }
 
-    /// Returns whether a trim is left to the commit. Within a batch it is not, because the weight
-    /// of the history decides when the batch becomes heavy.
+    /// Postpones a trim until the commit, and returns whether it did. A trim within a batch cannot
+    /// wait, because the weight of the history decides when the batch becomes heavy.
     pub(super) fn defer_trim(&mut self, max_bytes: usize) -> bool {
         if let (Undo::Mark(mark), Batch::None) = (&mut self.undo, &self.batch) {
             mark.trim = Some(max_bytes);

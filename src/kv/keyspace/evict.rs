@@ -271,7 +271,8 @@ impl Chooser<'_> {
     fn score(&self, keyspace: &Keyspace, (store, key, value): Drawn) -> Option<(u64, u64)> {
         let (database, details) = (store.database(), store.details()?);
         let eviction = keyspace.eviction_of(database);
-        // Logged commands were charged for this search, so it counts even if it is not needed.
+        // A replay must exceed the budget exactly when the first execution did, so the search is
+        // charged even if the value is known.
         budget::search(store.len(), key.len());
         // After a fork, only this form of the stamp is the same on all replicas.
         let stamp = details.stamp(value.or_else(|| store.map().get(key))?);

@@ -103,7 +103,7 @@ thread_local! {
             total_work: Cell::new(0),
         }
     };
-    /// Apart from the meter, whose accesses would be slower if it needed a destructor.
+    /// This is no field of the meter: a thread-local with a destructor is checked at every access.
     static IS_ABANDONED: RefCell<Option<Box<dyn Fn() -> bool>>> = const { RefCell::new(None) };
 }
 

@@ -383,7 +383,7 @@ impl<'a> Executor<'a> {
             self.cx.caller = caller;
             let result = self.step(step, place).and_then(|()| self.fit_into_quota());
             let result = self.end_unit(unit, start, result);
-            // A command that waits or meets an overdue key has made no change of its own.
+            // A blocked command may have removed expired keys. Cluster version 6 keeps that change.
             let has_failed = !matches!(result, Ok(()) | Err(Stop::Blocked(_) | Stop::Overdue));
             if let Some(saved) = saved {
                 self.finish(saved, has_failed);

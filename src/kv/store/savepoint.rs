@@ -11,7 +11,7 @@ pub(in crate::kv) struct Savepoint {
 }
 
 impl Store {
-    /// No raise and no fork may precede the commit or the rollback.
+    /// A rollback cannot undo a raise of the cluster version or a fork.
     pub fn save(&mut self) -> Savepoint {
         // Without `..`, so that a new field cannot be forgotten.
         let Self {

@@ -1,12 +1,12 @@
 //! Decides when the state machine [defragments](crate::machine::StateMachine::defragment), and
 //! when nothing is left to try.
 //!
-//! No allocator-independent measure of fragmentation exists. So the node follows its *overhead*:
-//! resident memory beyond the size of the state. A pass begins when the overhead has risen well
-//! above its lowest value since the last pass. An overhead that a pass cannot lower therefore
-//! causes no further pass.
+//! An embedding program may use any allocator, so the node cannot ask for the fragmentation. It
+//! follows its *overhead* instead: resident memory beyond the size of the state. A pass begins when
+//! the overhead has risen well above its lowest value since the last pass. An overhead that a pass
+//! cannot lower therefore causes no further pass.
 
-/// A smaller rise is not worth a pass, unless the limit is near.
+/// With plenty of memory, the overhead must rise by this many bytes before a pass begins.
 const LEAST_RISE: u64 = 256 << 20;
 /// While memory is not short, the pause after a pass is this multiple of its duration.
 const REST: u64 = 4;
@@ -22,8 +22,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Whether writes that add data must not go on. A process far above its limit is evidently not
-    /// held to it. With a tiny state, refusing its growth would free nothing.
+    /// Whether writes that add data must stop. They go on far above the limit, which nothing then
+    /// enforces, and with a tiny state, which is then not the cause.
     pub fn is_high(self) -> bool {
         let percent = self.limit / 100;
         (92 * percent..125 * percent).contains(&self.resident) && self.state > self.limit / 32

@@ -41,7 +41,7 @@ pub(crate) struct SnapshotPolicy {
     marks: (Mark, Mark),
     /// The state machine's largest bound on the size of a snapshot, since the last one began.
     peak: u64,
-    /// That bound now.
+    /// The state machine's current bound on the size of a snapshot.
     bound: u64,
     /// The time of the entries since the last snapshot, which a restart would take again.
     replay: Duration,
@@ -137,7 +137,7 @@ impl SnapshotPolicy {
             false => BUSY_REPLAY,
         };
         let load = Duration::from_nanos(self.bound.saturating_mul(LOAD_NS_PER_BYTE));
-        // A machine that does not tell its size may have any.
+        // Without a reported size, the snapshot could take longer to load than the log.
         self.bound > 0 && self.replay >= least.max(load.saturating_mul(multiple))
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::raft::{EntryId, Raft};
 
 /// The shortest time between two proposals while clients write. During a mass expiry each proposal
-/// takes about a millisecond to apply, and without a pause every write would wait for one.
+/// removes many keys, and without a pause every write would wait for one.
 const PAUSE_MS: u64 = 5;
 
 #[derive(Debug, Default)]

@@ -14,7 +14,8 @@ const CHUNK: usize = 256 << 10;
 /// How often an encoder that waits for the file asks whether to give up.
 const POLL: Duration = Duration::from_millis(10);
 
-/// An empty chunk marks the end, so that a state that was cut short is never taken as whole.
+/// The input asks `must_give_up` while the output does not keep up. An empty chunk marks the end,
+/// so that a truncated state is never taken as complete.
 pub(crate) fn pipe<F: Fn() -> bool>(must_give_up: F) -> (Input<F>, Output) {
     let (sender, receiver) = bounded(4);
     let input = Input {

@@ -54,7 +54,8 @@ impl Connection {
             }
             let spec = command.spec;
             bytes += args.iter().map(Bytes::len).sum::<usize>();
-            // As a read, a transaction would go on after one that the store has left out.
+            // The router may turn such a transaction into a query. A query does not stop at the
+            // first job that it leaves out, so the client's transactions could change their order.
             let may_become_read = read_only_form(args).is_some();
             let is_special = spec.is(NO_MULTI) || spec.is(SCRIPT) || may_become_read;
             if !command.is_pipelined() || is_special || bytes > LARGE_REQUEST {

@@ -76,7 +76,8 @@ impl Router {
             budget::unless_abandoned(self.abandonment(&task, began), read).ok_or(None)
         };
         let result = attempt(BUDGET_PARTS, began).transpose().or_else(|| {
-            // The first attempt was no wait, which would count against a half-closed client.
+            // The wait starts again here. Otherwise a long first attempt would make the node drop
+            // the read of a half-closed client.
             let queued = self.forwarder.now();
             let _whole = self.workers.whole_budget();
             attempt(1, queued).transpose()

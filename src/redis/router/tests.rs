@@ -181,13 +181,14 @@ fn pipelined_transactions_that_exceed_one_response_run_once_and_in_order() {
     ask(&mut node, client, "SETRANGE large 199999 v");
     let logged = node.log().len();
     node.send(other, b"MULTI\r\nINCR m\r\nEXEC\r\n");
-    let commands = "MULTI;INCR n;GET large;EXEC;".repeat(10);
+    let transaction = |step| format!("MULTI;INCRBY n {step};GET large;EXEC;");
+    let commands: String = (1..=10).map(transaction).collect();
     let replies = ask(&mut node, client, &commands);
     let counts: Vec<_> = replies
         .split(' ')
         .filter(|it| it.starts_with(':'))
         .collect();
-    let expected: Vec<_> = (1..=10).map(|count| format!(":{count}")).collect();
+    let expected: Vec<_> = (1..=10).map(|n| format!(":{}", n * (n + 1) / 2)).collect();
     assert_eq!(counts, expected, "the transactions are out of order");
     assert_eq!(node.log().len(), logged + 4);
     assert_eq!(

@@ -10,7 +10,8 @@ use super::{Body, CAPACITY, Lookup, Tree, TreeKey};
 /// The most keys of one [`Tree::prefetch`].
 pub(in crate::kv) const PREFETCHED: usize = 16;
 
-/// The longest prefix that a node stores. It makes a node's allocation 384 bytes.
+/// The longest prefix that a node stores. Keys that share more have equal heads, and are found by
+/// a binary search.
 const MAX_PREFIX: usize = if cfg!(test) { 5 } else { 62 };
 
 /// Narrows the search among a node's keys. `()` is the index that does not.
@@ -37,7 +38,7 @@ impl Index for () {}
 /// zeros. Keys with different heads have the order of their heads.
 #[derive(Clone)]
 pub(in crate::kv) struct Heads {
-    /// Those after `len` are `u32::MAX`, so that a search has a fixed length and uses SIMD.
+    /// Unused heads are `u32::MAX`, so that a search has a fixed length and can be vectorized.
     heads: [u32; CAPACITY],
     len: u8,
     prefix_len: u8,
@@ -69,7 +70,7 @@ impl Heads {
         &self.prefix[..self.prefix_len.into()]
     }
 
-    /// Reads from each of its cache lines.
+    /// Reads a word of each cache line, which loads the index into the CPU's cache.
     fn sample(&self) -> usize {
         let heads = self.heads.iter().step_by(16).chain(self.heads.last());
         heads.fold(self.len.into(), |all, head| all ^ *head as usize)
