@@ -17,6 +17,7 @@ use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, LeaseId, Revision};
 use crate::kv::etcd::lease_ids;
 use crate::kv::etcd::request::Request;
 use crate::kv::etcd::response::{self, Outcome, Response};
+use crate::kv::policy::authorize::Authorizer;
 use crate::kv::policy::cluster_version;
 use crate::kv::store::expiry::Deadlines;
 use crate::machine::{At, StateMachine};
@@ -115,7 +116,7 @@ impl EarlyRenewals {
             Effect::Nothing | Effect::Renews(_) | Effect::RenewsForEtcd(_) => {}
             Effect::Chooses(id) => _ = self.chosen.insert(id),
             Effect::Revokes(mut leases) => {
-                leases.retain(|id| may_be_admin || !self.belongs_to_another(*id, sender));
+                leases.retain(|id| may_be_admin || !self.is_refused(*id, sender));
                 self.revoked.extend(leases);
             }
             // The first user locks out anonymous clients.
@@ -133,9 +134,26 @@ impl EarlyRenewals {
         }
     }
 
-    fn belongs_to_another(&self, id: LeaseId, sender: Principal) -> bool {
+    /// Whether the store refuses this revocation to a user who is no administrator.
+    ///
+    /// A lease from before the first user has no owner, and revoking it needs the right to write
+    /// its keys. If a key or a grant has changed since the copy, such a revocation may succeed
+    /// after all. It then deletes only keys that its sender could have deleted directly.
+    fn is_refused(&self, id: LeaseId, sender: Principal) -> bool {
         let lease = self.deadlines().and_then(|it| it.lease(id));
-        lease.is_some_and(|lease| lease.owner != 0 && Some(lease.owner) != sender.user())
+        let Some((copy, lease)) = self.copy.as_ref().zip(lease) else {
+            return false;
+        };
+        if lease.owner != 0 {
+            return Some(lease.owner) != sender.user();
+        }
+        let authorizer = Authorizer {
+            users: &copy.users,
+            principal: sender,
+            store: &copy.keyspace.first,
+        };
+        let first = lease.keys.nth(0).map(|(key, ())| &key[..]);
+        first.is_some_and(|key| authorizer.op(&OpOf::Delete { key }).is_err())
     }
 
     fn deadlines(&self) -> Option<&Deadlines> {
@@ -164,7 +182,7 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
     let find = |id| lease_ids::find(&kv.keyspace.first.details()?.deadlines, id);
     match Logged::open(command) {
         Logged::Redis(_) | Logged::Reads(_) => Effect::Nothing,
-        Logged::Maintenance(_, Maintenance::Fork { .. }) => Effect::Unknown,
+        Logged::Maintenance(Principal::Node, Maintenance::Fork { .. }) => Effect::Unknown,
         Logged::Maintenance(..) => Effect::Nothing,
         Logged::Administration(_, command) => match command.user_change() {
             Some((_, change)) => Effect::ChangesUser(change.clone()),
@@ -183,7 +201,9 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
                 Effect::Renews(Vec::new())
             }
             Ok(Ok(CommandOf::Execute { op, .. })) => effect_of_op(&op),
-            Ok(Ok(CommandOf::Begin { .. } | CommandOf::Raise { .. })) => Effect::Unknown,
+            // Any user can send these, so they count only if they change something.
+            Ok(Ok(CommandOf::Begin { .. })) if kv.users.is_empty() => Effect::Unknown,
+            Ok(Ok(CommandOf::Raise { level })) if level > kv.version => Effect::Unknown,
             _ => Effect::Nothing,
         },
     }

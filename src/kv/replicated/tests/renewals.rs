@@ -134,7 +134,10 @@ fn a_renewal_is_answered_early_only_if_its_lease_will_exist() {
         check(&|_| checkpoint.clone(), true);
         check(&|it| etcd(&Request::Revoke(id), it), false);
         check(&|it| native(vec![revoke(id)], it), false);
-        check(&|_| Command::Raise { level: 7 }.to_bytes(), false);
+        check(&|_| Command::Raise { level: 7 }.to_bytes(), true);
+        let fork = Maintenance::Fork { unix_ms: 0 }.to_bytes();
+        check(&|_| fork.clone(), true);
+        check(&|_| Principal::Node.with_header(&fork), false);
     }
     client.replica.at.time_ms += 10_001;
     let late = [
@@ -233,6 +236,8 @@ fn a_refused_change_of_a_user_or_a_lease_delays_no_renewal() {
         right,
         prefix: "".into(),
     };
+    let without_owner = client.grant(0).unwrap();
+    client.run(leased("k", "v", without_owner)).unwrap();
     let [ann, bob] = [("ann", Right::Admin), ("bob", Right::Read)].map(|(name, right)| {
         let add = Change::Add {
             name: name.into(),
@@ -245,6 +250,14 @@ fn a_refused_change_of_a_user_or_a_lease_delays_no_renewal() {
     });
     client.principal = ann;
     let id = client.grant(0).unwrap();
+    let (name, password) = ("eve".into(), "hash".into());
+    let commands = [
+        bob.with_header(&etcd(&Request::Revoke(without_owner), client)),
+        bob.with_header(&Command::Begin { name, password }.to_bytes()),
+        client.command(&Request::Renew(vec![without_owner]).encode()),
+    ];
+    let (early, real) = early_and_real(client, &commands);
+    assert_eq!(early, Some(real), "a wrong early reply");
     for (right, is_early) in [(Right::Write, true), (Right::Admin, false)] {
         for kind in 0..3 {
             let (name, grant) = ("bob".into(), grant(right));
