@@ -11,7 +11,7 @@ use super::admission::{Verdict, admit};
 use super::{Connection, observers};
 use crate::kv::redis::read_only_form;
 use crate::kv::redis::request::{Job, Mode, Tail};
-use crate::kv::redis::table::{NO_MULTI, SCRIPT, WRITE};
+use crate::kv::redis::table::{GROW, NO_MULTI, SCRIPT, WRITE};
 use crate::net::LARGE_REQUEST;
 use crate::redis::client::exec_reply::ExecReply;
 use crate::redis::client::state::ReplyMode;
@@ -28,7 +28,13 @@ impl Connection {
     /// Starts the plain transactions at the front of the backlog. Returns false if there is none.
     pub(super) fn start_plain_transactions(&mut self, now: Instant) -> bool {
         let (mut tasks, mut room) = (Vec::new(), MAX_BATCH_STEPS);
+        let mut may_grow = None;
         while let Some(commands) = self.plain_transaction(room) {
+            // A node without space refuses a request as a whole, but must still accept deletes.
+            let grows = commands.iter().any(|it| it.spec.is(GROW));
+            if *may_grow.get_or_insert(grows) != grows {
+                break;
+            }
             room -= commands.len();
             tasks.push(self.take_transaction(&commands, now, tasks.is_empty()));
         }

@@ -172,6 +172,16 @@ fn pipelined_transactions_share_a_log_entry_and_reply_in_order() {
          +OK +QUEUED +QUEUED *2 :3 $1 3 $1 3"
     );
     assert_eq!(node.log().len(), logged + 1);
+    ask(
+        &mut node,
+        client,
+        "MULTI;DEL a;EXEC;MULTI;DEL b;EXEC;MULTI;INCR n;EXEC",
+    );
+    assert_eq!(
+        node.log().len(),
+        logged + 3,
+        "deletes share a request with growth"
+    );
 }
 
 #[test]
