@@ -12,6 +12,9 @@ const LEAST_RISE: u64 = 256 << 20;
 const REST: u64 = 4;
 /// How long the allocator may take to return the memory that a pass has freed.
 const RELEASE_MS: u64 = 3000;
+/// At high usage, passes repeat after this time. A pass moves nothing that a backup or a read
+/// shares, so a later one may succeed.
+const RETRY_MS: u64 = 30_000;
 
 /// A measurement, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +61,8 @@ pub(super) struct Defragmentation {
     lowest: Option<i64>,
     ended_ms: u64,
     took_ms: u64,
-    /// Whether the last pass began at high usage, and the usage has stayed high since.
-    has_failed: bool,
+    /// How many passes have begun since the usage became high.
+    attempts: u32,
     pub passes: u64,
 }
 
@@ -70,7 +73,9 @@ impl Defragmentation {
             true => Effort::High,
             false => Effort::Low,
         };
-        self.has_failed &= usage.is_high();
+        if !usage.is_high() {
+            self.attempts = 0;
+        }
         if let State::Running { began_ms, .. } = self.state {
             self.state = State::Running { began_ms, effort };
             return;
@@ -85,10 +90,12 @@ impl Defragmentation {
         let near_limit = (room / 8).max(usage.limit / 64);
         let rise = near_limit.min(LEAST_RISE.max(usage.state / 2));
         let is_rested = usage.is_short() || now_ms >= self.ended_ms + REST * self.took_ms;
-        if overhead.abs_diff(lowest) > rise && is_rested || usage.is_high() && !self.has_failed {
+        let is_retry_due = now_ms >= self.ended_ms + RETRY_MS.max(REST * self.took_ms);
+        let is_needed = usage.is_high() && (self.attempts == 0 || is_retry_due);
+        if is_needed || overhead.abs_diff(lowest) > rise && is_rested {
             let began_ms = now_ms;
             self.state = State::Running { began_ms, effort };
-            self.has_failed = usage.is_high();
+            self.attempts += u32::from(usage.is_high());
         }
     }
 
@@ -110,7 +117,8 @@ impl Defragmentation {
 
     /// Whether the usage is still high after a pass, so that waiting would not help.
     pub fn is_exhausted(&self, now_ms: u64) -> bool {
-        self.has_failed && self.effort().is_none() && now_ms >= self.ended_ms + RELEASE_MS
+        let is_released = self.effort().is_none() && now_ms >= self.ended_ms + RELEASE_MS;
+        self.attempts > 1 || self.attempts == 1 && is_released
     }
 }
 
@@ -156,7 +164,9 @@ mod tests {
         policy.end_pass(10_000);
         assert_eq!(note(policy, 930, 880, 10_000), None);
         assert!(!policy.is_exhausted(12_000) && policy.is_exhausted(13_000));
-        note(policy, 900, 850, 14_000);
-        assert!(!policy.is_exhausted(14_000));
+        assert_eq!(note(policy, 930, 880, 50_000), Some(Effort::High));
+        assert!(policy.is_exhausted(50_000), "writes wait for each retry");
+        note(policy, 900, 850, 51_000);
+        assert!(!policy.is_exhausted(51_000));
     }
 }
