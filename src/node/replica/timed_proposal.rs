@@ -10,7 +10,9 @@ use crate::raft::{EntryId, Raft};
 
 /// The shortest time between two proposals while clients write. During a mass expiry each proposal
 /// removes many keys, and without a pause every write would wait for one.
-const PAUSE_MS: u64 = 5;
+const PAUSE_MS: u64 = 8;
+/// The pauses go on for this long after a write, because the next write may follow at any moment.
+const WRITER_MS: u64 = 50;
 
 #[derive(Debug, Default)]
 pub struct TimedProposal {
@@ -19,10 +21,15 @@ pub struct TimedProposal {
     /// The entry that was proposed last.
     proposed: EntryId,
     proposed_ms: u64,
+    /// Until this cluster time, proposals are followed by a pause.
+    pauses_until_ms: u64,
 }
 
 impl TimedProposal {
     pub fn note_proposed(&mut self, id: EntryId, raft: &Raft) {
+        if id.term == self.proposed.term && id.index > self.proposed.index + 1 {
+            self.pauses_until_ms = raft.time_ms() + WRITER_MS;
+        }
         (self.proposed, self.proposed_ms) = (id, raft.time_ms());
     }
 
@@ -37,7 +44,8 @@ impl TimedProposal {
             raft.leads_since()
         };
         let is_up_to_date = awaited.is_some_and(|index| raft.applied_index() >= index);
-        let has_writers = proposed.term == raft.term() && raft.last().index > proposed.index;
+        let has_writers = proposed.term == raft.term()
+            && (raft.last().index > proposed.index || raft.time_ms() < self.pauses_until_ms);
         let pause_ends_ms = if has_writers {
             self.proposed_ms + PAUSE_MS
         } else {
@@ -139,13 +147,17 @@ mod tests {
 
     #[test]
     fn timed_commands_pause_while_a_client_writes() {
-        let mut node = Node::new(5, HardState::default(), Vec::new());
+        let mut node = Node::new(10, HardState::default(), Vec::new());
         while node.replica.raft().time_ms() < SECOND {
             node.execute();
             node.tick();
         }
         node.replica.enter(Bytes::from("write")).unwrap();
         assert_eq!([(); 3].map(|()| node.execute()), [true, true, false]);
+        for _ in 0..5 {
+            node.tick();
+            assert_eq!([(); 2].map(|()| node.execute()), [true, false]);
+        }
         node.tick();
         assert_eq!([(); 4].map(|()| node.execute()), [true, true, true, false]);
     }
