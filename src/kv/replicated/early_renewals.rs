@@ -12,7 +12,7 @@ use super::{Kv, renewals};
 use crate::kv::api::command::{CommandOf, OpOf, Reply};
 use crate::kv::api::logged::Logged;
 use crate::kv::api::maintenance::Maintenance;
-use crate::kv::api::transaction::StepOf;
+use crate::kv::api::transaction::{StepOf, TransactionOf};
 use crate::kv::data::stamp::{FIRST_CHOSEN_LEASE, LeaseId, Revision};
 use crate::kv::etcd::lease_ids;
 use crate::kv::etcd::request::Request;
@@ -32,6 +32,8 @@ pub(super) struct EarlyRenewals {
     /// The revision at which the copy was made.
     since: Revision,
     revoked: BTreeSet<LeaseId>,
+    /// The revocations that were checked, by sender and lease.
+    checked: BTreeSet<(Option<UserId>, LeaseId)>,
     /// The etcd ids that clients have chosen for new leases.
     chosen: BTreeSet<i64>,
     /// The names of the users who may have become administrators.
@@ -60,6 +62,7 @@ impl EarlyRenewals {
             copy: Some(kv.clone()),
             since: kv.revision(),
             revoked: BTreeSet::new(),
+            checked: BTreeSet::new(),
             chosen: BTreeSet::new(),
             promoted: BTreeSet::new(),
             restricted: BTreeSet::new(),
@@ -116,6 +119,8 @@ impl EarlyRenewals {
             Effect::Nothing | Effect::Renews(_) | Effect::RenewsForEtcd(_) => {}
             Effect::Chooses(id) => _ = self.chosen.insert(id),
             Effect::Revokes(mut leases) => {
+                // A check can read thousands of keys, so a repeated revocation must not repeat it.
+                leases.retain(|id| may_be_admin || self.checked.insert((sender.user(), *id)));
                 leases.retain(|id| may_be_admin || !self.is_refused(*id, sender));
                 self.revoked.extend(leases);
             }
@@ -152,8 +157,11 @@ impl EarlyRenewals {
             principal: sender,
             store: &copy.keyspace.first,
         };
-        let first = lease.keys.nth(0).map(|(key, ())| &key[..]);
-        first.is_some_and(|key| authorizer.op(&OpOf::Delete { key }).is_err())
+        let revocation = OpOf::Transact(TransactionOf {
+            then: vec![StepOf::Revoke { lease: id }],
+            ..TransactionOf::default()
+        });
+        authorizer.op(&revocation).is_err()
     }
 
     fn deadlines(&self) -> Option<&Deadlines> {

@@ -237,12 +237,19 @@ fn a_refused_change_of_a_user_or_a_lease_delays_no_renewal() {
         prefix: "".into(),
     };
     let without_owner = client.grant(0).unwrap();
-    client.run(leased("k", "v", without_owner)).unwrap();
-    let [ann, bob] = [("ann", Right::Admin), ("bob", Right::Read)].map(|(name, right)| {
+    // Bob may write the first key, but not the second.
+    for key in ["bob", "k"] {
+        client.run(leased(key, "v", without_owner)).unwrap();
+    }
+    let own_key = Grant {
+        right: Right::Write,
+        prefix: "bob".into(),
+    };
+    let [ann, bob] = [("ann", grant(Right::Admin)), ("bob", own_key)].map(|(name, grant)| {
         let add = Change::Add {
             name: name.into(),
             password: "hash".into(),
-            grants: vec![grant(right)],
+            grants: vec![grant],
         };
         let add = change(client, Principal::Node, add);
         client.replica.apply_encoded(&add);
