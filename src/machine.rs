@@ -390,6 +390,9 @@ pub struct Resources {
     /// Whether a follower may answer the queries of clients that accept it. Every member must run
     /// 0.4.0 or later, and a query must not depend on the replica that answers it.
     pub allows_follower_reads: bool,
+    /// Memory that the state keeps only until a later write. Refusing that write for lack of memory
+    /// would keep the memory in use for good.
+    pub(crate) releasable_bytes: u64,
 }
 
 /// The index of a command in the log, and the cluster time at which it was proposed.

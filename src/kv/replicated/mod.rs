@@ -463,6 +463,8 @@ impl StateMachine for Kv {
             // Eviction ranks keys by the reads that the leader sees.
             allows_follower_reads: self.version >= cluster_version::BUDGET
                 && self.keyspace.evictions().all(|it| it.sample.is_none()),
+            // The history keeps its last revision, such as a large deletion, whatever its size.
+            releasable_bytes: history.saturating_sub(self.limits.history_bytes) as u64,
         })
     }
 

@@ -95,13 +95,14 @@ impl<W> Replica<W> {
     }
 
     fn usage(&self) -> Option<Usage> {
+        let releasable = self.resources.releasable_bytes();
         Some(Usage {
             limit: self
                 .resources
                 .memory_limit()
                 .filter(|it| *it > SMALL_NODE)?,
-            resident: self.resident.now,
-            state: self.resources.snapshot_bytes()?,
+            resident: self.resident.now.saturating_sub(releasable),
+            state: self.resources.snapshot_bytes()?.saturating_sub(releasable),
         })
     }
 

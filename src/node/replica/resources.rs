@@ -118,6 +118,10 @@ impl MemberResources {
         self.own.map(|own| own.snapshot_bytes)
     }
 
+    pub fn releasable_bytes(&self) -> u64 {
+        self.own.map_or(0, |own| own.releasable_bytes)
+    }
+
     pub fn memory_limit(&self) -> Option<u64> {
         self.own?.memory_limit
     }

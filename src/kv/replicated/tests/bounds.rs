@@ -250,3 +250,21 @@ fn a_script_resumes_its_scan_without_searching_for_the_cursor() {
     let effects = client.replica.kv.evaluate(at, &request);
     assert_eq!(shown(&client.replica.apply_encoded(&effects)), ":600");
 }
+
+#[test]
+fn a_large_deletion_is_releasable_until_the_next_write() {
+    let mut client = super::client::Client::newest();
+    let mut releasable_after = |commands| {
+        client.redis(commands);
+        client.replica.kv.resources().unwrap().releasable_bytes
+    };
+    for write in [
+        "SETRANGE a 7000000 v",
+        "SETRANGE b 7000000 v",
+        "SETRANGE c 7000000 v",
+    ] {
+        releasable_after(write);
+    }
+    assert!(releasable_after("FLUSHALL") > 4_000_000);
+    assert_eq!(releasable_after("SET k v"), 0);
+}

@@ -436,3 +436,17 @@ fn growth_is_refused_if_the_quorum_needs_a_node_without_memory() {
     assert_eq!(leader.takes(), [false, true]);
     assert_eq!(leader.replica.shortage(), (Space::NoMemory, vec![2, 3]));
 }
+
+#[test]
+fn memory_that_only_a_write_can_free_refuses_no_write() {
+    let Leader { mut replica, kv } = Leader::new();
+    for (releasable_bytes, expected) in [(0, Space::Compacting), (GIB, Space::Enough)] {
+        replica.note_resources(kv.resources().map(|it| Resources {
+            snapshot_bytes: 4 * GIB,
+            releasable_bytes,
+            ..it
+        }));
+        replica.note_resident(8 * GIB / 100 * 93);
+        assert_eq!(replica.memory_space(), expected);
+    }
+}
