@@ -76,7 +76,9 @@ const RECIPES: &[&str] = &[
 /// These add data only through other commands, or outside the databases.
 const INDIRECT: &[&str] = &["eval", "evalsha", "fcall", "function", "once", "script"];
 
-/// The number of keys, the parts of each, and the length of their text.
+/// Each recipe runs in three shapes: (keys, repetitions for each key, bytes of `{v}`). The store
+/// lays out short values, values that grow past 4 KiB and large collections differently, so one
+/// shape would miss the overhead of the others.
 const SHAPES: [(usize, usize, usize); 3] = [(50, 2, 8), (25, 4, 1100), (1, 150, 100)];
 
 struct Node(RedisNode, usize);

@@ -40,7 +40,8 @@ impl Guard {
         }
     }
 
-    /// Lets the write be undone, even if it cannot exceed the quota.
+    /// Starts a savepoint for a write that may exceed its budget of work or memory. `new` starts
+    /// one only near the quota, and without a savepoint a refused write would keep its changes.
     pub fn save(&mut self, keyspace: &mut Keyspace) {
         self.saved.get_or_insert_with(|| keyspace.save());
     }

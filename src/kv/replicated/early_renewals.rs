@@ -72,8 +72,10 @@ impl EarlyRenewals {
     pub fn reply(&mut self, at: At, command: &Bytes) -> Option<Reply> {
         let copy = self.copy.as_mut()?;
         let (sender, _) = Principal::read(command).ok()?;
-        // A delayed duplicate of a renewal must be refused here if the real session refuses it.
-        // Otherwise the lease would end later on the copy.
+        // Each command tells its session which sequence numbers are answered, and the session
+        // refuses later duplicates of those numbers. The copy must learn the same bound. Otherwise
+        // a delayed duplicate of a renewal would extend the lease only on the copy, and a later
+        // early reply could confirm a lease that has expired.
         if let Some(numbers) = Logged::open(command).numbers(command) {
             let revision = At {
                 index: at.index + copy.index_offset(),
@@ -94,7 +96,8 @@ impl EarlyRenewals {
         let (copy, ended) = self.copy.as_mut().zip(ended)?;
         let keeps_rights = |id| !self.restricted.contains(&id) && copy.users.get(id).is_some();
         let reply = (sender.user().is_none_or(keeps_rights)).then(|| copy.apply(at, command))?;
-        // Any other failure may be for lack of a right that the user has gained meanwhile.
+        // Only a success is sent early. The copy may refuse a renewal that the real state accepts,
+        // because the user may have gained a permission since the copy was made.
         let is_success = match response::decode(&reply) {
             Some(Ok(Response {
                 outcome: Outcome::Renewed(ttls),
@@ -119,7 +122,9 @@ impl EarlyRenewals {
             Effect::Nothing | Effect::Renews(_) | Effect::RenewsForEtcd(_) => {}
             Effect::Chooses(id) => _ = self.chosen.insert(id),
             Effect::Revokes(mut leases) => {
-                // A check can read thousands of keys, so a repeated revocation must not repeat it.
+                // The permission check reads every key of the lease, and runs on the ticker thread.
+                // Each sender's revocation of a lease is checked once, so that repeated requests
+                // cannot delay heartbeats.
                 leases.retain(|id| may_be_admin || self.checked.insert((sender.user(), *id)));
                 leases.retain(|id| may_be_admin || !self.is_refused(*id, sender));
                 self.revoked.extend(leases);
@@ -209,7 +214,8 @@ fn effect(kv: &Kv, command: &Bytes) -> Effect {
                 Effect::Renews(Vec::new())
             }
             Ok(Ok(CommandOf::Execute { op, .. })) => effect_of_op(&op),
-            // Any user can send these, so they count only if they change something.
+            // Any user can send `Begin` or `Raise`. If a redundant one stopped the early replies,
+            // that user could make other users' leases expire.
             Ok(Ok(CommandOf::Begin { .. })) if kv.users.is_empty() => Effect::Unknown,
             Ok(Ok(CommandOf::Raise { level })) if level > kv.version => Effect::Unknown,
             _ => Effect::Nothing,

@@ -124,7 +124,8 @@ impl<W> Replica<W> {
         self.resident.defragmentation.passes
     }
 
-    /// What the memory allows writes that add data.
+    /// Decides whether writes that add data run, wait for a snapshot or a defragmentation, or are
+    /// refused because a defragmentation has not freed enough memory.
     pub(crate) fn memory_space(&self) -> Space {
         let is_high = self.usage().is_some_and(Usage::is_high);
         let is_exhausted = (self.resident.defragmentation).is_exhausted(self.elapsed_ms());
@@ -161,8 +162,8 @@ impl<W> Replica<W> {
         self.pressure_since(before)
     }
 
-    /// Whether a backup must give way to a snapshot, for which writes wait. No quota leaves room
-    /// for both. This holds on small nodes too.
+    /// Whether a backup must give up its copy of the state. Near the limit, the copies of a backup
+    /// and a snapshot do not fit together, and writes wait for the snapshot.
     pub(crate) fn is_short_for_two_copies(&self) -> bool {
         let is_near = |limit: u64| self.resident.now > limit - limit / 8;
         self.snapshot_pending() && self.resources.memory_limit().is_some_and(is_near)

@@ -57,7 +57,8 @@ impl Responder {
         self
     }
 
-    /// Also replies to a `MULTI` and to so many queued commands, before the reply to `EXEC`.
+    /// Makes the responder write `+OK` and one `+QUEUED` for each command before the reply to
+    /// `EXEC`. Sent earlier, those replies would overtake the previous transaction's result.
     pub fn after_queuing(mut self, commands: usize) -> Self {
         self.queued = Some(commands);
         self

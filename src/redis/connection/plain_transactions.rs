@@ -25,7 +25,9 @@ fn is_only(args: &[Bytes], name: &str) -> bool {
 }
 
 impl Connection {
-    /// Starts the plain transactions at the front of the backlog. Returns false if there is none.
+    /// Sends the client's next complete `MULTI` ... `EXEC` blocks to the router as one request. A
+    /// connection has one request in flight, so separate requests would each wait for a disk sync.
+    /// Returns false if the next command needs the ordinary dispatch.
     pub(super) fn start_plain_transactions(&mut self, now: Instant) -> bool {
         let (mut tasks, mut room) = (Vec::new(), MAX_BATCH_STEPS);
         let mut may_grow = None;
@@ -87,7 +89,8 @@ impl Connection {
             && !is_observed
             && !is_watching()
             && server.router.can_chain();
-        // Outside a transaction, admission changes nothing unless it lets the command run.
+        // A refusal here has no side effect, because no `MULTI` is open. The ordinary dispatch can
+        // therefore check the same commands again, and send the error.
         let may_run = |(command, args): (&Command, &Vec<Bytes>)| {
             let (client, authenticator) = (&mut self.client, &mut self.authenticator);
             matches!(
@@ -98,7 +101,8 @@ impl Connection {
         is_ordinary && commands.iter().zip(&self.backlog).all(may_run)
     }
 
-    /// Only the first transaction of a chain takes a permit, which covers the whole backlog.
+    /// Turns one transaction into a task. Only the first task counts the parsed words against the
+    /// node's limit on words in flight; a count for every task would exhaust that limit.
     fn take_transaction(&mut self, commands: &[Command], now: Instant, is_first: bool) -> Task {
         let [multi, queued @ .., exec] = commands else {
             unreachable!("a transaction has MULTI and EXEC");

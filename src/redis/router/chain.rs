@@ -1,7 +1,8 @@
 //! Keeps a client's pipelined transactions in order.
 //!
-//! They travel as one task, and so in one request. The store runs jobs in order, and once it leaves
-//! one for another request, it leaves all later ones too. Those are resent as a chain again.
+//! The router puts the transactions into one request, which the store executes in order. When the
+//! response is full, the store skips all remaining transactions. The router resends those
+//! transactions together, because separate requests could overtake each other.
 
 use std::sync::atomic::Ordering;
 use std::{iter, mem};
