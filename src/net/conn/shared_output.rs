@@ -89,6 +89,11 @@ impl SharedQueue {
         self.parts.push_back((shared.clone(), Vec::new()));
     }
 
+    /// Starts a new buffer for the connection's own bytes, behind a shared part that is empty.
+    pub fn split(&mut self) {
+        self.push(&SharedBytes::new(Bytes::new()));
+    }
+
     /// Where to append the connection's own bytes; `None` if the queue is empty.
     pub fn end(&mut self) -> Option<&mut Vec<u8>> {
         self.parts.back_mut().map(|(_, own)| own)
@@ -112,7 +117,11 @@ impl SharedQueue {
             if !self.parts.is_empty() {
                 self.own_bytes -= own.len();
             }
-            out.extend_from_slice(&own);
+            if out.capacity() < own.len() && out.is_empty() {
+                *out = own;
+            } else {
+                out.extend_from_slice(&own);
+            }
         }
     }
 }

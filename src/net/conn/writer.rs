@@ -20,6 +20,10 @@ const EAGER: usize = 256 << 10;
 /// How many shared bytes a TLS connection copies at a time.
 const SHARED_PIECE: usize = 16 << 10;
 
+/// A client's output goes on in a new buffer after this many bytes. One buffer would be copied
+/// whenever it doubles, and so take up to three times the memory that it is charged for.
+const CHUNK: usize = 256 << 10;
+
 /// How many bytes a writer may buffer, and what happens to messages beyond that.
 #[derive(Clone, Debug)]
 pub(crate) struct Bounds {
@@ -325,7 +329,7 @@ impl State {
         };
         self.buffer.clear();
         self.sent = 0;
-        if session.waiting() == 0
+        while session.waiting() == 0
             && let Some(shared) = self.shared.front()
         {
             let count = shared.len().min(SHARED_PIECE);
@@ -356,6 +360,9 @@ impl State {
         if self.sent > waiting {
             self.buffer.drain(..self.sent);
             self.sent = 0;
+        }
+        if matches!(bounds.when_full, WhenFull::Abort) && self.queue().len() >= CHUNK {
+            self.shared.split();
         }
         fill(self.version, self.queue());
     }
@@ -388,8 +395,14 @@ impl State {
                 Some(shared) if self.session.is_none() => shared,
                 _ => break,
             };
-            match (&*socket).write(bytes) {
-                Ok(0) => return self.abort("the socket takes no more bytes".into()),
+            let written = match bytes {
+                [] => Ok(0),
+                _ => (&*socket).write(bytes),
+            };
+            match written {
+                Ok(0) if !bytes.is_empty() => {
+                    return self.abort("the socket takes no more bytes".into());
+                }
                 Ok(taken) if is_own => self.sent += taken,
                 Ok(taken) => {
                     self.buffer.clear();

@@ -92,11 +92,13 @@ fn shared_replies_arrive_whole_and_in_order_with_and_without_tls() {
     let shared = crate::net::SharedBytes::new(start.clone());
     for stream in [encrypted, plain] {
         let mut expected = Vec::new();
-        for id in 1..=5 {
+        for id in 1..=9 {
             stream.say(&frame_of(&submit(id, "x"))).unwrap();
             let ((_, reply), mut replies) = (node.next_request(), Replies::new());
-            let is_shared = id % 3 > 0;
-            let whole = [if is_shared { &start[..] } else { b"" }, b"rest"].concat();
+            // The unshared large replies make the output go on in a new buffer.
+            let is_shared = id % 3 > 0 && id < 6;
+            let is_large = is_shared || (7..9).contains(&id);
+            let whole = [if is_large { &start[..] } else { b"" }, b"rest"].concat();
             let answer = Answer::Reply(whole.into());
             if is_shared {
                 reply.queue_shared(&shared, b"rest", &mut replies);
